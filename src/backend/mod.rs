@@ -32,13 +32,14 @@ pub(crate) use self::config::{BackendConfig, Endpoint};
 use self::etcd::Etcd;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use self::queue::Queue;
-use self::redlock::Redlock;
+use self::redlock::{Precedence, Redlock};
 #[cfg(feature = "zookeeper")]
 use self::zookeeper::ZooKeeper;
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::{AcquireError, ConfigError};
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::lease::{Capabilities, Inspection, Label, LeaseHandle};
+use crate::proto::semaphore::{Size, Survey};
 use crate::proto::session::AutoExtend;
 use crate::proto::{Drift, NodeId, Owner, Quorum, Request, Timestamp, Ttl};
 
@@ -54,6 +55,18 @@ pub(crate) struct Wanted {
     pub(crate) news: News,
     /// Who holds the lock then, for people.
     pub(crate) label: Option<Arc<str>>,
+    /// Its relation to the wait list of Redis nodes.
+    pub(crate) precedence: Precedence,
+    /// The semaphore that this lock belongs to has this size.
+    pub(crate) size: Option<Size>,
+}
+
+impl Wanted {
+    /// A fresh owner value for one attempt.
+    pub(crate) fn owner(&self, entropy: &dyn Entropy) -> Owner {
+        let owner = entropy.owner();
+        self.size.map_or(owner, |size| size.record(owner))
+    }
 }
 
 /// Why the lock is not to be had at present, as far as anybody has said so.
@@ -179,7 +192,7 @@ impl Backend {
     }
 
     pub(crate) async fn attempt(&self, wanted: &Wanted, wait: Wait) -> Result<LeaseHandle, AcquireError> {
-        // Redlock has no queue to wait in: its caller tries again.
+        // On Redis the caller waits between attempts.
         let _ = wait;
         on!(self, redlock => redlock.attempt(wanted).await, _ => self.enqueue(wanted, wait).await)
     }
@@ -205,6 +218,13 @@ impl Backend {
         Box::pin(async move {
             on!(self, redlock => redlock.cluster.inspect(resource).await, queue => queue.inspect(resource).await)
         })
+    }
+
+    /// Reads all locks of a semaphore at once.
+    pub(crate) async fn survey_permits(&self, semaphore: &str, size: Size) -> Survey {
+        on!(self,
+            redlock => redlock.cluster.survey_permits(semaphore, size).await,
+            queue => queue.survey_permits(semaphore, size).await)
     }
 
     /// The locks that each node knows of.

@@ -36,6 +36,14 @@ pub trait Clock: Send + Sync + fmt::Debug {
     }
 }
 
+/// Waits until `deadline`, or for ever without one.
+pub(crate) async fn until(clock: &dyn Clock, deadline: Option<Timestamp>) {
+    match deadline {
+        Some(at) => clock.sleep(at.since(clock.now())).await,
+        None => std::future::pending().await,
+    }
+}
+
 /// Waiting for a moment on a [`Clock`].
 pub type SleepFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 

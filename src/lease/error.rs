@@ -188,6 +188,14 @@ pub enum ConfigError {
         /// How many may be.
         spare: usize,
     },
+    /// A semaphore without permits, or with too many.
+    #[error("{given} permits: use 1 to {max}")]
+    Permits {
+        /// As given.
+        given: u32,
+        /// The largest number.
+        max: u32,
+    },
     /// The lock was made outside a tokio runtime.
     #[error("no tokio runtime: locks are acquired inside one")]
     NoRuntime,
@@ -276,6 +284,18 @@ pub enum AcquireError {
         /// What every node said.
         report: Report,
     },
+    /// A current holder or waiter uses the semaphore with another number of permits.
+    #[error(
+        "the semaphore {resource:?} is in use with {theirs} permits, and this client asked for {ours}: use one number everywhere, or wait until its holders have finished"
+    )]
+    PermitsMismatch {
+        /// The semaphore.
+        resource: String,
+        /// This client's number.
+        ours: u32,
+        /// The other client's number.
+        theirs: u32,
+    },
     /// The arguments cannot work.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -292,7 +312,11 @@ impl AcquireError {
             | Self::PlaceLost { .. }
             | Self::NoQuorum { .. }
             | Self::ValidityExhausted { .. } => true,
-            Self::NotALock { .. } | Self::Unusable { .. } | Self::Config(_) | Self::Shutdown => false,
+            Self::NotALock { .. }
+            | Self::Unusable { .. }
+            | Self::PermitsMismatch { .. }
+            | Self::Config(_)
+            | Self::Shutdown => false,
         }
     }
 
@@ -319,7 +343,7 @@ impl AcquireError {
             Self::ValidityExhausted { .. } => "too_slow",
             Self::NotALock { .. } => "not_a_lock",
             Self::Unusable { .. } => "unusable",
-            Self::Config(_) => "invalid",
+            Self::PermitsMismatch { .. } | Self::Config(_) => "invalid",
             Self::Shutdown => "shutdown",
         }
     }
@@ -344,7 +368,7 @@ impl AcquireError {
             | Self::ValidityExhausted { report, .. }
             | Self::NotALock { report, .. }
             | Self::Unusable { report, .. } => Some(report),
-            Self::PlaceLost { .. } | Self::Config(_) | Self::Shutdown => None,
+            Self::PlaceLost { .. } | Self::PermitsMismatch { .. } | Self::Config(_) | Self::Shutdown => None,
         }
     }
 }

@@ -30,6 +30,21 @@ pub struct Inspection {
     pub rejoin_in: Option<Duration>,
     /// Whether that wait has begun.
     pub rejoining: bool,
+    /// The first 1,000 entries of a Redis node's wait list, in order.
+    pub waiters: Vec<Waiter>,
+}
+
+/// An entry in the wait list of a lock. The tasks of one [`DistributedLock`](crate::DistributedLock) share
+/// one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Waiter {
+    /// Identifies the entry across nodes.
+    pub id: String,
+    /// Smaller tickets are served first.
+    pub ticket: u64,
+    /// The waiter's label, which may be empty, and when it entered the list.
+    pub label: Label,
 }
 
 impl Inspection {
@@ -46,6 +61,7 @@ impl Inspection {
             broken: None,
             rejoin_in: None,
             rejoining: false,
+            waiters: Vec::new(),
         }
     }
 }

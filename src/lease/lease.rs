@@ -80,6 +80,12 @@ impl Lease {
         &self.state.resource
     }
 
+    /// The index, from 0, if this is a permit of a [semaphore](crate::DistributedLock::semaphore).
+    /// [`resource`](Self::resource) is then the name of the permit's own lock.
+    pub fn permit(&self) -> Option<u32> {
+        crate::proto::semaphore::parse_permit(self.resource()).map(|(_, index)| index)
+    }
+
     /// The value that signs the lock keys.
     pub fn owner(&self) -> Owner {
         self.state.owner

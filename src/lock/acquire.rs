@@ -1,24 +1,29 @@
 //! One acquisition: attempts, and the pauses between them.
 
 mod observed;
+mod pacing;
+mod semaphore;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::pacing::{Pacer, Waited};
 use super::DistributedLock;
 use super::check::{Defaults, checked_extend, checked_ttl};
 use super::guard::LockGuard;
 use super::portable::{self, PortableLease};
 use super::run::{self, RunError};
 use super::turns::Place;
-use crate::backend::redlock::Subscription;
+use crate::backend::redlock::Precedence;
 use crate::backend::{Backend, News, Wait, Wanted};
+use crate::lease::clock::until;
 use crate::lease::error::{AcquireError, ConfigError};
-use crate::lease::report::{NodeAnswer, Report};
+use crate::lease::report::NodeAnswer;
 use crate::lease::{Lease, one_line};
 use crate::proto::Timestamp;
 use crate::proto::retry::Backoff;
-use crate::proto::waiting::{GivingWay, Held, Outlook, Pauses, Snapshot};
+use crate::proto::semaphore::Size;
+use crate::proto::waiting::{Held, Snapshot};
 
 /// One acquisition with its own settings: [`DistributedLock::lock`] makes it.
 ///
@@ -42,6 +47,10 @@ pub struct LockRequest {
     /// The hold belongs to a [`PortableLease`], not to the guard.
     portable: bool,
     label: Option<Arc<str>>,
+    /// The resource is a semaphore with this many permits.
+    permits: Option<u32>,
+    /// The resource is the queue of a semaphore of this size.
+    size: Option<Size>,
 }
 
 impl LockRequest {
@@ -57,6 +66,8 @@ impl LockRequest {
             extend: false,
             portable: false,
             label,
+            permits: None,
+            size: None,
         }
     }
 
@@ -75,8 +86,8 @@ impl LockRequest {
 
     /// Makes at most this many attempts, at least one. Default: no limit.
     ///
-    /// On etcd and ZooKeeper an attempt is a place in the queue, of its own and not that of this
-    /// process. One attempt alone does not wait there.
+    /// Such a request takes its own place in the queue, and not that of this handle. On etcd and ZooKeeper
+    /// each place is one attempt. A single attempt never waits.
     pub fn max_attempts(mut self, max_attempts: u32) -> Self {
         self.max_attempts = Some(max_attempts.max(1));
         self
@@ -118,6 +129,9 @@ impl LockRequest {
     }
 
     async fn once(&self) -> Result<LockGuard, AcquireError> {
+        if let Some(permits) = self.permits {
+            return self.permit(permits, false).await;
+        }
         let wanted = self.wanted()?;
         self.locks.inner.backend.try_once(&wanted).await.map(LockGuard::new)
     }
@@ -154,41 +168,39 @@ impl LockRequest {
             // Time to wait for a holder, and not for the nodes: they need a moment to answer.
             return self.once().await;
         }
-        let begun = self.locks.inner.backend.clock().now();
-        let deadline = self.timeout.map(|timeout| begun + timeout);
-        let wanted = Wanted { deadline, ..self.wanted()? };
-        let mut waiter = Waiter::new(self, deadline);
-        // Who counts attempts wants to make them.
-        if self.max_attempts.is_some() {
-            return self.keep_trying(&wanted, begun, &mut waiter).await;
+        if let Some(permits) = self.permits {
+            return self.permit(permits, true).await;
         }
         let backend = &self.locks.inner.backend;
+        let begun = backend.clock().now();
+        let deadline = self.timeout.map(|timeout| begun + timeout);
+        let mut wanted = Wanted { deadline, ..self.wanted()? };
+        let mut pacer = Pacer::new(self, &self.resource, deadline);
+        // Who counts attempts wants to make them.
+        if self.max_attempts.is_some() {
+            return self.keep_trying(&mut wanted, begun, &mut pacer).await;
+        }
         let place = self.locks.inner.turns.queue(&self.resource);
-        let over = async {
-            match deadline {
-                Some(at) => backend.clock().sleep(at.since(backend.clock().now())).await,
-                None => std::future::pending().await,
-            }
-        };
-        let has_turn = tokio::select! {
+        wanted.news = place.news().clone();
+        let mut waited = tokio::select! {
             biased;
-            () = place.turn() => true,
-            () = over => false,
+            () = place.turn() => Waited::Attempt,
+            () = until(backend.clock(), deadline) => Waited::Over,
         };
         // Where it is known that the lock is taken, nobody needs to be asked.
-        let in_time = match place.held() {
-            _ if !has_turn => false,
-            None => true,
-            Some(held) => waiter.pause_while_held(held).await,
-        };
-        if !in_time {
-            let error = place.news().latest().unwrap_or_else(|| self.unheard());
+        if let (Waited::Attempt, Some(held)) = (waited, place.held()) {
+            waited = pacer.while_held(held).await;
+        }
+        if waited == Waited::Attempt && pacer.expects_others() {
+            waited = pacer.turn(&wanted.news).await;
+        }
+        if waited == Waited::Over {
+            let error = wanted.news.latest().unwrap_or_else(|| self.unheard());
             return Err(error.after(backend.clock().now().since(begun), 0));
         }
-        let wanted = Wanted { news: place.news().clone(), ..wanted };
-        let acquired = self.keep_trying(&wanted, begun, &mut waiter).await;
+        let acquired = self.keep_trying(&mut wanted, begun, &mut pacer).await;
         if let Ok(guard) = &acquired {
-            self.tell_holder(&place, guard, waiter.snapshot());
+            self.tell_holder(&place, guard, pacer.snapshot());
         }
         acquired
     }
@@ -222,19 +234,20 @@ impl LockRequest {
 
     async fn keep_trying(
         &self,
-        wanted: &Wanted,
+        wanted: &mut Wanted,
         begun: Timestamp,
-        waiter: &mut Waiter<'_>,
+        pacer: &mut Pacer<'_>,
     ) -> Result<LockGuard, AcquireError> {
         let (backend, deadline) = (&self.locks.inner.backend, wanted.deadline);
         let mut attempt = 0;
         loop {
-            let before = waiter.snapshot();
+            let before = pacer.snapshot();
+            wanted.precedence = pacer.precedence();
             attempt += 1;
             let last = self.max_attempts.is_some_and(|max| attempt >= max);
             let error = match backend.attempt(wanted, self.queue_wait(deadline)).await {
                 Ok(hold) => {
-                    waiter.tell_handoff();
+                    pacer.acquired();
                     return Ok(LockGuard::new(hold));
                 }
                 Err(error) => error,
@@ -252,8 +265,13 @@ impl LockRequest {
             if !place_lost {
                 wanted.news.tell(error.clone());
             }
-            if last || !error.is_retryable() || place_lost || !waiter.pause(&error, before).await {
+            if last || !error.is_retryable() || place_lost {
                 return Err(error);
+            }
+            if pacer.after(&error, before, &wanted.news).await == Waited::Over {
+                // The wait list may have said something newer.
+                let error = wanted.news.latest().unwrap_or(error);
+                return Err(error.after(backend.clock().now().since(begun), attempt));
             }
         }
     }
@@ -291,104 +309,7 @@ impl LockRequest {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(ConfigError::NoRuntime);
         }
-        let label = self.label.clone();
-        Ok(Wanted { resource, ttl, extend, deadline: None, news: News::default(), label })
-    }
-}
-
-/// Waits between the attempts of one acquisition.
-struct Waiter<'a> {
-    request: &'a LockRequest,
-    deadline: Option<Timestamp>,
-    /// Subscribed at the first contention: most acquisitions never wait.
-    notifications: Option<Arc<Subscription>>,
-    pauses: Pauses,
-    way: GivingWay,
-    /// When the notification came that ended the last pause, if one did.
-    freed: Option<Timestamp>,
-}
-
-impl<'a> Waiter<'a> {
-    fn new(request: &'a LockRequest, deadline: Option<Timestamp>) -> Self {
-        let (pauses, way) = (Pauses::default(), GivingWay::default());
-        Self { request, deadline, notifications: None, pauses, way, freed: None }
-    }
-
-    /// The lock is acquired: how long after it became free, as far as that is known.
-    fn tell_handoff(&self) {
-        let backend = &self.request.locks.inner.backend;
-        if let Some(freed) = self.freed {
-            let handoff = backend.clock().now().since(freed);
-            tracing::debug!(resource = self.request.resource, ?handoff, "taken over");
-            metered!(handed_off(backend.name(), handoff));
-        }
-    }
-
-    fn snapshot(&self) -> Snapshot {
-        self.notifications.as_ref().map(|subscription| subscription.snapshot()).unwrap_or_default()
-    }
-
-    /// Waits for a reason to try again; false if the time is over.
-    async fn pause(&mut self, error: &AcquireError, before: Snapshot) -> bool {
-        let contended = matches!(error, AcquireError::Contended { .. });
-        let granted = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Granted { .. });
-        if contended && error.report().is_some_and(|report| report.count(granted) > 0) {
-            self.way.split();
-        }
-        // The holder's keys end then at the latest, released or not.
-        let taken = error.report().filter(|_| contended).map(Report::taken_for);
-        let quorum = self.request.locks.inner.backend.quorum();
-        let free = taken.and_then(|mut taken| quorum.free_after(&mut taken));
-        self.pause_until(free, contended.then_some(before)).await
-    }
-
-    /// The same, where the one before in the line has the lock.
-    async fn pause_while_held(&mut self, held: Held) -> bool {
-        let free = held.until.since(self.request.locks.inner.backend.clock().now());
-        self.pause_until(Some(free), Some(held.before)).await
-    }
-
-    /// `before`: the releases heard before the lock was found taken; `None` if nobody has it.
-    async fn pause_until(&mut self, free: Option<Duration>, before: Option<Snapshot>) -> bool {
-        let backend = &self.request.locks.inner.backend;
-        let quorum = backend.quorum();
-        if before.is_some()
-            && self.notifications.is_none()
-            && let Backend::Redlock(redlock) = backend
-        {
-            self.notifications = Some(redlock.cluster.subscribe(&self.request.resource));
-        }
-        let told = self.notifications.as_ref().is_some_and(|subscription| subscription.stands(quorum));
-        let outlook = Outlook { free, told: told && before.is_some() };
-        let pause = self.pauses.next(self.request.defaults.backoff, outlook, backend.entropy().chance());
-        self.freed = None;
-        let over = self.deadline.map(|at| at.since(backend.clock().now()));
-        if over.is_some_and(|over| over.is_zero()) {
-            return false;
-        }
-        let notified = async {
-            match (&self.notifications, before) {
-                (Some(subscription), Some(before)) => subscription.notified_since(before, quorum).await,
-                _ => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            biased;
-            () = notified => {
-                self.pauses.notified();
-                let now = backend.clock().now();
-                self.freed = Some(now);
-                let spread = self.notifications.as_ref().map(|subscription| subscription.spread(now));
-                let pause = self.way.next(spread.unwrap_or_default(), backend.entropy().chance());
-                let over = self.deadline.map(|at| at.since(now));
-                let pause = over.map_or(pause, |over| pause.min(over));
-                // A timer would take its millisecond for no time as well.
-                if !pause.is_zero() {
-                    backend.clock().sleep(pause).await;
-                }
-            }
-            () = backend.clock().sleep(over.map_or(pause, |over| pause.min(over))) => {}
-        }
-        true
+        let (label, precedence, size) = (self.label.clone(), Precedence::Newcomer, self.size);
+        Ok(Wanted { resource, ttl, extend, deadline: None, news: News::default(), label, precedence, size })
     }
 }

@@ -200,8 +200,8 @@ impl LockBuilder {
     }
 
     /// The pauses between attempts while waiting: they double from `initial` to `max`, and each is
-    /// drawn from its upper half. 1 ms to 24 h; default: 4 ms to 250 ms. A published release or the end of the
-    /// holder's TTL ends a pause early.
+    /// drawn from its upper half. 1 ms to 24 h; default: 4 ms to 250 ms. A release or the end of the
+    /// holder's TTL ends a pause early. On Redis, the first in the wait list polls at `max`, and others less often.
     pub fn backoff(mut self, initial: Duration, max: Duration) -> Self {
         self.backoff = Backoff { initial, max };
         self

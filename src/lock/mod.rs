@@ -35,7 +35,7 @@ pub use run::RunError;
 pub use crate::backend::redlock::{ByteStream, ConnectFuture, Connector, JoinStep};
 pub use crate::deprecated::lock::*;
 pub use crate::lease::{
-    Capabilities, Inspection, Label, Lease, ReleaseReport, clock, error, recorder, report,
+    Capabilities, Inspection, Label, Lease, ReleaseReport, Waiter, clock, error, recorder, report,
 };
 pub use crate::proto::join::JoinOutcome;
 pub use crate::proto::memory::BackendId;
@@ -113,10 +113,9 @@ impl DistributedLock {
 
     /// Waits for the lock, without a limit.
     ///
-    /// A published release wakes the waiter. If it misses that notification, it tries again when
-    /// the holder's TTL ends and at random intervals; it never spins. Waiters of one handle get the lock
-    /// in order. On Redis there is no queue for all, so one waiter of each process races with those of
-    /// others. etcd and ZooKeeper serve processes in order, one waiter of each at a time.
+    /// Waiters are served in order of arrival. Tasks that share this handle take one place in that order at
+    /// a time, so they take turns with other processes. A release wakes the next waiter, which also polls
+    /// in case that notice is lost.
     ///
     /// A lock is not re-entrant: who holds it and acquires it again waits for himself.
     ///

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeError, NodeReport, Report};
-use crate::lease::{Inspection, Label};
+use crate::lease::{Inspection, Label, Waiter};
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Quorum};
 
 /// Whether a lock is held, as far as the nodes that answered can say.
@@ -53,6 +53,8 @@ pub struct Overview {
     /// Owner values that are on too few nodes to hold the lock: attempts under way, or keys that a release
     /// missed.
     pub leftovers: Vec<String>,
+    /// Who waits on Redis nodes, in order. Empty in a [`Listing`].
+    pub waiters: Vec<Waiter>,
 }
 
 /// A key without a TTL lives longer than any other.
@@ -95,8 +97,23 @@ impl Overview {
         let label = labelled.filter_map(|node| node.label.clone()).max_by_key(|label| label.since);
         let hopeless = counts.into_iter().filter(|(_, keys)| !quorum.is_reached_by(keys + silent + forgot));
         let leftovers = hopeless.map(|(owner, _)| owner.to_owned()).collect();
-        Self { state, holder: holder.map(str::to_owned), held_on, remaining, label, leftovers }
+        let waiters = waiters(known());
+        Self { state, holder: holder.map(str::to_owned), held_on, remaining, label, leftovers, waiters }
     }
+}
+
+/// The waiters that most of these nodes list.
+fn waiters<'a>(nodes: impl Iterator<Item = &'a Inspection>) -> Vec<Waiter> {
+    let (mut listed, mut answers) = (BTreeMap::<&str, Vec<&Waiter>>::new(), 0);
+    for node in nodes {
+        answers += 1;
+        node.waiters.iter().for_each(|waiter| listed.entry(&waiter.id).or_default().push(waiter));
+    }
+    let agreed = listed.into_values().filter(|entries| entries.len() * 2 >= answers);
+    let mut waiters: Vec<_> =
+        agreed.filter_map(|entries| entries.into_iter().max_by_key(|entry| entry.ticket).cloned()).collect();
+    waiters.sort_by_key(|waiter| waiter.ticket);
+    waiters
 }
 
 /// All locks that are held.

@@ -128,6 +128,11 @@ impl PortableLease {
         }
     }
 
+    /// The name of the lock. For a semaphore, that of the permit's own lock.
+    pub fn resource(&self) -> &str {
+        &self.resource
+    }
+
     /// The value of the lock keys. It can extend and release the lock.
     pub fn owner(&self) -> Owner {
         self.owner

@@ -36,6 +36,10 @@ impl Turns {
         self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn is_empty(&self, resource: &str) -> bool {
+        !self.lines().contains_key(resource)
+    }
+
     /// Goes to the end of the line.
     pub(super) fn queue<'a>(&'a self, resource: &'a str) -> Place<'a> {
         let called = Arc::<Notify>::default();

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::reply::Fault;
+use super::sorted_set::SortedSet;
 use crate::proto::mutant::Mutants;
 
 /// Dead keys removed at the start of one command, so that a mass death does not stall one client.
@@ -19,8 +20,7 @@ const SWEEP: usize = 64;
 pub(crate) enum Value {
     String(Bytes),
     Hash(BTreeMap<Bytes, Bytes>),
-    /// All scores are 0.
-    SortedSet(BTreeSet<Bytes>),
+    SortedSet(SortedSet),
 }
 
 impl Value {
@@ -209,7 +209,7 @@ impl Keyspace {
         Ok(true)
     }
 
-    pub(crate) fn sorted_set(&self, key: &[u8]) -> Result<Option<&BTreeSet<Bytes>>, Fault> {
+    pub(crate) fn sorted_set(&self, key: &[u8]) -> Result<Option<&SortedSet>, Fault> {
         match self.value(key) {
             None => Ok(None),
             Some(Value::SortedSet(members)) => Ok(Some(members)),
@@ -217,22 +217,26 @@ impl Keyspace {
         }
     }
 
-    /// Adds or removes a member of a sorted set. Returns whether the set changed.
-    pub(crate) fn set_member(&mut self, key: &[u8], member: &[u8], present: bool) -> Result<bool, Fault> {
-        if self.sorted_set(key)?.is_some_and(|members| members.contains(member)) == present {
-            return Ok(false);
+    /// Sets the score of a member of a sorted set, or removes the member. Returns its previous score.
+    pub(crate) fn set_score(
+        &mut self,
+        key: &[u8],
+        member: &[u8],
+        score: Option<u64>,
+    ) -> Result<Option<u64>, Fault> {
+        let old = self.sorted_set(key)?.and_then(|members| members.score(member));
+        match score {
+            _ if score == old => return Ok(old),
+            Some(score) => {
+                self.note_checked(key, b"ZADD", &[score.to_string().as_bytes(), member], |_| true)?
+            }
+            None => self.note_checked(key, b"ZREM", &[member], |_| true)?,
         }
-        match present {
-            true => self.note_checked(key, b"ZADD", &[b"0", member], |_| true)?,
-            false => self.note_checked(key, b"ZREM", &[member], |_| true)?,
-        }
-        if let Value::SortedSet(members) = self.value_mut(key, || Value::SortedSet(BTreeSet::new()))
-            && !members.remove(member)
-        {
-            members.insert(Bytes::copy_from_slice(member));
+        if let Value::SortedSet(members) = self.value_mut(key, || Value::SortedSet(SortedSet::default())) {
+            members.set(member, score);
         }
         self.drop_if_empty(key);
-        Ok(true)
+        Ok(old)
     }
 
     /// Removes every key.
@@ -249,8 +253,8 @@ impl Keyspace {
             match &entry.value {
                 Value::String(data) => self.put_string(key, data, entry.ends),
                 Value::SortedSet(members) => {
-                    for member in members {
-                        let _ = self.set_member(key, member, true);
+                    for (score, member) in members.iter() {
+                        let _ = self.set_score(key, member, Some(*score));
                     }
                     if let Some(end) = entry.ends {
                         self.end_at(key, end);

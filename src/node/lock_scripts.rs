@@ -1,4 +1,4 @@
-//! Our own six scripts, done by the reference of one node instead of by Lua.
+//! Our own scripts, done by the reference of one node instead of by Lua.
 //!
 //! The digest of a script decides: a client that sends the text or the digest of one of them gets
 //! [`execute`](crate::proto::node::execute) on this node's keys, which is the same code that the
@@ -14,16 +14,28 @@ use bytes::Bytes;
 use super::keyspace::Keyspace;
 use super::reply::{Fault, Reply};
 use super::state::State;
+use super::wait_list::WaitList;
 use crate::proto::message::{self, MAX_NUMBER, Owner, Record, Request, Terms};
 use crate::proto::node::{Obstacle, Store, execute_mutated};
 use crate::proto::scripts::Script;
 use crate::proto::validity::Ttl;
+use crate::proto::waitlist;
+use crate::proto::waitlist::scripts::{UNORDERED, WAIT};
 
-static BY_DIGEST: LazyLock<HashMap<String, Script>> = LazyLock::new(|| {
-    Script::ALL
-        .into_iter()
-        .map(|script| (sha1_smol::Sha1::from(script.text()).digest().to_string(), script))
-        .collect()
+/// A script that the specifications can run.
+#[derive(Clone, Copy)]
+enum Known {
+    Plain(Script),
+    WithWaitList(Script),
+    Wait,
+}
+
+static BY_DIGEST: LazyLock<HashMap<String, Known>> = LazyLock::new(|| {
+    let wrapped = [Script::Acquire, Script::Release]
+        .map(|script| (script.with_wait_list(), Known::WithWaitList(script)));
+    let plain = Script::ALL.map(|script| (script.text(), Known::Plain(script)));
+    let all = plain.into_iter().chain(wrapped).chain([(WAIT, Known::Wait)]);
+    all.map(|(text, known)| (sha1_smol::Sha1::from(text).digest().to_string(), known)).collect()
 });
 
 /// Runs a script if it is one of ours and the reference can express the call.
@@ -33,7 +45,43 @@ pub(crate) fn run(
     keys: &[Bytes],
     argv: &[Bytes],
 ) -> Option<Result<Reply, Fault>> {
-    match (*BY_DIGEST.get(digest)?, keys, argv) {
+    match (*BY_DIGEST.get(digest)?, keys) {
+        (Known::Plain(script), _) => plain(state, script, keys, argv),
+        (Known::WithWaitList(Script::Acquire), [lock, record]) => {
+            let (argv, entry) = argv.split_at_checked(4)?;
+            let entry = entry.first();
+            if entry.is_some_and(|entry| entry == UNORDERED) {
+                return plain(state, Script::Acquire, keys, argv);
+            }
+            let votes =
+                state.space.hash(record).ok()?.is_some_and(|record| record.contains_key(&b"epoch"[..]));
+            if let Some(refusal) = WaitList::of(state, lock)?.refusal(entry).filter(|_| votes) {
+                return Some(Ok(refusal));
+            }
+            let outcome = plain(state, Script::Acquire, keys, argv)?;
+            if let (Ok(Reply::Bulk(_)), Some(entry), Some(mut list)) =
+                (&outcome, entry, WaitList::of(state, lock))
+            {
+                waitlist::node::granted(&mut list, entry);
+            }
+            Some(outcome)
+        }
+        (Known::WithWaitList(Script::Release), [lock]) => {
+            WaitList::of(state, lock)?;
+            let outcome = plain(state, Script::Release, keys, argv)?;
+            if let (Ok(Reply::Int(1)), Some(mut list)) = (&outcome, WaitList::of(state, lock)) {
+                list.detail = &argv[2];
+                waitlist::node::released(&mut list);
+            }
+            Some(outcome)
+        }
+        (Known::Wait, [lock]) => WaitList::of(state, lock)?.wait(argv).map(Ok),
+        _ => None,
+    }
+}
+
+fn plain(state: &mut State, script: Script, keys: &[Bytes], argv: &[Bytes]) -> Option<Result<Reply, Fault>> {
+    match (script, keys, argv) {
         (Script::Acquire, [lock, record], [owner, ttl, slot, hint]) => {
             let request =
                 Request::Acquire { owner: self::owner(owner)?, ttl: self::ttl(ttl)?, hint: whole(hint)? };

@@ -49,7 +49,9 @@ mod reply;
 mod request;
 mod serve;
 mod session;
+mod sorted_set;
 mod state;
+mod wait_list;
 
 use std::fmt;
 use std::io;

@@ -15,6 +15,7 @@ mod metrics;
 mod queue;
 mod recorded;
 mod reference;
+mod semaphore;
 mod service;
 
 fn main() {
@@ -25,6 +26,7 @@ fn main() {
         exclusion::tests(),
         queue::tests(),
         holding::tests(),
+        semaphore::tests(),
         looking::tests(),
         metrics::tests(),
         frozen::tests(),

@@ -18,6 +18,7 @@ mod protocol;
 mod recovery;
 mod redis_cli;
 mod sequence;
+mod waitlist;
 mod wire;
 
 fn main() {
@@ -29,6 +30,7 @@ fn main() {
         protocol::tests(),
         expiry::tests(),
         recovery::tests(),
+        waitlist::tests(),
         redis_cli::tests(),
     ];
     support::run_live(tests.into_iter().flatten().collect());

@@ -125,7 +125,7 @@ pub(crate) fn signed(nodes: &Cluster, guard: &LockGuard) -> usize {
 
 /// Attempts to acquire that came by this proxy.
 pub(crate) fn acquires(proxy: &Proxy) -> usize {
-    count(proxy, |words| matches!(words, [_, "2", _, _, _owner, _ttl, _slot, _hint]))
+    count(proxy, |words| matches!(words, [_, "2", _, _, _owner, _ttl, _slot, _hint, ..]))
 }
 
 /// Extensions that came by this proxy.

@@ -9,8 +9,8 @@ use redfence::lock::error::AcquireError;
 use tokio::task::JoinSet;
 
 use crate::setup::{
-    LONG, NAME, SOON, bootstrap, builder, diskless, locks, measured, ms, subscribers, timed,
-    timed_without_stalls, warm,
+    LONG, NAME, SOON, bootstrap, builder, diskless, listed, locks, measured, ms, timed, timed_without_stalls,
+    warm,
 };
 use crate::support::{Cluster, Live, Stopwatch, eventually, live_tests};
 
@@ -41,7 +41,7 @@ async fn the_release_of_each_of_a_thousand_resources_is_heard() {
     let never = Duration::from_secs(3600);
     let waiter = builder(nodes.urls()).node_timeout(LONG).backoff(never, never).build().expect("a lock");
     let name = |number: usize| format!("resource/{number}");
-    // Twice, so that the subscriptions of the first round are given up in the second.
+    // Twice: the second round finds the client already listening.
     for round in 0..2 {
         let names: Vec<_> = (round * 1_000..(round + 1) * 1_000).map(name).collect();
         let mut guards = Vec::new();
@@ -53,14 +53,11 @@ async fn the_release_of_each_of_a_thousand_resources_is_heard() {
             let waiter = waiter.clone();
             waiting.spawn(async move { waiter.acquire_timeout(&name, LONG * 10).await.map(drop) });
         }
-        let channels: Vec<_> = names.iter().map(|name| format!("redfence:released:{name}")).collect();
-        let numsub: Vec<_> =
-            ["PUBSUB", "NUMSUB"].into_iter().chain(channels.iter().map(String::as_str)).collect();
+        let lists: Vec<_> = names.iter().map(|name| format!("redfence:waiters:{name}")).collect();
+        let exists: Vec<_> = ["EXISTS"].into_iter().chain(lists.iter().map(String::as_str)).collect();
         for node in &nodes {
-            eventually(LONG, || node.ask::<Vec<(String, u64)>>(&numsub).iter().all(|(_, count)| *count == 1))
-                .await;
+            eventually(LONG, || node.ask::<usize>(&exists) == names.len()).await;
         }
-        // The attempt that noticed the holder is over, and its place is a subscription.
         drop(guards);
         let woken = async {
             while let Some(acquired) = waiting.join_next().await {
@@ -170,7 +167,7 @@ async fn crowd(locks: &DistributedLock, nodes: &Cluster, waiters: usize) -> (Dur
             served
         }));
     }
-    eventually(SOON, || subscribers(nodes) == 3).await;
+    eventually(SOON, || listed(nodes) == 3).await;
     guard.release().await;
     let (mut last, mut waits) = (0, Vec::new());
     for (place, waiter) in waiting.into_iter().enumerate() {

@@ -23,11 +23,13 @@ mod lists;
 mod looking;
 mod nodes;
 mod nodes_restart;
+mod order;
 mod orphans;
 mod recorded;
 mod recovery;
 mod release;
 mod restoration;
+mod semaphore;
 mod setup;
 mod tokens;
 mod told;
@@ -51,6 +53,8 @@ fn main() {
         restoration::tests(),
         orphans::tests(),
         waiting::tests(),
+        order::tests(),
+        semaphore::tests(),
         crowds::tests(),
         endurance::tests(),
         links::tests(),

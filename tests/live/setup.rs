@@ -5,6 +5,7 @@ use std::time::Duration;
 use redfence::lock::FirstStart;
 use redfence::{DistributedLock, LockBuilder, LockGuard};
 use redfence_proto::scripts::{Keys, NODE_RECORD};
+use redfence_proto::waitlist::scripts::LIST_PREFIX;
 
 use crate::checker::signed;
 use crate::support::{Cluster, Options, Proxy, RedisServer, Stopwatch, eventually};
@@ -124,6 +125,12 @@ pub(crate) fn subscribers(nodes: &Cluster) -> u64 {
     let channel = format!("redfence:released:{NAME}");
     let count = |(_, number): (String, u64)| number;
     nodes.each(|node| count(node.ask(&["PUBSUB", "NUMSUB", &channel]))).into_iter().flatten().sum()
+}
+
+/// Entries in the wait list of [`NAME`], summed over the nodes.
+pub(crate) fn listed(nodes: &Cluster) -> u64 {
+    let list = format!("{LIST_PREFIX}{NAME}");
+    nodes.each(|node| node.ask::<u64>(&["ZCARD", &list])).into_iter().flatten().sum()
 }
 
 /// Starts nodes whose restarts lose nothing, as their operator vouches: they vote at once again. The

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use redfence::LockBuilder;
+use redfence::lock::Overview;
 use redfence::lock::error::AcquireError;
 
-use crate::setup::{LONG, NAME, SOON, builder, hold_everywhere, measured, ms, reach_all, warm};
+use crate::setup::{LONG, NAME, SOON, builder, hold_everywhere, measured, ms, reach_all, subscribers, warm};
 use crate::support::{Cluster, Live, Options, RedisServer, Restart, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -29,9 +30,9 @@ async fn use_everything(nodes: &Cluster, client: LockBuilder) {
     assert!(matches!(locks.try_acquire(NAME).await, Err(AcquireError::Contended { .. })));
     let waiter = locks.clone();
     let waiting = tokio::spawn(async move { waiter.acquire_timeout(NAME, SOON).await.map(drop) });
-    let channel = format!("redfence:released:{NAME}");
-    let heard = || nodes[0].ask::<(String, u64)>(&["PUBSUB", "NUMSUB", &channel]).1 == 1;
-    eventually(SOON, heard).await;
+    // The first waiter soon listens for the releases of older clients, too.
+    eventually(SOON, || subscribers(nodes) == 3).await;
+    assert_eq!(Overview::of(&locks.inspect(NAME).await.expect("a name"), locks.quorum()).waiters.len(), 1);
     assert_eq!(locks.list().await.locks.len(), 1);
     guard.release().await;
     waiting.await.expect("no panic").expect("woken");
@@ -50,13 +51,11 @@ async fn use_everything(nodes: &Cluster, client: LockBuilder) {
     reach_all(&joiner).await;
     let joined = joiner.join(|_| {}).await.expect("Redis nodes");
     assert!(nodes[2].votes(), "{joined:?}");
-    // Of many resources that somebody has waited for, the first are given up.
-    for number in 0..80 {
-        let name = format!("resource/{number}");
-        let guard = locks.acquire_timeout(&name, SOON).await.expect("free");
-        assert!(locks.lock(&name).max_attempts(2).backoff(ms(1), ms(1)).acquire().await.is_err());
-        drop(guard);
-    }
+    // The next wait for that lock ends the subscription.
+    let guard = locks.try_acquire(NAME).await.expect("free");
+    assert!(locks.lock(NAME).max_attempts(2).backoff(ms(1), ms(1)).acquire().await.is_err());
+    eventually(SOON, || subscribers(nodes) == 0).await;
+    drop(guard);
     assert!(locks.drain(SOON).await);
 }
 

@@ -12,7 +12,7 @@ use redfence::lock::error::AcquireError;
 use redfence_proto::Owner;
 
 use crate::setup::{
-    LONG, NAME, Proxied, SOON, builder, diskless, locks, measured, ms, subscribers, timed,
+    LONG, NAME, Proxied, SOON, builder, diskless, listed, locks, measured, ms, subscribers, timed,
     timed_without_stalls, warm,
 };
 use crate::support::{Cluster, Live, Options, Stopwatch, eventually, live_tests};
@@ -58,7 +58,7 @@ async fn a_release_wakes_a_waiter_that_does_not_poll() {
         let guard = holder.acquire_timeout(NAME, SOON).await.expect("free");
         let waits = waiter.clone();
         let waiting = tokio::spawn(async move { waits.acquire_timeout(NAME, LONG).await });
-        eventually(SOON, || subscribers(&nodes) >= 5).await;
+        eventually(SOON, || listed(&nodes) >= 5).await;
         tokio::time::sleep(ms(50)).await;
         assert!(!waiting.is_finished());
         guard.release().await;
@@ -128,7 +128,7 @@ async fn b67b_a_waiter_that_vanished_leaves_nothing_for_the_next_to_trip_over() 
     for end in ["cancelled", "connections killed"] {
         let crashing = locks(&nodes);
         let waiting = tokio::spawn(async move { crashing.acquire_timeout(NAME, LONG).await });
-        eventually(SOON, || subscribers(&nodes) >= 3).await;
+        eventually(SOON, || listed(&nodes) >= 3).await;
         if end != "cancelled" {
             nodes.each(|node| node.ask::<u64>(&["CLIENT", "KILL", "TYPE", "pubsub"]));
         }

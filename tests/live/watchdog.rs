@@ -13,8 +13,8 @@ use redfence::{DistributedLock, Lease, LockGuard};
 use crate::checker::{extends, library_panics, signed, soak};
 use crate::clock::TestClock;
 use crate::setup::{
-    LONG, NAME, Proxied, SOON, bootstrap, builder, diskless, keys_expired, locks, measured, ms, reach_all,
-    subscribers, timed_without_stalls, warm,
+    LONG, NAME, Proxied, SOON, bootstrap, builder, diskless, keys_expired, listed, locks, measured, ms,
+    reach_all, timed_without_stalls, warm,
 };
 use crate::support::{Cluster, Live, Proxy, Restart, Stopwatch, eventually, live_tests, wait_until};
 
@@ -349,7 +349,7 @@ async fn a_lock_is_not_re_entrant() {
     let guard = held(&ours, LONG).await;
     let end_the_wait = async {
         // A waiter subscribes after it has been refused.
-        eventually(SOON, || subscribers(&nodes) > 0).await;
+        eventually(SOON, || listed(&nodes) > 0).await;
         clock.skip(SOON);
     };
     let (waited, ()) = tokio::join!(ours.acquire_timeout(NAME, SOON), end_the_wait);

@@ -6,7 +6,7 @@ use redis_protocol::resp3::types::BytesFrame;
 
 /// The script of this digest.
 fn script(digest: &str) -> Option<Script> {
-    Script::ALL.into_iter().find(|script| redis::Script::new(script.text()).get_hash() == digest)
+    Script::ALL.into_iter().find(|script| redis::Script::new(script.with_wait_list()).get_hash() == digest)
 }
 
 /// Whether this command is a step of a trace: not a greeting, not a look at the node record.

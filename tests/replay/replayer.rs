@@ -448,7 +448,7 @@ impl Time {
 /// A node that has just been started knows no script; the first use of one would take two messages.
 fn load_scripts(node: &RedisServer) {
     for script in Script::ALL {
-        node.ask::<String>(&["SCRIPT", "LOAD", script.text()]);
+        node.ask::<String>(&["SCRIPT", "LOAD", script.with_wait_list()]);
     }
 }
 

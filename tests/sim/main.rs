@@ -16,6 +16,7 @@ mod swarm;
 mod sweep;
 mod timeline;
 mod trace_export;
+mod waiters;
 mod world;
 
 use std::collections::BTreeMap;

@@ -41,6 +41,7 @@ pub mod recovery;
 pub mod renewal;
 pub mod retry;
 pub mod scripts;
+pub mod semaphore;
 pub mod session;
 pub mod split;
 pub mod symmetry;
@@ -48,6 +49,7 @@ pub mod tally;
 pub mod time;
 pub mod validity;
 pub mod waiting;
+pub mod waitlist;
 
 pub use diagnosis::{Diagnosis, Refusals};
 pub use join::Join;

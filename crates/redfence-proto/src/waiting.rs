@@ -5,9 +5,10 @@
 //! Line      waiters of one process, first come first served: the first alone asks the nodes
 //! Releases  what the nodes publish: news from a quorum wake a waiter
 //! Pauses    a release that nobody heard is found after the longest pause, or when the keys end
-//! Rivals    processes that want the same lock: the more, the further apart they try after a release
-//! GivingWay when in that time one waiter tries
+//! GivingWay a random delay after split votes, for waiters that cannot use the wait list
 //! ```
+//!
+//! The order between processes comes from [`waitlist`](crate::waitlist).
 //!
 //! The host owns the wakers, the subscriptions and the dice.
 
@@ -142,9 +143,11 @@ pub struct Outlook {
 
 /// Other processes that want the same lock: those whose releases were heard lately. Who tries in vain
 /// releases what it got, so all of them are heard.
+#[deprecated(note = "the wait list orders processes; see `waitlist`")]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Rivals(Vec<(u32, Timestamp)>);
 
+#[expect(deprecated, reason = "its own methods")]
 impl Rivals {
     /// In so much time one of them tries after a release. With less, they disturb each other and whoever
     /// has the lock; with more, they wait longer.
@@ -271,6 +274,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(deprecated, reason = "a released type")]
     fn waiters_try_further_apart_the_more_rivals_they_hear() {
         let at = |millis: u64| Timestamp::from_micros(millis * 1_000);
         let mut rivals = Rivals::default();

@@ -23,6 +23,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tokio_util::task::TaskTracker;
 
 use self::driver::{Driver, Failed, Params, Running};
@@ -36,6 +37,7 @@ use crate::lease::{Capabilities, Inspection, Label};
 use crate::proto::mutant::Mutants;
 use crate::proto::queue::{AcquireFailure, Config, Enqueued, Liveness, WaitMode};
 use crate::proto::retry::Backoff;
+use crate::proto::semaphore::{Sighting, Size, Survey, permit_name, queue_name};
 use crate::proto::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
 
 /// Pauses between tries of something that the service did not do. Short: a release that met silence
@@ -172,7 +174,7 @@ impl<S: Service> Queue<S> {
     pub(crate) async fn attempt(&self, wanted: &Wanted, wait: Wait) -> Result<LeaseHandle, AcquireError> {
         let clock = Arc::clone(&self.settings.clock);
         let start = clock.now();
-        let owner = self.settings.entropy.owner();
+        let owner = wanted.owner(self.settings.entropy.as_ref());
         let contender = self.service.contender(&self.queue(&wanted.resource), owner, wanted.ttl);
         let params = Params {
             resource: wanted.resource.clone(),
@@ -227,6 +229,20 @@ impl<S: Service> Queue<S> {
     pub(crate) async fn inspect(&self, resource: &str) -> Report<Result<Inspection, NodeError>> {
         let answer = self.service.inspect(&self.queue(resource)).await;
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.address(), answer }])
+    }
+
+    pub(crate) async fn survey_permits(&self, semaphore: &str, size: Size) -> Survey {
+        let locks = (0..size.get()).map(|index| permit_name(semaphore, index)).chain([queue_name(semaphore)]);
+        let read = |lock: String| async move {
+            let holder = self.service.inspect(&self.queue(&lock)).await?.holder;
+            let taken = |holder: String| Sighting::Taken(holder.parse().ok().and_then(Size::recorded));
+            Ok::<_, NodeError>(holder.map_or(Sighting::Free, taken))
+        };
+        let mut survey = Survey::new(size, Quorum::of(1));
+        if let Ok(sightings) = try_join_all(locks.map(read)).await {
+            survey.note(sightings);
+        }
+        survey
     }
 
     /// The locks that are held, with what is known of them.

@@ -183,6 +183,8 @@ impl Stage {
         let auto = AutoExtend { interval: TTL / 3, max_hold: TTL * 10 };
         let ttl = Ttl::from_duration(TTL).unwrap();
         let wanted = Wanted {
+            precedence: Default::default(),
+            size: None,
             resource: "a".to_owned(),
             ttl,
             extend: extend.then_some(auto),

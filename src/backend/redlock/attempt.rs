@@ -5,22 +5,25 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::cluster::Cluster;
+use super::contention::Contention;
 use super::driver::{Attempt, Failed, Running, Won};
 use super::joins::Joins;
 use crate::backend::Wanted;
+use crate::lease::clock::until;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::lease::{Capabilities, LeaseHandle, Releases};
 use crate::proto::retry::Backoff;
 use crate::proto::scripts::Keys;
 use crate::proto::session::Config;
-use crate::proto::{Diagnosis, Owner, Refusals, Timestamp, Ttl};
+use crate::proto::{Diagnosis, Owner, Refusals, Ttl};
 
 /// The lock on a quorum of Redis nodes.
 #[derive(Debug)]
 pub(crate) struct Redlock {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) joins: Arc<Joins>,
+    pub(crate) contention: Contention,
     releases: Arc<Releases>,
 }
 
@@ -33,12 +36,17 @@ impl Drop for Redlock {
 impl Redlock {
     pub(super) fn of(cluster: Cluster) -> Self {
         let cluster = Arc::new(cluster);
-        Self { joins: Joins::new(Arc::clone(&cluster)), cluster, releases: Arc::default() }
+        Self {
+            joins: Joins::new(Arc::clone(&cluster)),
+            cluster,
+            contention: Contention::default(),
+            releases: Arc::default(),
+        }
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {
         let min_ttl = self.cluster.settings.drift.min_ttl();
-        Capabilities { fair: false, native_token: false, fixed_ttl: false, extend_by_owner: true, min_ttl }
+        Capabilities { fair: true, native_token: false, fixed_ttl: false, extend_by_owner: true, min_ttl }
     }
 
     /// Tries once; again if nodes had to join first, and could do so at once.
@@ -55,7 +63,7 @@ impl Redlock {
         self.releases.have_left(&wanted.resource).await;
         let first = self.cluster.clock().now();
         loop {
-            let (began, owner) = (self.cluster.clock().now(), self.cluster.entropy().owner());
+            let (began, owner) = (self.cluster.clock().now(), wanted.owner(self.cluster.entropy()));
             let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
             note(owner);
             let failed = match self.vote(wanted, owner).await? {
@@ -103,6 +111,7 @@ impl Redlock {
             joins: Arc::clone(&self.joins),
             recorder: self.cluster.settings.recorder.clone(),
             label: wanted.label.clone(),
+            precedence: wanted.precedence.clone(),
             cap: self.cluster.settings.cap,
         };
         let (task, running) = attempt.start();
@@ -117,7 +126,7 @@ impl Redlock {
         let in_time = tokio::select! {
             biased;
             verdict = &mut verdict => Some(verdict),
-            () = self.over(wanted.deadline) => None,
+            () = until(self.cluster.clock(), wanted.deadline) => None,
         };
         let verdict = match in_time {
             Some(verdict) => verdict,
@@ -145,13 +154,6 @@ impl Redlock {
             Err(failed) => numbers.learn_from_rival(keys.slot, failed.best),
         }
         Ok(won.map(|won| won.hold))
-    }
-
-    async fn over(&self, deadline: Option<Timestamp>) {
-        match deadline {
-            Some(at) => self.cluster.clock.sleep(at.since(self.cluster.clock.now())).await,
-            None => std::future::pending().await,
-        }
     }
 
     fn config(&self, wanted: &Wanted) -> Config {

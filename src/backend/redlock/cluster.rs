@@ -8,7 +8,7 @@ use tokio_util::task::TaskTracker;
 
 use super::driver::Failed;
 use super::node::{Common, Node};
-use super::notifications::Subscription;
+use super::notifications::{Change, Subscription};
 use super::recovery::Peek;
 use super::rejoin::Wish;
 use super::wire::Question;
@@ -22,6 +22,7 @@ use crate::proto::message::MAX_NUMBER;
 use crate::proto::mutant::Mutants;
 use crate::proto::recovery::{self, Survey};
 use crate::proto::scripts::Keys;
+use crate::proto::semaphore::{channel_name, parse_permit};
 use crate::proto::session::{AcquireFailure, Mode};
 use crate::proto::{Drift, NodeSet, Owner, Quorum, Request, Ttl};
 
@@ -83,7 +84,11 @@ impl Cluster {
     }
 
     pub(super) fn keys(&self, resource: &str) -> Keys {
-        Keys::new(&self.settings.prefix, resource)
+        let mut keys = Keys::new(&self.settings.prefix, resource);
+        if let Some((semaphore, _)) = parse_permit(resource) {
+            keys.channel = Keys::new(&self.settings.prefix, &channel_name(semaphore)).channel;
+        }
+        keys
     }
 
     /// A random number above zero that a Lua double holds exactly.
@@ -301,14 +306,23 @@ impl Cluster {
 
     /// The notifications of a resource's releases.
     pub(crate) fn subscribe(&self, resource: &str) -> Arc<Subscription> {
-        let channel = self.keys(resource).channel;
-        self.common.notifications.subscribe(&channel, |changes| {
-            for node in self.nodes.iter() {
-                node.changes.lock().unwrap_or_else(PoisonError::into_inner).extend(changes.iter().cloned());
-                let node = Arc::clone(node);
-                self.tasks.spawn(async move { node.follow_changes().await });
-            }
-        })
+        self.subscribe_to(&self.keys(resource).channel)
+    }
+
+    pub(super) fn subscribe_to(&self, channel: &str) -> Arc<Subscription> {
+        self.common.notifications.subscribe(channel, |changes| self.change_subscriptions(changes))
+    }
+
+    pub(super) fn unsubscribe_if_idle(&self, channel: &str) {
+        self.common.notifications.unsubscribe_if_idle(channel, |changes| self.change_subscriptions(changes));
+    }
+
+    fn change_subscriptions(&self, changes: &[Change]) {
+        for node in self.nodes.iter() {
+            node.changes.lock().unwrap_or_else(PoisonError::into_inner).extend(changes.iter().cloned());
+            let node = Arc::clone(node);
+            self.tasks.spawn(async move { node.follow_changes().await });
+        }
     }
 
     /// Waits until nothing is left to clear up.

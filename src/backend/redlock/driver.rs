@@ -25,6 +25,7 @@ use super::joins::Joins;
 use super::labels;
 use super::node::{Asking, Node};
 use super::notifications::ReleaseNotice;
+use super::waitlist::Precedence;
 use super::wire::{Answer, Question};
 use crate::lease::clock::{Clock, SleepFuture};
 use crate::lease::error::ExtendError;
@@ -63,6 +64,7 @@ pub(crate) struct Attempt {
     pub(crate) recorder: Option<Arc<dyn Recorder>>,
     /// Who holds the lock then, for people.
     pub(crate) label: Option<Arc<str>>,
+    pub(crate) precedence: Precedence,
     /// The longest wait of a node that rejoins.
     pub(crate) cap: Ttl,
 }
@@ -105,6 +107,7 @@ impl Attempt {
             open: FuturesUnordered::new(),
             said,
             signs: Signs::default(),
+            ungranted: NodeSet::EMPTY,
             requests: Some(requests),
             decided: Some(decided),
             lease: None,
@@ -148,6 +151,8 @@ struct Driver {
     /// What each node said last.
     said: Vec<NodeAnswer>,
     signs: Signs,
+    /// Nodes that answered the first request without granting it.
+    ungranted: NodeSet,
     /// `None` once the caller has let go.
     requests: Option<mpsc::UnboundedReceiver<Box<Command>>>,
     /// Where the verdict goes, until it is there.
@@ -303,7 +308,7 @@ impl Driver {
                     match effect {
                         Effect::Output(Output::Send { to, round, request }) => {
                             self.begin(round);
-                            let question = self.question(request);
+                            let question = self.question(round, request);
                             to.iter().for_each(|node| self.send(node, round, Arc::clone(&question)));
                         }
                         Effect::Output(Output::Event(event)) => {
@@ -323,13 +328,24 @@ impl Driver {
         self.work.settle();
     }
 
-    fn question(&self, request: Request) -> Arc<Question> {
+    fn question(&self, round: Round, request: Request) -> Arc<Question> {
         let told = ReleaseNotice { best: self.session.best(), process: self.attempt.process };
-        Arc::new(Question::telling(&self.attempt.keys, request, told).for_lease(self.attempt.config.ttl))
+        // A holder that restores its key does not queue.
+        let precedence =
+            if round == Round::Grant { &self.attempt.precedence } else { &Precedence::Unordered };
+        let question = Question::queued_as(&self.attempt.keys, request, told, precedence.clone());
+        Arc::new(question.for_lease(self.attempt.config.ttl))
+    }
+
+    /// A grant removes the winner from that node's wait list. The other nodes must be told.
+    fn leave_lists(&self) {
+        if let (Precedence::Listed(entry), Some(_)) = (&self.attempt.precedence, &self.lease) {
+            entry.leave(self.ungranted);
+        }
     }
 
     fn release_copies(&mut self, nodes: NodeSet) {
-        let question = self.question(Request::Release { owner: self.attempt.owner });
+        let question = self.question(Round::Release, Request::Release { owner: self.attempt.owner });
         for id in nodes.iter() {
             let node = Arc::clone(&self.attempt.nodes[id.index()]);
             self.copies
@@ -437,6 +453,10 @@ impl Driver {
         if round == Round::Release {
             self.leaving = None;
         }
+        if round == Round::Grant && !matches!(answer.reply, Reply::Mine(_)) {
+            self.ungranted.insert(node);
+            self.leave_lists();
+        }
         if self.signs.note(node, answer.reply) {
             self.attempt.joins.call();
         }
@@ -529,6 +549,7 @@ impl Driver {
                 let text = self.attempt.label.as_deref();
                 self.label = text.map(|text| Label::new(text, self.attempt.clock.unix_micros()));
                 self.sign(valid_until);
+                self.leave_lists();
             }
             Event::Failed(reason) => {
                 let (report, elapsed) = (self.report(), elapsed());

@@ -1,4 +1,4 @@
-//! What stands at the nodes for people: who holds a lock, and why one was broken by hand.
+//! What stands at the nodes for people: who holds a lock, who waits for it, and why one was broken by hand.
 //!
 //! No decision depends on it. A node that cannot keep it is left out, and nobody waits for long.
 
@@ -9,9 +9,13 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::Pipeline;
 
 use super::node::Node;
-use crate::lease::{Inspection, Label};
+use crate::lease::{Inspection, Label, Waiter};
 use crate::proto::Owner;
 use crate::proto::scripts::{Keys, RESERVED};
+use crate::proto::waitlist::scripts::SHOW;
+
+/// How much of a wait list is shown.
+const MAX_WAITERS: usize = 1_000;
 
 /// How long a broken lock is remembered.
 const REMEMBERED: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -59,6 +63,21 @@ pub(super) async fn read(node: &Node, keys: &Keys, seen: &mut Inspection) {
         }
         Err(error) => tracing::debug!(node = %node.address, %error, "no labels"),
     }
+}
+
+/// The waiters that this node lists, in order.
+pub(super) async fn waiters(node: &Node, keys: &Keys) -> Vec<Waiter> {
+    let mut question = redis::pipe();
+    question.cmd("EVAL").arg(SHOW).arg(1).arg(&keys.lock).arg(MAX_WAITERS);
+    let (listed,): (Vec<(String, u64)>,) = node.query(&question).await.unwrap_or_else(|error| {
+        tracing::debug!(node = %node.address, %error, "no wait list");
+        Default::default()
+    });
+    let waiter = |(member, ticket): (String, u64)| {
+        let [client, serial, _, label] = member.splitn(4, ' ').collect::<Vec<_>>()[..] else { return None };
+        Some(Waiter { id: format!("{client}-{serial}"), ticket, label: Label::read(label)? })
+    };
+    listed.into_iter().filter_map(waiter).collect()
 }
 
 fn set(key: &str, label: &Label, life: Duration) -> Pipeline {

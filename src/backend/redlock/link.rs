@@ -220,7 +220,7 @@ impl Link {
         let (id, common) = (self.id, Arc::clone(&self.common));
         let hear = move |push: PushInfo| match push.kind {
             PushKind::Disconnection => common.notifications.deaf(id),
-            _ => common.notifications.notify(id, &push, &common.numbers, common.clock.now()),
+            _ => common.notifications.notify(id, &push, &common.numbers),
         };
         let (clock, stall) = (Arc::clone(&self.common.clock), self.common.limits.stall);
         let (connection, pump) = Connection::new(stream, clock, stall, hear);

@@ -88,7 +88,13 @@ fn escaped(prefix: &str) -> String {
 pub(super) async fn evict(node: &Node, keys: &Keys, owners: &[String]) {
     for owner in owners {
         let mut release = owner.parse().map_or_else(|_| redis::pipe(), |owner| record_end(owner, BROKEN));
-        release.cmd("EVAL").arg(Script::Release.text()).arg(1).arg(&keys.lock).arg(owner).arg(&keys.channel);
+        release
+            .cmd("EVAL")
+            .arg(Script::Release.with_wait_list())
+            .arg(1)
+            .arg(&keys.lock)
+            .arg(owner)
+            .arg(&keys.channel);
         if let Err(error) = node.query::<redis::Value>(&release).await {
             tracing::warn!(node = %node.address, %error, "the lock was not broken here");
         }

@@ -6,12 +6,14 @@
 //! asks the nodes; on top of it, `joins` brings back nodes that do not vote, and `attempt` makes
 //! attempts. `labels` and `listing` are for people who look at locks; `skew` measures the clocks of
 //! the nodes. `rejoin` runs the recovery machine for `joins`, with the node commands in `recovery`.
-//! `try_once` retries split votes. `portable` continues leases by their owner value.
+//! `try_once` retries split votes. `portable` continues leases by their owner value. `waitlist` queues a
+//! waiter on the nodes, with `mailboxes` and `contention`. `permits` reads a semaphore.
 
 mod attempt;
 mod build;
 mod cluster;
 mod connection;
+mod contention;
 mod dialer;
 mod driver;
 mod extensions;
@@ -19,9 +21,12 @@ mod joins;
 mod labels;
 mod link;
 mod listing;
+mod loadable;
+mod mailboxes;
 mod node;
 mod notifications;
 mod numbers;
+mod permits;
 mod portable;
 mod recovery;
 mod rejoin;
@@ -29,6 +34,7 @@ mod restoration;
 #[cfg(feature = "metrics")]
 mod skew;
 mod try_once;
+mod waitlist;
 mod wire;
 
 pub(crate) use attempt::Redlock;
@@ -36,3 +42,4 @@ pub use dialer::{ByteStream, ConnectFuture, Connector};
 pub(crate) use notifications::Subscription;
 pub use rejoin::JoinStep;
 pub(crate) use rejoin::Wish;
+pub(crate) use waitlist::{Precedence, Queued, Turn};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join;
 use redis::{FromRedisValue, Pipeline, RedisError};
 use tokio::sync::Mutex;
 use tracing::{Instrument, Span};
@@ -98,6 +99,8 @@ pub(crate) struct Node {
     pub(super) changes: std::sync::Mutex<VecDeque<Change>>,
     /// Held while changes are carried out.
     changing: Mutex<()>,
+    /// The connection on which this client's own channel is subscribed.
+    listening: AtomicU64,
     #[cfg(feature = "metrics")]
     skew: super::skew::Skew,
 }
@@ -188,6 +191,7 @@ impl Node {
             extensions: Extensions::default(),
             changes: std::sync::Mutex::default(),
             changing: Mutex::default(),
+            listening: AtomicU64::new(0),
             #[cfg(feature = "metrics")]
             skew: super::skew::Skew::default(),
         }
@@ -365,7 +369,8 @@ impl Node {
         };
         let mut seen = self.link.with_connection(looking).await?;
         if let Ok(seen) = &mut seen {
-            labels::read(self, keys, seen).await;
+            let ((), waiters) = join(labels::read(self, keys, seen), labels::waiters(self, keys)).await;
+            seen.waiters = waiters;
         }
         Ok((peek, seen))
     }
@@ -470,6 +475,20 @@ impl Node {
             self.common.highest.fetch_max(high, Ordering::Relaxed);
         }
         *known = objection;
+    }
+
+    /// Subscribes to this client's own channel, once for each connection.
+    pub(super) async fn listen(
+        &self,
+        connection: &Connection,
+        generation: u64,
+        channel: &str,
+    ) -> Result<(), RedisError> {
+        if self.listening.load(Ordering::Relaxed) != generation {
+            connection.subscribe(&[channel.to_owned()]).await?;
+            self.listening.fetch_max(generation, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Carries out what was decided about the channels to hear, one change after the other: an

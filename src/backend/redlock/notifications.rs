@@ -7,15 +7,16 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
 use tokio::sync::Notify;
 
+use super::mailboxes::Mailboxes;
 use super::numbers::Numbers;
 use crate::proto::scripts::Slot;
-use crate::proto::waiting::{Releases, Rivals, Snapshot};
-use crate::proto::{NodeId, Owner, Quorum, Timestamp};
+use crate::proto::waiting::{Releases, Snapshot};
+use crate::proto::waitlist::scripts::CHANNEL_PREFIX;
+use crate::proto::{NodeId, Owner, Quorum};
 
 /// Subscriptions without a waiter that are kept: subscribing for every wait would cost more than it
 /// saves.
@@ -24,9 +25,10 @@ const MAX_IDLE: usize = 64;
 /// All subscriptions of one lock, by channel.
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
-    /// How rivals tell this process from others.
+    /// Clients of earlier releases count their rivals by this number.
     process: OnceLock<u32>,
     by_channel: Mutex<HashMap<String, Arc<Subscription>>>,
+    pub(super) mailboxes: Mailboxes,
 }
 
 /// The releases of one resource, as the nodes publish them.
@@ -34,7 +36,6 @@ pub(crate) struct Notifications {
 pub(crate) struct Subscription {
     releases: Mutex<Releases>,
     changed: Notify,
-    rivals: Mutex<Rivals>,
 }
 
 /// What the nodes must be asked.
@@ -59,7 +60,7 @@ impl fmt::Display for ReleaseNotice {
 }
 
 impl ReleaseNotice {
-    fn read(text: &str) -> Option<Self> {
+    pub(super) fn read(text: &str) -> Option<Self> {
         let (best, process) = text.split_once(' ')?;
         Some(Self { best: best.parse().ok()?, process: process.parse().ok()? })
     }
@@ -92,6 +93,16 @@ impl Notifications {
         subscription
     }
 
+    /// Ends a subscription that no waiter uses. A busy lock would otherwise tell every release to every
+    /// client that ever subscribed.
+    pub(crate) fn unsubscribe_if_idle(&self, channel: &str, decided: impl FnOnce(&[Change])) {
+        let mut by_channel = self.by_channel.lock().unwrap_or_else(PoisonError::into_inner);
+        if by_channel.get(channel).is_some_and(|subscription| Arc::strong_count(subscription) == 1) {
+            by_channel.remove(channel);
+            decided(&[Change::Unsubscribe(vec![channel.to_owned()])]);
+        }
+    }
+
     pub(crate) fn channels(&self) -> Vec<String> {
         self.by_channel.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
     }
@@ -110,16 +121,21 @@ impl Notifications {
         for subscription in by_channel.values() {
             subscription.releases().deaf(node);
         }
+        self.mailboxes.disconnected();
     }
 
     /// Takes a message from a node's connection.
-    pub(super) fn notify(&self, node: NodeId, push: &PushInfo, numbers: &Numbers, now: Timestamp) {
+    pub(super) fn notify(&self, node: NodeId, push: &PushInfo, numbers: &Numbers) {
         let text = |value: &Value| match value {
             Value::BulkString(bytes) => String::from_utf8(bytes.clone()).ok(),
             _ => None,
         };
         let (PushKind::Message, [channel, told]) = (&push.kind, push.data.as_slice()) else { return };
         let Some(channel) = text(channel) else { return };
+        if channel.starts_with(CHANNEL_PREFIX) {
+            text(told).and_then(|message| self.mailboxes.deliver(node, &message, numbers));
+            return;
+        }
         // Other clients say something else, or nothing.
         let told = text(told).and_then(|told| ReleaseNotice::read(&told));
         if let (Some(slot), Some(told)) = (Slot::of_channel(&channel), told) {
@@ -129,9 +145,6 @@ impl Notifications {
         let subscription = by_channel.get(&channel).cloned();
         drop(by_channel);
         if let Some(subscription) = subscription {
-            if let Some(told) = told.filter(|told| self.process.get() != Some(&told.process)) {
-                subscription.rivals().hear(told.process, now);
-            }
             subscription.notify(node);
         }
     }
@@ -145,15 +158,6 @@ impl Subscription {
     fn notify(&self, node: NodeId) {
         self.releases().publish(node);
         self.changed.notify_waiters();
-    }
-
-    fn rivals(&self) -> MutexGuard<'_, Rivals> {
-        self.rivals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// In how much time all who want the lock try after a release.
-    pub(crate) fn spread(&self, now: Timestamp) -> Duration {
-        self.rivals().spread(now)
     }
 
     /// Whether a quorum of nodes tells every release.

@@ -1,19 +1,21 @@
 //! One request as a Redis command, and one answer as a reply.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use redis::{Cmd, ErrorKind, RedisError, ServerErrorKind, Value};
 
 use super::connection::Connection;
+use super::loadable::{Loadable, is_unknown_script};
 use super::notifications::ReleaseNotice;
+use super::waitlist::Precedence;
 use crate::lease::Inspection;
 use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::message::{Record, Terms};
 use crate::proto::scripts::{Keys, NODE_RECORD, PEEK, Script};
 use crate::proto::tally::MAX_NODES;
-use crate::proto::{NodeId, Reply, Request, Stand, Ttl};
+use crate::proto::{NodeId, Reply, Request, Stand, Ttl, waitlist};
 
 /// What a node answered: for the state machine, and for people.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,11 +50,12 @@ pub(crate) struct Question {
     queued: [AtomicU64; MAX_NODES],
     request: Request,
     told: ReleaseNotice,
+    precedence: Precedence,
     keys: Arc<Keys>,
     /// As it is written.
     command: Vec<u8>,
     /// The script behind an EVALSHA.
-    script: Option<Script>,
+    script: Option<&'static Loadable>,
     /// What is asked in the same message.
     others: Vec<Other>,
     /// The TTL of the lease that it asks for or relies on.
@@ -80,11 +83,23 @@ impl Question {
 
     /// A release tells this to whoever waits.
     pub(super) fn telling(keys: &Arc<Keys>, request: Request, told: ReleaseNotice) -> Self {
-        let script = script(&request);
+        Self::queued_as(keys, request, told, Precedence::Unordered)
+    }
+
+    /// The same, for a request that may have to wait for its turn.
+    pub(super) fn queued_as(
+        keys: &Arc<Keys>,
+        request: Request,
+        told: ReleaseNotice,
+        precedence: Precedence,
+    ) -> Self {
+        let (script, entry) = (script(&request, &precedence), precedence.argument());
         let command = match script {
             // Rare: no digest is tried.
-            Some(Script::Join) => call("EVAL", Script::Join.text(), keys, &request, told),
-            Some(script) => call("EVALSHA", digest(script), keys, &request, told),
+            Some(script) if request.owner().is_none() => {
+                call("EVAL", script.text, keys, &request, told, entry)
+            }
+            Some(script) => call("EVALSHA", script.digest(), keys, &request, told, entry),
             None => set(keys, &request),
         };
         let command = command.get_packed_command();
@@ -92,6 +107,7 @@ impl Question {
             queued: Default::default(),
             request,
             told,
+            precedence,
             keys: Arc::clone(keys),
             command,
             script,
@@ -110,6 +126,7 @@ impl Question {
             queued: Default::default(),
             request: self.request,
             told: self.told,
+            precedence: self.precedence.clone(),
             keys: Arc::clone(&self.keys),
             command: self.command.clone(),
             script: self.script,
@@ -280,8 +297,14 @@ impl Question {
             // The first copy has set the key: what is left to ask is where the node stands.
             Request::Acquire { owner, .. } => {
                 let confirm = Request::Confirm { owner, number: 0 };
-                let command =
-                    call("EVAL", Script::Confirm.text(), &self.keys, &confirm, ReleaseNotice::default());
+                let command = call(
+                    "EVAL",
+                    Script::Confirm.text(),
+                    &self.keys,
+                    &confirm,
+                    ReleaseNotice::default(),
+                    None,
+                );
                 Ok(understand(&confirm, &send(connection, &command).await?))
             }
             Request::AcquireClassic { owner, .. }
@@ -307,7 +330,8 @@ impl Question {
                 if self.is_for_a_lock() {
                     greet(connection, Ttl::MIN).await?.map_err(refusal)?;
                 }
-                let command = call("EVAL", script.text(), &self.keys, &self.request, self.told);
+                let entry = self.precedence.argument();
+                let command = call("EVAL", script.text, &self.keys, &self.request, self.told, entry);
                 send(connection, &command).await
             }
             (answer, _) => answer,
@@ -381,20 +405,28 @@ pub(crate) async fn inspect(
     }))
 }
 
-/// The script that a request runs; classic Redlock sets its key with a plain command.
-const fn script(request: &Request) -> Option<Script> {
+/// The script that a request runs. Classic Redlock sets its key with a plain command, unless it has waited.
+fn script(request: &Request, precedence: &Precedence) -> Option<&'static Loadable> {
+    static ACQUIRE_CLASSIC: Loadable = Loadable::new(waitlist::scripts::ACQUIRE_CLASSIC);
+    static ACQUIRE: Loadable = Loadable::new(Script::Acquire.with_wait_list());
+    static CONFIRM: Loadable = Loadable::new(Script::Confirm.text());
+    static EXTEND: Loadable = Loadable::new(Script::Extend.text());
+    static RELEASE: Loadable = Loadable::new(Script::Release.with_wait_list());
+    static JOIN: Loadable = Loadable::new(Script::Join.text());
     match request {
-        Request::AcquireClassic { .. } => None,
-        Request::Acquire { .. } => Some(Script::Acquire),
-        Request::Confirm { .. } => Some(Script::Confirm),
-        Request::Extend { .. } => Some(Script::Extend),
-        Request::Release { .. } => Some(Script::Release),
+        Request::AcquireClassic { .. } => {
+            matches!(precedence, Precedence::Listed(_)).then_some(&ACQUIRE_CLASSIC)
+        }
+        Request::Acquire { .. } => Some(&ACQUIRE),
+        Request::Confirm { .. } => Some(&CONFIRM),
+        Request::Extend { .. } => Some(&EXTEND),
+        Request::Release { .. } => Some(&RELEASE),
         Request::Greet { .. }
         | Request::Claim { .. }
         | Request::Begin { .. }
         | Request::Raise { .. }
         | Request::Admit { .. }
-        | Request::Forget { .. } => Some(Script::Join),
+        | Request::Forget { .. } => Some(&JOIN),
     }
 }
 
@@ -408,7 +440,14 @@ fn set(keys: &Keys, request: &Request) -> Cmd {
     cmd
 }
 
-fn call(name: &str, script: &str, keys: &Keys, request: &Request, told: ReleaseNotice) -> Cmd {
+fn call(
+    name: &str,
+    script: &str,
+    keys: &Keys,
+    request: &Request,
+    told: ReleaseNotice,
+    entry: Option<&str>,
+) -> Cmd {
     let mut cmd = Cmd::with_capacity(16, 256 + script.len());
     cmd.arg(name).arg(script);
     match request {
@@ -420,13 +459,14 @@ fn call(name: &str, script: &str, keys: &Keys, request: &Request, told: ReleaseN
     };
     match *request {
         Request::Acquire { owner, ttl, hint } => {
-            cmd.arg(owner.to_string()).arg(ttl.as_millis()).arg(keys.slot.to_string()).arg(hint)
+            cmd.arg(owner.to_string()).arg(ttl.as_millis()).arg(keys.slot.to_string()).arg(hint).arg(entry)
         }
         Request::Confirm { owner, number } => {
             cmd.arg(owner.to_string()).arg(number).arg(keys.slot.to_string())
         }
-        Request::Extend { owner, ttl } | Request::AcquireClassic { owner, ttl } => {
-            cmd.arg(owner.to_string()).arg(ttl.as_millis())
+        Request::Extend { owner, ttl } => cmd.arg(owner.to_string()).arg(ttl.as_millis()),
+        Request::AcquireClassic { owner, ttl } => {
+            cmd.arg(owner.to_string()).arg(ttl.as_millis()).arg("").arg("").arg(entry)
         }
         Request::Release { owner } => cmd.arg(owner.to_string()).arg(&keys.channel).arg(told.to_string()),
         Request::Greet { longest } => cmd.arg(longest.as_millis()),
@@ -451,15 +491,6 @@ async fn send(connection: &mut Connection, cmd: &Cmd) -> Result<Value, RedisErro
     connection.ask(&cmd.get_packed_command()).await?.extract_error()
 }
 
-fn digest(script: Script) -> &'static str {
-    static DIGESTS: OnceLock<Vec<(Script, String)>> = OnceLock::new();
-    let digests = DIGESTS.get_or_init(|| {
-        let digest = |script: Script| (script, redis::Script::new(script.text()).get_hash().to_owned());
-        Script::ALL.map(digest).to_vec()
-    });
-    digests.iter().find(|(known, _)| *known == script).map_or("", |(_, digest)| digest)
-}
-
 /// Classic SET NX tells only "no". The reasons that waiting cannot cure are worth one more
 /// question.
 async fn why_taken(connection: &mut Connection, keys: &Keys) -> Result<Answer, RedisError> {
@@ -472,10 +503,6 @@ async fn why_taken(connection: &mut Connection, keys: &Keys) -> Result<Answer, R
         ("string" | "none", left) => taken(0, left),
         (other, _) => not_a_lock(&format!("it holds a {other}")),
     })
-}
-
-fn is_unknown_script(error: &RedisError) -> bool {
-    error.kind() == ErrorKind::Server(ServerErrorKind::NoScript)
 }
 
 /// By the text as well: inside a script, Redis 6 puts another code in front.
@@ -531,7 +558,10 @@ fn read(request: &Request, value: &Value) -> Option<Answer> {
     let (reply, answer) = match request {
         Request::AcquireClassic { .. } => match value {
             Value::Okay => return Some(granted(Stand::CLASSIC)),
-            _ => return None,
+            _ => match array(value)? {
+                [Value::Int(0), _, Value::Int(left), _] => return Some(taken(0, *left)),
+                _ => return None,
+            },
         },
         Request::Acquire { .. } | Request::Confirm { .. } if matches!(value, Value::BulkString(_)) => {
             let (number, epoch) = text(value)?.split_once(' ')?;

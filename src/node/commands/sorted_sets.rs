@@ -1,4 +1,4 @@
-//! Sorted sets whose scores are all 0, which the Redis store uses as ordered indexes.
+//! Sorted sets with whole scores: the indexes of the Redis store, and wait lists.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -6,16 +6,17 @@ use bytes::Bytes;
 
 use super::Call;
 use crate::node::reply::{Fault, Reply};
+use crate::proto::message::MAX_NUMBER;
 
 pub(super) fn zadd(call: &mut Call<'_>) -> Result<Reply, Fault> {
     let args = call.args;
     let (pairs, []) = args[2..].as_chunks::<2>() else { return Err(Fault::SYNTAX) };
-    if pairs.iter().any(|[score, _]| score != "0") {
-        return Err(Fault::new("ERR this node supports only the score 0"));
-    }
+    let score = |word: &Bytes| u64::try_from(super::integer(word)?).ok().filter(|score| *score <= MAX_NUMBER);
+    let scores: Option<Vec<_>> = pairs.iter().map(|[word, _]| score(word)).collect();
+    let scores = scores.ok_or(Fault::new("ERR this node supports only whole scores from 0 to 2^53 - 1"))?;
     let mut added = 0;
-    for [_, member] in pairs {
-        added += i64::from(call.space().set_member(&args[1], member, true)?);
+    for ([_, member], score) in pairs.iter().zip(scores) {
+        added += i64::from(call.space().set_score(&args[1], member, Some(score))?.is_none());
     }
     Ok(Reply::Int(added))
 }
@@ -24,9 +25,34 @@ pub(super) fn zrem(call: &mut Call<'_>) -> Result<Reply, Fault> {
     let args = call.args;
     let mut removed = 0;
     for member in &args[2..] {
-        removed += i64::from(call.space().set_member(&args[1], member, false)?);
+        removed += i64::from(call.space().set_score(&args[1], member, None)?.is_some());
     }
     Ok(Reply::Int(removed))
+}
+
+/// Scores are listed as in RESP2, which is how scripts see them.
+pub(super) fn zrange(call: &mut Call<'_>) -> Result<Reply, Fault> {
+    let with_scores = match call.args.len() {
+        4 => false,
+        5 if call.word(4) == "withscores" => true,
+        _ => return Err(Fault::SYNTAX),
+    };
+    let (start, stop) = (call.integer(2)?, call.integer(3)?);
+    let members = call.state.space.sorted_set(&call.args[1])?;
+    let len = members.map_or(0, |members| members.len() as i64);
+    let [start, stop] = [start, stop].map(|index| if index < 0 { index + len } else { index });
+    let [start, end] = [start, stop.saturating_add(1)].map(|index| index.clamp(0, len) as usize);
+    let mut replies = Vec::new();
+    for (score, member) in members.into_iter().flat_map(|members| members.iter()).take(end).skip(start) {
+        replies.push(Reply::Bulk(member.clone()));
+        replies.extend(with_scores.then(|| Reply::bulk(score.to_string())));
+    }
+    Ok(Reply::Array(replies))
+}
+
+pub(super) fn zrank(call: &mut Call<'_>) -> Result<Reply, Fault> {
+    let rank = call.state.space.sorted_set(&call.args[1])?.and_then(|members| members.rank(&call.args[2]));
+    Ok(rank.map_or(Reply::Null, Reply::count))
 }
 
 pub(super) fn zlexcount(call: &mut Call<'_>) -> Result<Reply, Fault> {
@@ -47,7 +73,7 @@ fn range<'a>(call: &'a Call<'_>) -> Result<impl Iterator<Item = &'a Bytes> + use
     let (min, max) = (&call.args[2], &call.args[3]);
     let (from, to) = ((bound(min)?, Bound::Unbounded), (Bound::Unbounded, bound(max)?));
     let members = call.state.space.sorted_set(&call.args[1])?.filter(|_| min != "+" && max != "-");
-    let members = members.map(|members| members.range::<Bytes, _>(from)).unwrap_or_default();
+    let members = members.map(|members| members.by_member(from)).into_iter().flatten();
     Ok(members.take_while(move |member| to.contains(*member)))
 }
 

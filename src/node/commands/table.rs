@@ -57,8 +57,16 @@ pub(super) const TABLE: &[Command] = &[
     row("hexists", 3, hashes::hexists, &[Store], "check the index of a store"),
     row("hdel", -3, hashes::hdel, &[Scripts, Store, Log], "end the vote of a node, remove a value"),
     row("hincrby", 4, hashes::hincrby, &[Store], "count the versions of a value"),
-    row("zadd", -4, sorted_sets::zadd, &[Store, Log], "index a key (score 0 only)"),
-    row("zrem", -3, sorted_sets::zrem, &[Store, Log], "remove a key from an index"),
+    row(
+        "zadd",
+        -4,
+        sorted_sets::zadd,
+        &[Scripts, Store, Log],
+        "list a waiter, index a key (whole scores only)",
+    ),
+    row("zrem", -3, sorted_sets::zrem, &[Scripts, Store, Log], "remove a waiter, or a key from an index"),
+    row("zrange", -4, sorted_sets::zrange, &[Scripts], "read a wait list"),
+    row("zrank", 3, sorted_sets::zrank, &[Scripts], "find a waiter's position"),
     row("zrangebylex", -4, sorted_sets::zrangebylex, &[Store], "list a page of keys"),
     row("zlexcount", 4, sorted_sets::zlexcount, &[Store], "count keys"),
     row("publish", 3, pubsub::publish, &[Scripts], "announce a release"),
@@ -94,6 +102,7 @@ mod tests {
     use super::*;
     use crate::node::keyspace::Keyspace;
     use crate::proto::scripts::Script;
+    use crate::proto::waitlist::scripts::{SHOW, WAIT};
 
     /// The scripts of the store. Text only: this room imports no other.
     const STORE: [&str; 6] = [
@@ -152,7 +161,8 @@ mod tests {
 
     #[test]
     fn the_scripts_of_the_lock_call_what_the_table_says() {
-        let called: BTreeSet<_> = Script::ALL.into_iter().flat_map(|script| called(script.text())).collect();
+        let scripts = Script::ALL.map(Script::with_wait_list).into_iter().chain([WAIT, SHOW]);
+        let called: BTreeSet<_> = scripts.flat_map(called).collect();
         assert_eq!(called, needed_by(Scripts));
     }
 
@@ -170,8 +180,8 @@ mod tests {
         space.end_at(b"k", 20);
         space.put_field(b"h", b"f", b"1").unwrap();
         space.remove_field(b"h", b"f").unwrap();
-        space.set_member(b"z", b"m", true).unwrap();
-        space.set_member(b"z", b"m", false).unwrap();
+        space.set_score(b"z", b"m", Some(0)).unwrap();
+        space.set_score(b"z", b"m", None).unwrap();
         space.remove(b"k");
         space.clear();
         let effects = space.take_effects();

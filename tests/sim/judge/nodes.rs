@@ -18,7 +18,7 @@ use super::Findings;
 use super::votes::{self, Joins};
 use crate::world::Host;
 use crate::world::World;
-use crate::world::capture::Served;
+use crate::world::capture::{Served, is_deferral};
 use crate::world::log::{Entry, What};
 use crate::world::resp::Frame;
 
@@ -56,6 +56,7 @@ struct Node {
 enum Expected {
     Exactly(Frame),
     AnError,
+    Deferral,
 }
 
 /// All nodes, as the reference has them after the entries seen.
@@ -149,7 +150,7 @@ impl Node {
         findings: &mut Findings,
     ) -> Option<(NodeState, NodeState, Reply)> {
         self.pass_to(served.millis);
-        let script = script(served.request);
+        let script = (!served.plain).then(|| script(served.request));
         let known = script.is_none_or(|script| self.scripts.contains(script));
         if served.by_digest && !known {
             findings.marks.insert(redfence_testing::marks::Mark::ScriptUnknown);
@@ -157,6 +158,16 @@ impl Node {
             return None;
         }
         self.scripts.extend(script);
+        // A wait list may only refuse a lock that would have been granted.
+        let acquires = match served.request {
+            Request::Acquire { .. } => self.data.record.epoch.is_some(),
+            request => matches!(request, Request::AcquireClassic { .. }),
+        };
+        let free = self.data.kept.get(&served.resource).is_none_or(|kept| kept.lock.is_none());
+        if served.deferred && acquires && free {
+            self.expected.insert(served.number, Expected::Deferral);
+            return None;
+        }
         let (before, after, reply) = self.execute(served, mutants, findings);
         let expected = match reply {
             Ok(reply) => Expected::Exactly(spell(served.request, reply, &before)),
@@ -212,6 +223,7 @@ impl Node {
         let fits = match &expected {
             Some(Expected::Exactly(frame)) => *frame == without_life(answer),
             Some(Expected::AnError) => matches!(answer, Frame::Error(_)),
+            Some(Expected::Deferral) => is_deferral(answer),
             None => false,
         };
         if fits {
@@ -224,16 +236,16 @@ impl Node {
     }
 }
 
-/// Which script runs; a plain command needs none.
-fn script(request: Request) -> Option<&'static str> {
-    Some(match request {
-        Request::AcquireClassic { .. } => return None,
+/// Which script runs.
+fn script(request: Request) -> &'static str {
+    match request {
+        Request::AcquireClassic { .. } => "classic",
         Request::Acquire { .. } => "acquire",
         Request::Confirm { .. } => "confirm",
         Request::Extend { .. } => "extend",
         Request::Release { .. } => "release",
         _ => "join",
-    })
+    }
 }
 
 fn int(number: u64) -> Frame {

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 
 use redfence_proto::message::Terms;
 use redfence_proto::scripts::Script;
+use redfence_proto::waitlist::scripts::ACQUIRE_CLASSIC;
 use redfence_proto::{Owner, Request, Ttl};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -29,6 +30,10 @@ pub(crate) struct Served {
     pub(crate) request: Request,
     /// By the digest of its script, which the node may not know.
     pub(crate) by_digest: bool,
+    /// It is a plain command, and no script.
+    pub(crate) plain: bool,
+    /// The node refused it because of its wait list, which the reference of one node does not have.
+    pub(crate) deferred: bool,
     /// `None`: it is not yet answered; a later entry of the same number has the answer.
     pub(crate) answer: Option<Frame>,
     /// Names the request among all of its node.
@@ -54,16 +59,31 @@ impl fmt::Display for Served {
 }
 
 static SCRIPTS: LazyLock<BTreeMap<String, Script>> = LazyLock::new(|| {
-    let digest = |script: Script| redis::Script::new(script.text()).get_hash().to_owned();
+    let digest = |script: Script| redis::Script::new(script.with_wait_list()).get_hash().to_owned();
     Script::ALL.into_iter().map(|script| (digest(script), script)).collect()
 });
+
+static CLASSIC: LazyLock<String> =
+    LazyLock::new(|| redis::Script::new(ACQUIRE_CLASSIC).get_hash().to_owned());
+
+/// Whether this is how a wait list refuses a request.
+pub(crate) fn is_deferral(answer: &Frame) -> bool {
+    matches!(answer, Frame::Array(parts) if matches!(parts[..], [Frame::Int(0), Frame::Int(0), Frame::Int(0..), Frame::Int(0)]))
+}
 
 /// The request behind the words of a command, and its lock key; `None` if it is none of ours.
 fn request(words: &[String]) -> Option<(String, Request)> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let number = |word: &str| word.parse::<u64>().ok();
     let ttl = |word: &str| word.parse().ok().and_then(Ttl::from_millis);
-    if let ["SET", key, owner, "NX", "PX", life] = words[..] {
+    let classic = match words[..] {
+        ["SET", key, owner, "NX", "PX", life] => Some((key, owner, life)),
+        [_, script, "1", key, owner, life, ..] if script == *CLASSIC || script == ACQUIRE_CLASSIC => {
+            Some((key, owner, life))
+        }
+        _ => None,
+    };
+    if let Some((key, owner, life)) = classic {
         return Some((
             key.to_owned(),
             Request::AcquireClassic { owner: owner.parse().ok()?, ttl: ttl(life)? },
@@ -72,7 +92,7 @@ fn request(words: &[String]) -> Option<(String, Request)> {
     let (script, keys, argv) = match words[..] {
         ["EVALSHA", digest, keys, ref rest @ ..] => (*SCRIPTS.get(digest)?, keys, rest),
         ["EVAL", text, keys, ref rest @ ..] => {
-            (Script::ALL.into_iter().find(|script| script.text() == text)?, keys, rest)
+            (Script::ALL.into_iter().find(|script| script.with_wait_list() == text)?, keys, rest)
         }
         _ => return None,
     };
@@ -82,7 +102,7 @@ fn request(words: &[String]) -> Option<(String, Request)> {
         _ => (*keys.first()?).to_owned(),
     };
     let request = match (script, argv) {
-        (Script::Acquire, &[owner, life, _, hint]) => {
+        (Script::Acquire, &[owner, life, _, hint, ..]) => {
             Request::Acquire { owner: owner.parse().ok()?, ttl: ttl(life)?, hint: number(hint)? }
         }
         (Script::Confirm, &[owner, to, _]) => {
@@ -218,6 +238,8 @@ impl<S> Capture<S> {
                 resource,
                 request,
                 by_digest: words[0] == "EVALSHA",
+                plain: words[0] == "SET",
+                deferred: false,
                 answer: None,
                 number: (self.connection, self.seen),
                 from: self.from,
@@ -230,6 +252,17 @@ impl<S> Capture<S> {
                 },
             );
             self.open.push_back(served);
+        }
+    }
+
+    /// Notes the deferrals among answers that the node offers, even if they are never delivered.
+    fn offered(&self, bytes: &[u8]) {
+        let answers =
+            Frames::default().feed(bytes).into_iter().filter(|frame| !matches!(frame, Frame::Push(_)));
+        for (answer, served) in answers.zip(&self.open) {
+            if let Some(served) = served.as_ref().filter(|_| is_deferral(&answer)) {
+                self.tap.log.defer(self.tap.node, served.number);
+            }
         }
     }
 
@@ -274,6 +307,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Capture<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for Capture<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
         let this = self.get_mut();
+        if buf.windows(12).any(|bytes| bytes == b"*4\r\n:0\r\n:0\r\n") {
+            this.offered(buf);
+        }
         let muffled = this.tap.muffle.get();
         if muffled.is_none() && this.late.is_empty() {
             let polled = Pin::new(&mut this.stream).poll_write(cx, buf);

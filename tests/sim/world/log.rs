@@ -105,6 +105,18 @@ impl Log {
         Self { time: time.clone(), inner: Arc::new(Mutex::new(inner)) }
     }
 
+    /// Marks a request that a node has read as refused by its wait list.
+    pub(crate) fn defer(&self, node: Host, number: (u64, u64)) {
+        for entry in self.inner().entries.iter_mut().rev().filter(|entry| entry.host == node) {
+            if let What::Served(served) = &mut entry.what
+                && served.number == number
+            {
+                served.deferred = true;
+                return;
+            }
+        }
+    }
+
     fn inner(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

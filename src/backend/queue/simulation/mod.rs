@@ -197,6 +197,8 @@ async fn try_update<const SESSIONS: bool>(
         (wait, rng.bool(), dawdles, holds, rng.u8(0..8))
     });
     let wanted = Wanted {
+        precedence: Default::default(),
+        size: None,
         resource: "a".to_owned(),
         ttl: Ttl::from_duration(ttl).expect("a TTL"),
         extend: extends.then_some(AutoExtend { interval: ttl / 3, max_hold: ttl * 3 }),

@@ -1,0 +1,213 @@
+//! A semaphore made of ordinary locks (`R18`).
+//!
+//! Counting holders on each node is unsound: clients that reach different majorities can each see a free
+//! place. So each permit is a lock of its own, and at most one client holds it. One more lock, the queue,
+//! orders the waiters: only its holder waits for a permit.
+//!
+//! A client reads all of these locks in one round, and [`Survey`] says what to do. That is advice, since
+//! only acquiring a permit's lock admits a client.
+
+use crate::{Owner, Quorum};
+
+const PERMIT: &str = "/permit-";
+const QUEUE: &str = "queue";
+
+/// The bits of an owner value that record the semaphore's size.
+const SIZE_BITS: u128 = Size::MAX as u128 - 1;
+
+/// The number of permits: 1 to [`Size::MAX`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Size(u32);
+
+impl Size {
+    /// The largest number of permits.
+    pub const MAX: u32 = 1024;
+
+    /// `None` if `permits` is out of range.
+    pub const fn new(permits: u32) -> Option<Self> {
+        if permits >= 1 && permits <= Self::MAX { Some(Self(permits)) } else { None }
+    }
+
+    /// The number of permits.
+    pub const fn get(self) -> u32 {
+        self.0
+    }
+
+    /// Records this size in an owner value, which every back end stores with the lock.
+    pub const fn record(self, owner: Owner) -> Owner {
+        Owner::from_bits(owner.to_bits() & !SIZE_BITS | (self.0 - 1) as u128)
+    }
+
+    /// The size that the holder of a permit or of the queue has recorded.
+    pub fn recorded(owner: Owner) -> Option<Self> {
+        (owner != Owner::CONFLICT).then(|| Self((owner.to_bits() & SIZE_BITS) as u32 + 1))
+    }
+}
+
+/// The name of a permit's lock. `index` counts from 0.
+pub fn permit_name(semaphore: &str, index: u32) -> String {
+    format!("{semaphore}{PERMIT}{index}")
+}
+
+/// The name of the lock that orders the waiters.
+pub fn queue_name(semaphore: &str) -> String {
+    format!("{semaphore}{PERMIT}{QUEUE}")
+}
+
+/// The name under which the releases of all permits are announced.
+pub fn channel_name(semaphore: &str) -> String {
+    format!("{semaphore}{PERMIT}any")
+}
+
+/// The semaphore and the index of a permit's lock.
+pub fn parse_permit(lock: &str) -> Option<(&str, u32)> {
+    let (semaphore, index) = lock.rsplit_once(PERMIT)?;
+    let digits = index.bytes().all(|byte| byte.is_ascii_digit());
+    Some((semaphore, index.parse().ok().filter(|index| digits && *index < Size::MAX)?))
+}
+
+/// One lock at one node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Sighting {
+    /// There is no key, and no waiter has the turn.
+    Free,
+    /// It is held or reserved, by a client with this size if that is known.
+    Taken(Option<Size>),
+}
+
+/// What a client should do.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum Advice {
+    /// Try to acquire this permit.
+    Take(u32),
+    /// This permit is free, but a waiter has precedence.
+    Yield(u32),
+    /// Every permit is taken.
+    Full,
+    /// A holder or waiter uses this size instead.
+    Mismatch(Size),
+}
+
+/// What the nodes have said about the locks of one semaphore.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Survey {
+    size: Size,
+    quorum: Quorum,
+    /// For each node that answered: the permits in order, then the queue.
+    nodes: Vec<Vec<Sighting>>,
+}
+
+impl Survey {
+    /// A survey without answers.
+    pub const fn new(size: Size, quorum: Quorum) -> Self {
+        Self { size, quorum, nodes: Vec::new() }
+    }
+
+    /// Adds one node's answer: the permits in order, then the queue.
+    pub fn note(&mut self, sightings: Vec<Sighting>) {
+        self.nodes.push(sightings);
+    }
+
+    /// Whether enough nodes have answered for [`advice`](Self::advice).
+    pub fn has_quorum(&self) -> bool {
+        self.quorum.is_reached_by(self.nodes.len())
+    }
+
+    /// Whether the remaining nodes need not be waited for.
+    pub fn is_decided(&self) -> bool {
+        let blocked = |index| self.quorum.is_blocked_by(self.nodes.len() - self.free_at(index));
+        self.has_quorum() && (self.free().next().is_some() || (0..self.size.0).all(blocked))
+    }
+
+    /// What to do. `queued` says that this client holds the queue.
+    ///
+    /// `chance` in 0..1 chooses among the free permits. Begin with 0, so that clients of different sizes
+    /// meet at the lowest permits, and draw it after a collision.
+    pub fn advice(&self, queued: bool, chance: f64) -> Advice {
+        if let Some(size) = (0..=self.size.0).find_map(|index| self.other_size(index)) {
+            return Advice::Mismatch(size);
+        }
+        let free: Vec<_> = self.free().collect();
+        let choice = ((free.len() as f64 * chance) as usize).min(free.len().saturating_sub(1));
+        match free.get(choice) {
+            None => Advice::Full,
+            Some(&index) if queued || self.quorum.is_reached_by(self.free_at(self.size.0)) => {
+                Advice::Take(index)
+            }
+            Some(&index) => Advice::Yield(index),
+        }
+    }
+
+    fn sightings(&self, index: u32) -> impl Iterator<Item = Sighting> {
+        self.nodes.iter().filter_map(move |node| node.get(index as usize).copied())
+    }
+
+    fn free_at(&self, index: u32) -> usize {
+        self.sightings(index).filter(|sighting| *sighting == Sighting::Free).count()
+    }
+
+    fn free(&self) -> impl Iterator<Item = u32> {
+        (0..self.size.0).filter(|index| self.quorum.is_reached_by(self.free_at(*index)))
+    }
+
+    /// A key that a release missed on a minority is no disagreement.
+    fn other_size(&self, index: u32) -> Option<Size> {
+        let others = self.sightings(index).filter_map(|sighting| match sighting {
+            Sighting::Taken(Some(size)) if size != self.size => Some(size),
+            _ => None,
+        });
+        let others: Vec<_> = others.collect();
+        others.first().copied().filter(|_| self.quorum.is_reached_by(others.len()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One word per node: `-` is free, a digit is a holder with that size.
+    fn survey(nodes: &str) -> Survey {
+        let mut survey = Survey::new(Size(2), Quorum::of(3));
+        let sighting =
+            |char: char| char.to_digit(10).map_or(Sighting::Free, |size| Sighting::Taken(Size::new(size)));
+        nodes.split(' ').for_each(|node| survey.note(node.chars().map(sighting).collect()));
+        survey
+    }
+
+    #[test]
+    fn a_permit_is_free_if_a_quorum_says_so() {
+        assert_eq!(survey("--- ---").advice(false, 0.0), Advice::Take(0));
+        assert_eq!(survey("--- ---").advice(false, 1.0), Advice::Take(1));
+        assert_eq!(survey("2-- ---").advice(false, 0.0), Advice::Take(1));
+        assert_eq!(survey("22- 22-").advice(true, 0.0), Advice::Full);
+        assert!(survey("22- 22-").is_decided() && !survey("---").is_decided());
+        assert!(!survey("22- 2--").is_decided());
+        assert_eq!(survey("22- 2-- 2--").advice(false, 0.0), Advice::Take(1));
+    }
+
+    #[test]
+    fn the_holder_of_the_queue_has_precedence() {
+        assert_eq!(survey("2-2 2-2").advice(false, 0.0), Advice::Yield(1));
+        assert_eq!(survey("2-2 2-2").advice(true, 0.0), Advice::Take(1));
+    }
+
+    #[test]
+    fn another_size_counts_only_on_a_quorum() {
+        assert_eq!(survey("3-- 3--").advice(false, 0.0), Advice::Mismatch(Size(3)));
+        assert_eq!(survey("--1 --1").advice(false, 0.0), Advice::Mismatch(Size(1)));
+        assert_eq!(survey("3-- --- ---").advice(false, 0.0), Advice::Take(0));
+    }
+
+    #[test]
+    fn sizes_and_names_round_trip() {
+        let owner = Owner::from_bits(u128::MAX).marked(crate::session::Mode::Fenced);
+        for size in [1, 2, Size::MAX].map(Size) {
+            assert_eq!(Size::recorded(size.record(owner)), Some(size));
+            assert_eq!(size.record(owner).mark(), owner.mark());
+        }
+        assert_eq!([0, Size::MAX + 1].map(Size::new), [None, None]);
+        assert_eq!(parse_permit(&permit_name("a/permit-1", 7)), Some(("a/permit-1", 7)));
+        assert_eq!([&*queue_name("a"), "a/permit-+1", "a/permit-1024", "a"].map(parse_permit), [None; 4]);
+    }
+}

@@ -1,0 +1,52 @@
+//! First come, first served on independent nodes (`R17`).
+//!
+//! Nodes see different arrival orders, so the order comes from tickets, as in the bakery algorithm. Each
+//! node proposes a ticket above all that it knows. The waiter takes the largest of a quorum, and tells it
+//! to the nodes that proposed another. No clock is involved.
+//!
+//! A release gives the *turn* to the first waiter and wakes it. While the turn lasts, the node refuses
+//! everyone else. The second waiter is told that it is next, and takes over if the turn expires unused.
+//! A waiter with an earlier ticket takes the turn from a later one, so nodes that disagree converge.
+//!
+//! The list only adds refusals. Losing it costs order, and never exclusion or a token.
+//!
+//! [`node`] is one node's side, [`Waiter`] the client's, and [`scripts`] the former in Lua.
+
+pub mod node;
+pub mod scripts;
+#[cfg(test)]
+mod tests;
+mod waiter;
+
+use core::time::Duration;
+
+pub use waiter::{Config, Input, Output, Reply, Waiter};
+
+/// What a node tells a waiter that has entered its list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Standing {
+    /// The waiter's ticket at this node.
+    pub ticket: u64,
+    /// How many listed waiters precede it.
+    pub position: u32,
+    /// `None` if it is this waiter's turn.
+    pub obstacle: Option<Obstacle>,
+}
+
+/// Why a node would refuse a waiter, and for how long at most unless something changes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Obstacle {
+    /// The lock key exists.
+    Held(Duration),
+    /// It is another waiter's turn.
+    Turn(Duration),
+}
+
+/// What a node publishes to one waiter.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Notice {
+    /// It is this waiter's turn.
+    Go,
+    /// This waiter is now first in the list.
+    Next,
+}

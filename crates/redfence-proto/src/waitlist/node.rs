@@ -1,0 +1,133 @@
+//! What one node does with its wait list: the executable specification of `scripts/waitlist/*.lua`.
+
+use core::time::Duration;
+
+use super::{Notice, Obstacle, Standing};
+
+/// A waiter and its ticket. Entries are ordered by ticket, then by member.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Entry<M> {
+    /// Smaller tickets are served first.
+    pub ticket: u64,
+    /// Identifies the waiter.
+    pub member: M,
+}
+
+/// The state of one lock at one node.
+pub trait Store {
+    /// Identifies a waiter.
+    type Member: Clone + Ord;
+
+    /// The remaining life of the lock key, if it exists.
+    fn held_for(&self) -> Option<Duration>;
+
+    /// The listed entries, in order. The waiter whose turn it is is not among them.
+    fn entries(&self) -> impl DoubleEndedIterator<Item = Entry<Self::Member>>;
+
+    /// How many listed entries precede this member's.
+    fn position(&self, member: &Self::Member) -> Option<usize>;
+
+    /// Lists a waiter, or changes its ticket.
+    fn insert(&mut self, entry: Entry<Self::Member>);
+
+    /// Removes a waiter from the list.
+    fn remove(&mut self, member: &Self::Member);
+
+    /// Whose turn it is, and for how much longer.
+    fn turn(&self) -> Option<(Entry<Self::Member>, Duration)>;
+
+    /// Starts a turn, which expires after the waiter's turn timeout, or ends the current one.
+    fn set_turn(&mut self, entry: Option<Entry<Self::Member>>);
+
+    /// Sends a notice. Returns false if the waiter's client is not listening.
+    fn notify(&mut self, member: &Self::Member, notice: Notice) -> bool;
+}
+
+/// For how long a free lock is reserved for someone other than `caller`. Such a request is refused.
+pub fn reserved_for<S: Store>(store: &S, caller: Option<&S::Member>) -> Option<Duration> {
+    let (current, left) = store.turn()?;
+    (caller != Some(&current.member) && store.held_for().is_none()).then_some(left)
+}
+
+/// The node has granted the lock to a waiter, which no longer waits here.
+pub fn granted<S: Store>(store: &mut S, member: &S::Member) {
+    if !end_turn(store, member) {
+        store.remove(member);
+    }
+}
+
+/// The lock key was deleted by its owner.
+pub fn released<S: Store>(store: &mut S) {
+    call(store, None);
+}
+
+/// Lists a waiter. Without a ticket it goes behind all others.
+pub fn enter<S: Store>(store: &mut S, member: &S::Member, ticket: Option<u64>) -> Standing {
+    let ticket = ticket.unwrap_or_else(|| {
+        let known = store.entries().next_back().into_iter().chain(store.turn().map(|(entry, _)| entry));
+        known.map(|entry| entry.ticket).max().unwrap_or(0).saturating_add(1)
+    });
+    store.insert(Entry { ticket, member: member.clone() });
+    end_turn(store, member);
+    let held_for = store.held_for();
+    if held_for.is_none() {
+        call(store, Some(member));
+    }
+    let Some(position) = store.position(member) else {
+        return Standing { ticket, position: 0, obstacle: None };
+    };
+    let obstacle = match held_for {
+        Some(left) => Obstacle::Held(left),
+        None => Obstacle::Turn(store.turn().map_or(Duration::ZERO, |(_, left)| left)),
+    };
+    Standing { ticket, position: u32::try_from(position).unwrap_or(u32::MAX), obstacle: Some(obstacle) }
+}
+
+/// Removes a waiter, and passes on its turn or its place at the head.
+pub fn leave<S: Store>(store: &mut S, member: &S::Member) {
+    let was_first = store.entries().next().is_some_and(|first| first.member == *member);
+    store.remove(member);
+    if end_turn(store, member) && store.held_for().is_none() {
+        call(store, None);
+    } else if was_first {
+        warn(store);
+    }
+}
+
+fn end_turn<S: Store>(store: &mut S, member: &S::Member) -> bool {
+    let own = store.turn().is_some_and(|(current, _)| current.member == *member);
+    if own {
+        store.set_turn(None);
+    }
+    own
+}
+
+/// Gives the turn to the earliest listening waiter, taking it from a later one if necessary.
+fn call<S: Store>(store: &mut S, caller: Option<&S::Member>) {
+    if let Some((current, _)) = store.turn() {
+        if store.entries().next().is_none_or(|first| first > current) {
+            return;
+        }
+        store.insert(current);
+        store.set_turn(None);
+    }
+    while let Some(first) = first(store) {
+        store.remove(&first.member);
+        if caller == Some(&first.member) || store.notify(&first.member, Notice::Go) {
+            store.set_turn(Some(first));
+            return warn(store);
+        }
+    }
+}
+
+fn warn<S: Store>(store: &mut S) {
+    while let Some(first) = first(store)
+        && !store.notify(&first.member, Notice::Next)
+    {
+        store.remove(&first.member);
+    }
+}
+
+fn first<S: Store>(store: &S) -> Option<Entry<S::Member>> {
+    store.entries().next()
+}

@@ -1,0 +1,355 @@
+//! One waiter: when it enters the lists, polls them, attempts, and leaves.
+
+use core::time::Duration;
+
+use super::{Notice, Obstacle, Standing};
+use crate::retry::Backoff;
+use crate::tally::MAX_NODES;
+use crate::{NodeId, NodeSet, Quorum, Timestamp};
+
+/// Waiters far back in the list poll this rarely, unless their backoff is longer still.
+const RAREST_POLL: Duration = Duration::from_secs(5);
+
+/// Spreads the polls that follow the holder's expiry, per position.
+const STAGGER: Duration = Duration::from_millis(10);
+
+/// After this many faulty attempts in a row a waiter goes to the back, so that it cannot block the list.
+const FAULTS: u8 = 3;
+
+/// The settings of a [`Waiter`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Config {
+    /// The nodes.
+    pub quorum: Quorum,
+    /// Pauses after failed attempts. Its maximum is the polling interval of the first waiter.
+    pub backoff: Backoff,
+    /// How long to wait for a quorum of replies.
+    pub node_timeout: Duration,
+}
+
+impl Config {
+    /// How long a node reserves a free lock for this waiter.
+    pub fn turn_timeout(&self) -> Duration {
+        self.node_timeout.clamp(Duration::from_millis(50), Duration::from_secs(2))
+    }
+
+    /// How long a list outlives this waiter's last poll.
+    pub fn list_life(&self) -> Duration {
+        RAREST_POLL.max(self.backoff.max).saturating_mul(3)
+    }
+}
+
+/// A node's answer to [`Output::Enter`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Reply {
+    /// The waiter is listed.
+    Listed(Standing),
+    /// The node does not let this client use lists or channels.
+    Denied,
+    /// An error, or no answer.
+    Failed,
+}
+
+/// What the host tells a [`Waiter`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum Input {
+    /// Exactly one for each node of an [`Output::Enter`].
+    Reply(NodeId, Reply),
+    /// A node has published a notice.
+    Notice(NodeId, Notice),
+    /// A quorum has published a release. Clients that do not know the list send no notice.
+    Released,
+    /// The connection to a node was lost, and with it perhaps a notice or the entry.
+    Disconnected,
+    /// The time from [`Waiter::poll_timeout`] has come.
+    Wake,
+    /// The attempt failed.
+    Failed {
+        /// Rivals caused that, and not a fault.
+        contended: bool,
+    },
+}
+
+/// What a [`Waiter`] asks of its host.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Output {
+    /// Enter the list at these nodes. Repeating it is how a waiter polls.
+    Enter {
+        /// The nodes.
+        to: NodeSet,
+        /// `None` asks each node for a new ticket.
+        ticket: Option<u64>,
+    },
+    /// Leave the list at these nodes, each after its outstanding reply.
+    Leave(NodeSet),
+    /// Try to acquire the lock, naming this waiter's entry.
+    Attempt,
+    /// No quorum lets this client use the list. It must leave, and wait without an order.
+    Unordered,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Phase {
+    /// Fewer than a quorum has answered the latest poll, which times out then.
+    Polling(Timestamp),
+    Waiting,
+    Attempting,
+    /// Out of the lists until the next wake-up, after a fault.
+    Resting,
+}
+
+/// One waiter for one lock, on up to `MAX` nodes.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Waiter<const MAX: usize = MAX_NODES> {
+    phase: Phase,
+    ticket: Option<u64>,
+    /// The answers to the latest poll.
+    replies: [Option<Reply>; MAX],
+    /// Nodes that owe a reply. Each has at most one request outstanding.
+    pending: NodeSet,
+    /// Of these, the nodes whose request predates the latest poll.
+    outdated: NodeSet,
+    /// Nodes that have given this waiter the turn since the latest poll.
+    called: NodeSet,
+    /// Nodes whose request the current attempt may overtake.
+    overtaken: NodeSet,
+    /// Consecutive polls that found this waiter first, behind a holder.
+    polls_as_first: u8,
+    /// Failed attempts, and how many of the latest in a row were faults.
+    failures: u8,
+    faults: u8,
+    not_before: Timestamp,
+    next_poll: Option<Timestamp>,
+}
+
+impl<const MAX: usize> Waiter<MAX> {
+    /// Enters the lists.
+    ///
+    /// # Panics
+    /// If the quorum has more than `MAX` nodes.
+    pub fn new(config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Self {
+        assert!(config.quorum.nodes() <= MAX, "a waiter of {MAX} nodes");
+        let mut waiter = Self {
+            phase: Phase::Resting,
+            ticket: None,
+            replies: [None; MAX],
+            pending: NodeSet::EMPTY,
+            outdated: NodeSet::EMPTY,
+            called: NodeSet::EMPTY,
+            overtaken: NodeSet::EMPTY,
+            polls_as_first: 0,
+            failures: 0,
+            faults: 0,
+            not_before: now,
+            next_poll: None,
+        };
+        waiter.poll(config, now, out);
+        waiter
+    }
+
+    /// Takes one input and appends its consequences to `out`. `chance` is a random number in 0..1.
+    pub fn handle(
+        &mut self,
+        config: &Config,
+        now: Timestamp,
+        input: Input,
+        chance: f64,
+        out: &mut Vec<Output>,
+    ) {
+        match (self.phase, input) {
+            (Phase::Attempting | Phase::Resting, Input::Reply(node, _)) => {
+                self.pending.remove(node);
+            }
+            (Phase::Polling(_) | Phase::Waiting, Input::Reply(node, reply)) => {
+                self.count(config, now, node, reply, chance, out);
+            }
+            (_, Input::Failed { contended }) => self.failed(config, now, contended, chance, out),
+            (Phase::Attempting, _) => {}
+            (_, Input::Wake) if self.poll_timeout().is_some_and(|at| now < at) => {}
+            (Phase::Polling(_), Input::Wake) => self.attempt(out),
+            (Phase::Waiting, Input::Wake) if self.is_called(config) => {}
+            (Phase::Waiting | Phase::Resting, Input::Wake) => self.poll(config, now, out),
+            (Phase::Resting, _) => {}
+            (_, Input::Notice(node, Notice::Go)) => {
+                self.called.insert(node);
+                // If the other nodes stay silent, they have lost the entry or called someone else.
+                self.wake_by(now + config.turn_timeout() / 8);
+            }
+            (_, Input::Notice(_, Notice::Next)) => {
+                self.wake_by(now + config.turn_timeout().min(config.backoff.delay(u32::MAX, chance)));
+            }
+            (_, Input::Disconnected) => {
+                let turn = config.turn_timeout();
+                self.wake_by(now + Backoff { initial: turn, max: turn }.delay(0, chance));
+            }
+            (Phase::Waiting, Input::Released) if self.polls_as_first > 0 => self.attempt(out),
+            (_, Input::Released) => {}
+        }
+        if self.phase == Phase::Waiting && self.is_called(config) {
+            match now < self.not_before {
+                true => self.next_poll = Some(self.not_before),
+                false => self.attempt(out),
+            }
+        }
+    }
+
+    /// When to send [`Input::Wake`]; `None` during an attempt.
+    pub fn poll_timeout(&self) -> Option<Timestamp> {
+        match self.phase {
+            Phase::Polling(until) => Some(until),
+            Phase::Waiting | Phase::Resting => self.next_poll,
+            Phase::Attempting => None,
+        }
+    }
+
+    /// The ticket, once a quorum has proposed one.
+    pub fn ticket(&self) -> Option<u64> {
+        self.ticket
+    }
+
+    /// Whether this waiter has been first for so long that it should listen for [`Input::Released`].
+    pub fn wants_releases(&self) -> bool {
+        self.polls_as_first > 1
+    }
+
+    /// The nodes to leave after a win, besides those that did not grant the lock: they may list this waiter
+    /// again after granting it.
+    pub fn overtaken(&self) -> NodeSet {
+        self.overtaken
+    }
+
+    fn is_called(&self, config: &Config) -> bool {
+        config.quorum.is_reached_by(self.called.len())
+    }
+
+    fn wake_by(&mut self, at: Timestamp) {
+        self.next_poll = Some(self.next_poll.map_or(at, |next| next.min(at)));
+    }
+
+    fn attempt(&mut self, out: &mut Vec<Output>) {
+        (self.phase, self.overtaken) = (Phase::Attempting, self.pending);
+        out.push(Output::Attempt);
+    }
+
+    fn poll(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
+        self.phase = Phase::Polling(now + config.node_timeout);
+        (self.replies, self.called, self.next_poll) = ([None; MAX], NodeSet::EMPTY, None);
+        self.outdated = self.pending;
+        self.enter(config.quorum.all().without(self.pending), out);
+    }
+
+    fn enter(&mut self, to: NodeSet, out: &mut Vec<Output>) {
+        if !to.is_empty() {
+            self.pending = self.pending.union(to);
+            out.push(Output::Enter { to, ticket: self.ticket });
+        }
+    }
+
+    fn failed(
+        &mut self,
+        config: &Config,
+        now: Timestamp,
+        contended: bool,
+        chance: f64,
+        out: &mut Vec<Output>,
+    ) {
+        let earlier = u32::from(self.failures);
+        self.failures = self.failures.saturating_add(1);
+        if contended {
+            // The first retry is immediate, and later ones fit into a turn.
+            let pause = earlier.checked_sub(1).map(|retry| config.backoff.delay(retry, chance));
+            self.not_before = now + pause.unwrap_or_default().min(config.turn_timeout() / 2);
+            self.faults = 0;
+            return self.poll(config, now, out);
+        }
+        self.faults = self.faults.saturating_add(1);
+        if self.faults >= FAULTS {
+            self.ticket = None;
+        }
+        self.phase = Phase::Resting;
+        self.next_poll = Some(now + config.backoff.delay(u32::from(self.faults - 1), chance));
+        out.push(Output::Leave(config.quorum.all()));
+    }
+
+    fn count(
+        &mut self,
+        config: &Config,
+        now: Timestamp,
+        node: NodeId,
+        reply: Reply,
+        chance: f64,
+        out: &mut Vec<Output>,
+    ) {
+        if !self.pending.remove(node) {
+            return;
+        }
+        if self.outdated.remove(node) {
+            return self.enter(NodeSet::only(node), out);
+        }
+        self.replies[node.index()] = Some(reply);
+        let quorum = config.quorum;
+        let listed = self.standings().count();
+        if !quorum.is_reached_by(listed) {
+            let denied = self.replies.iter().filter(|reply| **reply == Some(Reply::Denied)).count();
+            if quorum.is_blocked_by(denied) {
+                self.phase = Phase::Attempting;
+                out.push(Output::Unordered);
+            } else if quorum.is_blocked_by(denied + self.failed_nodes())
+                && (denied == 0 || self.pending.is_empty())
+            {
+                // An attempt finds the cause, and reports it.
+                (self.phase, self.called) = (Phase::Waiting, quorum.all());
+            }
+            return;
+        }
+        let largest = self.standings().map(|(_, standing)| standing.ticket).max().unwrap_or(0);
+        let ticket = *self.ticket.get_or_insert(largest);
+        let wrong = self.standings().filter(|(_, standing)| standing.ticket != ticket).map(|(node, _)| node);
+        let wrong = wrong.collect::<NodeSet>().without(self.pending);
+        let turns =
+            self.standings().filter(|(_, standing)| standing.ticket == ticket && standing.obstacle.is_none());
+        self.called = self.called.union(turns.map(|(node, _)| node).collect());
+        self.enter(wrong, out);
+        let (position, pause) = self.outlook(config, chance);
+        if self.phase != Phase::Waiting {
+            self.polls_as_first = if position == 0 { (self.polls_as_first + 1).min(2) } else { 0 };
+        }
+        self.phase = Phase::Waiting;
+        self.wake_by(now + pause);
+    }
+
+    fn failed_nodes(&self) -> usize {
+        self.replies.iter().filter(|reply| **reply == Some(Reply::Failed)).count()
+    }
+
+    fn standings(&self) -> impl Iterator<Item = (NodeId, Standing)> {
+        self.replies.iter().enumerate().filter_map(|(index, reply)| match reply {
+            Some(Reply::Listed(standing)) => Some((NodeId::new(index), *standing)),
+            _ => None,
+        })
+    }
+
+    /// This waiter's position at a quorum, and the pause before its next poll. Polls only make up for
+    /// lost notices, so they get rarer with the position, and their total grows slowly with the list.
+    fn outlook(&self, config: &Config, chance: f64) -> (u32, Duration) {
+        let position = of_quorum(config.quorum, self.standings().map(|(_, standing)| standing.position));
+        let free = self.standings().map(|(_, standing)| match standing.obstacle {
+            None => Duration::ZERO,
+            Some(Obstacle::Turn(_)) if position > 0 => Duration::MAX,
+            Some(Obstacle::Held(left) | Obstacle::Turn(left)) => left,
+        });
+        let free =
+            of_quorum(config.quorum, free).saturating_add(STAGGER * position + Duration::from_millis(1));
+        let base = config.backoff.delay(u32::MAX, chance);
+        let behind = (config.turn_timeout() * position).min(RAREST_POLL.saturating_sub(base));
+        (position, base.saturating_add(behind).min(free))
+    }
+}
+
+/// The smallest value that a quorum does not exceed.
+fn of_quorum<T: Ord + Default>(quorum: Quorum, values: impl Iterator<Item = T>) -> T {
+    let mut values: Vec<_> = values.collect();
+    values.sort_unstable();
+    values.into_iter().nth(quorum.needed() - 1).unwrap_or_default()
+}

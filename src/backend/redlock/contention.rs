@@ -1,0 +1,61 @@
+//! What this client has learned from waiting: which locks are busy, and whether it can use wait lists.
+
+use std::collections::HashSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::proto::Timestamp;
+
+/// Forgetting a busy lock costs one refused attempt.
+const MAX_BUSY: usize = 1024;
+
+/// How long to do without lists after a denial, before checking whether the ACL has changed.
+const RECHECK: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(crate) struct Contention(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    busy: HashSet<String>,
+    denied: Option<Timestamp>,
+}
+
+impl Contention {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the last acquisition waited behind others. The next one then enters the list at once.
+    pub(crate) fn is_busy(&self, resource: &str) -> bool {
+        let state = self.state();
+        !state.busy.is_empty() && state.busy.contains(resource)
+    }
+
+    pub(crate) fn set_busy(&self, resource: &str, busy: bool) {
+        let mut state = self.state();
+        if !busy {
+            state.busy.remove(resource);
+        } else if !state.busy.contains(resource) {
+            if state.busy.len() >= MAX_BUSY {
+                state.busy.clear();
+            }
+            state.busy.insert(resource.to_owned());
+        }
+    }
+
+    pub(crate) fn is_denied(&self, now: Timestamp) -> bool {
+        self.state().denied.is_some_and(|at| now.since(at) < RECHECK)
+    }
+
+    pub(crate) fn deny(&self, now: Timestamp) {
+        let mut state = self.state();
+        state.busy.clear();
+        if state.denied.replace(now).is_none() {
+            tracing::warn!(
+                "waiters are not served in order, because the nodes deny the wait list; allow \
+                 +zadd +zrem +zrange +zrank +subscribe +publish ~redfence:* &redfence:* in their ACL"
+            );
+        }
+    }
+}

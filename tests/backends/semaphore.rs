@@ -1,0 +1,37 @@
+//! The semaphore on etcd and ZooKeeper.
+
+use redfence::lock::error::AcquireError;
+use redfence_proto::semaphore::{permit_name, queue_name};
+
+use crate::service::{Kind, NAME, SOON, Service, on_both, release, token};
+use crate::support::Live;
+
+pub(crate) fn tests() -> Vec<Live> {
+    on_both![a_semaphore_admits_its_size_and_serves_waiters_in_order]
+}
+
+async fn a_semaphore_admits_its_size_and_serves_waiters_in_order(kind: Kind) {
+    let service = Service::start(kind, 1);
+    let request = |permits| service.locks().semaphore(NAME, permits).timeout(SOON * 2);
+    let kept = request(2).acquire().await.expect("a permit");
+    let guard = request(2).acquire().await.expect("a permit");
+    assert_eq!([kept.permit(), guard.permit()], [Some(0), Some(1)]);
+    assert!(matches!(request(2).try_acquire().await, Err(AcquireError::Contended { .. })));
+    assert!(matches!(request(3).acquire().await, Err(AcquireError::PermitsMismatch { theirs: 2, .. })));
+    let encoded = |name: String| name.replace('/', "%2F");
+    let mut waiters = Vec::new();
+    for places in 1..=3 {
+        waiters.push(tokio::spawn(request(2).acquire()));
+        service.until_places(&encoded(queue_name(NAME)), places).await;
+    }
+    let mut last = token(&guard);
+    release(guard).await;
+    for waiter in waiters {
+        let guard = waiter.await.expect("no panic").expect("its turn");
+        assert!(guard.permit() == Some(1) && token(&guard) > last);
+        last = token(&guard);
+        release(guard).await;
+    }
+    service.until_places(&encoded(permit_name(NAME, 0)), 1).await;
+    service.until_places(&encoded(queue_name(NAME)), 0).await;
+}

@@ -1,0 +1,99 @@
+//! The wait list's Lua scripts on Redis do what its specification does on the embedded node.
+
+use fastrand::Rng;
+use redfence_proto::scripts::{NODE_RECORD, Script};
+use redfence_proto::waitlist::scripts::{
+    ACQUIRE, ACQUIRE_CLASSIC, CHANNEL_PREFIX, LIST_PREFIX, RELEASE, SHOW, TURN_PREFIX, UNORDERED, WAIT,
+};
+
+use crate::pair::Pair;
+use crate::sequence::{check, pick};
+use crate::support::{Live, live_tests};
+use crate::wire::{Answer, Resp, Wire};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![sync: the_wait_list_scripts_agree_with_their_specification]
+}
+
+/// Lives are multiples of this, and are compared after rounding.
+const UNIT: i64 = 600_000;
+
+const LOCK: &str = "lock";
+const OWNERS: [&str; 2] = ["0000000000000000000000000000000a", "0000000000000000000000000000000b"];
+
+/// Only client `a` listens.
+const MEMBERS: [&str; 4] = ["a 1 1200000 0 x", "a 2 1200000 0 ", "a 3 1800000 0 y z", "b 1 1200000 0 "];
+
+/// A script or a command, and its arguments.
+type Step = Vec<String>;
+
+fn draw(rng: &mut Rng) -> Vec<Step> {
+    let (turn, unit) = (format!("{TURN_PREFIX}{LOCK}"), UNIT.to_string());
+    let step = |_| {
+        let (member, owner) = (pick(rng, &MEMBERS), pick(rng, &OWNERS));
+        let acquire = ["EVAL", ACQUIRE, "2", LOCK, NODE_RECORD, owner, &unit, "n1", "0"];
+        let words = match rng.u8(..24) {
+            0..9 => {
+                let (ticket, life) =
+                    (pick(rng, &["0", "0", "1", "2", "3"]), pick(rng, &["2400000", "3000000"]));
+                vec!["EVAL", WAIT, "1", LOCK, member, ticket, life]
+            }
+            9..11 => vec!["EVAL", WAIT, "1", LOCK, member],
+            11..14 => [&acquire[..], &[member]].concat(),
+            14 => [&acquire[..], &[UNORDERED][..rng.usize(..2)]].concat(),
+            15 => vec!["EVAL", ACQUIRE_CLASSIC, "1", LOCK, owner, &unit, "", "", member],
+            16..20 => vec!["EVAL", RELEASE, "1", LOCK, owner, "channel", "7 7"],
+            20 => vec!["EVAL", SHOW, "1", LOCK, "2"],
+            21 if rng.u8(..4) == 0 => vec!["HDEL", NODE_RECORD, "epoch"],
+            _ => vec!["DEL", pick(rng, &[LOCK, &turn])],
+        };
+        words.into_iter().map(str::to_owned).collect()
+    };
+    (0..40).map(step).collect()
+}
+
+fn rounded(answer: Answer) -> Answer {
+    match answer {
+        Answer::Int(number) if number > UNIT / 2 => Answer::Int((number + UNIT / 2) / UNIT * UNIT),
+        Answer::Array(parts) => Answer::Array(parts.into_iter().map(rounded).collect()),
+        other => other,
+    }
+}
+
+/// The answer, the keys afterwards, and what the listener has heard.
+fn observe(wire: &mut Wire, listener: &mut Wire, step: &Step) -> Vec<Answer> {
+    let (list, turn) = (format!("{LIST_PREFIX}{LOCK}"), format!("{TURN_PREFIX}{LOCK}"));
+    let mut seen = vec![wire.ask(step), wire.ask(&["ZRANGE", &list, "0", "-1", "WITHSCORES"])];
+    seen.extend([wire.ask(&["GET", &turn]), wire.ask(&["PTTL", &turn]), wire.ask(&["GET", LOCK])]);
+    wire.ask(&["PUBLISH", &format!("{CHANNEL_PREFIX}a"), "end"]);
+    let is_end = |message: &Answer| matches!(message, Answer::Array(parts) if parts[2] == Answer::Bulk(b"end".to_vec()));
+    seen.extend(std::iter::repeat_with(|| listener.read()).take_while(|message| !is_end(message)));
+    seen.push(wire.ask(&["PTTL", &list]));
+    seen.into_iter().map(rounded).collect()
+}
+
+fn the_wait_list_scripts_agree_with_their_specification() {
+    let mut pair = Pair::start(Resp::V2);
+    let (mut embedded, mut real) = pair.connect();
+    for listener in [&mut embedded, &mut real] {
+        listener.ask(&["SUBSCRIBE", &format!("{CHANNEL_PREFIX}a")]);
+    }
+    check(60, draw, |steps| {
+        pair.ask(&["FLUSHALL"]);
+        for step in ["claim 7", "admit 7 5 1 3 1 checked"] {
+            let words =
+                ["EVAL", Script::Join.text(), "1", NODE_RECORD, "0"].into_iter().chain(step.split(' '));
+            pair.ask(&words.collect::<Vec<_>>());
+        }
+        for (index, step) in steps.iter().enumerate() {
+            let specified = observe(&mut pair.embedded, &mut embedded, step);
+            let scripted = observe(&mut pair.real, &mut real, step);
+            if specified != scripted {
+                return Err(format!(
+                    "step {index}: the specification has {specified:?}, and Redis {scripted:?}"
+                ));
+            }
+        }
+        Ok(())
+    });
+}
