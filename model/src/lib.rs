@@ -30,8 +30,10 @@
 //! queue      contenders in a queue of etcd or ZooKeeper (the shipped machine), and an abstract service
 //! recovery   restarts under a long lease, and the time to recover: a stateright model of its own
 //! renewal    heartbeats of one lease from two servers (the shipped tally): a stateright model
+//! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model
 //! updates    an update of shared memory (the shipped machine) under lost replies: a stateright model
 //! waiting    waiters of one process for a lock that others hold (the shipped line and pauses)
+//! waitlist   wait lists on the nodes (the shipped waiter and list) under faults: a stateright model
 //! writers    holders that are late, around the shipped reference of a guarded store
 //! ```
 
@@ -44,9 +46,11 @@ pub mod recovery;
 pub mod renewal;
 pub mod report;
 pub mod scenario;
+pub mod semaphore;
 pub mod trace;
 pub mod updates;
 pub mod waiting;
+pub mod waitlist;
 pub mod walk;
 pub mod world;
 pub mod writers;

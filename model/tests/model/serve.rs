@@ -131,6 +131,15 @@ fn every_page_is_there_and_asks_nothing_of_other_hosts() {
 }
 
 #[test]
+fn the_front_page_links_to_the_semaphore_counterexample() {
+    let server = Server::start();
+    server.get("/").says(200, &["href=\"/semaphore\""]);
+    let parts =
+        ["at-most-k-holders violated in 6 steps", "<strong>A B C</strong>", "at-most-k-holders holds"];
+    server.get("/semaphore").says(200, &parts);
+}
+
+#[test]
 fn a_trace_can_be_taken_away() {
     let server = Server::start();
     let json = server.get_found("/trace/s3-empty-restart/mutual-exclusion/json");

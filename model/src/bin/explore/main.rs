@@ -4,6 +4,7 @@ mod check;
 mod file;
 mod json;
 mod progress;
+mod semaphore;
 mod serve;
 
 use std::path::{Path, PathBuf};
@@ -75,6 +76,8 @@ enum Command {
         #[arg(long)]
         svg: Option<PathBuf>,
     },
+    /// Search two designs of a semaphore, and print the counterexample to counting on a majority.
+    Semaphore,
     /// Search everything and rewrite reference/scenarios.md in the manual.
     Report {
         /// Folder of the documents.
@@ -107,6 +110,7 @@ fn main() -> ExitCode {
             print_trace(&scenario, &property, json, svg.as_deref(), &control)
         }
         Command::Draw { file, svg } => draw_file(&file, svg.as_deref()),
+        Command::Semaphore => semaphore::print(),
         Command::Report { docs, check, unsearched } => report(&docs, check, unsearched, &control),
     }
 }

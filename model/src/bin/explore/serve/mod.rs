@@ -105,6 +105,7 @@ fn router(shared: Arc<AppState>) -> Router {
     Router::new()
         .route("/", get(matrix))
         .route("/tour", get(tour))
+        .route("/semaphore", get(semaphore))
         .route("/trace/{scenario}/{property}", get(trace))
         .route("/trace/{scenario}/{property}/{export}", get(trace_export))
         .route("/path/{scenario}", get(path))
@@ -178,6 +179,10 @@ async fn matrix(State(shared): State<Arc<AppState>>) -> Answer {
 
 async fn tour() -> Answer {
     page(pages::tour::page())
+}
+
+async fn semaphore() -> Answer {
+    work(|| page(pages::semaphore::page())).await
 }
 
 async fn trace(

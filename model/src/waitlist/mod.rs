@@ -1,0 +1,169 @@
+//! Three nodes with wait lists, and clients that wait with the shipped `Waiter`.
+//!
+//! The nodes run the shipped `waitlist::node` functions. An attempt is a tally of grants without tokens.
+//! Time is abstract: a waiter's timer, a turn and an abandoned key expire only when no message is in
+//! flight, in any order. The exception is that a running waiter which was called polls before its turn
+//! expires.
+
+mod client;
+mod network;
+mod node;
+mod property;
+mod state;
+
+use redfence_proto::{NodeId, Quorum};
+use stateright::{Model, Property};
+
+pub use network::Lane;
+pub use state::State;
+
+const QUORUM: Quorum = Quorum::of(3);
+const CLIENTS: usize = 3;
+
+/// The bounds of one search.
+#[derive(Clone, Copy, Debug)]
+pub struct WaitlistModel {
+    /// The initial state.
+    pub start: Start,
+    /// How many acquisitions each client may begin after the initial state.
+    pub rounds: [u8; CLIENTS],
+    /// The orders in which messages arrive.
+    pub timing: Timing,
+    /// The kinds of fault that can occur.
+    pub faults: &'static [Fault],
+    /// How many faults can occur in one run.
+    pub fault_budget: u8,
+    /// For how long `bounded-overtaking` protects a waiter.
+    pub protection: Protection,
+    /// How many later acquisitions may be served before a protected waiter, for each fault so far.
+    pub overtakes_per_fault: u8,
+    /// A wrong rule, or none.
+    pub mutant: Option<Mutant>,
+}
+
+/// The initial state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Start {
+    /// The lock is free, and nobody waits.
+    Free,
+    /// The first client holds the lock on every node.
+    Held,
+    /// Three clients are entering the lists, and each has the turn at a different node.
+    ThreeHeads,
+}
+
+/// The orders in which messages arrive. Each [`Lane`] keeps its own order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Timing {
+    /// Requests arrive in any order. Replies and notices arrive at once.
+    AnyRequestOrder,
+    /// Messages arrive in the order of sending, but this many times a lane is delayed arbitrarily.
+    Delays(u8),
+}
+
+/// For how long a waiter is protected, once its ticket is on a quorum. An acquisition that begins during
+/// that time counts as later.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protection {
+    /// Until it is served.
+    UntilServed,
+    /// Until a fault, or a grant to its own attempt, leaves its ticket on less than a quorum. The protection
+    /// begins anew when the ticket is on a quorum again.
+    WhileOnQuorum,
+}
+
+/// A kind of fault.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// A notice is not delivered.
+    LostNotice,
+    /// A waiter stops, and no longer listens.
+    Kill,
+    /// A waiter stops between attempts and keeps its connection. It may resume.
+    Pause,
+    /// A waiter gives up.
+    Cancel,
+    /// A node loses its list and its turn.
+    LostList,
+    /// The holder stops, so its keys expire without a release.
+    Expiry,
+}
+
+/// Wrong rules that the search must catch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mutant {
+    /// A node grants a free lock during another waiter's turn.
+    NoGate,
+    /// A waiter that has the turn on a quorum holds the lock, without waiting for the grants.
+    TurnIsLock,
+    /// A waiter takes a new ticket whenever it polls, as it does after a failed attempt.
+    FreshTicket,
+    /// A waiter relies on notices alone.
+    NoPolling,
+    /// A winner does not leave the nodes that refused it.
+    StaysWhereRefused,
+    /// A winner does not leave the nodes where its attempt may have overtaken a poll.
+    StaysWhereOvertaken,
+}
+
+/// One step. A number identifies a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// The client begins with an attempt.
+    Try(usize),
+    /// The client begins by entering the lists.
+    Enter(usize),
+    /// The holder releases the lock.
+    Release(usize),
+    /// The first message of a lane arrives.
+    Deliver(Lane),
+    /// Other messages may overtake those of this lane, until it is empty.
+    Delay(Lane),
+    /// The waiter's timer fires.
+    Wake(usize),
+    /// The turn at a node expires.
+    ExpireTurn(NodeId),
+    /// The key of a stopped client expires.
+    ExpireKey(NodeId),
+    /// A paused waiter continues.
+    Resume(usize),
+    /// [`Fault::LostNotice`], for the first message of a lane.
+    Lose(Lane),
+    /// [`Fault::Kill`] or [`Fault::Expiry`].
+    Kill(usize),
+    /// [`Fault::Pause`].
+    Pause(usize),
+    /// [`Fault::Cancel`].
+    Cancel(usize),
+    /// [`Fault::LostList`].
+    LoseList(NodeId),
+}
+
+impl Model for WaitlistModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State::new(self)]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        state.deliveries(actions);
+        if actions.is_empty() {
+            state.timers(self, actions);
+        }
+        state.choices(actions);
+        state.faults(self, actions);
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let mut next = state.clone();
+        next.apply(self, action);
+        next.network.normalize();
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        property::all(self)
+    }
+}

@@ -1,0 +1,134 @@
+//! What the wait list must guarantee, and the history that the guarantee of order needs.
+
+use stateright::Property;
+
+use super::client::{Client, Stage};
+use super::node::Node;
+use super::{Action, CLIENTS, Fault, QUORUM, Start, State, WaitlistModel};
+
+/// A continuation that has served nobody after this many steps counts as stuck.
+const PATIENCE: usize = 400;
+
+/// Who began after whom, and whether they were served in that order.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(super) struct Order {
+    places: [Place; CLIENTS],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+struct Place {
+    /// The waiter is protected: see [`Protection`](super::Protection).
+    secured: bool,
+    /// The clients whose current acquisition began while the place was secured.
+    later: [bool; CLIENTS],
+    /// How many such acquisitions were served.
+    overtaken: u8,
+}
+
+impl Order {
+    pub(super) fn began(&mut self, client: usize) {
+        self.places.iter_mut().for_each(|place| place.later[client] = place.secured);
+    }
+
+    /// `exposed`: the waiters whose protection ends if this step has left their ticket without a quorum.
+    pub(super) fn observe(
+        &mut self,
+        clients: &[Client; CLIENTS],
+        nodes: &[Node; 3],
+        exposed: [bool; CLIENTS],
+    ) {
+        for ((place, waiter), exposed) in self.places.iter_mut().zip(clients).zip(exposed) {
+            let lists = |node: &&Node| {
+                node.known()
+                    .any(|entry| entry.member == waiter.member && Some(entry.ticket) == waiter.ticket())
+            };
+            let on_quorum = QUORUM.is_reached_by(nodes.iter().filter(lists).count());
+            place.secured |= on_quorum;
+            if !waiter.wants_lock() || (exposed && !on_quorum) {
+                *place = Place::default();
+            }
+            for (later, other) in place.later.iter_mut().zip(clients) {
+                place.overtaken += u8::from(*later && other.stage == Stage::Holding);
+                *later &= other.wants_lock();
+            }
+        }
+    }
+}
+
+pub(super) fn all(model: &WaitlistModel) -> Vec<Property<WaitlistModel>> {
+    let mut properties = vec![
+        Property::always("mutual-exclusion", |_, state: &State| holders(state) <= 1),
+        Property::always("progress", serves_somebody),
+        Property::always("bounded-overtaking", |model: &WaitlistModel, state: &State| {
+            let bound = model.overtakes_per_fault * (model.fault_budget - state.faults_left);
+            state.order.places.iter().all(|place| place.overtaken <= bound)
+        }),
+        Property::always("no-entry-left", |_, state: &State| {
+            let mut members = state.nodes.iter().flat_map(Node::known).map(|entry| entry.member);
+            state.network.lanes().next().is_some()
+                || members.all(|member| {
+                    let client = state.client(member.client);
+                    client.waits_as(member) || client.stage == Stage::Dead
+                })
+        }),
+        Property::sometimes("all-finish", |_, state: &State| {
+            let finished = |client: &Client| match client.stage {
+                Stage::Idle => client.rounds == 0,
+                stage => stage == Stage::Dead,
+            };
+            state.faults_left == 0 && state.clients.iter().all(finished)
+        }),
+    ];
+    if model.rounds != [0; CLIENTS] {
+        properties.push(Property::sometimes("later-client-waits", |_, state: &State| {
+            state.order.places.iter().any(|place| place.later.contains(&true))
+        }));
+    }
+    if model.faults.contains(&Fault::Pause) {
+        properties.push(Property::sometimes("waiter-meets-holder", |_, state: &State| {
+            let refused = |client: &Client| {
+                client.ticket().is_some()
+                    && matches!(client.stage, Stage::Attempting { refused, .. } if !refused.is_empty())
+            };
+            holders(state) > 0 && state.clients.iter().any(refused)
+        }));
+    }
+    if model.start == Start::ThreeHeads {
+        properties.push(Property::sometimes("three-heads", |_, state: &State| {
+            let heads = state.nodes.each_ref().map(|node| node.turn.as_ref().map(|turn| turn.member.client));
+            heads == [Some(0), Some(1), Some(2)]
+        }));
+    }
+    properties
+}
+
+fn holders(state: &State) -> usize {
+    state.clients.iter().filter(|client| client.stage == Stage::Holding).count()
+}
+
+/// If a running client waits, one continuation must serve somebody: messages arrive in order, the holder
+/// releases, and timers fire in rotation. It has no fault and no new request, and no paused waiter resumes.
+fn serves_somebody(model: &WaitlistModel, state: &State) -> bool {
+    if !state.clients.iter().any(|client| client.wants_lock() && !client.paused) {
+        return true;
+    }
+    let (mut state, mut timers, mut fired) = (state.clone(), Vec::new(), 0);
+    if let Some(holder) = state.clients.iter().position(|client| client.stage == Stage::Holding) {
+        state.apply(model, Action::Release(holder));
+    }
+    for _ in 0..PATIENCE {
+        let delivery = state.in_flight().next().map(Action::Deliver);
+        let action = delivery.or_else(|| {
+            timers.clear();
+            state.timers(model, &mut timers);
+            fired += 1;
+            timers.get(fired % timers.len().max(1)).copied()
+        });
+        let Some(action) = action else { return false };
+        state.apply(model, action);
+        if holders(&state) > 0 {
+            return true;
+        }
+    }
+    false
+}
