@@ -41,6 +41,9 @@ struct Args {
     /// For `search`: the larger number of items. A tenth of it is measured first.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..))]
     items: u64,
+    /// Makes this process one of the waiters of `waiters`, on these nodes.
+    #[arg(long, hide = true, value_delimiter = ',')]
+    waiter: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -51,6 +54,10 @@ enum Table {
     Rounds,
     /// Clients that count together: time, waits, changes of owner.
     Counter,
+    /// Processes that wait for one lock: order, shares, scripts per turn.
+    Waiters,
+    /// The release script beside native commands. REDFENCE_REDIS_SERVER chooses the server.
+    Releases,
     /// Up to 10 000 locks that are held and extended by themselves: memory, processor time.
     Held,
     /// More nodes, more waiters, longer links.
@@ -70,6 +77,9 @@ enum Table {
 
 fn main() {
     let args = Args::parse();
+    if !args.waiter.is_empty() {
+        return tables::waiters::wait_in_this_process(&args.waiter);
+    }
     if let Err(reason) = support::require_redis() {
         println!("no benchmark: {reason}");
         return;
@@ -83,6 +93,12 @@ fn main() {
     }
     if wanted(Table::Counter) {
         tables::counter::make(args.rounds);
+    }
+    if wanted(Table::Waiters) {
+        tables::waiters::make(args.rounds);
+    }
+    if wanted(Table::Releases) {
+        tables::releases::make(args.rounds);
     }
     let mut growing = Vec::new();
     if wanted(Table::Held) {

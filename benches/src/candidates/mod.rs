@@ -42,7 +42,7 @@ impl Candidate {
 
     pub(crate) fn redfence(urls: &[String], mode: Mode) -> Self {
         // Long enough for a profiler, under which everything takes fifty times as long.
-        let builder = DistributedLock::builder().nodes(urls).mode(mode).ttl(TTL);
+        let builder = DistributedLock::builder().nodes(urls).mode(mode).ttl(TTL).allow_weak_quorum(true);
         let locks = builder.node_timeout(Duration::from_secs(10)).build();
         Self::Redfence(locks.expect("a lock"))
     }

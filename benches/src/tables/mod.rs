@@ -11,5 +11,7 @@ pub(crate) mod pairs;
 pub(crate) mod peers;
 pub(crate) mod plot;
 pub(crate) mod recipes;
+pub(crate) mod releases;
 pub(crate) mod rounds;
 pub(crate) mod search;
+pub(crate) mod waiters;

@@ -12,13 +12,15 @@ use crate::support::{Cluster, Options};
 
 pub(crate) fn make(rounds: usize, only: Option<&str>) {
     let one = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    one.block_on(compare("one thread", rounds, only));
+    for nodes in [NODES, 3, 1] {
+        one.block_on(compare("one thread", nodes, rounds, only));
+    }
     let many = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-    many.block_on(compare("several threads", rounds, only));
+    many.block_on(compare("several threads", NODES, rounds, only));
 }
 
-async fn compare(runtime: &str, rounds: usize, only: Option<&str>) {
-    let nodes = Cluster::with(NODES, &Options::new().append_only(false));
+async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>) {
+    let nodes = Cluster::with(count, &Options::new().append_only(false));
     let urls = nodes.urls();
     let candidates = [
         ("minimal loop", Candidate::minimal(&urls).await),
@@ -45,7 +47,7 @@ async fn compare(runtime: &str, rounds: usize, only: Option<&str>) {
             }
         }
         println!(
-            "\n{tasks} task(s) with a lock of their own each, {runtime}, {NODES} nodes; for each pair:\n"
+            "\n{tasks} task(s) with a lock of their own each, {runtime}, {count} node(s); for each pair:\n"
         );
         println!("| | time | client CPU | node CPU | allocations |\n|---|---|---|---|---|");
         let costs: Vec<_> = costs.iter().map(|costs| median(costs)).collect();
