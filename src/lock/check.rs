@@ -70,9 +70,8 @@ pub(super) fn checked_resource(prefix: &str, resource: &str) -> Result<String, C
     if resource.len() > MAX_RESOURCE_BYTES {
         return Err(ConfigError::LongResource { bytes: resource.len(), max: MAX_RESOURCE_BYTES });
     }
-    let key = format!("{prefix}{resource}");
-    if key.starts_with(RESERVED) {
-        return Err(ConfigError::ReservedResource { key, reserved: RESERVED });
+    if prefix.bytes().chain(resource.bytes()).take(RESERVED.len()).eq(RESERVED.bytes()) {
+        return Err(ConfigError::ReservedResource { key: [prefix, resource].concat(), reserved: RESERVED });
     }
     Ok(resource.to_owned())
 }

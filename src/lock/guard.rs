@@ -37,13 +37,13 @@ use crate::spans;
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     hold: LeaseHandle,
-    /// The keys stay: see [`LockGuard::keep`].
-    kept: bool,
+    /// Dropping it has nothing to release: it was kept, or its release has ended.
+    settled: bool,
 }
 
 impl LockGuard {
     pub(crate) fn new(hold: LeaseHandle) -> Self {
-        Self { hold, kept: false }
+        Self { hold, settled: false }
     }
 
     /// The lease, for other tasks. It does not keep the lock alive.
@@ -91,7 +91,7 @@ impl LockGuard {
     /// afterwards.
     ///
     /// Cancel-safe: the release goes on in the background when the future is dropped.
-    pub async fn release(self) -> ReleaseReport {
+    pub async fn release(mut self) -> ReleaseReport {
         let (done, outcome) = oneshot::channel();
         let gone = ReleaseReport { outcome: ReleaseOutcome::Unknown, report: Report::default() };
         let span = spans::release(self.resource(), self.owner());
@@ -99,7 +99,9 @@ impl LockGuard {
             self.hold.lease.lose(LostReason::Released);
             return gone;
         }
-        outcome.await.unwrap_or(gone)
+        let outcome = outcome.await;
+        self.settled = outcome.is_ok();
+        outcome.unwrap_or(gone)
     }
 
     /// Leaves the keys at the nodes until their TTL ends, even when this process ends before: for a
@@ -113,7 +115,7 @@ impl LockGuard {
     /// [`DistributedLock::drain`](super::DistributedLock::drain) waits for grants still on their
     /// way.
     pub fn keep(mut self) -> Lease {
-        self.kept = self.hold.commands.send(Box::new(Command::Keep)).is_ok();
+        self.settled = self.hold.commands.send(Box::new(Command::Keep)).is_ok();
         #[cfg(feature = "metrics")]
         self.hold.lease.measure_no_more();
         self.hold.lease.clone()
@@ -123,7 +125,7 @@ impl LockGuard {
 impl Drop for LockGuard {
     /// The closing channel asks for the release; copies of the lease must not go on believing.
     fn drop(&mut self) {
-        if self.kept {
+        if self.settled {
             return;
         }
         self.hold.lease.lose(LostReason::Released);

@@ -34,7 +34,7 @@ async fn one_lock_has_one_back_end() {
     let redlock = builder().nodes(nodes).build().expect("a lock");
     assert_eq!(redlock.backend_name(), "redlock");
     let capabilities = redlock.capabilities();
-    assert!(!capabilities.fair && !capabilities.native_token && !capabilities.fixed_ttl);
+    assert!(capabilities.fair && !capabilities.native_token && !capabilities.fixed_ttl);
     assert!(capabilities.min_ttl < ms(10) && capabilities.extend_by_owner);
 }
 

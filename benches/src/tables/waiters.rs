@@ -3,10 +3,11 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use redfence::lock::Mode;
+use redfence::lock::clock::{Clock, SystemClock};
 
 use crate::candidates::Candidate;
 use crate::cost::{cost, middle};
@@ -47,9 +48,8 @@ fn scripts(nodes: &Cluster) -> f64 {
     nodes.iter().map(|node| node.calls("evalsha") + node.calls("eval")).sum::<u64>() as f64 / NODES as f64
 }
 
-#[expect(clippy::disallowed_methods, reason = "the processes compare their times")]
 fn now() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
+    SystemClock::default().unix_micros()
 }
 
 fn compete(processes: usize, distant: bool, span: Duration) {

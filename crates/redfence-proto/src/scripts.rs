@@ -47,8 +47,8 @@ pub const RESERVED: &str = "redfence:";
 impl Keys {
     /// The keys of `resource` behind `prefix`.
     pub fn new(prefix: &str, resource: &str) -> Self {
-        let lock = format!("{prefix}{resource}");
-        let (slot, channel) = (Slot::of(&lock), format!("{RELEASED}{lock}"));
+        let lock = [prefix, resource].concat();
+        let (slot, channel) = (Slot::of(&lock), [RELEASED, &lock].concat());
         Self { lock, slot, channel }
     }
 

@@ -30,6 +30,10 @@ const KEPT: usize = 64 * 1024;
 /// With so many requests without an answer, the next ones leave together. With fewer, nobody waits.
 const MANY: usize = 8;
 
+/// At most so many replies are delivered at once. The requests that follow from them then leave, and the
+/// node works on those while this process handles the remaining replies.
+const WAVE: usize = 32;
+
 /// So much is read at once.
 const ROOM: usize = 8 * 1024;
 
@@ -84,6 +88,7 @@ impl Connection {
             collecting: false,
             reading: vec![0; ROOM],
             parser: Parser::new(),
+            replies: VecDeque::new(),
             stall,
             alarm: None,
         };
@@ -228,6 +233,8 @@ pub(super) struct Pump {
     collecting: bool,
     reading: Vec<u8>,
     parser: Parser,
+    /// Read, and not yet delivered.
+    replies: VecDeque<Value>,
     stall: Duration,
     /// One timer for all requests. It was set for an earlier one: to set it for each would cost more.
     alarm: Option<Pin<Box<Sleep>>>,
@@ -241,6 +248,7 @@ impl Future for Pump {
         match self.work(context) {
             Ok(()) => Poll::Pending,
             Err(end) => {
+                self.deliver(usize::MAX);
                 self.end(end);
                 Poll::Ready(())
             }
@@ -263,12 +271,32 @@ impl Drop for Pump {
 impl Pump {
     /// Does what can be done now. The error is the end of the connection.
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), RedisError> {
-        self.read(context)?;
-        self.write(context)?;
+        let reads = self.replies.is_empty();
+        if reads {
+            self.read(context)?;
+            self.deliver(WAVE);
+            self.write(context)?;
+        } else {
+            self.write(context)?;
+            if !self.collecting {
+                self.deliver(WAVE);
+            }
+        }
+        if !reads || !self.replies.is_empty() {
+            // Continues when a request is queued, or when the runtime has nothing else to do.
+            let _ = std::pin::pin!(tokio::task::yield_now()).poll(context);
+            return Ok(());
+        }
         self.check_silence(context)?;
         let queue = self.connection.queue();
         let waits = queue.waiting.back().is_some_and(|last| last.told.is_some());
         queue.end.clone().filter(|_| !waits).map_or(Ok(()), Err)
+    }
+
+    fn deliver(&mut self, most: usize) {
+        for value in self.replies.drain(..most.min(self.replies.len())) {
+            self.connection.take(value, &self.hear);
+        }
     }
 
     /// Told once, and before anybody finds the end and has the connection replaced.
@@ -327,7 +355,7 @@ impl Pump {
                 match self.parser.parse_value(&mut arrived) {
                     Ok(mut value) => {
                         strip_attributes(&mut value);
-                        self.connection.take(value, &self.hear);
+                        self.replies.push_back(value);
                     }
                     Err(_) if arrived.all => break,
                     Err(error) => return Err(error),

@@ -303,7 +303,8 @@ impl Driver {
     fn follow(&mut self) {
         while !self.outputs.is_empty() {
             let mut refused = Vec::new();
-            for output in std::mem::take(&mut self.outputs) {
+            let mut outputs = std::mem::take(&mut self.outputs);
+            for output in outputs.drain(..) {
                 for effect in self.holder.output(&self.attempt.config, self.attempt.owner, output) {
                     match effect {
                         Effect::Output(Output::Send { to, round, request }) => {
@@ -321,6 +322,7 @@ impl Driver {
                     }
                 }
             }
+            self.outputs = outputs;
             for (node, round) in refused {
                 self.handle(Input::Reply { node, round, reply: Reply::Refused });
             }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use redis::{Cmd, ErrorKind, RedisError, ServerErrorKind, Value};
+use redis::{Cmd, ErrorKind, RedisError, RedisWrite, ServerErrorKind, ToRedisArgs, Value};
 
 use super::connection::Connection;
 use super::loadable::{Loadable, is_unknown_script};
@@ -430,12 +430,21 @@ fn script(request: &Request, precedence: &Precedence) -> Option<&'static Loadabl
     }
 }
 
+/// An argument that is formatted straight into its command.
+struct Shown<T>(T);
+
+impl<T: std::fmt::Display> ToRedisArgs for Shown<T> {
+    fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
+        out.write_arg_fmt(&self.0);
+    }
+}
+
 /// The key and its TTL in one step (`R2`).
 fn set(keys: &Keys, request: &Request) -> Cmd {
     let mut cmd = Cmd::with_capacity(6, 128);
     cmd.arg("SET");
     if let Request::AcquireClassic { owner, ttl } = request {
-        cmd.arg(&keys.lock).arg(owner.to_string()).arg("NX").arg("PX").arg(ttl.as_millis());
+        cmd.arg(&keys.lock).arg(Shown(owner)).arg("NX").arg("PX").arg(ttl.as_millis());
     }
     cmd
 }
@@ -459,16 +468,14 @@ fn call(
     };
     match *request {
         Request::Acquire { owner, ttl, hint } => {
-            cmd.arg(owner.to_string()).arg(ttl.as_millis()).arg(keys.slot.to_string()).arg(hint).arg(entry)
+            cmd.arg(Shown(owner)).arg(ttl.as_millis()).arg(Shown(keys.slot)).arg(hint).arg(entry)
         }
-        Request::Confirm { owner, number } => {
-            cmd.arg(owner.to_string()).arg(number).arg(keys.slot.to_string())
-        }
-        Request::Extend { owner, ttl } => cmd.arg(owner.to_string()).arg(ttl.as_millis()),
+        Request::Confirm { owner, number } => cmd.arg(Shown(owner)).arg(number).arg(Shown(keys.slot)),
+        Request::Extend { owner, ttl } => cmd.arg(Shown(owner)).arg(ttl.as_millis()),
         Request::AcquireClassic { owner, ttl } => {
-            cmd.arg(owner.to_string()).arg(ttl.as_millis()).arg("").arg("").arg(entry)
+            cmd.arg(Shown(owner)).arg(ttl.as_millis()).arg("").arg("").arg(entry)
         }
-        Request::Release { owner } => cmd.arg(owner.to_string()).arg(&keys.channel).arg(told.to_string()),
+        Request::Release { owner } => cmd.arg(Shown(owner)).arg(&keys.channel).arg(Shown(told)),
         Request::Greet { longest } => cmd.arg(longest.as_millis()),
         Request::Claim { epoch } => cmd.arg(0).arg("claim").arg(epoch),
         Request::Begin { epoch } => cmd.arg(0).arg("begin").arg(epoch),

@@ -1,36 +1,46 @@
 //! The wait list on the wire: its Lua scripts, keys and channels.
 //!
 //! [`ACQUIRE`] and [`RELEASE`] wrap the unchanged texts of [`Script::Acquire`] and [`Script::Release`],
-//! take the same arguments, and are what the driver sends.
+//! take the same arguments, and are what the driver sends. Each includes its text twice, so that a call
+//! without waiters creates no closure.
 
 use crate::scripts::Script;
 
 /// [`Script::Acquire`], refused during another waiter's turn. A fifth argument is the caller's entry, or
 /// [`UNORDERED`].
 pub const ACQUIRE: &str = concat!(
+    "local redis, KEYS, ARGV, tonumber = redis, KEYS, ARGV, tonumber\n",
+    "if ARGV[5] or redis.pcall('GET', 'redfence:turn:' .. KEYS[1]) then\n",
     "local function grant()\n",
     include_str!("../scripts/acquire.lua"),
     "end\n",
+    include_str!("../scripts/waitlist/keys.lua"),
     include_str!("../scripts/waitlist/gate.lua"),
+    "end\n",
+    include_str!("../scripts/acquire.lua"),
 );
 
 /// The same for classic Redlock. KEYS lock; ARGV owner, TTL, two unused arguments, entry.
 pub const ACQUIRE_CLASSIC: &str = concat!(
     "local function grant() return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) end\n",
+    include_str!("../scripts/waitlist/keys.lua"),
     include_str!("../scripts/waitlist/gate.lua"),
 );
 
 /// [`Script::Release`], which then calls the first waiter. An error in the list does not fail it.
 pub const RELEASE: &str = concat!(
+    "local redis, KEYS, ARGV = redis, KEYS, ARGV\n",
+    "if redis.pcall('PTTL', 'redfence:waiters:' .. KEYS[1]) ~= -2 then\n",
     "local function release()\n",
     include_str!("../scripts/release.lua"),
     "end\n",
     "if release() == 0 then return 0 end\n",
-    "if redis.pcall('PTTL', 'redfence:waiters:' .. KEYS[1]) == -2 then return 1 end\n",
     include_str!("../scripts/waitlist/keys.lua"),
     include_str!("../scripts/waitlist/call.lua"),
     "pcall(call, false, ARGV[3] or '')\n",
     "return 1\n",
+    "end\n",
+    include_str!("../scripts/release.lua"),
 );
 
 /// Enters or leaves the list. Its header lists the arguments.
