@@ -214,6 +214,9 @@ pub(crate) struct StatusArgs {
     /// Name of the lock.
     #[arg(value_parser = resource)]
     pub(crate) resource: String,
+    /// Show the semaphore of this name, which has K permits.
+    #[arg(long, value_name = "K", value_parser = crate::parse::permits)]
+    pub(crate) permits: Option<u32>,
 }
 
 #[derive(Debug, Args)]

@@ -108,6 +108,9 @@ impl From<AcquireError> for Failure {
             AcquireError::NoQuorum { .. } => {
                 (Exit::NoQuorum, "start the unreachable nodes, then try again".to_owned())
             }
+            AcquireError::PermitsMismatch { theirs, .. } => {
+                (Exit::Configuration, format!("pass --permits {theirs}; redfence list shows the holders"))
+            }
             AcquireError::NotALock { .. } => {
                 (Exit::Configuration, "use another resource name, or a --prefix".to_owned())
             }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use redfence::lock::Label;
+use redfence::lock::{Label, Overview};
 use serde::Serialize;
 
 use crate::output;
@@ -26,6 +26,31 @@ impl Holder {
         let holder = output::escaped(self.holder.as_deref().unwrap_or("-"));
         let since = self.since_unix_ms.map(|since| ago(UNIX_EPOCH + Duration::from_millis(since), now));
         (holder, since.unwrap_or_else(|| "-".to_owned()))
+    }
+}
+
+/// Who waits for a lock, and since when.
+#[derive(Debug, Serialize)]
+pub(crate) struct Waiter {
+    label: Option<String>,
+    since_unix_ms: Option<u64>,
+}
+
+impl Waiter {
+    pub(crate) fn of(label: Option<&Label>) -> Self {
+        let Holder { holder, since_unix_ms } = Holder::of(label);
+        Self { label: holder.filter(|text| !text.is_empty()), since_unix_ms }
+    }
+
+    pub(crate) fn all(lock: &Overview) -> Vec<Self> {
+        lock.waiters.iter().map(|waiter| Self::of(Some(&waiter.label))).collect()
+    }
+}
+
+pub(crate) fn print_waiters(waiters: &[Waiter], now: SystemTime) {
+    for (place, Waiter { label, since_unix_ms }) in (1..).zip(waiters) {
+        let (who, since) = Holder { holder: label.clone(), since_unix_ms: *since_unix_ms }.words(now);
+        output::line(format_args!("waiter {place}: {who}, since {since}"));
     }
 }
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import base64
 import json
 import math
+import re
+import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NoReturn
@@ -29,6 +31,11 @@ def milliseconds(name: str, seconds: float) -> int:
     return int(seconds * 1000)
 
 
+def permit_name(semaphore: str, index: int) -> str:
+    """The name of a permit's own lock."""
+    return f"{semaphore}/permit-{index}"
+
+
 class Wanted:
     """One acquisition: requests until the lock is there, or the time is over."""
 
@@ -41,6 +48,7 @@ class Wanted:
         ttl: float,
         note: str | None,
         max_hold: float | None,
+        permits: int | None = None,
     ) -> None:
         self._until = None if wait is None else now() + wait
         # The allowance for clock error grows with the wait, and must leave most of a short TTL.
@@ -55,6 +63,10 @@ class Wanted:
         }
         if max_hold is not None:
             self._body["max_hold_ms"] = milliseconds("max_hold", max_hold)
+        if permits is not None:
+            self._body["permits"] = permits
+        # A wait of several requests keeps its place in the queue under this name.
+        self.headers = {"redfence-waiter": secrets.token_hex(16)} if wait is None or wait > self._longest else {}
 
     def _left(self) -> float:
         return LONGEST_WAIT if self._until is None else max(0.0, self._until - now())
@@ -81,7 +93,7 @@ class Grant:
     """A lock that was granted, as far as it is known without asking."""
 
     def __init__(self, heartbeats: Heartbeats, resource: str, sent: float, answer: Mapping[str, Any]) -> None:
-        self.resource = resource
+        self.resource = resource if answer.get("permit") is None else permit_name(resource, answer["permit"])
         self.id: str = answer["lease_id"]
         """Names the lease at the server. Keep it secret: it can release the lock."""
         self.token: int = answer["token"]
@@ -92,6 +104,12 @@ class Grant:
         self._holder = this_process()
         self._heartbeats = heartbeats
         heartbeats.watch(self._tenure)
+
+    @property
+    def permit(self) -> int | None:
+        """The index, from 0, if this is a permit of a semaphore. `resource` then names the permit's own lock."""
+        index = re.search(r"/permit-([0-9]{1,4})\Z", self.resource)
+        return int(index[1]) if index else None
 
     @property
     def _inherited(self) -> bool:

@@ -123,6 +123,10 @@ class Rejected(RedfenceError):
     """Wrong arguments, or a missing right: the same call fails again."""
 
 
+class PermitsMismatch(Rejected):
+    """The semaphore is in use with another number of permits."""
+
+
 class Unsupported(Rejected):
     """The store or the platform lacks this feature."""
 
@@ -148,6 +152,7 @@ _BY_CODE: dict[str, type[RedfenceError]] = {
     "unknown": Unknown,
     "internal": Unknown,
     "too_slow": Unknown,
+    "permits_mismatch": PermitsMismatch,
     "unsupported": Unsupported,
     "overloaded": Unavailable,
     "unavailable": Unavailable,

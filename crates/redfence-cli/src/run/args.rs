@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use crate::parse::{duration, resource, ttl};
+use crate::parse::{duration, permits, resource, ttl};
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP, override_usage = USAGE)]
@@ -23,6 +23,10 @@ pub(crate) struct RunArgs {
     /// and how long the nodes may be away. It is extended while the command runs.
     #[arg(long, value_parser = ttl, default_value = "30s")]
     pub(super) ttl: Duration,
+    /// Treat RESOURCE as a semaphore: up to K commands run at once, and the others wait in order. Every
+    /// client must give the same K, from 1 to 1024.
+    #[arg(long, value_name = "K", value_parser = permits)]
+    pub(super) permits: Option<u32>,
     /// If somebody else holds the lock, wait at most this long [default: no limit].
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     pub(super) timeout: Option<Duration>,
@@ -111,7 +115,8 @@ redfence run [OPTIONS] <RESOURCE> -- <COMMAND>...
 const AFTER_HELP: &str = "\
 The command finds these variables in its environment:
   REDFENCE_TOKEN                fencing token, for every store that the command writes to
-  REDFENCE_RESOURCE             name of the lock
+  REDFENCE_RESOURCE             name of the lock; with --permits, RESOURCE/permit-INDEX
+  REDFENCE_PERMIT               with --permits, the index of the permit, from 0
   REDFENCE_OWNER                owner value
   REDFENCE_BACKEND_ID           what issued the token
   REDFENCE_VALID_UNTIL_UNIX_MS  until when the lock was valid at the start
@@ -124,4 +129,5 @@ executed, 127 if it was not found, and 79 if it was stopped because of the lock.
 
 Examples:
   redfence run backup --nowait -- /usr/local/bin/backup --full
+  redfence run models/large --permits 4 -- ./agent.py
   redfence run report --timeout 10m --max-hold 2h -c 'make report && make publish'";

@@ -70,7 +70,7 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
             supervisor.run(&args, &mut signals).await
         }
         Err(NoLock::Stopped(signal)) => Ok(Exit::killed_by(signal.as_raw())),
-        Err(NoLock::Error(error)) => not_acquired(error, args.conflict_exit_code),
+        Err(NoLock::Error(error)) => not_acquired(error, &args),
     };
     locks.drain(nodes::drain_timeout(global)).await;
     let ended = ended.map(|exit| signals.finish(exit));
@@ -106,7 +106,11 @@ async fn acquire(
     let program = args.command.first().and_then(|program| Path::new(program).file_name());
     let program = program.unwrap_or_default().to_string_lossy();
     let label = args.label.clone().unwrap_or_else(|| holder::this_process(&program));
-    let request = locks.lock(&args.resource).ttl(args.ttl).label(&label);
+    let request = match args.permits {
+        Some(permits) => locks.semaphore(&args.resource, permits),
+        None => locks.lock(&args.resource),
+    };
+    let request = request.ttl(args.ttl).label(&label);
     let mut request = request.auto_extend(true).max_hold(MAX_HOLD);
     if let Some(timeout) = args.timeout {
         request = request.timeout(timeout);
@@ -121,16 +125,21 @@ async fn acquire(
         biased;
         signal = signals.stop() => Err(NoLock::Stopped(signal)),
         acquired = acquired => acquired.map_err(NoLock::Error),
-        never = waiting::explain(locks, &args.resource) => match never {},
+        never = waiting::explain(locks, args) => match never {},
     }
 }
 
-fn not_acquired(error: AcquireError, conflict: Option<u8>) -> Result<Exit, Failure> {
+fn not_acquired(error: AcquireError, args: &RunArgs) -> Result<Exit, Failure> {
     let held = matches!(error, AcquireError::Contended { .. });
-    match conflict.filter(|_| held) {
+    match args.conflict_exit_code.filter(|_| held) {
         Some(0) => Ok(Exit::Ok),
         code => {
             let mut failure = Failure::from(error);
+            if let Some(permits) = args.permits.filter(|_| held) {
+                let status = format!("redfence status RESOURCE --permits {permits}");
+                failure =
+                    failure.next(format!("wait longer (--timeout 30s); to see the holders, run {status}"));
+            }
             failure.exit = code.map_or(failure.exit, Exit::Command);
             Err(failure)
         }

@@ -25,6 +25,8 @@ const ENCLOSING: &str = "REDFENCE_ENCLOSING_RUNS";
 struct Document<'a> {
     schema: &'static str,
     resource: &'a str,
+    /// `null` without `--permits`.
+    permit: Option<u32>,
     owner: String,
     /// `null` in classic mode.
     token: Option<u64>,
@@ -56,12 +58,14 @@ impl State {
     /// Sets every variable, or removes it: one that a surrounding `redfence run` has set would speak of
     /// another lock.
     pub(super) fn put_into(&self, command: &mut Command) {
-        let Document { resource, owner, token, backend_id, valid_until_unix_ms, .. } = self.document();
+        let Document { resource, permit, owner, token, backend_id, valid_until_unix_ms, .. } =
+            self.document();
         let outer = std::env::var(ENCLOSING).unwrap_or_default();
         let enclosing = format!("{outer} {}:{owner}", own_session());
         let variables = [
             (ENCLOSING, Some(enclosing.trim_start().into())),
             ("REDFENCE_RESOURCE", Some(resource.into())),
+            ("REDFENCE_PERMIT", permit.map(|index| index.to_string().into())),
             ("REDFENCE_OWNER", Some(owner.into())),
             ("REDFENCE_TOKEN", token.map(|token| token.to_string().into())),
             ("REDFENCE_BACKEND_ID", Some(backend_id.into())),
@@ -110,6 +114,7 @@ impl State {
         Document {
             schema: "redfence.run/1",
             resource: self.lease.resource(),
+            permit: self.lease.permit(),
             owner: self.lease.owner().to_string(),
             token: self.lease.token().map(FencingToken::get),
             backend_id: self.backend_id.as_str(),

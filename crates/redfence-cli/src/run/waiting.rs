@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::lock::{LockState, Overview};
+use redfence::proto::semaphore::permit_name;
 
 use super::args::RunArgs;
 use super::state;
@@ -17,10 +18,12 @@ use crate::output::{QUIET, note};
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs beside the acquisition. Without a terminal only an outage is reported, because cron mails all output.
-pub(super) async fn explain(locks: &DistributedLock, resource: &str) -> Infallible {
+pub(super) async fn explain(locks: &DistributedLock, args: &RunArgs) -> Infallible {
+    let resource = &args.resource;
     tokio::time::sleep(QUIET).await;
     if std::io::stderr().is_terminal() {
-        note!("waiting for the lock; to see who holds it, run redfence status {resource:?}");
+        let permits = args.permits.map(|permits| format!(" --permits {permits}")).unwrap_or_default();
+        note!("waiting for the lock; to see who holds it, run redfence status {resource:?}{permits}");
     }
     let quorum = locks.quorum();
     // A single slow round trip is not an outage.
@@ -41,15 +44,21 @@ pub(super) async fn explain(locks: &DistributedLock, resource: &str) -> Infallib
     std::future::pending().await
 }
 
-/// Fails if an enclosing `redfence run` holds the lock, since that one waits for this process.
+/// Fails if an enclosing `redfence run` holds the lock, or every permit, since it waits for this process.
 pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> Result<(), Failure> {
     let enclosing = state::enclosing_owners();
     let gives_up_quietly = args.conflict_exit_code == Some(0) && (args.nowait || args.timeout.is_some());
     if enclosing.is_empty() || gives_up_quietly {
         return Ok(());
     }
-    if !holder(locks, &args.resource).await.is_some_and(|owner| enclosing.contains(&owner)) {
-        return Ok(());
+    let names: Vec<_> = match args.permits {
+        Some(permits) => (0..permits).map(|index| permit_name(&args.resource, index)).collect(),
+        None => vec![args.resource.clone()],
+    };
+    for name in names {
+        if !holder(locks, &name).await.is_some_and(|owner| enclosing.contains(&owner)) {
+            return Ok(());
+        }
     }
     let exit = args.conflict_exit_code.filter(|code| *code != 0).map_or(Exit::NotAcquired, Exit::Command);
     let what =

@@ -11,6 +11,7 @@ pub(crate) mod node;
 mod outcome;
 pub(crate) mod ready;
 pub(crate) mod release;
+mod semaphore_status;
 pub(crate) mod simulate;
 pub(crate) mod status;
 pub(crate) mod sweep;

@@ -11,7 +11,7 @@ use crate::args::StatusArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::{Global, ModeArg};
-use crate::holder::Holder;
+use crate::holder::{Holder, Waiter, print_waiters};
 use crate::{clock, nodes, output};
 
 /// One node.
@@ -59,10 +59,15 @@ struct Status {
     needed: usize,
     /// Who broke the lock last, and why.
     broken: Option<Holder>,
+    /// Who waits on Redis nodes, in order.
+    waiters: Vec<Waiter>,
     nodes: Vec<NodeStatus>,
 }
 
 pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failure> {
+    if let Some(permits) = args.permits {
+        return super::semaphore_status::run(global, &args.resource, permits).await;
+    }
     let locks = nodes::lock(global)?;
     let quorum = locks.quorum();
     let seen = locks.inspect(&args.resource).await?;
@@ -80,6 +85,7 @@ pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failu
         schema: "redfence.status/1",
         resource: args.resource.clone(),
         state: lock.state.to_string(),
+        waiters: Waiter::all(&lock),
         // Of an attempt that holds nothing, it is of no use.
         owner: lock.holder.filter(|_| lock.held_on > 0),
         holder: Holder::of(lock.label.as_ref()),
@@ -212,6 +218,7 @@ fn print(status: &Status, mode: ModeArg) {
         let (holder, since) = status.holder.words(now);
         output::line(format_args!("holder: {holder}, since {since}"));
     }
+    print_waiters(&status.waiters, now);
     if let Some((who, since)) = status.broken.as_ref().map(|broken| broken.words(now)) {
         output::line(format_args!("last broken by {who}, {since}"));
     }

@@ -20,6 +20,7 @@ mod pipes;
 mod run;
 mod run_descendants;
 mod run_habits;
+mod run_permits;
 mod secrets;
 #[cfg(feature = "serve")]
 mod serve;

@@ -234,7 +234,7 @@ fn the_command_knows_its_lock_and_every_extension() {
     let access = file.parent().unwrap().metadata().unwrap().permissions().mode();
     assert_eq!(access & 0o777, 0o700, "who knows the owner value can release the lock");
     let names = ["schema", "resource", "owner", "token", "backend_id", "held", "valid_until_unix_ms"];
-    assert_fields(&state(&file), &names);
+    assert_fields(&state(&file), &[&names[..], &["permit"]].concat());
     assert_eq!((&state(&file)["schema"], &state(&file)["token"]), (&"redfence.run/1".into(), &token.into()));
     // Read as often as possible: there is always a whole document.
     wait_until(SOON, || state(&file)["valid_until_unix_ms"].as_u64().unwrap() > until + 2_000);

@@ -12,6 +12,7 @@ use super::access::Access;
 use super::capacity::Capacity;
 use super::lease::{ClientLease, Lookup};
 use super::observe::JoinTrace;
+use super::parked::Parked;
 use super::portable::Registry;
 use super::problem::Problem;
 use crate::service::Service;
@@ -32,6 +33,7 @@ pub(super) struct Limits {
 pub(super) struct Daemon {
     pub(super) service: Arc<Service>,
     pub(super) portable: Arc<Registry>,
+    pub(super) parked: Parked,
     pub(super) limits: Limits,
     pub(super) capacity: Capacity,
     #[cfg(feature = "mcp")]

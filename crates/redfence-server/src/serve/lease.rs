@@ -47,7 +47,7 @@ impl Daemon {
         if granted.0.token().is_none() {
             granted.0.release().await;
         }
-        Ok(self.portable.grant(granted, resource.name, resource.client, &terms).map(ClientLease::Portable))
+        Ok(self.portable.grant(granted, resource.client, &terms).map(ClientLease::Portable))
     }
 
     /// The client's lease with this id.

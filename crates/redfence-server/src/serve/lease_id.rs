@@ -1,7 +1,7 @@
 //! Lease ids that any server can verify without a shared secret.
 //!
 //! An id states the lease's terms, and authenticates them and the client's name with HMAC-SHA-256. The
-//! key is the lock's owner value: 96 random bits that are stored on the nodes and never shown to
+//! key is the lock's owner value: at least 84 random bits that are stored on the nodes and never shown to
 //! clients. When the lock ends, the key disappears with it.
 
 use std::time::Duration;

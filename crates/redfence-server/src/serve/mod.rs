@@ -17,6 +17,7 @@ mod lease;
 mod lease_id;
 mod listen;
 mod observe;
+mod parked;
 mod portable;
 mod problem;
 mod reload;
@@ -161,6 +162,7 @@ impl Server {
         let connections = Connections::new(max_connections, Arc::clone(&service.clock));
         let daemon = Arc::new(Daemon {
             portable: portable::Registry::new(Arc::clone(&service)),
+            parked: parked::Parked::default(),
             service: Arc::clone(&service),
             capacity: Capacity::new(max_connections, options.max_buffered),
             #[cfg(feature = "mcp")]

@@ -123,14 +123,13 @@ impl Registry {
     pub(super) fn grant(
         self: &Arc<Self>,
         (lease, place): (PortableLease, OwnedSemaphorePermit),
-        resource: &str,
         client: &Client,
         terms: &Terms,
     ) -> Option<Arc<Portable>> {
         let short = terms.max_hold < terms.ttl;
         let hold = if short { terms.max_hold.min(lease.remaining()) } else { terms.max_hold };
         let (ttl, hold_until) = (clipped(terms.ttl, terms.max_hold), self.wall_clock().saturating_add(hold));
-        let claims = Claims { resource: resource.to_owned(), token: lease.token()?, ttl, hold_until };
+        let claims = Claims { resource: lease.resource().to_owned(), token: lease.token()?, ttl, hold_until };
         let portable = self.portable(claims.seal(lease.owner(), &client.name), lease);
         self.entries().held.insert(portable.id.tag, (Arc::clone(&portable), place));
         tokio::spawn(Arc::clone(&portable).attend());

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::client::Client;
 
 /// Who extends a lease.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Renewal {
     /// The client, through [`Leases::extend`].
     Heartbeat,
@@ -27,7 +27,7 @@ pub(crate) enum Renewal {
 }
 
 /// What a client was granted.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Terms {
     pub(crate) renewal: Renewal,
     /// Who holds it, for those who wait.

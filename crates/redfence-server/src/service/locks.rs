@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redfence::lock::error::{AcquireError, ConfigError, ExtendError};
 use redfence::lock::report::{NodeError, NodeReport};
-use redfence::lock::{Inspection, LockGuard, Overview, PortableLease};
+use redfence::lock::{Inspection, LockGuard, LockRequest, Overview, PortableLease};
 use redfence::proto::Ttl;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -18,9 +18,11 @@ pub(crate) const MAX_NOTE_BYTES: usize = 4096;
 
 /// A lock that a client may acquire and inspect.
 pub(crate) struct Resource<'a> {
-    service: &'a Service,
+    pub(crate) service: &'a Service,
     pub(crate) client: &'a Client,
     pub(crate) name: &'a str,
+    /// The name is that of a semaphore with this many permits.
+    pub(crate) permits: Option<u32>,
 }
 
 /// Why no lease was granted.
@@ -45,7 +47,7 @@ impl Service {
         name: &'a str,
     ) -> Result<Resource<'a>, Forbidden> {
         client.may(Right::Lock, name)?;
-        Ok(Resource { service: self, client, name })
+        Ok(Resource { service: self, client, name, permits: None })
     }
 }
 
@@ -54,7 +56,7 @@ impl Resource<'_> {
     pub(crate) async fn acquire(&self, mut terms: Terms, wait: Duration) -> Result<Arc<Held>, NotAcquired> {
         let service = self.service;
         let place = self.place(&terms.holder)?;
-        let request = service.locks.lock(self.name).ttl(terms.ttl).timeout(wait).label(&terms.holder);
+        let request = self.request().ttl(terms.ttl).timeout(wait).label(&terms.holder);
         let request = match terms.renewal {
             Renewal::Heartbeat => request.auto_extend(false),
             Renewal::Automatic => request.auto_extend(true).max_hold(terms.max_hold),
@@ -76,8 +78,13 @@ impl Resource<'_> {
         wait: Duration,
     ) -> Result<(PortableLease, OwnedSemaphorePermit), NotAcquired> {
         let place = self.place(holder)?;
-        let request = self.service.locks.lock(self.name).ttl(ttl).timeout(wait).label(holder);
+        let request = self.request().ttl(ttl).timeout(wait).label(holder);
         Ok((self.unless_stopping(Box::pin(request.acquire_portable())).await?, place))
+    }
+
+    fn request(&self) -> LockRequest {
+        let locks = &self.service.locks;
+        self.permits.map_or_else(|| locks.lock(self.name), |permits| locks.semaphore(self.name, permits))
     }
 
     fn place(&self, holder: &str) -> Result<OwnedSemaphorePermit, NotAcquired> {
@@ -106,6 +113,9 @@ impl Resource<'_> {
 
     /// The holder's label. The nodes are asked unless this process holds the lock.
     pub(crate) async fn holder(&self) -> Option<String> {
+        if self.permits.is_some() {
+            return None;
+        }
         if let Some(holder) = self.service.leases.holder(self.name) {
             return Some(holder);
         }

@@ -12,7 +12,7 @@ from .._blocks import OpenBlocks
 from .._deadline import now
 from .._decorator import F, locking
 from .._exchange import TIMEOUT
-from .._grant import Wanted, milliseconds, read_ticket
+from .._grant import Wanted, milliseconds, permit_name, read_ticket
 from .._tenure import VOLUNTARY, lease_path
 from ..errors import Busy, LeaseLost, RedfenceError, Unavailable, Unknown
 from .queues import acquire_slot, turn
@@ -181,7 +181,12 @@ class AsyncLock(AsyncScope):
                     body, wait = wanted.request(may_wait)
                     sent = now()
                     answer = await transport.call(
-                        "POST", "/v1/leases", json=body, timeout=wait + TIMEOUT, interrupted=withdraw
+                        "POST",
+                        "/v1/leases",
+                        json=body,
+                        headers=wanted.headers,
+                        timeout=wait + TIMEOUT,
+                        interrupted=withdraw,
                     )
                 break
             except RedfenceError as error:
@@ -196,6 +201,23 @@ class AsyncLock(AsyncScope):
             raise
         lease._tenure.renew = self._renew
         return lease
+
+
+class AsyncSemaphore(AsyncLock):
+    """One permit for an `async with` block, or for each call of a function that it decorates."""
+
+    async def locked(self) -> bool:
+        """Whether every permit is held."""
+        for index in reversed(range(self._terms["permits"])):
+            if not await self._client.locked(permit_name(self._resource, index)):
+                return False
+        return True
+
+    def __call__(self, function: F) -> F:
+        """Holds a permit during each call of a function or coroutine function."""
+        name, terms = self._resource, {**self._terms, "renew": self._renew}
+        blocking, asynchronous = self._client.blocking, self._client.asynchronous
+        return locking(function, blocking.semaphore(name, **terms), asynchronous.semaphore(name, **terms))
 
 
 class AsyncHandover(AsyncScope):

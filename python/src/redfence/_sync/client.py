@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from .._deadline import now
 from .._twins import Twins
-from ..errors import NoQuorum
+from ..errors import NoQuorum, Rejected
 from ..server import Server
-from .leases import Handover, Lease, Lock, Locks
+from .leases import Handover, Lease, Lock, Locks, Semaphore
 from .memory import Memory, json_memory
 from .recipes import Budget, Tasks
 from .transport import RETRY_FOR, Transport, path
@@ -80,6 +80,26 @@ class Client(Twins):
         The lock is not reentrant. It can also decorate a function.
         """
         return Lock(self, resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+
+    def semaphore(
+        self,
+        resource: str,
+        permits: int,
+        *,
+        wait: float | None = 60,
+        ttl: float = 10,
+        note: str | None = None,
+        max_hold: float | None = None,
+        renew: bool = True,
+    ) -> Semaphore:
+        """Like `lock`, but admits up to `permits` holders at once, from 1 to 1024. Waiters are served in order.
+
+        Each permit is a lease with its own token. Every client must give the same number, or `PermitsMismatch` is raised.
+        """
+        if isinstance(permits, bool) or not isinstance(permits, int) or permits < 1:
+            raise Rejected(f"permits must be a positive whole number, not {permits!r}")
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        return Semaphore(self, resource, permits=permits, renew=renew, **terms)
 
     def lock_in_order(
         self, resources: Iterable[str], *, wait: float | None = 60, ttl: float = 10, note: str | None = None

@@ -5,16 +5,18 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use redfence::Timestamp;
 use redfence::lock::error::{AcquireError, ExtendError};
 use redfence::lock::report::{NodeAnswer, Report};
+use redfence::proto::semaphore::parse_permit;
 use serde::{Deserialize, Serialize};
 use tracing::Instrument;
 use utoipa::ToSchema;
 
 use super::super::daemon::{Daemon, Limits};
 use super::super::lease::{ClientLease, Lookup};
+use super::super::parked::{MAX_WAITER_BYTES, WAITER};
 use super::super::problem::{NodeSaid, Problem, ProblemDocument};
 use super::{MAX_WAIT, Shared, millis};
 use crate::service::client::Client;
@@ -47,6 +49,10 @@ pub(super) struct NewLease {
     /// Name of the lock.
     #[schema(example = "threads/42")]
     resource: String,
+    /// Treats `resource` as a semaphore, and acquires one of this many permits. Every client must give the
+    /// same number.
+    #[schema(minimum = 1, maximum = 1024)]
+    permits: Option<u32>,
     /// How long the lock lives after the last heartbeat, in milliseconds: how long others wait if this
     /// client dies.
     #[serde(default = "default_ttl")]
@@ -73,6 +79,9 @@ pub(super) struct Lease {
     /// Names the lease in later calls, on any server with the same Redis nodes or etcd cluster. Opaque and
     /// URL-safe, up to 1,500 characters. Keep it secret: it can release the lock.
     lease_id: String,
+    /// For a semaphore, the index of the permit, from 0. Its lock is named `{resource}/permit-{permit}`. Tokens are comparable only within one permit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    permit: Option<u32>,
     /// The fencing token: larger than that of every earlier holder. Pass it to every store that the
     /// work writes to. The memory of this server gets it by the header `Redfence-Lease`.
     token: u64,
@@ -119,12 +128,14 @@ pub(super) struct Released {
     outcome: &'static str,
 }
 
-/// Acquires a lock.
+/// Acquires a lock, or a permit of a semaphore.
 ///
 /// Waits for at most `wait_ms`. A client that ends the connection meanwhile waits no longer.
-#[utoipa::path(post, path = "/v1/leases", tag = "leases", operation_id = "acquire_lease", request_body = NewLease, responses(
+#[utoipa::path(post, path = "/v1/leases", tag = "leases", operation_id = "acquire_lease", request_body = NewLease,
+    params(("Redfence-Waiter" = Option<String>, Header, max_length = 64, description = "A unique value that names this \
+        wait. If `wait_ms` ends first, the same request within 2 s to the same server keeps its place in the queue.")), responses(
     (status = 201, description = "The lock is held", body = Lease),
-    (status = 409, description = "`contended`: somebody else holds it", body = ProblemDocument, content_type = "application/problem+json"),
+    (status = 409, description = "`contended`: somebody else holds it, or every permit. `permits_mismatch`: the semaphore is in use with another number of permits", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 422, description = "`invalid`: arguments that cannot work", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 429, description = "`too_many_leases`", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 503, description = "`no_quorum`: too few nodes answered", body = ProblemDocument, content_type = "application/problem+json"),
@@ -132,10 +143,12 @@ pub(super) struct Released {
 pub(super) async fn create(
     State(daemon): Shared,
     client: Client,
+    headers: HeaderMap,
     Json(asked): Json<NewLease>,
 ) -> Result<(StatusCode, Json<Lease>), Problem> {
     let begun = daemon.clock.now();
-    let resource = daemon.resource(&client, &asked.resource)?;
+    let mut resource = daemon.resource(&client, &asked.resource)?;
+    resource.permits = asked.permits;
     let wait = Duration::from_millis(asked.wait_ms);
     if wait > MAX_WAIT {
         return Err(Problem::invalid(format_args!("wait_ms: at most {}", MAX_WAIT.as_millis())));
@@ -143,7 +156,15 @@ pub(super) async fn create(
     // Without room to wait, a free lock is still granted.
     let waiter = (!wait.is_zero()).then(|| daemon.capacity.waiter());
     let wait = if let Some(Ok(_)) = waiter { wait } else { Duration::ZERO };
-    let held = match daemon.acquire(&resource, terms(&asked, &client, daemon.limits)?, wait).await {
+    let terms = terms(&asked, &client, daemon.limits)?;
+    let acquired = match headers.get(WAITER).map(HeaderValue::as_bytes) {
+        Some(name) if name.is_empty() || name.len() > MAX_WAITER_BYTES => {
+            return Err(Problem::invalid(format_args!("Redfence-Waiter: 1 to {MAX_WAITER_BYTES} bytes")));
+        }
+        Some(name) if !wait.is_zero() => Box::pin(daemon.acquire_as(name, &resource, terms, wait)).await,
+        _ => daemon.acquire(&resource, terms, wait).await,
+    };
+    let held = match acquired {
         Ok(held) => held,
         Err(NotAcquired::LongNote) => {
             return Err(Problem::too_large(format_args!("holder: at most {MAX_NOTE_BYTES} bytes")));
@@ -168,6 +189,7 @@ pub(super) async fn create(
     // From here to the answer nothing waits: a client that has gone away leaves a lock for one TTL at most.
     let lease = Lease {
         lease_id: held.id(),
+        permit: asked.permits.and(parse_permit(held.resource())).map(|(_, index)| index),
         token: fence.token.get(),
         backend_id: daemon.locks.backend_id().to_string(),
         ttl_ms: millis(held.ttl()),
@@ -203,6 +225,7 @@ async fn not_acquired(daemon: &Daemon, resource: &Resource<'_>, error: AcquireEr
         | AcquireError::ValidityExhausted { .. }
         | AcquireError::Unusable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "no_quorum"),
         AcquireError::PlaceLost { .. } => (StatusCode::CONFLICT, "contended"),
+        AcquireError::PermitsMismatch { .. } => (StatusCode::CONFLICT, "permits_mismatch"),
         AcquireError::NotALock { .. } | AcquireError::Config(_) => return Problem::invalid(error),
         _ => return Problem::stopping(),
     };

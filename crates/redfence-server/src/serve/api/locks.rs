@@ -50,6 +50,25 @@ pub(super) struct Lock {
     /// What each node knows. Left out in lists.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     nodes: Vec<NodeKnows>,
+    /// Who waits on Redis nodes, in order; one entry for each process. Left out in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiters: Option<Vec<Waiter>>,
+}
+
+/// An entry in the wait list of a lock.
+#[derive(Debug, Serialize, ToSchema)]
+struct Waiter {
+    /// Who waits, if the waiter has said so.
+    label: Option<String>,
+    /// Since when, by the waiter's clock, in milliseconds since 1970.
+    since_unix_ms: Option<u64>,
+}
+
+impl From<&redfence::lock::Waiter> for Waiter {
+    fn from(waiter: &redfence::lock::Waiter) -> Self {
+        let label = Some(waiter.label.text.clone()).filter(|text| !text.is_empty());
+        Self { label, since_unix_ms: waiter.label.since.duration_since(UNIX_EPOCH).ok().map(millis) }
+    }
 }
 
 /// What one node knows of a lock.
@@ -76,6 +95,7 @@ impl Lock {
             since_unix_ms: since.map(millis),
             ms_left: seen.remaining.map(millis),
             held_on: seen.held_on,
+            waiters: (!nodes.is_empty()).then(|| seen.waiters.iter().map(Waiter::from).collect()),
             nodes,
         }
     }
@@ -109,7 +129,7 @@ pub(super) async fn list(
     Ok(Json(Locks { locks, silent_nodes: listing.failed.len() }))
 }
 
-/// Shows who holds a lock, node by node.
+/// Shows who holds a lock, node by node, and who waits for it.
 #[utoipa::path(get, path = "/v1/locks/{resource}", tag = "locks", operation_id = "read_lock",
     params(("resource" = String, Path, description = "Name of the lock")),
     responses((status = 200, description = "The lock", body = Lock)))]

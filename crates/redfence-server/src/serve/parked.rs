@@ -1,0 +1,112 @@
+//! Keeps a waiter's place in the queue from one request to the next, because a request waits for at most
+//! a minute.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::daemon::Daemon;
+use super::lease::ClientLease;
+use crate::service::leases::Terms;
+use crate::service::locks::{NotAcquired, Resource};
+
+/// The header with which a client names its waiter.
+pub(super) const WAITER: &str = "redfence-waiter";
+
+/// The longest value of that header.
+pub(super) const MAX_WAITER_BYTES: usize = 64;
+
+/// How long a place is kept without a request. At the head of the queue it delays others that long.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// The requests bound the wait, and not the acquisition.
+const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
+
+type Acquired = Result<Option<ClientLease>, NotAcquired>;
+
+/// A request continues an acquisition only if all of this is the same.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Key {
+    client: String,
+    waiter: Vec<u8>,
+    resource: String,
+    permits: Option<u32>,
+    terms: Terms,
+}
+
+/// Acquisitions between two requests. Each counts against `--max-leases`.
+#[derive(Default)]
+pub(super) struct Parked(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    issued: u64,
+    acquisitions: HashMap<Key, (u64, BoxFuture<'static, Acquired>)>,
+}
+
+impl Parked {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Daemon {
+    /// Like [`acquire`](Self::acquire), but continues the wait of this waiter's previous request.
+    pub(super) async fn acquire_as(
+        self: &Arc<Self>,
+        waiter: &[u8],
+        resource: &Resource<'_>,
+        terms: Terms,
+        wait: Duration,
+    ) -> Acquired {
+        let key = Key {
+            client: resource.client.name.to_string(),
+            waiter: waiter.to_vec(),
+            resource: resource.name.to_owned(),
+            permits: resource.permits,
+            terms,
+        };
+        let parked = self.parked.state().acquisitions.remove(&key);
+        let mut acquiring = parked.map_or_else(|| self.start(&key, resource), |(_, acquiring)| acquiring);
+        tokio::select! {
+            biased;
+            acquired = &mut acquiring => return acquired,
+            () = self.clock.sleep(wait) => {}
+        }
+        // A separate attempt finds out what the obstacle is.
+        let acquired = tokio::select! {
+            biased;
+            acquired = &mut acquiring => return acquired,
+            acquired = self.acquire(resource, key.terms.clone(), Duration::ZERO) => acquired,
+        };
+        if acquired.is_err() {
+            self.park(key, acquiring);
+        }
+        acquired
+    }
+
+    fn start(self: &Arc<Self>, key: &Key, resource: &Resource<'_>) -> BoxFuture<'static, Acquired> {
+        let (daemon, client, key) = (Arc::clone(self), resource.client.clone(), key.clone());
+        Box::pin(async move {
+            let resource =
+                Resource { service: &daemon, client: &client, name: &key.resource, permits: key.permits };
+            daemon.acquire(&resource, key.terms, UNLIMITED).await
+        })
+    }
+
+    fn park(self: &Arc<Self>, key: Key, acquiring: BoxFuture<'static, Acquired>) {
+        let mut state = self.parked.state();
+        state.issued += 1;
+        let (daemon, serial) = (Arc::clone(self), state.issued);
+        state.acquisitions.insert(key.clone(), (serial, acquiring));
+        tokio::spawn(async move {
+            daemon.stop.run_until_cancelled(daemon.clock.sleep(GRACE)).await;
+            let mut state = daemon.parked.state();
+            if state.acquisitions.get(&key).is_some_and(|(parked, _)| *parked == serial) {
+                state.acquisitions.remove(&key);
+            }
+        });
+    }
+}
