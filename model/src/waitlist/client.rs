@@ -213,7 +213,6 @@ impl Client {
         for output in outputs {
             match output {
                 Output::Enter { to, ticket } => self.send(network, to, Message::Enter(self.member, ticket)),
-                Output::Leave(nodes) => self.leave(network, nodes),
                 Output::Attempt => self.attempt(network),
                 Output::Unordered => unreachable!("no node of the model denies the list"),
             }

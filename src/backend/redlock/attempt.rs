@@ -8,6 +8,7 @@ use super::cluster::Cluster;
 use super::contention::Contention;
 use super::driver::{Attempt, Failed, Running, Won};
 use super::joins::Joins;
+use super::waitlist::Precedence;
 use crate::backend::Wanted;
 use crate::lease::clock::until;
 use crate::lease::error::AcquireError;
@@ -73,7 +74,12 @@ impl Redlock {
             let empty = failed.report.count(|answer| *answer == NodeAnswer::Empty) > 0;
             let in_vain = failed.signs.forbid_a_win(self.cluster.settings.quorum);
             let concerned = in_vain || (empty && self.is_outvoted(&failed));
-            if !concerned || !self.joins.settled(first, began, wanted.deadline).await {
+            // A waiter's turn would expire while it waits for the join here.
+            let queued = matches!(wanted.precedence, Precedence::Listed(_));
+            if concerned && queued {
+                self.joins.call();
+            }
+            if !concerned || queued || !self.joins.settled(first, began, wanted.deadline).await {
                 return Err(self.error(wanted, self.joins.explain(failed)));
             }
         }

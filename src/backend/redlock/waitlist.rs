@@ -279,7 +279,6 @@ impl Queued {
                     let (ticket, life) = (ticket.unwrap_or(0), self.config.list_life());
                     to.iter().for_each(|node| self.entry.enter(node, ticket, life, self.sender.clone()));
                 }
-                Output::Leave(nodes) => self.entry.leave(nodes),
                 Output::Attempt => turn = Some(Turn::Attempt),
                 Output::Unordered => turn = Some(Turn::Unordered),
             }

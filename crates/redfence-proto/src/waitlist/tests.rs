@@ -89,7 +89,7 @@ fn failing_polls_back_off() {
     let mut pauses = Vec::new();
     for _ in 0..8 {
         assert_eq!(host.all_reply(Reply::Failed), [Output::Attempt]);
-        assert_eq!(host.handle(Input::Failed { contended: false }), [Output::Leave(ALL)]);
+        assert_eq!(host.handle(Input::Failed { contended: false }), []);
         assert_eq!(host.handle(Input::Wake), [], "the timer is not due");
         pauses.push(host.pause().as_millis());
         assert_eq!(host.wake(), [Output::Enter { to: ALL, ticket: None }]);
@@ -115,11 +115,11 @@ fn failing_polls_do_not_spin_while_attempts_meet_a_holder() {
 }
 
 #[test]
-fn three_faults_in_a_row_give_up_the_ticket() {
+fn a_waiter_keeps_its_ticket_through_an_outage() {
     let mut host = Host::new();
-    for ticket in [Some(7), Some(7), None] {
+    for ticket in [Some(7); 10] {
         assert_eq!(host.all_reply(has_turn(7)), [Output::Attempt]);
-        assert_eq!(host.handle(Input::Failed { contended: false }), [Output::Leave(ALL)]);
+        assert_eq!(host.handle(Input::Failed { contended: false }), []);
         assert_eq!(host.wake(), [Output::Enter { to: ALL, ticket }]);
     }
 }

@@ -1,4 +1,4 @@
-//! One waiter: when it enters the lists, polls them, attempts, and leaves.
+//! One waiter: when it enters the lists, polls them, and attempts.
 
 use core::time::Duration;
 
@@ -12,9 +12,6 @@ const RAREST_POLL: Duration = Duration::from_secs(5);
 
 /// Spreads the polls that follow the holder's expiry, per position.
 const STAGGER: Duration = Duration::from_millis(10);
-
-/// After this many faulty attempts in a row a waiter goes to the back, so that it cannot block the list.
-const FAULTS: u8 = 3;
 
 /// The settings of a [`Waiter`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -81,8 +78,6 @@ pub enum Output {
         /// `None` asks each node for a new ticket.
         ticket: Option<u64>,
     },
-    /// Leave the list at these nodes, each after its outstanding reply.
-    Leave(NodeSet),
     /// Try to acquire the lock, naming this waiter's entry.
     Attempt,
     /// No quorum lets this client use the list. It must leave, and wait without an order.
@@ -95,7 +90,8 @@ enum Phase {
     Polling(Timestamp),
     Waiting,
     Attempting,
-    /// Out of the lists until the next wake-up, after a fault.
+    /// Backs off after a fault. It keeps its ticket, so that an outage changes no order. Where its attempt
+    /// was granted it is no longer listed, so that a fault of its own blocks nobody.
     Resting,
 }
 
@@ -264,12 +260,11 @@ impl<const MAX: usize> Waiter<MAX> {
             return self.poll(config, now, out);
         }
         self.faults = self.faults.saturating_add(1);
-        if self.faults >= FAULTS {
-            self.ticket = None;
-        }
         self.phase = Phase::Resting;
-        self.next_poll = Some(now + config.backoff.delay(u32::from(self.faults - 1), chance));
-        out.push(Output::Leave(config.quorum.all()));
+        let pause = config.backoff.delay(u32::from(self.faults - 1), chance);
+        // While nodes wait to rejoin, the first waiter renews its turn before it expires.
+        let listed = config.quorum.is_reached_by(self.standings().count());
+        self.next_poll = Some(now + if listed { pause.min(config.turn_timeout() / 2) } else { pause });
     }
 
     fn count(
