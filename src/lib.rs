@@ -68,6 +68,10 @@ struct AgentsGuide;
 #[doc = include_str!("../docs/locks.md")]
 struct LocksGuide;
 
+#[cfg(all(doctest, feature = "redis"))]
+#[doc = include_str!("../docs/waiting.md")]
+struct WaitingGuide;
+
 /// Tells `metrics` what has happened. Without that feature it is nothing at all.
 #[cfg(feature = "redis")]
 macro_rules! metered {

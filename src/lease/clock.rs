@@ -50,7 +50,8 @@ pub type SleepFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Owner values and jitter. The default draws them from the operating system; a simulation brings
 /// its own.
 pub trait Entropy: Send + Sync + fmt::Debug {
-    /// A fresh owner value. No two may ever be equal. Only locks whose value is
+    /// A fresh owner value. No two may ever be equal, even without their lowest ten bits, in which a
+    /// semaphore records its size. Only locks whose value is
     /// [marked](Owner::marked) are copied to a node that rejoins; others are waited for.
     fn owner(&self) -> Owner;
 

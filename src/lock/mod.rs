@@ -12,6 +12,7 @@ mod acquire;
 mod builder;
 mod check;
 mod guard;
+mod offers;
 mod overview;
 mod portable;
 mod recovery;
@@ -47,6 +48,7 @@ use crate::proto::{NodeSet, Owner, Quorum};
 use crate::spans;
 use check::Defaults;
 use error::{AcquireError, ConfigError};
+use offers::Offers;
 use report::{NodeError, Report};
 use turns::Turns;
 
@@ -87,6 +89,7 @@ struct Inner {
     id: BackendId,
     label: Option<Arc<str>>,
     turns: Turns,
+    offers: Offers,
 }
 
 impl DistributedLock {
@@ -96,7 +99,16 @@ impl DistributedLock {
     }
 
     fn new(backend: Backend, defaults: Defaults, id: BackendId, label: Option<Arc<str>>) -> Self {
-        Self { inner: Arc::new(Inner { backend, defaults, id, label, turns: Turns::default() }) }
+        Self {
+            inner: Arc::new(Inner {
+                backend,
+                defaults,
+                id,
+                label,
+                turns: Turns::default(),
+                offers: Offers::default(),
+            }),
+        }
     }
 
     /// Tries once, and does not wait for another holder. A vote that simultaneous callers split is

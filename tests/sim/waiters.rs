@@ -2,6 +2,7 @@
 //! live waiter is served, and is overtaken a bounded number of times.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -185,6 +186,56 @@ fn waiters_outlast_a_restart_of_all_nodes() {
         world.run_until(ms(300), |_| false);
         world.node_hosts().for_each(|node| world.restart(node));
     });
+}
+
+#[test]
+fn an_outage_behind_a_long_hold_changes_no_order() {
+    let (order, done) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
+    let (served, released) = (Arc::clone(&order), Arc::clone(&done));
+    let job: Job = Arc::new(move |worker| {
+        let (served, released) = (Arc::clone(&served), Arc::clone(&released));
+        Box::pin(async move {
+            let Host::Worker(index) = worker.host else { return };
+            worker.clock.sleep(ms(300) * index.into()).await;
+            let guard = worker.locks.lock("r").auto_extend(true).acquire().await.expect("its turn");
+            served.lock().expect("no panic").push(index);
+            while !released.load(Ordering::Relaxed) {
+                worker.clock.sleep(ms(10)).await;
+            }
+            guard.release().await;
+        })
+    });
+    for empty in [false, true] {
+        order.lock().expect("no panic").clear();
+        done.store(false, Ordering::Relaxed);
+        let mut world = World::new(shape(WORKERS.into(), 3_000, 200), &job);
+        world.run_until(ms(2_500), |_| false);
+        (0..3).for_each(|node| if empty { world.wipe(node) } else { world.crash(Host::Node(node)) });
+        world.run_until(ms(1_000), |_| false);
+        world.node_hosts().for_each(|node| world.restart(node));
+        world.run_until(ms(1_000), |_| false);
+        done.store(true, Ordering::Relaxed);
+        world.run_until(ms(15_000), |_| order.lock().expect("no panic").len() == usize::from(WORKERS));
+        assert_eq!(*order.lock().expect("no panic"), Vec::from_iter(0..WORKERS), "empty: {empty}");
+    }
+}
+
+#[test]
+fn distant_nodes_do_not_limit_a_large_semaphore_to_one_admission_at_a_time() {
+    let done = Arc::new(AtomicBool::new(false));
+    let finished = Arc::clone(&done);
+    let job: Job = Arc::new(move |worker| {
+        let finished = Arc::clone(&finished);
+        Box::pin(async move {
+            let call = |_| worker.locks.semaphore("r", 50).run(|_| worker.clock.sleep(ms(1_000)));
+            let calls = futures_util::future::join_all((0..150).map(call)).await;
+            finished.store(calls.iter().all(Result::is_ok), Ordering::Relaxed);
+        })
+    });
+    let mut world = World::new(shape(1, 10_000, 500), &job);
+    world.node_hosts().for_each(|node| world.slow(Host::Worker(0), node, ms(10)));
+    // Three rounds of a second. One admission at a time would take ten seconds.
+    assert!(world.run_until(ms(5_000), |_| done.load(Ordering::Relaxed)));
 }
 
 #[test]

@@ -139,6 +139,13 @@ impl Survey {
         }
     }
 
+    /// The free permits that the first waiter, which takes `own`, may offer to the next waiters of its process.
+    /// A quarter stays for other processes.
+    pub fn spare(&self, own: u32) -> impl Iterator<Item = u32> {
+        let free = self.free().count();
+        self.free().filter(move |index| *index != own).take(free.saturating_sub(1 + free.div_ceil(4)))
+    }
+
     fn sightings(&self, index: u32) -> impl Iterator<Item = Sighting> {
         self.nodes.iter().filter_map(move |node| node.get(index as usize).copied())
     }
@@ -190,6 +197,16 @@ mod tests {
     fn the_holder_of_the_queue_has_precedence() {
         assert_eq!(survey("2-2 2-2").advice(false, 0.0), Advice::Yield(1));
         assert_eq!(survey("2-2 2-2").advice(true, 0.0), Advice::Take(1));
+    }
+
+    #[test]
+    fn a_quarter_of_the_free_permits_is_not_offered() {
+        let spare = |size| {
+            let mut survey = Survey::new(Size(size), Quorum::of(1));
+            survey.note(vec![Sighting::Free; size as usize + 1]);
+            Vec::from_iter(survey.spare(1))
+        };
+        assert_eq!([2, 3, 8].map(spare), [vec![], vec![0], vec![0, 2, 3, 4, 5]]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::lock::check::HOUR;
 use crate::lock::guard::LockGuard;
 use crate::proto::Timestamp;
 use crate::proto::retry::Backoff;
-use crate::proto::semaphore::{Advice, Size, permit_name, queue_name};
+use crate::proto::semaphore::{Advice, Size, Survey, permit_name, queue_name};
 
 /// Collisions after which a caller that may wait joins the queue.
 const DIRECT_TRIES: u32 = 3;
@@ -83,7 +83,7 @@ impl LockRequest {
 impl Claim<'_> {
     async fn try_once(&mut self) -> Result<LockGuard, AcquireError> {
         while self.reads < READS {
-            match self.read(self.reads >= YIELDS).await? {
+            match self.read(self.reads >= YIELDS).await?.0 {
                 Advice::Take(index) => match self.backend.try_once(&self.permit(index)).await {
                     Err(AcquireError::Contended { .. }) => {}
                     taken => return taken.map(LockGuard::new),
@@ -103,7 +103,7 @@ impl Claim<'_> {
     async fn wait(&mut self) -> Result<LockGuard, AcquireError> {
         let name = queue_name(&self.request.resource);
         while self.reads < DIRECT_TRIES && self.request.locks.inner.turns.is_empty(&name) {
-            let Advice::Take(index) = self.read(false).await? else {
+            let (Advice::Take(index), _) = self.read(false).await? else {
                 self.wanted.news.tell(self.full());
                 break;
             };
@@ -116,7 +116,24 @@ impl Claim<'_> {
                 taken => return taken,
             }
         }
-        let _first = self.queue(name).wait_for_lock().await.map_err(|error| self.unless_cut_short(error))?;
+        let queue = self.queue(name);
+        let mut queuing = std::pin::pin!(queue.wait_for_lock());
+        let mut inbox = self.request.locks.inner.offers.register(&self.request.resource, self.size);
+        let first = loop {
+            tokio::select! {
+                biased;
+                Some(index) = inbox.next() => if let Ok(guard) = self.take(index).await {
+                    return Ok(guard);
+                },
+                first = &mut queuing => break first,
+            }
+        };
+        drop(inbox);
+        let _first = first.map_err(|error| match error {
+            // The queue's TTL says nothing about the permits.
+            AcquireError::Contended { .. } => self.full(),
+            error => self.unless_cut_short(error),
+        })?;
         self.wait_as_first().await
     }
 
@@ -127,7 +144,14 @@ impl Claim<'_> {
         loop {
             let before = pacer.snapshot();
             let taken = match self.read(true).await? {
-                Advice::Take(index) => self.take(index).await,
+                (Advice::Take(index), survey) => {
+                    self.request.locks.inner.offers.make(
+                        &self.request.resource,
+                        self.size,
+                        survey.spare(index),
+                    );
+                    self.take(index).await
+                }
                 _ if self.backend.redlock("notifications").is_ok() => Err(self.full()),
                 _ => self.race().await,
             };
@@ -144,7 +168,7 @@ impl Claim<'_> {
     }
 
     /// Reads all permits. Without a quorum it advises an attempt, which reports the cause.
-    async fn read(&mut self, queued: bool) -> Result<Advice, AcquireError> {
+    async fn read(&mut self, queued: bool) -> Result<(Advice, Survey), AcquireError> {
         let survey = tokio::select! {
             biased;
             survey = self.backend.survey_permits(&self.request.resource, self.size) => survey,
@@ -155,12 +179,12 @@ impl Claim<'_> {
         let chance = if self.reads == 0 { 0.0 } else { self.backend.entropy().chance() };
         self.reads += 1;
         match survey.advice(queued, chance) {
-            _ if !survey.has_quorum() => Ok(Advice::Take(0)),
+            _ if !survey.has_quorum() => Ok((Advice::Take(0), survey)),
             Advice::Mismatch(theirs) => {
                 let (resource, ours) = (self.request.resource.clone(), self.size.get());
                 Err(AcquireError::PermitsMismatch { resource, ours, theirs: theirs.get() })
             }
-            advice => Ok(advice),
+            advice => Ok((advice, survey)),
         }
     }
 
