@@ -105,3 +105,23 @@ def test_a_wait_of_many_requests_keeps_its_place(rf, nodes, key, monkeypatch):
             wait_for(lambda: len(requests) >= sent + 2)
             assert waiters() == ["test: first", "second"]
         assert first.result(60) < int(second.result(60))
+
+
+@pytest.mark.anyio
+async def test_crowds_on_other_locks_leave_a_place_for_a_first_waiter(arf, key):
+    names = [f"{key}/{number}" for number in range(6)]
+
+    async def listed(name):
+        while not (await arf.transport.call("GET", f"/v1/locks/{quote(name, '')}")).json()["waiters"]:
+            await asyncio.sleep(0.02)
+
+    async def visit(name):
+        async with arf.lock(name, wait=None):
+            return name
+
+    async with arf.lock_in_order(names, ttl=300):
+        waiters = [asyncio.create_task(visit(name)) for name in names[:5] * 20]
+        await asyncio.wait_for(listed(names[4]), 60)
+        waiters.append(asyncio.create_task(visit(names[5])))
+        await asyncio.wait_for(listed(names[5]), 60)
+    assert len(await asyncio.wait_for(asyncio.gather(*waiters), 120)) == 101

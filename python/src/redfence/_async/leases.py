@@ -173,7 +173,7 @@ class AsyncLock(AsyncScope):
         transport = self._client.transport
         withdraw = transport.heartbeats.get().withdraw
         while True:
-            admission, may_wait = acquire_slot(transport.endpoint)
+            admission, may_wait = acquire_slot(transport.endpoint, self._resource)
             queued = now()
             try:
                 async with admission:

@@ -19,13 +19,22 @@ def slot(endpoint: object, lane: str | None) -> AbstractAsyncContextManager[None
     return nullcontext() if lane is None else _semaphore(MAX_REQUESTS_PER_LANE, endpoint, lane)
 
 
-def acquire_slot(endpoint: object) -> tuple[AbstractAsyncContextManager[None], bool]:
+def acquire_slot(endpoint: object, resource: str) -> tuple[AbstractAsyncContextManager[None], bool]:
     """Admits one request for a lock, and tells whether it may wait at the server.
 
-    Surplus requests poll instead of queuing behind the waiters, which may be waiting for the caller.
+    Surplus requests poll instead of queuing behind the waiters, which may be waiting for the caller. A poll loses to
+    any waiter, so a quarter of the places is kept for the first waiter of each lock.
     """
-    waiters = _semaphore(MAX_WAITERS, endpoint, "waiting")
-    return (slot(endpoint, "polling"), False) if waiters.locked() else (waiters, True)
+    waiters, share = _semaphore(MAX_WAITERS, endpoint, "waiting"), _semaphore(1, endpoint, "first", resource)
+    if share.locked():
+        share = _semaphore(MAX_WAITERS - MAX_WAITERS // 4, endpoint, "further")
+    return (slot(endpoint, "polling"), False) if waiters.locked() or share.locked() else (_both(share, waiters), True)
+
+
+@asynccontextmanager
+async def _both(first: asyncio.Semaphore, second: asyncio.Semaphore) -> AsyncIterator[None]:
+    async with first, second:
+        yield
 
 
 @asynccontextmanager

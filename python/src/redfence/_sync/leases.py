@@ -175,7 +175,7 @@ class Lock(Scope):
         transport = self._client.transport
         withdraw = transport.heartbeats.get().withdraw
         while True:
-            admission, may_wait = acquire_slot(transport.endpoint)
+            admission, may_wait = acquire_slot(transport.endpoint, self._resource)
             queued = now()
             try:
                 with admission:

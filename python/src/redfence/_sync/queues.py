@@ -9,7 +9,7 @@ def slot(endpoint: object, lane: str | None) -> AbstractContextManager[None]:
     return nullcontext()
 
 
-def acquire_slot(endpoint: object) -> tuple[AbstractContextManager[None], bool]:
+def acquire_slot(endpoint: object, resource: str) -> tuple[AbstractContextManager[None], bool]:
     return nullcontext(), True
 
 
