@@ -136,6 +136,8 @@ fn not_acquired(error: AcquireError, args: &RunArgs) -> Result<Exit, Failure> {
         code => {
             let mut failure = Failure::from(error);
             if let Some(permits) = args.permits.filter(|_| held) {
+                failure =
+                    failure.note(format!("all {permits} permits are held, or reserved for earlier waiters"));
                 let status = format!("redfence status RESOURCE --permits {permits}");
                 failure =
                     failure.next(format!("wait longer (--timeout 30s); to see the holders, run {status}"));

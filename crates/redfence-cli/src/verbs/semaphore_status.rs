@@ -1,6 +1,8 @@
 //! `redfence status --permits`: shows who holds the permits of a semaphore, and who waits.
 
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use redfence::DistributedLock;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::{LockState, Overview};
 use redfence::proto::semaphore::{Size, permit_name, queue_name};
@@ -42,9 +44,7 @@ pub(super) async fn run(global: &Global, resource: &str, permits: u32) -> Result
         Ok::<_, ConfigError>((Overview::of(&locks.inspect(&name).await?, locks.quorum()), name))
     };
     let mut seen: Vec<_> = stream::iter(names).map(inspect).buffered(CONCURRENCY).try_collect().await?;
-    let held = seen.iter().filter(|(lock, _)| lock.state == LockState::Held);
-    let mut sizes = held.filter_map(|(lock, _)| Size::recorded(lock.holder.as_ref()?.parse().ok()?));
-    if let Some(theirs) = sizes.find(|size| size.get() != permits) {
+    if let Some(theirs) = seen.iter().filter_map(|(lock, _)| size(lock)).find(|size| size.get() != permits) {
         let resource = resource.to_owned();
         return Err(AcquireError::PermitsMismatch { resource, ours: permits, theirs: theirs.get() }.into());
     }
@@ -77,6 +77,18 @@ pub(super) async fn run(global: &Global, resource: &str, permits: u32) -> Result
     Ok(Exit::Ok)
 }
 
+/// The size of the semaphore with this name, if its first permit or its queue is held.
+pub(super) async fn size_in_use(locks: &DistributedLock, resource: &str) -> Option<Size> {
+    let seen = join_all(
+        [permit_name(resource, 0), queue_name(resource)].map(async |name| locks.inspect(&name).await),
+    );
+    seen.await.iter().flatten().find_map(|seen| size(&Overview::of(seen, locks.quorum())))
+}
+
+fn size(lock: &Overview) -> Option<Size> {
+    Size::recorded(lock.holder.as_ref().filter(|_| lock.state == LockState::Held)?.parse().ok()?)
+}
+
 fn print(status: &Status<'_>) {
     let (mut table, now) = (output::table(&["permit", "state", "holder", "since", "left"]), clock::wall());
     for permit in &status.permits {
@@ -86,6 +98,10 @@ fn print(status: &Status<'_>) {
     }
     output::line(table);
     let (resource, all) = (output::escaped(status.resource), status.permits.len());
-    output::line(format_args!("{resource}: {} of {all} permits held", status.held));
+    let unknown = match status.permits.iter().filter(|permit| permit.state == "unknown").count() {
+        0 => String::new(),
+        count => format!(", {count} unknown"),
+    };
+    output::line(format_args!("{resource}: {} of {all} permits held{unknown}", status.held));
     print_waiters(&status.waiters, now);
 }

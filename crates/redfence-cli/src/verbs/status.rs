@@ -100,6 +100,14 @@ pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failu
         true => output::json(&status)?,
         false => {
             print(&status, global.mode());
+            if lock.state == LockState::Free
+                && let Some(size) = super::semaphore_status::size_in_use(&locks, &args.resource).await
+            {
+                output::line(format_args!(
+                    "a semaphore of this name is in use; to see it, add --permits {}",
+                    size.get()
+                ));
+            }
             advice.iter().for_each(|advice| output::line(format_args!("no quorum votes: {advice}")));
         }
     }

@@ -61,6 +61,7 @@ fn a_semaphore_runs_as_many_commands_as_it_has_permits() {
     }
     let shown = nodes.redfence(&["status", "r", "--permits", "2"]).expect(0).stdout;
     assert!(shown.contains("r: 2 of 2 permits held"), "{shown}");
+    assert!(nodes.redfence(&["status", "r"]).expect(0).stdout.contains("add --permits 2"));
     nodes.redfence(&["run", "r", "--permits", "2", "--nowait", "--", "true"]).expect(75);
     nodes.redfence(&["run", "r", "--permits", "3", "--", "true"]).expect(78).reports("--permits 2");
     nodes.redfence(&["status", "r", "--permits", "3"]).expect(78);

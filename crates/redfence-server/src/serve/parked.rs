@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use redfence::lock::error::AcquireError;
 
 use super::daemon::Daemon;
 use super::lease::ClientLease;
@@ -76,11 +77,17 @@ impl Daemon {
             () = self.clock.sleep(wait) => {}
         }
         // A separate attempt finds out what the obstacle is.
-        let acquired = tokio::select! {
+        let mut acquired = tokio::select! {
             biased;
             acquired = &mut acquiring => return acquired,
             acquired = self.acquire(resource, key.terms.clone(), Duration::ZERO) => acquired,
         };
+        if let Err(NotAcquired::Lock(
+            AcquireError::Contended { waited, .. } | AcquireError::NoQuorum { waited, .. },
+        )) = &mut acquired
+        {
+            *waited += wait;
+        }
         if acquired.is_err() {
             self.park(key, acquiring);
         }
