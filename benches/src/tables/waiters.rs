@@ -157,6 +157,6 @@ async fn crowds(rounds: usize) {
     for (size, measured) in sizes.iter().zip(&measured) {
         let time = middle(measured.iter().map(|(time, _)| *time));
         let scripts = f64::from(middle(measured.iter().map(|(_, scripts)| *scripts))) / f64::from(TURNS);
-        println!("| {size} | {time:.0?} ({:.2}) | {scripts:.2} |", time.div_duration_f64(base));
+        println!("| {size} | {time:.1?} ({:.2}) | {scripts:.2} |", time.div_duration_f64(base));
     }
 }
