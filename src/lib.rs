@@ -1,4 +1,4 @@
-//! A distributed lock on 3 or 5 independent Redis nodes (Redlock), on etcd, or on ZooKeeper.
+//! A distributed lock on 3 or 5 independent Redis nodes (Redlock), on etcd, on ZooKeeper, or in PostgreSQL.
 //!
 //! Every holder gets a [`FencingToken`] that grows with each new holder. A store that checks the
 //! token on reads and writes loses no update, even when a holder is paused beyond its lease. The
@@ -47,7 +47,8 @@
 //! | `redis` (default) | the lock on Redis nodes: [`DistributedLock`], [`mod@lock`] |
 //! | `tls` (default) | `rediss://` nodes |
 //! | `memory` | [`memory`]: values that several writers update, in the process and in Redis |
-//! | `sqlite`, `postgres` | stores of [`memory`] in SQLite (with embeddings) and in PostgreSQL |
+//! | `sqlite` | a store of [`memory`] in SQLite, with embeddings |
+//! | `postgres` | a store of [`memory`] in PostgreSQL, and locks there: [`LockBuilder::postgres`] |
 //! | `etcd`, `zookeeper` | locks on these services: [`LockBuilder::etcd`], [`LockBuilder::zookeeper`] |
 //! | `embedded` | a Redis node inside the process, for tests and trials |
 //! | `metrics` | `redfence::metrics`: what locks and memory measure, for any recorder of the crate `metrics` |

@@ -21,6 +21,7 @@ pub(crate) struct BackendConfig {
     pub(crate) nodes: Vec<Endpoint>,
     pub(crate) etcd: Vec<Endpoint>,
     pub(crate) zookeeper: Option<Endpoint>,
+    pub(crate) postgres: Option<Endpoint>,
     pub(crate) mode: Mode,
     pub(crate) drift: Drift,
     pub(crate) node_timeout: Duration,
@@ -45,6 +46,7 @@ impl Default for BackendConfig {
             nodes: Vec::new(),
             etcd: Vec::new(),
             zookeeper: None,
+            postgres: None,
             mode: Mode::Fenced,
             drift: Drift::default(),
             node_timeout: Duration::from_millis(500),
@@ -69,6 +71,7 @@ impl BackendConfig {
             (!self.nodes.is_empty(), Kind::Redis),
             (!self.etcd.is_empty(), Kind::Etcd),
             (self.zookeeper.is_some(), Kind::ZooKeeper),
+            (self.postgres.is_some(), Kind::Postgres),
         ];
         let mut given = given.into_iter().filter_map(|(given, kind)| given.then_some(kind));
         match (given.next(), given.next()) {
@@ -81,7 +84,7 @@ impl BackendConfig {
     }
 
     /// Settings for Redis nodes alone are rejected by other back ends, not dropped silently.
-    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
     pub(super) fn reject_redis_settings(
         &self,
         backend: &'static str,
@@ -106,6 +109,7 @@ pub(super) enum Kind {
     Redis,
     Etcd,
     ZooKeeper,
+    Postgres,
 }
 
 impl Kind {
@@ -114,11 +118,12 @@ impl Kind {
             Self::Redis => "Redis nodes",
             Self::Etcd => "etcd",
             Self::ZooKeeper => "ZooKeeper",
+            Self::Postgres => "PostgreSQL",
         }
     }
 
     /// The error of a build that lacks this back end.
-    #[cfg(not(all(feature = "etcd", feature = "zookeeper")))]
+    #[cfg(not(all(feature = "etcd", feature = "postgres", feature = "zookeeper")))]
     pub(super) fn not_compiled(self) -> ConfigError {
         let (backend, needs) = match self {
             Self::Redis => ("redis", ""),
@@ -127,6 +132,7 @@ impl Kind {
                 " (and protoc with the well-known .proto files; Debian: protobuf-compiler libprotobuf-dev)",
             ),
             Self::ZooKeeper => ("zookeeper", ""),
+            Self::Postgres => ("postgres", ""),
         };
         ConfigError::NotCompiled { backend, needs }
     }

@@ -1,7 +1,7 @@
 //! Back ends: each gives leases with tokens behind the face of `crate::lock`.
 //!
-//! `redlock` counts grants of independent Redis nodes. etcd and ZooKeeper each keep a queue
-//! (`queue`), and vote within themselves. [`Backend`] is one of them: an enum and not a trait,
+//! `redlock` counts grants of independent Redis nodes. etcd, ZooKeeper and PostgreSQL each keep a
+//! queue (`queue`). [`Backend`] is one of them: an enum and not a trait,
 //! since the set is closed, and only Redlock has nodes to join and to count. `config`
 //! is what the builder was given for them; each back end makes itself from it.
 //!
@@ -14,7 +14,13 @@ pub(crate) mod address;
 mod config;
 #[cfg(feature = "etcd")]
 mod etcd;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(feature = "memory")]
+pub(crate) mod failover;
+#[cfg(feature = "memory")]
+pub(crate) mod fault;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 mod queue;
 pub(crate) mod redlock;
 #[cfg(any(feature = "tls", feature = "etcd"))]
@@ -30,7 +36,9 @@ use futures_util::future::BoxFuture;
 pub(crate) use self::config::{BackendConfig, Endpoint};
 #[cfg(feature = "etcd")]
 use self::etcd::Etcd;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(feature = "postgres")]
+use self::postgres::Postgres;
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 use self::queue::Queue;
 use self::redlock::{Precedence, Redlock};
 #[cfg(feature = "zookeeper")]
@@ -100,6 +108,8 @@ pub(crate) enum Backend {
     Redlock(Redlock),
     #[cfg(feature = "etcd")]
     Etcd(Queue<Etcd>),
+    #[cfg(feature = "postgres")]
+    Postgres(Queue<Postgres>),
     #[cfg(feature = "zookeeper")]
     ZooKeeper(Queue<ZooKeeper>),
 }
@@ -111,6 +121,8 @@ macro_rules! on {
             Backend::Redlock($redlock) => $one,
             #[cfg(feature = "etcd")]
             Backend::Etcd($queue) => $other,
+            #[cfg(feature = "postgres")]
+            Backend::Postgres($queue) => $other,
             #[cfg(feature = "zookeeper")]
             Backend::ZooKeeper($queue) => $other,
         }
@@ -128,9 +140,11 @@ impl Backend {
             config::Kind::Redis => Redlock::new(config, clock, entropy).map(Self::Redlock),
             #[cfg(feature = "etcd")]
             config::Kind::Etcd => etcd::queue(config, clock, entropy).map(Self::Etcd),
+            #[cfg(feature = "postgres")]
+            config::Kind::Postgres => postgres::queue(config, clock, entropy).map(Self::Postgres),
             #[cfg(feature = "zookeeper")]
             config::Kind::ZooKeeper => zookeeper::queue(config, clock, entropy).map(Self::ZooKeeper),
-            #[cfg(not(all(feature = "etcd", feature = "zookeeper")))]
+            #[cfg(not(all(feature = "etcd", feature = "postgres", feature = "zookeeper")))]
             other => Err(other.not_compiled()),
         }
     }
@@ -140,6 +154,8 @@ impl Backend {
             Self::Redlock(_) => "redlock",
             #[cfg(feature = "etcd")]
             Self::Etcd(_) => "etcd",
+            #[cfg(feature = "postgres")]
+            Self::Postgres(_) => "postgres",
             #[cfg(feature = "zookeeper")]
             Self::ZooKeeper(_) => "zookeeper",
         }
@@ -147,7 +163,7 @@ impl Backend {
 
     /// Redlock, or the error that says that `what` is not supported by this back end.
     #[cfg_attr(
-        not(any(feature = "etcd", feature = "zookeeper")),
+        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         expect(unused_variables, reason = "without other back ends there is nothing to refuse")
     )]
     pub(crate) fn redlock(&self, what: &'static str) -> Result<&Redlock, ConfigError> {
@@ -197,7 +213,7 @@ impl Backend {
         on!(self, redlock => redlock.attempt(wanted).await, _ => self.enqueue(wanted, wait).await)
     }
 
-    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
     fn enqueue<'a>(
         &'a self,
         wanted: &'a Wanted,

@@ -96,9 +96,21 @@ impl LockBuilder {
         self
     }
 
+    /// Locks in a PostgreSQL database instead of Redis nodes:
+    /// `postgres://user:password@host:port[,host:port..]/database`. Needs the cargo feature `postgres`.
+    ///
+    /// The URL is read as that of a `PostgresStore`, including its TLS parameters and `pool_size`. Of
+    /// several hosts, the primary is used. Waiters are served in order, and leases expire by the
+    /// server's clock. The first acquisition creates the schema `redfence_lock`. Promoting an
+    /// asynchronous standby can lose locks. See `docs/postgres.md`.
+    pub fn postgres(mut self, url: impl Into<String>) -> Self {
+        self.backend.postgres = Some(Endpoint(url.into()));
+        self
+    }
+
     /// Names the service that issues the tokens, for stores that compare them: see [`BackendId`].
-    /// Default: the kind, `redlock`, `etcd` or `zookeeper`. Name the clusters where a store may
-    /// meet two of one kind.
+    /// Default: the kind, `redlock`, `etcd`, `zookeeper` or `postgres`. Name the clusters where a store
+    /// may meet two of one kind.
     pub fn backend_id(mut self, id: BackendId) -> Self {
         self.backend_id = Some(id);
         self
@@ -153,8 +165,8 @@ impl LockBuilder {
         self
     }
 
-    /// Asks `provider` for the user and password of each new connection to a Redis node or an etcd
-    /// member: see [`crate::credentials`]. Default: the credentials in the URLs.
+    /// Asks `provider` for the user and password of each new connection to a Redis node, an etcd
+    /// member or PostgreSQL: see [`crate::credentials`]. Default: the credentials in the URLs.
     pub fn credentials(mut self, provider: Arc<dyn CredentialsProvider>) -> Self {
         self.backend.credentials = Some(provider);
         self

@@ -15,6 +15,8 @@ mod guard;
 mod offers;
 mod overview;
 mod portable;
+#[cfg(feature = "postgres")]
+mod postgres;
 mod recovery;
 mod run;
 mod turns;
@@ -33,6 +35,8 @@ pub use overview::{Broken, Listing, LockState, Overview};
 pub use portable::PortableLease;
 pub use run::RunError;
 
+#[cfg(feature = "postgres")]
+pub use crate::backend::postgres::{PostgresDeployment, PostgresReplication};
 pub use crate::backend::redlock::{ByteStream, ConnectFuture, Connector, JoinStep};
 pub use crate::deprecated::lock::*;
 pub use crate::lease::{
@@ -52,7 +56,7 @@ use offers::Offers;
 use report::{NodeError, Report};
 use turns::Turns;
 
-/// A distributed lock on a quorum of independent Redis nodes, on etcd or on ZooKeeper.
+/// A distributed lock on a quorum of independent Redis nodes, on etcd, on ZooKeeper or in PostgreSQL.
 ///
 /// One value serves any number of resources and tasks. Clones share its connections, and it opens a
 /// connection when it first needs one.
@@ -198,7 +202,7 @@ impl DistributedLock {
         self.inner.backend.capabilities()
     }
 
-    /// The kind of back end: `redlock`, `etcd` or `zookeeper`.
+    /// The kind of back end: `redlock`, `etcd`, `zookeeper` or `postgres`.
     pub fn backend_name(&self) -> &'static str {
         self.inner.backend.name()
     }

@@ -1,23 +1,9 @@
-//! What the errors of clients and servers mean for the caller: what all stores have in common.
+//! Turns the classification of an error into a [`StoreError`].
 
 use std::error::Error;
-use std::sync::Arc;
-use std::{io, iter};
 
 use super::StoreError;
-
-/// Why nothing was done.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
-    /// It may pass: trying again makes sense.
-    Later,
-    /// It stays as it is until somebody changes something.
-    Never,
-    /// A wrong password, or a missing permission.
-    Denied,
-    /// No TLS, or a certificate that is not trusted.
-    Tls,
-}
+pub(super) use crate::backend::fault::{Verdict, in_full};
 
 impl Verdict {
     pub(super) fn told(self, store: &str, source: impl Into<Box<dyn Error + Send + Sync>>) -> StoreError {
@@ -29,41 +15,4 @@ impl Verdict {
             Self::Tls => StoreError::Tls { store, source },
         }
     }
-
-    /// What a connection could not be made or kept for, if that does not pass by itself.
-    pub(super) fn of_connection(error: &(dyn Error + 'static)) -> Option<Self> {
-        iter::successors(Some(error), |&error| error.source()).find_map(|error| {
-            // The Redis client shares its causes.
-            let error = match error.downcast_ref::<Arc<dyn Error + Send + Sync>>() {
-                Some(shared) => &**shared as &(dyn Error + 'static),
-                None => error,
-            };
-            let io = error.downcast_ref::<io::Error>();
-            if io.is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-                return Some(Self::Denied);
-            }
-            // What an I/O error was made from is not among its sources.
-            let within = io.and_then(io::Error::get_ref).map(|error| error as &(dyn Error + 'static));
-            (is_tls(error) || within.is_some_and(is_tls)).then_some(Self::Tls)
-        })
-    }
-}
-
-#[cfg(any(feature = "tls", feature = "postgres"))]
-fn is_tls(error: &(dyn Error + 'static)) -> bool {
-    error.is::<rustls::Error>()
-}
-
-#[cfg(not(any(feature = "tls", feature = "postgres")))]
-fn is_tls(_: &(dyn Error + 'static)) -> bool {
-    false
-}
-
-/// An error with all its causes, on one line.
-pub(super) fn in_full(error: &(dyn Error + 'static)) -> String {
-    let causes = iter::successors(Some(error), |&error| error.source());
-    let mut messages: Vec<_> = causes.map(ToString::to_string).collect();
-    // Some errors include their cause in their own message.
-    messages.dedup_by(|cause, outer| outer.ends_with(cause.as_str()));
-    messages.join(": ")
 }

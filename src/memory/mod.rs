@@ -26,8 +26,6 @@ pub mod dump;
 #[cfg(feature = "memory")]
 mod entry;
 #[cfg(feature = "memory")]
-mod failover;
-#[cfg(feature = "memory")]
 mod fault;
 #[cfg(feature = "memory")]
 mod health;

@@ -31,6 +31,7 @@ async fn refusal(builder: LockBuilder, kind: Kind, what: &str) -> (AcquireError,
 
 async fn who_may_not_is_told_at_once_and_why(kind: Kind) {
     match kind {
+        Kind::Postgres | Kind::PgBouncer => unreachable!("tests/postgres has these cases"),
         Kind::Etcd => etcd_users().await,
         Kind::ZooKeeper => {
             znodes_of_others().await;

@@ -13,10 +13,8 @@ const AT: &str = "REDFENCE_BACKENDS_AT";
 /// Plays the role in the environment, if there is one, and does not return then.
 pub(crate) fn play() {
     let Ok(role) = std::env::var(ROLE) else { return };
-    let kind = match std::env::var(KIND).expect("the test names the kind").as_str() {
-        "etcd" => Kind::Etcd,
-        _ => Kind::ZooKeeper,
-    };
+    let name = std::env::var(KIND).expect("the test names the kind");
+    let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name).expect("a known kind");
     let at: Vec<_> =
         std::env::var(AT).expect("the test names the place").split(',').map(str::to_owned).collect();
     let (locks, inputs) = Inputs::of(kind.builder(&at).ttl(SHORT_TTL));

@@ -16,7 +16,7 @@ pub(crate) fn tests() -> Vec<Live> {
             a_back_end_that_is_not_in_the_build_is_named_with_its_feature;
     ];
     let anywhere = anywhere.into_iter().map(|test| test.needing(|| Ok(())));
-    anywhere.chain(crate::service::on_both![bad_settings_are_typed_errors_and_ask_nobody]).collect()
+    anywhere.chain(crate::service::on_each![bad_settings_are_typed_errors_and_ask_nobody]).collect()
 }
 
 fn refused(builder: LockBuilder) -> ConfigError {
@@ -43,6 +43,7 @@ async fn a_back_end_that_is_not_in_the_build_is_named_with_its_feature() {
     let given = [
         (cfg!(feature = "etcd"), "etcd", builder().etcd(["http://127.0.0.1:1"])),
         (cfg!(feature = "zookeeper"), "zookeeper", builder().zookeeper("127.0.0.1:1")),
+        (cfg!(feature = "postgres"), "postgres", builder().postgres("postgres://127.0.0.1:1/d")),
     ];
     for (is_in, name, builder) in given {
         match builder.build() {
@@ -61,12 +62,22 @@ async fn bad_settings_are_typed_errors_and_ask_nobody(kind: Kind) {
     let at = |address: &str| match kind {
         Kind::Etcd => DistributedLock::builder().etcd([address]),
         Kind::ZooKeeper => DistributedLock::builder().zookeeper(address),
+        Kind::Postgres | Kind::PgBouncer => DistributedLock::builder().postgres(address),
     };
     let wrong: &[&str] = match kind {
         Kind::Etcd => {
             &["", "a:1", "redis://a:1", "http://", "http://a", "http://a:x", "http://u@a:1", "http://a:1/x"]
         }
         Kind::ZooKeeper => &["", ",", "a:x", "a:0", "a:1//x", "a:1/.."],
+        Kind::Postgres | Kind::PgBouncer => &[
+            "",
+            "a:1",
+            "redis://a:1",
+            "postgres://",
+            "postgres://a:x/d",
+            "postgres://a:1/d?x=1",
+            "postgres://a:1/d?pool_size=0",
+        ],
     };
     for address in wrong {
         let error = refused(at(address));

@@ -6,21 +6,32 @@ use redfence::lock::report::{NodeAnswer, NodeError};
 
 use crate::inputs::Inputs;
 use crate::service::{
-    Kind, NAME, Proxied, SHORT_TTL, SOON, Service, TTL, acquire, measured, ms, on_both, release, token,
-    warm_up,
+    Kind, NAME, Proxied, SHORT_TTL, SOON, Service, TTL, acquire, measured, ms, on, on_both, on_each, release,
+    token, warm_up,
 };
 use crate::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_both![
-        b89_a_place_of_a_session_that_ended_is_proof_of_nothing,
-        b90_a_release_without_connection_is_made_up_for,
-        b90_an_acquisition_cut_off_half_way_leaves_nothing,
-        b91_a_wait_cancelled_without_connection_leaves_nothing,
-        a_service_that_is_not_there_is_told_apart_from_a_lock_that_is_held,
-        an_error_says_which_member_is_down_and_which_is_silent,
-        a_service_that_comes_back_is_found_by_who_waits,
+    [
+        on_each![
+            b89_a_place_of_a_session_that_ended_is_proof_of_nothing,
+            b90_a_release_without_connection_is_made_up_for,
+            b90_an_acquisition_cut_off_half_way_leaves_nothing,
+            b91_a_wait_cancelled_without_connection_leaves_nothing,
+            a_service_that_comes_back_is_found_by_who_waits,
+        ],
+        on_both![
+            a_service_that_is_not_there_is_told_apart_from_a_lock_that_is_held,
+            an_error_says_which_member_is_down_and_which_is_silent,
+        ],
+        on![PgBouncer =>
+            b90_an_acquisition_cut_off_half_way_leaves_nothing,
+            a_service_that_comes_back_is_found_by_who_waits,
+        ],
     ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 async fn b89_a_place_of_a_session_that_ended_is_proof_of_nothing(kind: Kind) {

@@ -4,15 +4,22 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::service::{Kind, NAME, SOON, Service, acquire, measured, ms, on_both, release, token};
+use crate::service::{
+    Kind, NAME, SOON, Service, acquire, measured, ms, on, on_both, on_each, release, token,
+};
 use crate::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_both![
-        eight_tasks_lose_no_increment_and_tokens_rise,
-        tokens_rise_over_a_leader_that_is_killed,
-        b92_names_that_look_alike_are_independent,
+    [
+        on_each![eight_tasks_lose_no_increment_and_tokens_rise, b92_names_that_look_alike_are_independent,],
+        on_both![tokens_rise_over_a_leader_that_is_killed,],
+        on![PgBouncer =>
+            eight_tasks_lose_no_increment_and_tokens_rise,
+        ],
     ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 async fn eight_tasks_lose_no_increment_and_tokens_rise(kind: Kind) {

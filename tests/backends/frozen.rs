@@ -12,22 +12,28 @@ use redfence_proto::Timestamp;
 
 use crate::child;
 use crate::service::{
-    Kind, NAME, Proxied, SHORT_TTL, SOON, Service, acquire, measured, ms, on_both, release, token, warm_up,
+    Kind, NAME, Proxied, SHORT_TTL, SOON, Service, acquire, measured, ms, on_both, on_each, release, token,
+    warm_up,
 };
 use crate::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_both![
-        a_loss_is_told_before_another_may_enter_when_all_servers_are_frozen,
-        b82_a_waiter_frozen_for_longer_than_its_lease_is_not_given_the_lock,
-        b83_a_holder_frozen_for_longer_than_its_lease_finds_it_lost,
-        b85_the_lock_of_a_killed_process_ends_with_its_ttl,
-        a_frozen_member_of_three_costs_little,
-        a_wait_at_frozen_servers_ends_in_time,
-        an_attempt_that_was_never_heard_leaves_nothing_to_clear_up,
-        a_release_that_met_nobody_comes_through_once_the_service_is_back,
-        after_a_suspend_a_loss_is_told_without_waiting_for_the_ttl,
+    [
+        on_each![
+            a_loss_is_told_before_another_may_enter_when_all_servers_are_frozen,
+            b82_a_waiter_frozen_for_longer_than_its_lease_is_not_given_the_lock,
+            b83_a_holder_frozen_for_longer_than_its_lease_finds_it_lost,
+            b85_the_lock_of_a_killed_process_ends_with_its_ttl,
+            a_wait_at_frozen_servers_ends_in_time,
+            an_attempt_that_was_never_heard_leaves_nothing_to_clear_up,
+            a_release_that_met_nobody_comes_through_once_the_service_is_back,
+            after_a_suspend_a_loss_is_told_without_waiting_for_the_ttl,
+        ],
+        on_both![a_frozen_member_of_three_costs_little,],
     ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 async fn a_loss_is_told_before_another_may_enter_when_all_servers_are_frozen(kind: Kind) {

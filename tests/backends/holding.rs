@@ -8,20 +8,30 @@ use redfence_proto::queue::{Fault, Input};
 
 use crate::inputs::Inputs;
 use crate::service::{
-    Kind, NAME, SHORT_TTL, SOON, Service, WATCHED, acquire, measured, ms, on_both, release, token,
+    Kind, NAME, SHORT_TTL, SOON, Service, WATCHED, acquire, measured, ms, on, on_both, on_each, release,
+    token,
 };
 use crate::support::{Live, MAX_SESSION, Stopwatch, eventually};
 
 pub(crate) fn tests() -> Vec<Live> {
     let polls = Live::multi_thread("etcd::holding::a_holder_polls_its_key", a_holder_polls_its_key);
-    let mut tests = on_both![
-        an_extension_keeps_the_token_and_never_shortens,
-        automatic_extension_outlives_the_ttl_until_the_longest_hold,
-        without_extension_the_lock_ends_with_its_ttl,
-        a_kept_lock_stays_after_its_guard_and_ends_with_its_ttl,
-        what_the_service_grants_counts_and_not_what_was_asked,
-        a_place_removed_by_hand_is_a_loss_at_once,
-    ];
+    let mut tests = [
+        on_each![
+            an_extension_keeps_the_token_and_never_shortens,
+            automatic_extension_outlives_the_ttl_until_the_longest_hold,
+            without_extension_the_lock_ends_with_its_ttl,
+            a_kept_lock_stays_after_its_guard_and_ends_with_its_ttl,
+            a_place_removed_by_hand_is_a_loss_at_once,
+        ],
+        on_both![what_the_service_grants_counts_and_not_what_was_asked,],
+        on![PgBouncer =>
+            without_extension_the_lock_ends_with_its_ttl,
+            a_place_removed_by_hand_is_a_loss_at_once,
+        ],
+    ]
+    .into_iter()
+    .flatten()
+    .collect::<Vec<_>>();
     tests.push(polls.needing(Kind::Etcd.requirement()));
     tests
 }

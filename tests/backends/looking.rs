@@ -3,11 +3,19 @@
 use redfence::DistributedLock;
 use redfence::lock::{LockState, Overview};
 
-use crate::service::{Kind, NAME, SOON, Service, TTL, acquire, ms, on_both, release};
+use crate::service::{Kind, NAME, SOON, Service, TTL, acquire, ms, on, on_each, release};
 use crate::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_both![a_holder_says_who_it_is_and_is_listed, a_broken_lock_goes_to_the_next_with_a_larger_token]
+    [
+        on_each![a_holder_says_who_it_is_and_is_listed, a_broken_lock_goes_to_the_next_with_a_larger_token,],
+        on![PgBouncer =>
+            a_holder_says_who_it_is_and_is_listed,
+        ],
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Waits until the holder has said who it is.

@@ -15,7 +15,7 @@ pub(crate) fn tests() -> Vec<Live> {
         Live::current_thread(&name, move || a_hand_over_and_a_loss_are_measured(kind))
             .needing(kind.requirement())
     };
-    [Kind::Etcd, Kind::ZooKeeper].into_iter().map(test).collect()
+    [Kind::Etcd, Kind::ZooKeeper, Kind::Postgres].into_iter().map(test).collect()
 }
 
 async fn a_hand_over_and_a_loss_are_measured(kind: Kind) {

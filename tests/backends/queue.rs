@@ -6,24 +6,35 @@ use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::NodeAnswer;
 
 use crate::service::{
-    Kind, NAME, SHORT_TTL, SOON, Service, TTL, WATCHED, acquire, measured, ms, on_both, release, token,
+    Kind, NAME, SHORT_TTL, SOON, Service, TTL, WATCHED, acquire, measured, ms, on, on_both, on_each, release,
+    token,
 };
 use crate::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_both![
-        waiters_are_served_in_order,
-        waiters_of_one_handle_take_one_place_and_turns_with_other_processes,
-        a_hand_over_costs_the_same_however_many_wait,
-        a_wait_ends_in_time_and_leaves_the_queue,
-        a_cancelled_waiter_leaves_the_queue,
-        who_will_not_wait_is_told_at_once_and_never_was_in_the_queue,
-        b84_a_waiter_whose_place_is_removed_fails_at_once,
-        a_waiter_outlives_its_ttl_in_the_queue,
-        a_dropped_guard_lets_the_next_in,
-        b90_a_release_that_is_repeated_never_removes_a_newer_lock,
-        an_owner_value_tells_who_holds_and_releases,
+    [
+        on_each![
+            waiters_are_served_in_order,
+            waiters_of_one_handle_take_one_place_and_turns_with_other_processes,
+            a_wait_ends_in_time_and_leaves_the_queue,
+            a_cancelled_waiter_leaves_the_queue,
+            who_will_not_wait_is_told_at_once_and_never_was_in_the_queue,
+            b84_a_waiter_whose_place_is_removed_fails_at_once,
+            a_waiter_outlives_its_ttl_in_the_queue,
+            a_dropped_guard_lets_the_next_in,
+            b90_a_release_that_is_repeated_never_removes_a_newer_lock,
+            an_owner_value_tells_who_holds_and_releases,
+        ],
+        on_both![a_hand_over_costs_the_same_however_many_wait,],
+        on![PgBouncer =>
+            waiters_are_served_in_order,
+            a_cancelled_waiter_leaves_the_queue,
+            an_owner_value_tells_who_holds_and_releases,
+        ],
     ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 async fn waiters_are_served_in_order(kind: Kind) {
@@ -289,14 +300,14 @@ async fn an_owner_value_tells_who_holds_and_releases(kind: Kind) {
     assert_eq!(seen.number, Some(token(&guard)));
     let extended = other.extend_owner(NAME, guard.owner(), ms(1_000)).await;
     match kind {
-        Kind::Etcd => {
+        Kind::Etcd | Kind::Postgres | Kind::PgBouncer => {
             assert_eq!(extended.expect("possible").count(|said| *said == NodeAnswer::Extended), 1);
             let longer = other.extend_owner(NAME, guard.owner(), TTL * 2).await;
             assert!(matches!(longer, Err(ConfigError::TtlFixed { .. })), "{longer:?}");
         }
         Kind::ZooKeeper => assert!(extended.is_err(), "{extended:?}"),
     }
-    assert_eq!(other.capabilities().extend_by_owner, kind == Kind::Etcd);
+    assert_eq!(other.capabilities().extend_by_owner, kind != Kind::ZooKeeper);
     let released = other.release_owner(NAME, guard.owner()).await.expect("a name");
     assert_eq!(released.count(|said| *said == NodeAnswer::Released), 1, "{released}");
     tokio::time::timeout(SOON, guard.lost()).await.expect("the holder hears of it");

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use redfence::lock::recorder::{QueueStep, Recorder, Step};
 use redfence_proto::Owner;
 
-use crate::service::{Kind, NAME, Proxied, SOON, measured, ms, on_both};
+use crate::service::{Kind, NAME, Proxied, SOON, measured, ms, on_each};
 use crate::support::{CampaignReplay, Live};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_both![acquisitions_say_the_same_when_run_again]
+    on_each![acquisitions_say_the_same_when_run_again,]
 }
 
 #[derive(Debug, Default)]

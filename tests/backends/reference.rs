@@ -7,12 +7,20 @@ use redfence::lock::error::AcquireError;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::service::{Kind, NAME, SOON, Service, on_both, release, token};
+use crate::service::{Kind, NAME, SOON, Service, on, on_each, release, token};
 use crate::support::Live;
 use crate::support::queue::ReferenceQueue;
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_both![random_requests_have_the_same_outcome_as_in_the_reference]
+    [
+        on_each![random_requests_have_the_same_outcome_as_in_the_reference,],
+        on![PgBouncer =>
+            random_requests_have_the_same_outcome_as_in_the_reference,
+        ],
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Contenders by number, each with a handle of its own.

@@ -1,13 +1,21 @@
-//! The semaphore on etcd and ZooKeeper.
+//! The semaphore on the back ends with a queue.
 
 use redfence::lock::error::AcquireError;
 use redfence_proto::semaphore::{permit_name, queue_name};
 
-use crate::service::{Kind, NAME, SOON, Service, on_both, release, token};
+use crate::service::{Kind, NAME, SOON, Service, on, on_each, release, token};
 use crate::support::Live;
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_both![a_semaphore_admits_its_size_and_serves_waiters_in_order]
+    [
+        on_each![a_semaphore_admits_its_size_and_serves_waiters_in_order,],
+        on![PgBouncer =>
+            a_semaphore_admits_its_size_and_serves_waiters_in_order,
+        ],
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 async fn a_semaphore_admits_its_size_and_serves_waiters_in_order(kind: Kind) {

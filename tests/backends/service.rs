@@ -1,5 +1,4 @@
-//! etcd or ZooKeeper, started for one test, and looks at its queues that do not go by way of the
-//! lock.
+//! etcd, ZooKeeper or PostgreSQL, started for one test, and direct access to its queues.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +7,8 @@ use redfence::lock::ReleaseReport;
 use redfence::{DistributedLock, LockBuilder, LockGuard};
 
 use crate::support::{
-    EtcdCluster, Proxy, Stopwatch, Traffic, ZooKeeperEnsemble, require_etcd, require_zookeeper, wait_until,
+    EtcdCluster, PgBouncer, PostgresServer, Proxy, Stopwatch, Traffic, ZooKeeperEnsemble, require_etcd,
+    require_pgbouncer, require_postgres, require_zookeeper, wait_until,
 };
 
 /// The resource of a test: every test has a service of its own. Nothing in it needs encoding.
@@ -39,13 +39,20 @@ pub(crate) fn measured(row: &str, kind: Kind, what: &str, figure: impl std::fmt:
 pub(crate) enum Kind {
     Etcd,
     ZooKeeper,
+    Postgres,
+    /// PostgreSQL behind PgBouncer in transaction mode.
+    PgBouncer,
 }
 
 impl Kind {
+    pub(crate) const ALL: [Self; 4] = [Self::Etcd, Self::ZooKeeper, Self::Postgres, Self::PgBouncer];
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
             Self::ZooKeeper => "zookeeper",
+            Self::Postgres => "postgres",
+            Self::PgBouncer => "pgbouncer",
         }
     }
 
@@ -60,6 +67,8 @@ impl Kind {
                 built(cfg!(feature = "zookeeper"), "zookeeper")?;
                 require_zookeeper()
             },
+            Self::Postgres => require_postgres,
+            Self::PgBouncer => require_pgbouncer,
         }
     }
 
@@ -70,6 +79,7 @@ impl Kind {
         match self {
             Self::Etcd => builder.etcd(addresses.iter().map(|address| format!("http://{address}"))),
             Self::ZooKeeper => builder.zookeeper(addresses.join(",")),
+            Self::Postgres | Self::PgBouncer => builder.postgres(postgres_url(addresses)),
         }
     }
 }
@@ -82,7 +92,7 @@ fn built(is_in: bool, feature: &str) -> Result<(), String> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Seen {
     pub(crate) owner: String,
-    /// The lease, or the path: what to remove it by.
+    /// The lease, the path or the owner: what to remove it by.
     handle: String,
 }
 
@@ -90,6 +100,8 @@ pub(crate) struct Seen {
 pub(crate) enum Service {
     Etcd(EtcdCluster),
     ZooKeeper(ZooKeeperEnsemble),
+    /// Always one member.
+    Postgres(Box<PostgresServer>, Option<PgBouncer>),
 }
 
 impl Service {
@@ -97,6 +109,12 @@ impl Service {
         match kind {
             Kind::Etcd => Self::Etcd(EtcdCluster::start(members)),
             Kind::ZooKeeper => Self::ZooKeeper(ZooKeeperEnsemble::start(members)),
+            Kind::Postgres | Kind::PgBouncer => {
+                let server = PostgresServer::start();
+                let pooler =
+                    (kind == Kind::PgBouncer).then(|| PgBouncer::start(server.addr(), "transaction", 4));
+                Self::Postgres(Box::new(server), pooler)
+            }
         }
     }
 
@@ -104,6 +122,8 @@ impl Service {
         match self {
             Self::Etcd(_) => Kind::Etcd,
             Self::ZooKeeper(_) => Kind::ZooKeeper,
+            Self::Postgres(_, None) => Kind::Postgres,
+            Self::Postgres(_, Some(_)) => Kind::PgBouncer,
         }
     }
 
@@ -112,6 +132,9 @@ impl Service {
         match self {
             Self::Etcd(etcd) => etcd.urls().iter().map(|url| url.replace("http://", "")).collect(),
             Self::ZooKeeper(zookeeper) => zookeeper.connect_string().split(',').map(str::to_owned).collect(),
+            Self::Postgres(server, pooler) => {
+                vec![pooler.as_ref().map_or(server.addr(), PgBouncer::addr).to_string()]
+            }
         }
     }
 
@@ -132,6 +155,7 @@ impl Service {
         (0..self.len()).for_each(|member| match self {
             Self::Etcd(etcd) => etcd.stop(member),
             Self::ZooKeeper(zookeeper) => zookeeper.stop(member),
+            Self::Postgres(server, _) => server.freeze(),
         });
     }
 
@@ -139,6 +163,7 @@ impl Service {
         (0..self.len()).for_each(|member| match self {
             Self::Etcd(etcd) => etcd.cont(member),
             Self::ZooKeeper(zookeeper) => zookeeper.cont(member),
+            Self::Postgres(server, _) => server.thaw(),
         });
     }
 
@@ -146,6 +171,7 @@ impl Service {
         match self {
             Self::Etcd(etcd) => etcd.stop(member),
             Self::ZooKeeper(zookeeper) => zookeeper.stop(member),
+            Self::Postgres(server, _) => server.freeze(),
         }
     }
 
@@ -153,6 +179,7 @@ impl Service {
         match self {
             Self::Etcd(etcd) => etcd.kill(member),
             Self::ZooKeeper(zookeeper) => zookeeper.kill(member),
+            Self::Postgres(server, _) => server.stop(),
         }
     }
 
@@ -160,6 +187,7 @@ impl Service {
         match self {
             Self::Etcd(etcd) => etcd.restart(member),
             Self::ZooKeeper(zookeeper) => zookeeper.restart(member),
+            Self::Postgres(server, _) => server.crash_and_restart(),
         }
     }
 
@@ -167,6 +195,7 @@ impl Service {
         until_some(|| match self {
             Self::Etcd(etcd) => etcd.leader(),
             Self::ZooKeeper(zookeeper) => zookeeper.leader(),
+            Self::Postgres(..) => Some(0),
         })
     }
 
@@ -174,6 +203,7 @@ impl Service {
         match self {
             Self::Etcd(etcd) => etcd.len(),
             Self::ZooKeeper(zookeeper) => zookeeper.len(),
+            Self::Postgres(..) => 1,
         }
     }
 
@@ -182,6 +212,7 @@ impl Service {
         until_some(|| match self {
             Self::Etcd(etcd) => etcd.traffic(0),
             Self::ZooKeeper(zookeeper) => zookeeper.traffic(0),
+            Self::Postgres(..) => panic!("PostgreSQL does not count requests"),
         })
     }
 
@@ -190,14 +221,19 @@ impl Service {
         match self.kind() {
             Kind::Etcd => etcd_places(&self.addresses(), name).await,
             Kind::ZooKeeper => zookeeper_places(&self.addresses(), name).await,
+            Kind::Postgres | Kind::PgBouncer => postgres_places(&self.addresses(), name).await,
         }
     }
 
-    /// Removes a place, as an operator would: revokes its lease, deletes its znode.
+    /// Removes a place, as an operator would: revokes its lease, deletes its znode or its row.
     pub(crate) async fn remove(&self, place: &Seen) {
         match self.kind() {
             Kind::Etcd => revoke(&self.addresses(), &place.handle).await,
             Kind::ZooKeeper => delete(&self.addresses(), &place.handle).await,
+            Kind::Postgres | Kind::PgBouncer => {
+                let statement = format!("DELETE FROM redfence_lock.entry WHERE owner = '{}'", place.handle);
+                postgres(&self.addresses()).await.batch_execute(&statement).await.expect("deleted");
+            }
         }
     }
 
@@ -349,12 +385,34 @@ async fn delete(_: &[String], _: &str) {
     unreachable!("such tests are ignored")
 }
 
-/// Lists cases, each a function of the kind, once for each service: `on_both![one, two]`.
-macro_rules! on_both {
-    ($($case:ident),+ $(,)?) => {{
+fn postgres_url(addresses: &[String]) -> String {
+    PostgresServer::url_at(addresses[0].parse().expect("an address"), "postgres")
+}
+
+async fn postgres(addresses: &[String]) -> tokio_postgres::Client {
+    let connected = tokio_postgres::connect(&postgres_url(addresses), tokio_postgres::NoTls).await;
+    let (client, connection) = connected.expect("a client");
+    tokio::spawn(connection);
+    client
+}
+
+async fn postgres_places(addresses: &[String], name: &str) -> Vec<Seen> {
+    use tokio_postgres::{error::SqlState, types::Type};
+    let live = "SELECT owner FROM redfence_lock.entry WHERE name = $1 AND expires > now() ORDER BY token";
+    match postgres(addresses).await.query_typed(live, &[(&name, Type::TEXT)]).await {
+        Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Vec::new(),
+        rows => {
+            rows.expect("a list").iter().map(|row| Seen { owner: row.get(0), handle: row.get(0) }).collect()
+        }
+    }
+}
+
+/// Lists cases, each a function of the kind, once for each given kind: `on![Etcd, Postgres => one, two]`.
+macro_rules! on {
+    ($($kind:ident),+ => $($case:ident),+ $(,)?) => {{
         use $crate::service::Kind;
         use $crate::support::{Live, test_name};
-        [Kind::Etcd, Kind::ZooKeeper]
+        [$(Kind::$kind),+]
             .into_iter()
             .flat_map(|kind| {
                 [$({
@@ -365,4 +423,16 @@ macro_rules! on_both {
             .collect::<Vec<Live>>()
     }};
 }
+pub(crate) use on;
+
+/// On the services that have members: etcd and ZooKeeper.
+macro_rules! on_both {
+    ($($case:ident),+ $(,)?) => { $crate::service::on![Etcd, ZooKeeper => $($case),+] };
+}
 pub(crate) use on_both;
+
+/// On each back end with a queue.
+macro_rules! on_each {
+    ($($case:ident),+ $(,)?) => { $crate::service::on![Etcd, ZooKeeper, Postgres => $($case),+] };
+}
+pub(crate) use on_each;

@@ -1,5 +1,5 @@
-//! Locks that are places in a queue which a consensus service keeps: what etcd and ZooKeeper have
-//! in common.
+//! Locks that are places in a queue which a service keeps: what etcd, ZooKeeper and PostgreSQL
+//! have in common.
 //!
 //! `Service` and `Contender` are what such a service can do; `driver` runs the state machine of one
 //! acquisition ([`Campaign`](crate::proto::queue::Campaign)) over them; `endpoint` reads addresses,
@@ -12,7 +12,12 @@
 //! needs the token all the same (`R9`).
 
 mod driver;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod endpoint;
+#[cfg_attr(
+    not(any(feature = "etcd", feature = "zookeeper")),
+    allow(dead_code, reason = "PostgreSQL keeps labels in a column")
+)]
 pub(crate) mod names;
 #[cfg(test)]
 mod simulation;
@@ -63,8 +68,8 @@ pub(crate) enum QueueError {
 /// What became of a renewal from outside.
 #[derive(Debug)]
 #[cfg_attr(
-    not(all(feature = "etcd", feature = "zookeeper")),
-    expect(dead_code, reason = "etcd lets others do it, and ZooKeeper does not")
+    not(all(any(feature = "etcd", feature = "postgres"), feature = "zookeeper")),
+    expect(dead_code, reason = "etcd and PostgreSQL let others do it, and ZooKeeper does not")
 )]
 pub(crate) enum ExtendOutcome {
     Done,
@@ -159,7 +164,7 @@ pub(crate) struct Settings {
 #[derive(Debug)]
 pub(crate) struct Queue<S> {
     pub(crate) settings: Settings,
-    service: S,
+    pub(crate) service: S,
     tasks: TaskTracker,
 }
 

@@ -5,22 +5,19 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use deadpool::managed::{Object, Pool, PoolError, QueueMode};
+use deadpool::managed::{Object, PoolError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Error, Row};
 
-use super::address::Address;
 use super::encoding::Keys;
-use super::fault::{Effect, is_rollback, no_answer, told};
-use super::pool::{Connector, Session};
+use super::fault::{Effect, no_answer, told};
+use crate::backend::postgres::client::{self, Connector, InUse, Pool, Session, is_rollback};
 use crate::memory::fault::Verdict;
 use crate::memory::{StoreError, StoreOptions};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const POOL_SIZE: usize = 10;
-const MAX_POOL_SIZE: usize = 1000;
 
 /// How many keys of one statement count towards the limit of connections per key.
 const GATED_KEYS: usize = 8;
@@ -29,7 +26,7 @@ const GATED_KEYS: usize = 8;
 pub(super) type Params<'a> = &'a [(&'a (dyn ToSql + Sync), Type)];
 
 pub(super) struct Link {
-    pool: Pool<Connector>,
+    pool: Pool,
     timeout: Duration,
     /// The server stops waiting for a lock before the client gives up, so that the outcome is known.
     pub(super) lock_timeout_ms: String,
@@ -37,15 +34,6 @@ pub(super) struct Link {
     gates: Mutex<BTreeMap<String, Weak<Semaphore>>>,
     per_key: usize,
     pub(super) keys: Keys,
-}
-
-/// Closes a connection on drop, because a statement may still be running on it.
-struct InUse(Option<Object<Connector>>);
-
-impl Drop for InUse {
-    fn drop(&mut self) {
-        drop(self.0.take().map(Object::take));
-    }
 }
 
 impl fmt::Debug for Link {
@@ -56,18 +44,12 @@ impl fmt::Debug for Link {
 
 impl Link {
     pub(super) fn new(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
-        let wrong = |problem| StoreError::Address { problem };
-        let Address { config, tls, pool_size } = Address::read(url).map_err(wrong)?;
-        let size = options.pool_size.or(pool_size).unwrap_or(POOL_SIZE);
-        if !(1..=MAX_POOL_SIZE).contains(&size) {
-            return Err(wrong(format!("pool_size must be between 1 and {MAX_POOL_SIZE}")));
-        }
-        let pool = Pool::builder(Connector::new(config, tls, options.clone()))
-            .max_size(size)
-            .queue_mode(QueueMode::Lifo);
+        let pool = client::pool(url, options.pool_size, options.credentials.clone())
+            .map_err(|problem| StoreError::Address { problem })?;
+        let size = pool.status().max_size;
         let timeout = options.timeout.unwrap_or(TIMEOUT);
         Ok(Self {
-            pool: pool.build().map_err(|error| wrong(error.to_string()))?,
+            pool,
             timeout,
             lock_timeout_ms: (timeout.as_millis() * 3 / 4).clamp(1, i32::MAX as u128).to_string(),
             gates: Mutex::default(),
@@ -77,7 +59,7 @@ impl Link {
     }
 
     pub(super) fn store(&self) -> &str {
-        &self.pool.manager().store
+        &self.pool.manager().name
     }
 
     /// Runs a statement that changes nothing.
@@ -98,16 +80,10 @@ impl Link {
         let mut in_use = InUse(None);
         let session = &*in_use.0.insert(session);
         let (connector, limit) = (self.pool.manager(), self.timeout.saturating_add(extra));
-        let give_up = async {
-            connector
-                .primary
-                .give_up(session.primary_id.as_deref(), limit, &|| Box::pin(connector.dial()))
-                .await
-        };
         let answer = tokio::select! {
             biased;
             answer = self.execute(session, effect, statement, params) => answer,
-            why = give_up => {
+            why = connector.give_up(session, limit) => {
                 // Cancelling a write could release a commit that no synchronous standby has yet.
                 if effect == Effect::None {
                     connector.cancel(session, self.timeout);
@@ -177,7 +153,7 @@ impl Link {
             }
             match Box::pin(self.pool.get()).await {
                 Ok(session) => Ok((session, permits)),
-                Err(PoolError::Backend(error)) => Err(error),
+                Err(PoolError::Backend(error)) => Err(error.verdict.told(self.store(), error.source)),
                 Err(error) => Err(Verdict::Later.told(self.store(), error)),
             }
         };

@@ -8,14 +8,11 @@
 //! first opening; so several stores fit into one database: `?options=-csearch_path%3Dnotes`.
 //! No session state is used, so PgBouncer works in session and in transaction mode.
 
-mod address;
 mod columns;
 mod commit;
 mod encoding;
 mod fault;
-mod hosts;
 mod link;
-mod pool;
 mod schema;
 mod search;
 

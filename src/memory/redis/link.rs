@@ -18,7 +18,7 @@ use redis::{
 use super::answer::Answer;
 use super::durability::Settings;
 use crate::backend::address::redis_url;
-use crate::memory::failover::{self, Primary};
+use crate::backend::failover::{self, Primary};
 use crate::memory::fault::Verdict;
 use crate::memory::health::log_warnings;
 use crate::memory::{Finding, StoreError, StoreOptions};

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -76,6 +77,8 @@ pub struct PostgresServer {
     folder: TempDir,
     certificates: Option<Certificates>,
     process: Mutex<Option<KillOnDrop>>,
+    fsync: bool,
+    frozen: AtomicBool,
 }
 
 impl PostgresServer {
@@ -83,6 +86,14 @@ impl PostgresServer {
     /// test.
     pub fn start() -> Self {
         Self::start_with(binaries(), |_| None)
+    }
+
+    /// One that keeps its data on disk and flushes each commit.
+    pub fn durable() -> Self {
+        let mut server =
+            Self::unstarted_in(&std::env::temp_dir(), binaries().expect("looked for before"), |_| None);
+        server.fsync = true;
+        Self::initialized(server)
     }
 
     /// One on which `CREATE EXTENSION vector` works.
@@ -103,19 +114,31 @@ impl PostgresServer {
     }
 
     fn unstarted(binaries: PathBuf, certificates: impl FnOnce(&Path) -> Option<Certificates>) -> Self {
-        let folder = tempfile::Builder::new().prefix("redfence-postgres-").tempdir_in(memory_folder());
+        Self::unstarted_in(&memory_folder(), binaries, certificates)
+    }
+
+    fn unstarted_in(
+        parent: &Path,
+        binaries: PathBuf,
+        certificates: impl FnOnce(&Path) -> Option<Certificates>,
+    ) -> Self {
+        let folder = tempfile::Builder::new().prefix("redfence-postgres-").tempdir_in(parent);
         let folder = folder.expect("a temporary folder");
         reaper::remove_at_the_end(folder.path());
         give(folder.path());
         let certificates = certificates(folder.path());
-        Self { binaries, port: Port::reserve(), folder, certificates, process: Mutex::default() }
+        let (process, frozen) = Default::default();
+        Self { binaries, port: Port::reserve(), folder, certificates, process, fsync: false, frozen }
     }
 
     fn start_with(
         binaries: Result<PathBuf, String>,
         certificates: impl FnOnce(&Path) -> Option<Certificates>,
     ) -> Self {
-        let server = Self::unstarted(binaries.expect("looked for before"), certificates);
+        Self::initialized(Self::unstarted(binaries.expect("looked for before"), certificates))
+    }
+
+    fn initialized(server: Self) -> Self {
         let made = server
             .command("initdb")
             .args(["-U", USER, "-A", "trust", "--no-sync", "-E", "UTF8", "--locale=C", "-D"])
@@ -145,6 +168,43 @@ impl PostgresServer {
         let streaming = "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'";
         super::wait_until(START_LIMIT, || standby.sql(streaming) == "1");
         standby
+    }
+
+    /// Starts a standby that must confirm every commit of this server.
+    pub fn synchronous_standby(&self) -> Self {
+        let standby = self.standby();
+        self.sql("ALTER SYSTEM SET synchronous_standby_names = '*'");
+        self.sql("SELECT pg_reload_conf()");
+        let synchronous = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'";
+        super::wait_until(START_LIMIT, || self.sql(synchronous) == "1");
+        standby
+    }
+
+    /// Stops all processes of the server (SIGSTOP).
+    pub fn freeze(&self) {
+        self.frozen.store(true, Ordering::Release);
+        self.signal_all(Signal::STOP);
+    }
+
+    /// Lets them continue.
+    pub fn thaw(&self) {
+        if self.frozen.swap(false, Ordering::AcqRel) {
+            self.signal_all(Signal::CONT);
+        }
+    }
+
+    /// Each child of the postmaster has its own process group, so they are found by their parent.
+    fn signal_all(&self, signal: Signal) {
+        let process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(postmaster) = process.as_ref().map(|process| process.id().to_string()) else { return };
+        let send = |pid: &str| pid.parse().ok().and_then(Pid::from_raw).map(|pid| kill_process(pid, signal));
+        send(&postmaster);
+        for entry in std::fs::read_dir("/proc").expect("a list of processes").flatten() {
+            let stat = std::fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
+            if stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(1)) == Some(&postmaster) {
+                send(&entry.file_name().to_string_lossy());
+            }
+        }
     }
 
     /// Makes a standby the primary, and waits until it is.
@@ -188,7 +248,7 @@ impl PostgresServer {
         let settings = [
             "listen_addresses=127.0.0.1",
             "unix_socket_directories=",
-            "fsync=off",
+            if self.fsync { "fsync=on" } else { "fsync=off" },
             "dynamic_shared_memory_type=mmap",
             "max_connections=100",
             "deadlock_timeout=200ms",
@@ -240,6 +300,7 @@ impl PostgresServer {
     }
 
     fn end(&self, signal: Signal) {
+        self.thaw();
         let Some(mut process) = self.process.lock().unwrap_or_else(PoisonError::into_inner).take() else {
             return;
         };

@@ -6,33 +6,36 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
-use super::StoreError;
-
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Opens a new connection and reports its server to [`Primary::observe`].
-type Dial<'a, T> = dyn Fn() -> BoxFuture<'a, Result<T, StoreError>> + Sync + 'a;
+type Dial<'a, T, E> = dyn Fn() -> BoxFuture<'a, Result<T, E>> + Sync + 'a;
 
-/// The server process that most recently answered at the store's address as a primary.
+/// The server process that most recently answered at the configured address as a primary.
 #[derive(Debug, Default)]
-pub(super) struct Primary {
+pub(crate) struct Primary {
     id: Mutex<String>,
     probing: tokio::sync::Mutex<()>,
 }
 
 impl Primary {
-    pub(super) fn observe(&self, id: &str) {
+    pub(crate) fn observe(&self, id: &str) {
         id.clone_into(&mut self.id.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    pub(super) fn is(&self, id: &str) -> bool {
+    pub(crate) fn is(&self, id: &str) -> bool {
         *self.id.lock().unwrap_or_else(PoisonError::into_inner) == id
     }
 
     /// Resolves with the reason to stop waiting for a reply from the server `id`: the time is up, or
     /// the address leads to another primary. Waiting requests share one probe.
-    pub(super) async fn give_up<T>(&self, id: Option<&str>, limit: Duration, dial: &Dial<'_, T>) -> String {
+    pub(crate) async fn give_up<T, E>(
+        &self,
+        id: Option<&str>,
+        limit: Duration,
+        dial: &Dial<'_, T, E>,
+    ) -> String {
         let replaced = async {
             let Some(id) = id else { return std::future::pending().await };
             sleep(PROBE_PAUSE).await;
@@ -52,7 +55,7 @@ impl Primary {
 }
 
 /// Connects, with further short attempts while the first one hangs. The caller bounds the wait.
-pub(super) async fn connect<T>(dial: &Dial<'_, T>) -> Result<T, StoreError> {
+pub(crate) async fn connect<T, E>(dial: &Dial<'_, T, E>) -> Result<T, E> {
     let retries = async {
         loop {
             sleep(PROBE_PAUSE).await;

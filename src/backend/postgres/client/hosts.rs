@@ -11,7 +11,9 @@ use futures_util::stream::FuturesUnordered;
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, LoadBalanceHosts, TargetSessionAttrs};
 
-use crate::memory::{StoreError, new_operation};
+use super::ConnectError;
+use crate::backend::fault::{Verdict, in_full};
+use crate::lease::clock::random_bits;
 
 /// How long a host may take before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -47,14 +49,23 @@ impl Hosts {
         format!("postgres at {}/{database}{others}", address(first))
     }
 
+    pub(super) fn has_host(&self) -> bool {
+        !(self.configs[0].get_hosts().is_empty() && self.configs[0].get_hostaddrs().is_empty())
+    }
+
+    /// `host:port` of each host, separated by commas.
+    pub(super) fn addresses(&self) -> String {
+        self.configs.iter().map(address).collect::<Vec<_>>().join(",")
+    }
+
     /// Returns the first connection that succeeds, or else the last error. The caller bounds the wait.
-    pub(super) async fn connect<T, F>(&self, dial: impl Fn(Config) -> F) -> Result<T, StoreError>
+    pub(super) async fn connect<T, F>(&self, dial: impl Fn(Config) -> F) -> Result<T, ConnectError>
     where
-        F: Future<Output = Result<T, StoreError>>,
+        F: Future<Output = Result<T, ConnectError>>,
     {
         let count = self.configs.len();
         let first = match self.configs[0].get_load_balance_hosts() {
-            LoadBalanceHosts::Random => new_operation().0 as usize % count,
+            LoadBalanceHosts::Random => random_bits() as usize % count,
             _ => self.preferred.load(Ordering::Relaxed),
         };
         let (mut untried, mut attempts) = (first..first + count, FuturesUnordered::new());
@@ -73,10 +84,10 @@ impl Hosts {
                 }
                 Err(error) if untried.is_empty() && attempts.is_empty() => return Err(error),
                 Err(error) => {
-                    let (host, cause) = (address(&self.configs[index]), error.with_causes());
-                    match error.is_retryable() {
-                        true => tracing::debug!(host, cause, "skipping a host of the store"),
-                        false => tracing::warn!(host, cause, "skipping a host of the store"),
+                    let (host, cause) = (address(&self.configs[index]), in_full(&*error.source));
+                    match error.verdict == Verdict::Later {
+                        true => tracing::debug!(host, cause, "skipping a PostgreSQL host"),
+                        false => tracing::warn!(host, cause, "skipping a PostgreSQL host"),
                     }
                 }
             }

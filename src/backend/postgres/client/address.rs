@@ -11,7 +11,7 @@ use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::backend::address::check_credentials;
-use crate::memory::fault::in_full;
+use crate::backend::fault::in_full;
 
 const EXPECTED: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE, special characters percent-encoded \
                         (%40 for @)";

@@ -1,0 +1,114 @@
+//! Classifies the errors of PostgreSQL, of poolers and of the client library.
+
+use std::error::Error as StdError;
+
+use tokio_postgres::Error;
+use tokio_postgres::error::{Severity, SqlState};
+
+use crate::backend::fault::{Verdict, in_full};
+
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot connect")]
+pub(crate) struct ConnectError {
+    pub(crate) verdict: Verdict,
+    pub(crate) source: Box<dyn StdError + Send + Sync>,
+}
+
+impl ConnectError {
+    /// A failure that may pass.
+    pub(crate) fn transient(source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self { verdict: Verdict::Later, source: source.into() }
+    }
+}
+
+impl From<Error> for ConnectError {
+    fn from(error: Error) -> Self {
+        Self { verdict: classify(&error).unwrap_or(Verdict::Later), source: error.into() }
+    }
+}
+
+/// `None` if the error does not say what became of the request.
+pub(crate) fn classify(error: &Error) -> Option<Verdict> {
+    match error.code().map(SqlState::code) {
+        // PgBouncer has one code for all its errors.
+        Some("08P01") if in_full(error).contains("authentication failed") => Some(Verdict::Denied),
+        Some(code) => said_by_server(code),
+        None => said_by_client(error),
+    }
+}
+
+/// Whether PostgreSQL itself aborted the transaction. A fatal error can arrive after the commit, and
+/// a connection error can come from a pooler that lost the server's reply.
+pub(crate) fn is_rollback(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|error| {
+        error.parsed_severity() == Some(Severity::Error) && !error.code().code().starts_with("08")
+    })
+}
+
+/// Each request is one transaction, so after an error answer it was undone; `None` where the server
+/// does not know that itself.
+fn said_by_server(code: &str) -> Option<Verdict> {
+    Some(match code {
+        // "Statement completion unknown", "transaction resolution unknown".
+        "40003" | "08007" => return None,
+        "42501" => Verdict::Denied,
+        // Exceptions in classes that pass: a constraint at the end of the transaction, settings that
+        // cannot be changed, a value of an enum that is not committed, a database that was dropped.
+        "40002" | "55P02" | "55P04" | "57P04" => Verdict::Never,
+        // An error of the disk; a standby, as during a failover.
+        "58030" | "25006" | "25P03" => Verdict::Later,
+        _ => match code.get(..2) {
+            Some("28") => Verdict::Denied,
+            // The connection; serialisation failures and deadlocks; no resources; locks; an operator,
+            // as with a shutdown or a timeout.
+            Some("08" | "40" | "53" | "55" | "57") => Verdict::Later,
+            _ => Verdict::Never,
+        },
+    })
+}
+
+/// The client names the kinds of its errors in their texts only.
+fn said_by_client(error: &Error) -> Option<Verdict> {
+    match error.to_string().as_str() {
+        // None of the URL's hosts is a primary at the moment.
+        _ if in_full(error).contains("does not allow writes") => Some(Verdict::Later),
+        "error performing TLS handshake" if is_disconnect(error) => Some(Verdict::Later),
+        "error performing TLS handshake" => Some(Verdict::Tls),
+        "authentication error" => Some(Verdict::Denied),
+        "invalid configuration" if in_full(error).contains("password") => Some(Verdict::Denied),
+        "invalid configuration" => Some(Verdict::Never),
+        _ => Verdict::of_connection(error),
+    }
+}
+
+fn is_disconnect(error: &Error) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
+    cause.is_some_and(|cause| matches!(cause.kind(), BrokenPipe | ConnectionReset | UnexpectedEof))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_class_of_answers_has_its_meaning() {
+        use Verdict::{Denied, Later, Never};
+        let table = [
+            (Some(Denied), "28000 28P01 42501"),
+            (
+                Some(Later),
+                "08000 08006 08P01 40001 40P01 53100 53200 53300 55P03 55006 57014 57P01 57P02 57P03 58030",
+            ),
+            (Some(Never), "22P02 23505 3D000 3F000 42P01 42883 40002 55P02 57P04 58P01 XX000 XX001 ?"),
+            (Some(Later), "25006 25P03"),
+            (None, "40003 08007"),
+        ];
+        for (meaning, codes) in table {
+            for code in codes.split(' ') {
+                assert_eq!(said_by_server(code), meaning, "{code}");
+            }
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! One acquisition in PostgreSQL: one row of `redfence_lock.entry`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::errors;
+use super::link::Link;
+use super::request::{Argument, Encoded, call, flag};
+use super::watches::{EntryId, Interest, Watches};
+use crate::backend::queue::{Contender, QueueError};
+use crate::lease::Label;
+use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
+use crate::proto::queue::{Enqueued, Liveness, WaitMode};
+use crate::proto::{FencingToken, NodeId, Owner, Ttl};
+
+#[derive(Debug)]
+pub(crate) struct PostgresContender {
+    link: Arc<Link>,
+    watches: Arc<Watches>,
+    queue: Encoded,
+    owner: Owner,
+    ttl: Ttl,
+    /// The entry may exist, or may still come to exist.
+    sent: AtomicBool,
+    /// Set once the server has confirmed the entry.
+    entry: OnceLock<EntryId>,
+}
+
+impl PostgresContender {
+    pub(super) fn new(link: Arc<Link>, watches: Arc<Watches>, queue: &str, owner: Owner, ttl: Ttl) -> Self {
+        let (queue, sent, entry) = (Encoded::queue(queue), AtomicBool::new(false), OnceLock::new());
+        Self { link, watches, queue, owner, ttl, sent, entry }
+    }
+
+    /// The call of `function` for this queue and owner.
+    fn call<'a>(&'a self, function: &'static str, more: impl IntoIterator<Item = Argument<'a>>) -> String {
+        let own = [Argument::Text(&self.queue), Argument::Owner(self.owner)];
+        call(function, &own.into_iter().chain(more).collect::<Vec<_>>())
+    }
+
+    /// Calls a function that takes the entry and returns a boolean.
+    async fn ask(&self, function: &'static str, limit: Duration) -> Result<Option<bool>, QueueError> {
+        let query = self.call(function, [Argument::Number(self.entry()?.token)]);
+        Ok(flag(&self.link.query_within(limit, &query).await.map_err(|error| self.failed(error))?))
+    }
+
+    fn entry(&self) -> Result<EntryId, QueueError> {
+        self.entry.get().copied().ok_or(QueueError::Gone)
+    }
+
+    async fn enqueue(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, NodeError> {
+        let only_if_free = mode == WaitMode::OnlyIfFree;
+        let query =
+            self.call("enter", [Argument::Number(self.ttl.as_millis()), Argument::Flag(only_if_free)]);
+        let Some(row) = self.link.enter(limit, &query, &self.sent).await?.pop() else {
+            return if only_if_free { Ok(None) } else { Err(errors::unexpected_reply()) };
+        };
+        let entry = EntryId { slot: row.get(0)?, token: row.get(1)? };
+        let token = FencingToken::from_wire(self.entry.get_or_init(|| entry).token);
+        Ok(Some(Enqueued { token, granted: self.ttl.as_duration(), first: row.is_true(2) }))
+    }
+
+    fn failed(&self, error: NodeError) -> QueueError {
+        let (address, answer) = (self.link.connector().addresses(), NodeAnswer::Failed(error));
+        QueueError::Failed(Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }]))
+    }
+}
+
+impl Contender for PostgresContender {
+    const SERVICE: &'static str = "postgres";
+    const LIVENESS: Liveness = Liveness::Lease;
+
+    async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
+        self.enqueue(mode, limit).await.map_err(|error| self.failed(error))
+    }
+
+    async fn turn(&self) -> Result<(), QueueError> {
+        // Registered before the first look, so that no notification falls between them.
+        let watch = self.watches.watch(self.entry()?, &self.queue, Interest::Turn);
+        while !self.ask("look", Duration::MAX).await?.ok_or(QueueError::Gone)? {
+            watch.woken().await;
+        }
+        Ok(())
+    }
+
+    async fn sign(&self, label: &Label) {
+        let Ok(entry) = self.entry() else { return };
+        let label = Encoded::new(&label.written());
+        let query = self.call("sign", [Argument::Number(entry.token), Argument::Text(&label)]);
+        if let Err(error) = self.link.query(&query).await {
+            tracing::debug!(%error, "no label");
+        }
+    }
+
+    async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
+        match self.ask("renew", limit).await? {
+            Some(true) => Ok(()),
+            Some(false) | None => Err(QueueError::Gone),
+        }
+    }
+
+    async fn gone(&self) {
+        let Ok(entry) = self.entry() else { return };
+        let watch = self.watches.watch(entry, &self.queue, Interest::Loss);
+        loop {
+            watch.woken().await;
+            if matches!(self.ask("look", Duration::MAX).await, Ok(None)) {
+                return;
+            }
+        }
+    }
+
+    async fn leave(&self) -> Result<bool, QueueError> {
+        if self.entry.get().is_some() {
+            return Ok(self.ask("leave", Duration::MAX).await? == Some(true));
+        }
+        if !self.sent.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+        let withdrawn = self.link.query(&self.call("withdraw", [])).await;
+        Ok(flag(&withdrawn.map_err(|error| self.failed(error))?) == Some(true))
+    }
+
+    /// Leaving deletes the only row.
+    async fn tidy(&self) {}
+}

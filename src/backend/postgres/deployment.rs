@@ -1,0 +1,91 @@
+//! The settings of a server that decide what its locks survive.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::errors;
+use super::link::Link;
+use super::listener::Listener;
+use super::request::rows;
+use crate::lease::report::NodeError;
+
+/// How long a test notification may take.
+const DELIVERY: Duration = Duration::from_secs(2);
+
+/// Needs no privileges. A WAL sender with a database serves logical replication, and no standby.
+const SETTINGS: &str = "SELECT current_setting('server_version'), current_setting('fsync')::bool,
+    current_setting('synchronous_commit'), current_setting('synchronous_standby_names') <> '',
+    (SELECT count(*) FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE a.datid IS NULL)";
+
+/// The PostgreSQL server behind a lock:
+/// [`DistributedLock::postgres_deployment`](crate::DistributedLock::postgres_deployment).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct PostgresDeployment {
+    /// The server's version, such as `15.18`.
+    pub version: String,
+    /// Whether commits are flushed to disk.
+    pub fsync: bool,
+    /// The setting for this role. The lock's own transactions raise `off` to `on`.
+    pub synchronous_commit: String,
+    /// The number of connected standbys.
+    pub standbys: usize,
+    /// Whether the lock's commits wait for a standby.
+    pub replication: PostgresReplication,
+    /// Whether the connection leads through a pooler, such as PgBouncer.
+    pub pooled: bool,
+    /// Whether a test notification arrived. Without notifications, waiters poll.
+    pub notifications: bool,
+}
+
+/// What the promotion of a standby does to the locks in PostgreSQL.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum PostgresReplication {
+    /// No standby is connected or required.
+    NoStandby,
+    /// Commits wait for the standbys in `synchronous_standby_names`. One that confirmed them has every
+    /// lock.
+    Synchronous,
+    /// Commits wait for no standby, so a promotion can lose locks.
+    Asynchronous,
+}
+
+pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, NodeError> {
+    let limit = link.setup_timeout();
+    let late = |_| NodeError::NoAnswer(format!("timed out after {limit:?}"));
+    let failed = |error| errors::of_statement(&error);
+    let examining = async {
+        let session = link.connector().dial(None).await.map_err(|error| errors::of_connection(&error))?;
+        session.primary_id.as_ref().ok_or_else(errors::read_only)?;
+        let settings = rows(session.client.simple_query(SETTINGS).await.map_err(failed)?).pop();
+        let settings = settings.ok_or_else(errors::unexpected_reply)?;
+        let (synchronous_commit, standbys): (String, usize) = (settings.get(2)?, settings.get(4)?);
+        let replication = match standbys {
+            _ if settings.is_true(3) && synchronous_commit != "local" => PostgresReplication::Synchronous,
+            0 => PostgresReplication::NoStandby,
+            _ => PostgresReplication::Asynchronous,
+        };
+        let (mut listener, mut notifications) = (Listener::open(link).await?, false);
+        if let Some(listener) = &mut listener {
+            // The test must not wait for a synchronous standby that is down.
+            let notify = "SET LOCAL synchronous_commit = off; NOTIFY redfence_lock";
+            session.client.batch_execute(notify).await.map_err(failed)?;
+            notifications = listener.hears(DELIVERY).await;
+        }
+        let version = settings.text(0).and_then(|text| text.split(' ').next()).unwrap_or_default().to_owned();
+        let (fsync, pooled) = (settings.is_true(1), listener.is_none());
+        Ok(PostgresDeployment {
+            version,
+            fsync,
+            synchronous_commit,
+            standbys,
+            replication,
+            pooled,
+            notifications,
+        })
+    };
+    timeout(limit, examining).await.map_err(late)?
+}

@@ -1,0 +1,50 @@
+//! Maps PostgreSQL's errors to [`NodeError`], which tells the lock whether to try again.
+
+use tokio_postgres::Error;
+use tokio_postgres::error::SqlState;
+
+use super::client::{ConnectError, classify, is_rollback};
+use crate::backend::fault::{Verdict, in_full};
+use crate::lease::report::NodeError;
+
+pub(super) fn of_connection(error: &ConnectError) -> NodeError {
+    let text = error.source.downcast_ref().map_or_else(|| in_full(&*error.source), describe);
+    match error.verdict {
+        Verdict::Later => NodeError::Unreachable(text),
+        Verdict::Never => NodeError::Unsupported(text),
+        Verdict::Denied => NodeError::Authentication(text),
+        Verdict::Tls => NodeError::Tls(format!("{text} (see sslmode and sslrootcert in the URL)")),
+    }
+}
+
+pub(super) fn of_statement(error: &Error) -> NodeError {
+    let text = describe(error);
+    match classify(error) {
+        _ if !is_rollback(error) => NodeError::NoAnswer(text),
+        _ if error.code() == Some(&SqlState::CHECK_VIOLATION) => NodeError::Exhausted(text),
+        Some(Verdict::Denied) => NodeError::Denied(text),
+        Some(Verdict::Never) => NodeError::Damaged(text),
+        Some(Verdict::Later | Verdict::Tls) => NodeError::Other(text),
+        None => NodeError::NoAnswer(text),
+    }
+}
+
+/// Whether the schema, or a part of it, does not exist.
+pub(super) fn is_undefined(error: &Error) -> bool {
+    let undefined = [SqlState::INVALID_SCHEMA_NAME, SqlState::UNDEFINED_FUNCTION, SqlState::UNDEFINED_TABLE];
+    error.code().is_some_and(|code| undefined.contains(code))
+}
+
+/// Not permanent, because a standby can be promoted.
+pub(super) fn read_only() -> NodeError {
+    NodeError::Unreachable("the server is a standby or read-only; list the primary in the URL".to_owned())
+}
+
+pub(super) fn unexpected_reply() -> NodeError {
+    NodeError::Damaged("unexpected reply; was the schema redfence_lock changed?".to_owned())
+}
+
+/// One line, without the server's detail and hint.
+fn describe(error: &Error) -> String {
+    error.as_db_error().map_or_else(|| in_full(error), |error| error.message().to_owned())
+}

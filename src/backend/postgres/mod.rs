@@ -1,0 +1,169 @@
+//! Locks in PostgreSQL: one row for each holder and waiter, ordered by token and timed by the
+//! server's clock.
+//!
+//! The functions in `schema_1.sql` implement the queue. `contender` calls them for one acquisition,
+//! `link` runs the calls, and `watches` tells a contender when to read its entry again. Pooled
+//! connections carry no session state, so a pooler in transaction mode can sit in between.
+
+pub(crate) mod client;
+mod contender;
+mod deployment;
+mod errors;
+mod link;
+mod listener;
+mod request;
+mod schema;
+mod watches;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use self::contender::PostgresContender;
+pub use self::deployment::{PostgresDeployment, PostgresReplication};
+use self::link::Link;
+use self::request::{Argument, Encoded, Row, call, flag};
+use self::watches::Watches;
+use super::config::BackendConfig;
+use super::queue::{ExtendOutcome, Queue, Service, Settings, names};
+use crate::lease::clock::{Clock, Entropy};
+use crate::lease::error::ConfigError;
+use crate::lease::report::NodeError;
+use crate::lease::{Capabilities, Inspection, Label};
+use crate::proto::{Owner, Ttl};
+
+const BACKEND: &str = "postgres";
+
+/// The lock in the database of this configuration. Connects to nothing.
+pub(super) fn queue(
+    config: BackendConfig,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+) -> Result<Queue<Postgres>, ConfigError> {
+    config.reject_redis_settings(BACKEND, true)?;
+    if config.tls.is_given() {
+        let what = "a TLS certificate outside the URL (use its parameters sslrootcert, sslcert and sslkey)";
+        return Err(ConfigError::Unsupported { what, backend: BACKEND });
+    }
+    let BackendConfig { postgres, credentials, node_timeout, drift, prefix, recorder, mutants, .. } = config;
+    let url = postgres.ok_or(ConfigError::NoNodes)?;
+    let pool = client::pool(&url.0, None, credentials).map_err(bad_url)?;
+    if !pool.manager().has_host() {
+        return Err(bad_url("no host".to_owned()));
+    }
+    let link = Arc::new(Link::new(pool, node_timeout));
+    let watches = Arc::new(Watches::new(Arc::clone(&link), Arc::clone(&clock)));
+    let capabilities = Capabilities {
+        fair: true,
+        native_token: true,
+        fixed_ttl: true,
+        extend_by_owner: true,
+        min_ttl: drift.min_ttl(),
+    };
+    let settings = Settings { drift, prefix, clock, entropy, capabilities, recorder, mutants };
+    Ok(Queue::new(Postgres { link, watches }, settings))
+}
+
+fn bad_url(problem: String) -> ConfigError {
+    // The error states the expected form itself.
+    let reason = match problem.split_once("expected postgres://") {
+        Some(("", _)) => "not a valid URL".to_owned(),
+        Some((reason, _)) => reason.trim_end_matches([';', ' ']).to_owned(),
+        None => problem,
+    };
+    let expected = "postgres://[user[:password]@]host[:port][,host[:port]..]/database";
+    ConfigError::BadEndpoint { backend: BACKEND, place: 1, reason, expected }
+}
+
+/// One PostgreSQL database.
+#[derive(Debug)]
+pub(crate) struct Postgres {
+    link: Arc<Link>,
+    watches: Arc<Watches>,
+}
+
+/// The first live entry of a queue.
+struct Holder {
+    queue: String,
+    owner: String,
+    token: u64,
+    ttl: Duration,
+    remaining: Duration,
+    label: Option<Label>,
+}
+
+impl Postgres {
+    pub(crate) fn deployment(&self) -> BoxFuture<'_, Result<PostgresDeployment, NodeError>> {
+        Box::pin(deployment::examine(&self.link))
+    }
+
+    /// The holder of one queue, or with null, those of all queues.
+    async fn holders(&self, queue: Argument<'_>) -> Result<Vec<Holder>, NodeError> {
+        self.link.query(&call("holders", &[queue])).await?.iter().map(Holder::read).collect()
+    }
+
+    async fn extend(&self, queue: &Encoded, owner: Owner, ttl: Duration) -> Result<ExtendOutcome, NodeError> {
+        let holder = self.holders(Argument::Text(queue)).await?.pop();
+        let Some(holder) = holder.filter(|holder| holder.owner == owner.to_string()) else {
+            return Ok(ExtendOutcome::NotFirst);
+        };
+        if ttl > holder.ttl {
+            return Ok(ExtendOutcome::Shorter { granted: holder.ttl });
+        }
+        let arguments = [Argument::Text(queue), Argument::Owner(owner), Argument::Number(holder.token)];
+        let renewed = flag(&self.link.query(&call("renew", &arguments)).await?);
+        Ok(if renewed == Some(true) { ExtendOutcome::Done } else { ExtendOutcome::NotFirst })
+    }
+}
+
+impl Service for Postgres {
+    type Contender = PostgresContender;
+
+    fn contender(&self, queue: &str, owner: Owner, ttl: Ttl) -> PostgresContender {
+        PostgresContender::new(Arc::clone(&self.link), Arc::clone(&self.watches), queue, owner, ttl)
+    }
+
+    /// All hosts count as one, because only the primary serves.
+    fn endpoints(&self) -> Vec<String> {
+        vec![self.link.connector().addresses()]
+    }
+
+    async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
+        Ok(self.holders(Argument::Null).await?.into_iter().map(Holder::inspection).collect())
+    }
+
+    async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
+        let holder = self.holders(Argument::Text(&Encoded::queue(queue))).await?.pop();
+        Ok(holder.map_or_else(Inspection::free, |holder| holder.inspection().1))
+    }
+
+    async fn evict(&self, queue: &str, owner: Owner) -> Result<bool, NodeError> {
+        let queue = Encoded::queue(queue);
+        let query = call("leave", &[Argument::Text(&queue), Argument::Owner(owner), Argument::Null]);
+        Ok(flag(&self.link.query(&query).await?) == Some(true))
+    }
+
+    async fn prolong(&self, queue: &str, owner: Owner, ttl: Duration) -> ExtendOutcome {
+        self.extend(&Encoded::queue(queue), owner, ttl).await.unwrap_or_else(ExtendOutcome::Failed)
+    }
+}
+
+impl Holder {
+    fn read(row: &Row) -> Result<Self, NodeError> {
+        Ok(Self {
+            queue: row.get(0)?,
+            owner: row.get(1)?,
+            token: row.get(2)?,
+            ttl: Duration::from_millis(row.get(3)?),
+            remaining: Duration::from_millis(row.get(4)?),
+            label: row.text(5).and_then(names::decoded).and_then(|label| Label::read(&label)),
+        })
+    }
+
+    fn inspection(self) -> (String, Inspection) {
+        let Self { queue, owner, token, remaining, label, .. } = self;
+        let (holder, number, remaining) = (Some(owner), Some(token), Some(remaining));
+        (queue, Inspection { holder, number, remaining, label, ..Inspection::free() })
+    }
+}

@@ -1,0 +1,227 @@
+//! Wakes the waiters and holders of one lock handle, by notifications and by polling.
+//!
+//! A wake-up is only a hint: the contender then reads its entry. All contenders share one polling task
+//! and one listening connection, which start on first use and end with the handle.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::link::Link;
+use super::listener::Listener;
+use super::request::{Argument, Encoded, call};
+use crate::lease::clock::Clock;
+use crate::lease::report::NodeError;
+
+/// Without notifications, the pause between polls grows from the first to the second of these.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
+const PAUSE_WITHOUT_NOTIFICATIONS: Duration = Duration::from_millis(50);
+
+/// The pause with notifications. An expiry sends none.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// How often all entries are polled. The polls in between cover the first waiter of each queue.
+const FULL_POLL: Duration = Duration::from_secs(1);
+
+/// The most entries in one query.
+const BATCH: usize = 1000;
+
+/// The pause before the listener reconnects doubles from the first to the second of these.
+const RECONNECT: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
+
+/// The primary key of an entry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct EntryId {
+    pub(super) slot: u64,
+    pub(super) token: u64,
+}
+
+/// What a contender waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Interest {
+    /// Its entry is first, or gone.
+    Turn,
+    /// Its entry is gone.
+    Loss,
+}
+
+#[derive(Debug)]
+pub(super) struct Watches {
+    shared: Arc<Shared>,
+    poller: Task,
+    listener: Task,
+}
+
+type Task = Mutex<Option<AbortOnDropHandle<()>>>;
+
+#[derive(Debug)]
+struct Shared {
+    link: Arc<Link>,
+    clock: Arc<dyn Clock>,
+    watchers: Mutex<BTreeMap<EntryId, Arc<Watcher>>>,
+    /// Asks the poller to poll soon.
+    hurry: Notify,
+    listening: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Watcher {
+    queue: Encoded,
+    interest: Interest,
+    wake: Notify,
+}
+
+/// A registration, which ends on drop.
+pub(super) struct Watch<'a> {
+    shared: &'a Shared,
+    entry: EntryId,
+    watcher: Arc<Watcher>,
+}
+
+impl Watches {
+    pub(super) fn new(link: Arc<Link>, clock: Arc<dyn Clock>) -> Self {
+        let (watchers, hurry, listening) = Default::default();
+        let shared = Arc::new(Shared { link, clock, watchers, hurry, listening });
+        Self { shared, poller: Task::default(), listener: Task::default() }
+    }
+
+    pub(super) fn watch(&self, entry: EntryId, queue: &Encoded, interest: Interest) -> Watch<'_> {
+        let shared = &self.shared;
+        let watcher = Arc::new(Watcher { queue: queue.clone(), interest, wake: Notify::new() });
+        let was_idle = {
+            let mut watchers = shared.watchers();
+            watchers.insert(entry, Arc::clone(&watcher));
+            watchers.len() == 1
+        };
+        if was_idle || (interest == Interest::Turn && !shared.listening.load(Ordering::Acquire)) {
+            shared.hurry.notify_one();
+        }
+        keep_running(&self.poller, || Arc::clone(shared).poll());
+        if interest == Interest::Turn {
+            keep_running(&self.listener, || Arc::clone(shared).listen());
+        }
+        Watch { shared, entry, watcher }
+    }
+}
+
+/// Starts the task, or starts it again if its runtime has ended.
+fn keep_running<F: Future<Output = ()> + Send + 'static>(task: &Task, start: impl FnOnce() -> F) {
+    let mut task = task.lock().unwrap_or_else(PoisonError::into_inner);
+    if task.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
+        *task = Some(AbortOnDropHandle::new(tokio::spawn(start())));
+    }
+}
+
+impl Watch<'_> {
+    /// Returns at once if a wake-up came since the last call.
+    pub(super) async fn woken(&self) {
+        self.watcher.wake.notified().await;
+    }
+}
+
+impl Drop for Watch<'_> {
+    fn drop(&mut self) {
+        self.shared.watchers().remove(&self.entry);
+    }
+}
+
+impl Shared {
+    fn watchers(&self) -> MutexGuard<'_, BTreeMap<EntryId, Arc<Watcher>>> {
+        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wake(&self, entry: EntryId) {
+        if let Some(watcher) = self.watchers().get(&entry) {
+            watcher.wake.notify_one();
+        }
+    }
+
+    async fn poll(self: Arc<Self>) {
+        let (mut pause, mut full_at) = (SHORTEST_PAUSE, self.clock.now() + FULL_POLL);
+        loop {
+            while self.watchers().is_empty() {
+                self.hurry.notified().await;
+                (pause, full_at) = (SHORTEST_PAUSE, self.clock.now() + FULL_POLL);
+            }
+            let is_polling = !self.listening.load(Ordering::Acquire) && !self.first_waiters().is_empty();
+            if timeout(if is_polling { pause } else { PAUSE }, self.hurry.notified()).await.is_ok() {
+                pause = SHORTEST_PAUSE;
+                sleep(pause).await;
+            }
+            pause = (pause * 5 / 4).min(PAUSE_WITHOUT_NOTIFICATIONS);
+            let is_full = self.clock.now() >= full_at;
+            let entries = if is_full { self.all() } else { self.first_waiters() };
+            if let Err(error) = self.wake_those_due(&entries).await {
+                tracing::debug!(%error, "cannot poll PostgreSQL");
+                // Their own requests report the failure to their callers.
+                self.first_waiters().into_iter().for_each(|(entry, _)| self.wake(entry));
+                pause = PAUSE_WITHOUT_NOTIFICATIONS;
+            }
+            if is_full {
+                full_at = self.clock.now() + FULL_POLL;
+            }
+        }
+    }
+
+    fn all(&self) -> Vec<(EntryId, Interest)> {
+        self.watchers().iter().map(|(entry, watcher)| (*entry, watcher.interest)).collect()
+    }
+
+    /// The waiter with the smallest token in each queue. No other can be next.
+    fn first_waiters(&self) -> Vec<(EntryId, Interest)> {
+        let watchers = self.watchers();
+        let mut queues = BTreeSet::new();
+        let waiters = watchers.iter().filter(|(_, watcher)| watcher.interest == Interest::Turn);
+        let first = waiters.filter(|&(_, watcher)| queues.insert(&watcher.queue));
+        first.map(|(entry, watcher)| (*entry, watcher.interest)).collect()
+    }
+
+    async fn wake_those_due(&self, entries: &[(EntryId, Interest)]) -> Result<(), NodeError> {
+        for batch in entries.chunks(BATCH) {
+            let slots = batch.iter().map(|(entry, _)| entry.slot).collect();
+            let tokens = batch.iter().map(|(entry, _)| entry.token).collect();
+            let waiting = batch.iter().map(|(_, interest)| u64::from(*interest == Interest::Turn)).collect();
+            let query = call("poll", &[slots, tokens, waiting].map(Argument::Numbers));
+            for row in self.link.query(&query).await? {
+                self.wake(EntryId { slot: row.get(0)?, token: row.get(1)? });
+            }
+        }
+        Ok(())
+    }
+
+    async fn listen(self: Arc<Self>) {
+        let mut pause = RECONNECT.0;
+        loop {
+            self.set_listening(false);
+            match Listener::open(&self.link).await {
+                Ok(Some(mut listener)) => {
+                    self.set_listening(true);
+                    while let Some(entry) = listener.next().await {
+                        self.wake(entry);
+                    }
+                    self.set_listening(false);
+                    pause = RECONNECT.0;
+                }
+                Ok(None) => {
+                    tracing::debug!("polling, because a pooler delivers no notifications");
+                    return std::future::pending().await;
+                }
+                Err(error) => tracing::debug!(%error, "polling until notifications arrive again"),
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(RECONNECT.1);
+        }
+    }
+
+    /// A notification may have been missed before either change.
+    fn set_listening(&self, listening: bool) {
+        if self.listening.swap(listening, Ordering::AcqRel) != listening {
+            self.hurry.notify_one();
+        }
+    }
+}

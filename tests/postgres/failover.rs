@@ -1,0 +1,187 @@
+//! Restarts and promotions.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use redfence::memory::{Change, PostgresStore, Read, Store, StoreError, Written};
+use redfence::{AcquireError, LockGuard, LostReason};
+use tokio::task::{JoinSet, block_in_place};
+
+use crate::database::{
+    ENTRIES, NAME, SOON, Session, TTL, acquire, locks, needing_servers, release, token, url, wait_for,
+};
+use crate::fence::{REJECTED, fence};
+use crate::support::{Live, PostgresServer, Proxy, Stopwatch, eventually, live_tests};
+
+pub(crate) fn tests() -> Vec<Live> {
+    needing_servers(live_tests![
+        multi_thread:
+            the_counter_ends_at_3000_through_a_restart,
+            the_counter_ends_at_3000_through_a_synchronous_promotion,
+            a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion,
+            an_asynchronous_promotion_loses_a_lock_and_tokens_still_grow,
+            a_standby_grants_nothing_until_it_is_promoted;
+    ])
+}
+
+const WORKERS: usize = 3;
+const EACH: usize = 1000;
+
+fn url_of_both(first: &PostgresServer, second: &PostgresServer) -> String {
+    format!("postgres://tester@{},{}/postgres", first.addr(), second.addr())
+}
+
+/// The first answer that is not retryable.
+async fn retry<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> F) -> T {
+    let watch = Stopwatch::start();
+    loop {
+        match request().await {
+            Ok(answer) => return answer,
+            Err(error) => {
+                assert!(error.is_retryable() && watch.elapsed() < SOON * 2, "{}", error.with_causes())
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Reads and writes without comparing versions. A lease outlasts the outage, so nobody is fenced.
+async fn increment(store: &PostgresStore, guard: &LockGuard) {
+    let fence = guard.fence().expect("a token");
+    let count: u64 = match retry(|| store.read(NAME, Some(&fence))).await {
+        Read::Value { value, .. } => String::from_utf8_lossy(&value).parse().expect("a number"),
+        Read::Missing { .. } => 0,
+        Read::Fenced { seen } => panic!("{seen} was issued while {} held the lock", token(guard)),
+    };
+    let next = (count + 1).to_string();
+    let change = Change { fence: Some(&fence), ..Change::set(next.as_bytes()) };
+    let written = retry(|| store.write(NAME, change)).await;
+    assert!(matches!(written, Written::Applied { .. }), "{written:?}");
+}
+
+/// Counts with locks and store at `url`, and injects the fault after a third of the increments.
+async fn count_through(url: &str, fault: impl FnOnce()) {
+    let (tokens, mut workers) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
+    let watch = Stopwatch::start();
+    for _ in 0..WORKERS {
+        let (locks, tokens) = (locks(url), Arc::clone(&tokens));
+        let store = PostgresStore::open(url).await.expect("a store");
+        workers.spawn(async move {
+            for _ in 0..EACH {
+                let guard = locks.acquire_timeout(NAME, SOON * 3).await.expect("its turn");
+                increment(&store, &guard).await;
+                tokens.lock().expect("no panic").push(token(&guard));
+                guard.release().await;
+            }
+            assert!(locks.drain(SOON).await);
+        });
+    }
+    let done = || tokens.lock().expect("no panic").len();
+    eventually(SOON * 4, || done() >= EACH).await;
+    block_in_place(fault);
+    assert!(done() < WORKERS * EACH, "the fault came too late");
+    workers.join_all().await;
+    let store = PostgresStore::open(url).await.expect("a store");
+    let count = store.read(NAME, None).await.expect("an answer");
+    assert_eq!(count, Read::Value { value: b"3000".to_vec(), version: 3000 });
+    assert!(tokens.lock().expect("no panic").is_sorted_by(|a, b| a < b));
+    eprintln!("measured: 3000 increments in {:?}", watch.elapsed());
+}
+
+async fn the_counter_ends_at_3000_through_a_restart() {
+    let server = PostgresServer::start();
+    // A crash loses the commits that this setting lets return early.
+    server.sql("ALTER ROLE tester SET synchronous_commit = off");
+    count_through(&url(server.addr()), || server.crash_and_restart()).await;
+    assert_eq!(server.sql(ENTRIES), "0");
+}
+
+async fn the_counter_ends_at_3000_through_a_synchronous_promotion() {
+    let primary = PostgresServer::start();
+    let standby = primary.synchronous_standby();
+    let fail_over = || {
+        primary.stop();
+        standby.promote();
+    };
+    count_through(&url_of_both(&primary, &standby), fail_over).await;
+    assert_eq!(standby.sql(ENTRIES), "0");
+}
+
+async fn a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion() {
+    let primary = PostgresServer::start();
+    let standby = primary.synchronous_standby();
+    let url = url_of_both(&standby, &primary);
+    let (holder, other) = (locks(&url), locks(&url));
+    let guard = acquire(&holder).await;
+    let waiting = wait_for(&other);
+    // Until its client has the reply, a crash would make the waiter start again.
+    let admin = Session::open(&crate::database::url(primary.addr())).await;
+    admin.until("SELECT count(*) FROM pg_stat_activity WHERE query = 'LISTEN redfence_lock'", "1").await;
+    let entries = "SELECT string_agg(owner, ' ' ORDER BY token) FROM redfence_lock.entry";
+    let before = primary.sql(entries);
+
+    block_in_place(|| primary.crash_and_restart());
+    extend(&guard).await;
+    assert_eq!(primary.sql(entries), before);
+
+    // The old primary falls silent, and keeps its connections open.
+    primary.freeze();
+    block_in_place(|| standby.promote());
+    extend(&guard).await;
+    assert_eq!(standby.sql(entries), before);
+    assert!(!waiting.is_finished());
+    let first = token(&guard);
+    guard.release().await;
+    let next = waiting.await.expect("no panic").expect("its turn");
+    assert!(token(&next) > first && before.ends_with(&next.owner().to_string()));
+}
+
+async fn extend(guard: &LockGuard) {
+    let watch = Stopwatch::start();
+    while let Err(error) = guard.extend(TTL).await {
+        assert!(guard.is_held() && watch.elapsed() < SOON, "{error}");
+    }
+}
+
+async fn an_asynchronous_promotion_loses_a_lock_and_tokens_still_grow() {
+    let primary = PostgresServer::start();
+    let old = locks(&url(primary.addr()));
+    release(acquire(&old).await).await;
+    let standby = primary.standby();
+    standby.shutdown();
+    let address = Proxy::to(primary.addr());
+    let stale = acquire(&locks(&url(address.addr()))).await;
+    address.cut();
+    primary.stop();
+    standby.crash_and_restart();
+    standby.promote();
+
+    let second = locks(&url(standby.addr())).try_acquire(NAME).await.expect("the standby never saw the lock");
+    assert!(stale.is_held() && second.is_held(), "two holders");
+    assert!(token(&second) > token(&stale));
+    let session = Session::open(&url(standby.addr())).await;
+    assert_eq!(session.try_run(&fence(&stale)).await, Err(REJECTED.to_owned()));
+    session.run(&fence(&second)).await;
+
+    address.redirect_to(standby.addr());
+    address.pass();
+    assert_eq!(tokio::time::timeout(SOON, stale.lost()).await, Ok(LostReason::QuorumGone));
+    drop(stale);
+    release(second).await;
+}
+
+async fn a_standby_grants_nothing_until_it_is_promoted() {
+    let primary = PostgresServer::start();
+    let standby = primary.standby();
+    let locks = locks(&url(standby.addr()));
+    let error = locks.try_acquire(NAME).await.expect_err("read-only");
+    assert!(
+        matches!(error, AcquireError::NoQuorum { .. }) && error.to_string().contains("standby"),
+        "{error}"
+    );
+    assert!(!locks.readiness().await.is_ready());
+    let waiting = wait_for(&locks);
+    primary.stop();
+    block_in_place(|| standby.promote());
+    release(waiting.await.expect("no panic").expect("it is the primary now")).await;
+}

@@ -1,0 +1,106 @@
+//! Notifications, polling, and the connections that waiters need.
+
+use redfence::DistributedLock;
+use tokio::task::JoinSet;
+
+use crate::database::{
+    ENTRIES, NAME, SOON, Session, acquire, locks, needing_servers, release, token, url, wait_for,
+};
+use crate::support::{Live, PgBouncer, PostgresServer, Stopwatch, live_tests};
+
+pub(crate) fn tests() -> Vec<Live> {
+    needing_servers(live_tests![
+        multi_thread:
+            a_notification_alone_hands_the_lock_over,
+            pgbouncer_keeps_no_state_of_the_lock,
+            a_thousand_waiters_share_the_pool;
+    ])
+}
+
+const LISTENERS: &str = "FROM pg_stat_activity WHERE query = 'LISTEN redfence_lock' AND state = 'idle'";
+
+/// Hands the lock to a waiter, and prints how long that took.
+async fn hand_over(
+    what: &str,
+    holder: &DistributedLock,
+    waiter: &DistributedLock,
+    admin: &Session,
+    ready: &str,
+) {
+    let guard = acquire(holder).await;
+    let waiting = wait_for(waiter);
+    admin.until(&format!("SELECT ({ENTRIES}) = 2 AND {ready}"), "t").await;
+    let watch = Stopwatch::start();
+    release(guard).await;
+    let guard =
+        tokio::time::timeout(SOON, waiting).await.expect("woken").expect("no panic").expect("its turn");
+    eprintln!("measured {what}: hand-over in {:?}", watch.elapsed());
+    release(guard).await;
+}
+
+async fn a_notification_alone_hands_the_lock_over() {
+    let server = PostgresServer::start();
+    let url = url(server.addr());
+    let (holder, waiter, admin) = (locks(&url), locks(&url), Session::open(&url).await);
+    release(acquire(&holder).await).await;
+    let blind =
+        "CREATE OR REPLACE FUNCTION redfence_lock.poll(slots integer[], tokens bigint[], waiting boolean[])
+        RETURNS TABLE (at integer, mine bigint) LANGUAGE sql AS 'SELECT 0, 0::bigint WHERE false'";
+    admin.run(blind).await;
+    let listening = format!("EXISTS (SELECT {LISTENERS})");
+    hand_over("notified", &holder, &waiter, &admin, &listening).await;
+    // The listener reconnects.
+    let ended = admin.run(&format!("SELECT pid, pg_terminate_backend(pid) {LISTENERS}")).await;
+    let again = format!("EXISTS (SELECT {LISTENERS} AND pid <> {})", ended.trim_end_matches("|t"));
+    hand_over("notified", &holder, &waiter, &admin, &again).await;
+}
+
+async fn pgbouncer_keeps_no_state_of_the_lock() {
+    let server = PostgresServer::start();
+    let pooler = PgBouncer::start(server.addr(), "transaction", 1);
+    let url = url(pooler.addr());
+    let (holder, waiter, admin) = (locks(&url), locks(&url), Session::open(&url).await);
+    for _ in 0..3 {
+        hand_over("polling", &holder, &waiter, &admin, "true").await;
+    }
+    let deployment = waiter.postgres_deployment().await.expect("PostgreSQL").expect("an answer");
+    assert!(deployment.pooled && !deployment.notifications, "{deployment:?}");
+    // The pooler has one server connection, so this is the session that the lock used.
+    let state = "SELECT (SELECT count(*) FROM pg_listening_channels()), (SELECT count(*) FROM pg_prepared_statements),
+        (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'),
+        current_setting('lock_timeout'), current_setting('enable_seqscan')";
+    assert_eq!(admin.run(state).await, "0|0|0|0|on");
+}
+
+async fn a_thousand_waiters_share_the_pool() {
+    const WAITERS: usize = 1000;
+    let server = PostgresServer::start();
+    let url = url(server.addr());
+    let (waiter, admin) =
+        (locks(&format!("{url}?pool_size=4&application_name=waiter")), Session::open(&url).await);
+    let guard = acquire(&locks(&url)).await;
+    let (served, mut tokens) = tokio::sync::mpsc::unbounded_channel();
+    let mut tasks = JoinSet::new();
+    for _ in 0..WAITERS {
+        // With a limit on attempts, each request has its own entry.
+        let (request, served) = (waiter.lock(NAME).max_attempts(2), served.clone());
+        tasks.spawn(async move {
+            let guard = request.acquire().await.expect("its turn");
+            served.send(token(&guard)).expect("heard");
+            release(guard).await;
+        });
+    }
+    admin.until(ENTRIES, &(WAITERS + 1).to_string()).await;
+    let watch = Stopwatch::start();
+    release(guard).await;
+    tasks.join_all().await;
+    eprintln!("measured: {WAITERS} hand-overs in {:?}", watch.elapsed());
+    let tokens: Vec<_> = std::iter::from_fn(|| tokens.try_recv().ok()).collect();
+    assert!(tokens.len() == WAITERS && tokens.is_sorted_by(|a, b| a < b));
+    let connections =
+        admin.run("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'waiter'").await;
+    assert!(
+        (2..=5).contains(&connections.parse().expect("a number")),
+        "the pool and one listener: {connections}"
+    );
+}
