@@ -11,6 +11,7 @@ import pytest
 from support import LIMIT, eventually, renewed
 
 import redfence
+from redfence._settings import Settings
 
 pytestmark = pytest.mark.filterwarnings("error::redfence.SharingWarning")
 
@@ -125,3 +126,13 @@ with redfence.local() as rf:
 
 def test_ctrl_c_frees_locks_and_spares_the_server():
     assert subprocess.check_output([sys.executable, "-c", INTERRUPTED], start_new_session=True) == b"1\n"
+
+
+def test_a_postgres_back_end_is_the_default_store(monkeypatch):
+    url = "postgresql://app@a,b/agents"
+    monkeypatch.setenv("REDFENCE_BACKEND", url)
+    settings = Settings.of(None, None, False)
+    settings.warn_if_half_shared("this process")
+    assert settings.environment()["REDFENCE_BACKEND"] == settings.environment()["REDFENCE_STORE"] == url
+    assert Settings.of(None, "in-process", False).store == "in-process"
+    assert Settings.of("embedded:3", None, False).store == ""

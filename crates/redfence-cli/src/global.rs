@@ -22,8 +22,8 @@ pub(crate) struct Global {
     /// starts five nodes inside this process.
     #[arg(long, global = true, help_heading = HEADING, value_parser = address_list, env = "REDFENCE_NODES", hide_env_values = true, value_name = "URL,URL,..")]
     pub(crate) nodes: Option<String>,
-    /// etcd or ZooKeeper instead of Redis nodes: etcd://HOST:PORT,.. or
-    /// zookeeper://HOST:PORT,..[/chroot]. Requires a build with the cargo feature etcd or zookeeper.
+    /// PostgreSQL, etcd or ZooKeeper instead of Redis nodes: postgres://HOST/DB, etcd://HOST:PORT,.. or
+    /// zookeeper://HOST:PORT,..[/chroot]. The last two require the cargo feature of that name.
     #[arg(long, global = true, help_heading = HEADING, value_parser = address_list, env = "REDFENCE_BACKEND", hide_env_values = true, value_name = "URL")]
     pub(crate) backend: Option<String>,
     /// Key prefix, prepended to every lock name.
@@ -47,7 +47,7 @@ pub(crate) struct Global {
     /// depends on the clocks.
     #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) restart_after_total_loss: bool,
-    /// File with the password of the Redis nodes or etcd, or with the user and the password on two lines.
+    /// File with the password of the Redis nodes or the back end, or with the user and the password on two lines.
     /// This file and the next three are read for each new connection; tour and simulate ignore them.
     #[arg(long, global = true, help_heading = HEADING, value_parser = optional_path(), value_name = "FILE")]
     pub(crate) node_credentials: Option<PathBuf>,

@@ -244,7 +244,14 @@ pub(crate) fn drain_timeout(global: &Global) -> Duration {
     global.node_timeout * 2
 }
 
-/// The service that `--backend` names.
+/// The value of `--backend` as a PostgreSQL URL, if it is one. Its commas separate hosts, not URLs.
+pub(crate) fn postgres_url(backend: &str) -> Option<String> {
+    let (scheme, rest) = backend.trim_start_matches('\u{feff}').trim().split_once("://")?;
+    let scheme = scheme.to_ascii_lowercase();
+    matches!(scheme.as_str(), "postgres" | "postgresql").then(|| format!("{scheme}://{rest}"))
+}
+
+/// The replicated service that `--backend` names.
 pub(crate) enum Service {
     Etcd(Vec<String>),
     ZooKeeper(String),
@@ -266,8 +273,8 @@ impl Service {
                 Ok(Self::ZooKeeper(parse::addresses(servers).join(",") + chroot))
             }
             _ => {
-                let what = "--backend must begin with etcd:// or zookeeper://";
-                let next = "use etcd://HOST:PORT,HOST:PORT,.. (etcds:// for TLS) or \
+                let what = "--backend must begin with postgres://, etcd:// or zookeeper://";
+                let next = "use postgres://HOST/DB, etcd://HOST:PORT,HOST:PORT,.. (etcds:// for TLS) or \
                             zookeeper://HOST:PORT,..[/chroot]";
                 Err(Failure::new(Exit::Configuration, what).next(next))
             }
@@ -276,6 +283,9 @@ impl Service {
 }
 
 fn on_backend(builder: LockBuilder, backend: &str) -> Result<LockBuilder, Failure> {
+    if let Some(url) = postgres_url(backend) {
+        return Ok(builder.postgres(url));
+    }
     Ok(match Service::parse(backend)? {
         Service::Etcd(members) => builder.etcd(members),
         Service::ZooKeeper(connect) => builder.zookeeper(connect),

@@ -71,6 +71,7 @@ pub(crate) fn address_list(text: &str) -> Result<String, std::convert::Infallibl
         before.is_some_and(|url| !url.starts_with('/') && !url.contains('?'))
             && after.is_some_and(|rest| !rest.contains('@'))
             && !text.to_ascii_lowercase().contains("zookeeper://")
+            && crate::nodes::postgres_url(text).is_none()
     };
     Ok(text.char_indices().map(|(at, char)| if char == ';' && separates(at) { ',' } else { char }).collect())
 }
@@ -171,6 +172,7 @@ mod tests {
             ("\"redis://:a;b@c:1/0;redis://:d@e; f:2;\"", "redis://:a;b@c:1/0,redis://:d@e, f:2,"),
             ("'unix:///a;b?pass=c;d'", "unix:///a;b?pass=c;d"),
             ("zookeeper://a:1/b;c", "zookeeper://a:1/b;c"),
+            ("'postgres://a:1,b:2/c;d'", "postgres://a:1,b:2/c;d"),
         ] {
             assert_eq!(address_list(text).as_deref(), Ok(expected));
         }

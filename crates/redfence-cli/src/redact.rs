@@ -71,7 +71,7 @@ fn masked_url(url: &str) -> String {
 
 /// The leading `SCHEME://`, or nothing if the scheme is unknown.
 fn scheme(url: &str) -> &str {
-    const KNOWN: [&str; 10] = [
+    const KNOWN: [&str; 12] = [
         "redis",
         "rediss",
         "redis+unix",
@@ -82,6 +82,8 @@ fn scheme(url: &str) -> &str {
         "etcd",
         "etcds",
         "zookeeper",
+        "postgres",
+        "postgresql",
     ];
     match url.split_once("://") {
         Some((name, rest)) if KNOWN.contains(&name.trim_start().to_ascii_lowercase().as_str()) => {
@@ -104,6 +106,7 @@ mod tests {
             ("redis://a:1, redis://u:x@hunter2,y@b", "redis://a:1, redis://***@b"),
             ("redis://u:hunter2,x://y@a", "redis://***@a"),
             ("etcd://u:hunter2,x@a:1,b:2", "etcd://***@a:1,b:2"),
+            ("postgresql://u:hunter2@a:1,b:2/db?password=hunter2", "postgresql://***@a:1,b:2/db?***"),
             ("u:hunter2://x@a", "***@a"),
             ("redis+unix:///a?pass=x,hunter2,unix:///b", "redis+unix:///a?***,unix:///b"),
             ("redis+unix:///a?pass=x@hunter2", "redis+unix://***"),

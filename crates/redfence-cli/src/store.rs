@@ -27,6 +27,23 @@ pub(crate) fn options(global: &Global) -> Result<StoreOptions, Failure> {
     })
 }
 
+/// The store of a server: the given one, or else the database of a PostgreSQL back end that it uses.
+#[cfg(any(feature = "serve", feature = "mcp"))]
+pub(crate) fn of_server(
+    global: &Global,
+    given: Option<StoreUrl>,
+    locks: &redfence::DistributedLock,
+) -> Result<(StoreUrl, StoreOptions), Failure> {
+    let backend = global.backend.as_deref().filter(|_| locks.backend_name() == "postgres");
+    match (given, backend.and_then(crate::nodes::postgres_url)) {
+        (None, Some(url)) => {
+            let store_credentials = global.store_credentials.clone().or(global.node_credentials.clone());
+            Ok((durable(&url)?, options(&Global { store_credentials, ..global.clone() })?))
+        }
+        (given, _) => Ok((given.unwrap_or(StoreUrl::InProcess), options(global)?)),
+    }
+}
+
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
         let exit = match error {

@@ -31,7 +31,8 @@ class Settings:
         text = ",".join(given)
         backend = "" if text else _variable("REDFENCE_BACKEND")
         urls = tuple(url for url in re.split(r"[,\s]+", text or _variable("REDFENCE_NODES")) if url)
-        return cls(urls, backend, store or _variable("REDFENCE_STORE"), restart_after_total_loss)
+        database = backend if backend.startswith(("postgres://", "postgresql://")) else ""
+        return cls(urls, backend, store or _variable("REDFENCE_STORE") or database, restart_after_total_loss)
 
     @property
     def has_locks(self) -> bool:

@@ -29,8 +29,9 @@ def shared(
     data is in `directory`, by default `~/.local/share/redfence/NAME`, which must be on a local file system.
 
     For several machines, pass `nodes` (one or more Redis URLs) and `store` (`redis://` or `postgres://`), or set
-    REDFENCE_NODES or REDFENCE_BACKEND, and REDFENCE_STORE. If REDFENCE_URL is set and neither `directory`, `nodes`
-    nor `store` is passed, that server is used. In both cases `name` does not separate keys.
+    REDFENCE_NODES or REDFENCE_BACKEND, and REDFENCE_STORE. A `postgres://` URL in REDFENCE_BACKEND is also the
+    default store. If REDFENCE_URL is set and neither `directory`, `nodes` nor `store` is passed, that server is
+    used. In both cases `name` does not separate keys.
     """
     return _shared(name, directory, nodes, store, restart_after_total_loss)
 

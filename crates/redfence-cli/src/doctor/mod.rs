@@ -1,10 +1,11 @@
 //! `redfence doctor`: what is wrong with the nodes, why it matters, and what to type. Repairs nothing.
 //!
 //! `facts` asks the nodes, `rules` judges what they say, `trial` acquires a lock of its own. `members` does
-//! both for etcd and ZooKeeper, `store` for shared memory.
+//! both for etcd and ZooKeeper, `postgres` for PostgreSQL, `store` for shared memory.
 
 mod facts;
 mod members;
+mod postgres;
 mod rules;
 mod store;
 mod trial;
@@ -94,6 +95,13 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     let ttl = if global.backend.is_some() { args.ttl } else { args.ttl.min(global.node_timeout * 2) };
     // A join would repair what is to be found.
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false).ttl(ttl))?;
+    if let Some(server) = postgres::examine(&locks).await {
+        let trial = trial::run(&locks, ttl).await;
+        locks.drain(nodes::drain_timeout(global)).await;
+        let findings = &[trial.explain(server.findings()), store_findings].concat();
+        let (nodes, trial_ms) = (vec![server.line()], trial.took.map(millis));
+        return report(global, &Diagnosis { schema: SCHEMA, nodes, trial_ms, store, findings });
+    }
     let seen = locks.inspect(trial::NAME).await?;
     let outage = rules::outage(&seen);
     let clients = match &global.backend {

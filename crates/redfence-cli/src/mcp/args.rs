@@ -10,9 +10,10 @@ use crate::parse::{duration, store, ttl};
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct McpArgs {
-    /// Where the shared memory is: in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB.
-    #[arg(long, value_parser = store, default_value = "in-process", value_name = "URL")]
-    pub(super) store: StoreUrl,
+    /// Where the shared memory is: in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB
+    /// [default: in-process]. With a PostgreSQL --backend, the default is that database.
+    #[arg(long, value_parser = store, value_name = "URL")]
+    pub(super) store: Option<StoreUrl>,
     #[command(flatten)]
     pub(super) embeddings: crate::embeddings::EmbeddingsArgs,
     /// More tools than those for locks and memory.

@@ -23,11 +23,11 @@ pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure>
     telemetry::serve_metrics(global)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let (locks, _nodes) = nodes::lock_or_embedded(global, args.embedded, &clock).await?;
-    let options = crate::store::options(global)?;
-    let store = args.store.open_with(crate::store::REDIS_PREFIX, &options).await.map_err(|error| {
+    let (store_url, options) = crate::store::of_server(global, args.store, &locks)?;
+    let store = store_url.open_with(crate::store::REDIS_PREFIX, &options).await.map_err(|error| {
         Failure::new(Exit::Configuration, error).next("check --store, and whether its server runs")
     })?;
-    if args.store == StoreUrl::InProcess {
+    if store_url == StoreUrl::InProcess {
         note!("the shared memory is in this process only and is lost at the end; --store keeps it");
     }
     let terms = Terms { ttl: args.ttl, max_hold: args.max_hold };

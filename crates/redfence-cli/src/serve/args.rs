@@ -24,9 +24,10 @@ pub(crate) struct ServeArgs {
     /// server can use them.
     #[arg(long, value_name = "DIR", conflicts_with = "embedded")]
     pub(super) data_dir: Option<PathBuf>,
-    /// Where the shared memory is: in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB.
-    #[arg(long, value_parser = store, env = "REDFENCE_STORE", hide_env_values = true, default_value = "in-process", value_name = "URL")]
-    pub(super) store: StoreUrl,
+    /// Where the shared memory is: in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB
+    /// [default: in-process]. With a PostgreSQL --backend, the default is that database.
+    #[arg(long, value_parser = store, env = "REDFENCE_STORE", hide_env_values = true, value_name = "URL")]
+    pub(super) store: Option<StoreUrl>,
     #[command(flatten)]
     pub(super) embeddings: crate::embeddings::EmbeddingsArgs,
     /// File with the bearer tokens of the clients, as JSON. Without it everybody who can connect may
@@ -99,5 +100,6 @@ The file of --tokens is a JSON list, with the rights lock, read, write, spend an
 
 Examples:
   redfence serve --embedded 3
+  redfence serve --backend postgres://app@localhost/agents
   redfence serve --store sqlite:/var/lib/redfence/memory.sqlite --listen unix:/run/redfence.sock
   redfence serve --listen 0.0.0.0:7420 --tokens tokens.json --tls-certificate cert.pem --tls-key key.pem";

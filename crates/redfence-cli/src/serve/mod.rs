@@ -43,10 +43,11 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
         Some(folder) => (locks, _durable) = data_dir::open(global, folder, &clock).await?,
         None => (locks, embedded) = nodes::lock_or_embedded(global, args.embedded, &clock).await?,
     }
-    let store = DeferredStore::new(args.store.clone(), crate::store::options(global)?);
+    let (store_url, store_options) = crate::store::of_server(global, args.store.clone(), &locks)?;
+    let store = DeferredStore::new(store_url.clone(), store_options);
     // Embedded nodes start empty, so there is no lease to continue.
     let outlasts_outage = embedded.is_none();
-    if args.store == StoreUrl::InProcess {
+    if store_url == StoreUrl::InProcess {
         note!("the shared memory is in this process only and is lost at the end; --store keeps it");
     }
     let mut options = Options::default();

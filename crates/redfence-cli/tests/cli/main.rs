@@ -17,6 +17,7 @@ mod memory;
 mod nodes;
 mod operations;
 mod pipes;
+mod postgres;
 mod run;
 mod run_descendants;
 mod run_habits;

@@ -9,7 +9,7 @@ use crate::support::wait_until;
 
 impl Daemon {
     #[track_caller]
-    fn put_entry(&self, key: &str, headers: &[Header<'_>], entry: &Value) -> Answer {
+    pub(super) fn put_entry(&self, key: &str, headers: &[Header<'_>], entry: &Value) -> Answer {
         let headers = [headers, &[("content-type", "application/json")]].concat();
         self.call("PUT", &format!("/v1/entries/{key}"), &headers, entry.to_string().as_bytes())
     }

@@ -13,6 +13,7 @@ mod mcp;
 mod memory;
 mod outcomes;
 mod portable;
+mod postgres;
 mod recipes;
 mod reload;
 mod rights;

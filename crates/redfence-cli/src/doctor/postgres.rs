@@ -1,0 +1,99 @@
+//! PostgreSQL as the lock's back end: its settings, and what they mean for locks.
+
+use redfence::DistributedLock;
+use redfence::lock::report::NodeError;
+use redfence::lock::{PostgresDeployment, PostgresReplication};
+
+use super::NodeLine;
+use super::rules::{Finding, Severity, finding};
+
+#[derive(Debug)]
+pub(super) struct Server {
+    address: String,
+    deployment: Result<PostgresDeployment, NodeError>,
+}
+
+/// Returns `None` on other back ends.
+pub(super) async fn examine(locks: &DistributedLock) -> Option<Server> {
+    Some(Server { deployment: locks.postgres_deployment().await?, address: locks.addresses().join(",") })
+}
+
+impl Server {
+    /// `None` if the server could not be asked.
+    pub(super) fn replication(&self) -> Option<PostgresReplication> {
+        self.deployment.as_ref().ok().map(|server| server.replication)
+    }
+
+    pub(super) fn line(&self) -> NodeLine<'_> {
+        let deployment = self.deployment.as_ref().ok();
+        let server = |server: &PostgresDeployment| {
+            let waiting = match (server.pooled, server.notifications) {
+                (true, _) => "through a pooler, polling",
+                (false, true) => "notifications arrive",
+                (false, false) => "polling",
+            };
+            format!("PostgreSQL {}, {waiting}", server.version)
+        };
+        let persistence = |server: &PostgresDeployment| {
+            let standbys = match self.replication() {
+                Some(PostgresReplication::Synchronous) => {
+                    format!("{} standby(s), synchronous", server.standbys)
+                }
+                Some(PostgresReplication::Asynchronous) => {
+                    format!("{} standby(s), asynchronous", server.standbys)
+                }
+                _ => "no standby".to_owned(),
+            };
+            let fsync = if server.fsync { "on" } else { "off" };
+            format!("fsync {fsync}, synchronous_commit {}, {standbys}", server.synchronous_commit)
+        };
+        NodeLine {
+            node: &self.address,
+            server: deployment.map(server),
+            round_trip_ms: None,
+            clock_ahead_ms: None,
+            persistence: deployment.map(persistence),
+            votes: deployment.map(|_| true),
+        }
+    }
+
+    /// The most severe first.
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let findings = match &self.deployment {
+            Ok(server) => judge(server),
+            Err(error) => vec![finding(
+                Severity::Problem,
+                "unreachable",
+                error.to_string(),
+                "no lock can be acquired now",
+                "check --backend, and that its server is running and is the primary",
+            )],
+        };
+        findings.into_iter().map(|found| Finding { nodes: vec![self.address.clone()], ..found }).collect()
+    }
+}
+
+fn judge(server: &PostgresDeployment) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if server.replication == PostgresReplication::Synchronous && server.standbys == 0 {
+        let what = "synchronous_standby_names is set, and no standby is connected";
+        let next = "start the standby, or clear synchronous_standby_names";
+        findings.push(finding(Severity::Problem, "standby", what, "every commit waits for a standby", next));
+    }
+    if !server.fsync {
+        let why = "a power failure can lose locks that are still held, and can corrupt the database";
+        findings.push(finding(Severity::Warning, "fsync", "fsync is off", why, "set fsync = on"));
+    }
+    if server.replication == PostgresReplication::Asynchronous {
+        let why = "a promoted standby can lack a lock that is still held, and grant it to a second holder";
+        let next = "set synchronous_standby_names, and synchronous_commit = on";
+        findings.push(finding(Severity::Warning, "replication", "replication is asynchronous", why, next));
+    }
+    if !server.pooled && !server.notifications {
+        let what = "a test notification did not arrive";
+        let why = "a waiter can take half a second to learn of a release";
+        let next = "check what lies between this machine and the server";
+        findings.push(finding(Severity::Warning, "notifications", what, why, next));
+    }
+    findings
+}

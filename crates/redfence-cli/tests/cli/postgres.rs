@@ -1,0 +1,99 @@
+//! The commands with `--backend postgres://..`.
+
+use serde_json::Value;
+
+use crate::memory::available;
+use crate::support::{LOCKED_USER, PgBouncer, Port, PostgresServer, require_pgbouncer, require_postgres};
+use crate::{CommandOutput, command, finish};
+
+fn on(backend: &str, args: &str) -> CommandOutput {
+    let mut command = command(&args.split(' ').collect::<Vec<_>>());
+    command.env("REDFENCE_BACKEND", backend);
+    finish(command)
+}
+
+#[test]
+fn the_lock_commands_work_on_a_url_with_several_hosts() {
+    if !available(require_postgres()) {
+        return;
+    }
+    let (server, down) = (PostgresServer::start(), Port::reserve());
+    let url = format!("postgresql://tester@{},{}/postgres", down.addr(), server.addr());
+    let run = |args: &str| on(&url, args);
+    run("ready").expect(0);
+    let handle = run("acquire a --ttl 5m --json").expect(0).json();
+    let owner = handle["owner"].as_str().expect("an owner");
+    run("acquire a --ttl 5m --nowait").expect(75);
+    let status = run("status a --json").expect(0).json();
+    assert_eq!((&status["state"], &status["owner"]), (&"held".into(), &handle["owner"]));
+    assert!(run("list --json").expect(0).stdout.contains("\"a\""));
+    run(&format!("extend a --owner {owner} --ttl 5m")).expect(0);
+    run(&format!("release a --owner {owner}")).expect(0);
+    run(&format!("release a --owner {owner}")).expect(79);
+
+    let token = run("run a --ttl 60s -- printenv REDFENCE_TOKEN").expect(0).stdout;
+    assert!(token.trim().parse::<u64>().ok() > handle["token"].as_u64(), "{token}");
+    run("run jobs --permits 2 --ttl 60s -- true").expect(0);
+    run("acquire a --ttl 5m").expect(0);
+    run("break a --reason stuck --yes").expect(0);
+    assert_eq!(run("status a --json").expect(0).json()["state"], "free");
+}
+
+#[test]
+fn a_password_comes_from_the_url_or_a_file_and_is_never_shown() {
+    if !available(require_postgres()) {
+        return;
+    }
+    let server = PostgresServer::start();
+    server.sql(&format!("CREATE ROLE {LOCKED_USER} SUPERUSER LOGIN PASSWORD 'right'"));
+    let url = format!("postgres://{LOCKED_USER}:hunter2@{0},{0}/postgres", server.addr());
+    let refused = on(&url, "acquire a --ttl 5m").expect(78);
+    refused.reports("authentication failed");
+    let invalid = on(&format!("{url}?hunter2"), "status a").expect(78);
+    for ran in [refused, invalid, on(&url, "config").expect(0), on(&url, "doctor").expect(2)] {
+        assert!(!format!("{ran:?}").contains("hunter2"), "{ran:?}");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let (password, config) = (folder.path().join("password"), folder.path().join("config.toml"));
+    std::fs::write(&password, "right").unwrap();
+    std::fs::write(&config, format!("backend = '{url}'\nnode-timeout = '20s'")).unwrap();
+    let mut acquire =
+        command(&["acquire", "a", "--ttl", "5m", "--node-credentials", password.to_str().unwrap()]);
+    acquire.env("REDFENCE_CONFIG", &config);
+    finish(acquire).expect(0);
+}
+
+#[test]
+fn the_doctor_reports_durability_replication_and_notifications() {
+    if !available(require_pgbouncer()) {
+        return;
+    }
+    let server = PostgresServer::start();
+    server.sql("CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app");
+    let doctor = |address, code| {
+        let found = on(&format!("postgres://app@{address}/postgres"), "doctor --json").expect(code).json();
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let checks =
+            found["findings"].as_array().expect("findings").iter().map(|found| text(&found["check"]));
+        let node = &found["nodes"][0];
+        (
+            checks.collect::<Vec<_>>().join(" "),
+            format!("{}; {}", text(&node["server"]), text(&node["persistence"])),
+        )
+    };
+    let expect = |address, checks: &str, ending: &str| {
+        let (found, line) = doctor(address, 1);
+        assert!(
+            found == checks && line.starts_with("PostgreSQL ") && line.ends_with(ending),
+            "{found}: {line}"
+        );
+    };
+    expect(server.addr(), "fsync", "notifications arrive; fsync off, synchronous_commit on, no standby");
+    let pooler = PgBouncer::start(server.addr(), "transaction", 2);
+    expect(pooler.addr(), "fsync", "through a pooler, polling; fsync off, synchronous_commit on, no standby");
+    let standby = server.synchronous_standby();
+    expect(server.addr(), "fsync", "1 standby(s), synchronous");
+    server.sql("ALTER ROLE app SET synchronous_commit = local");
+    expect(server.addr(), "fsync replication", "synchronous_commit local, 1 standby(s), asynchronous");
+    assert_eq!(doctor(standby.addr(), 2).0, "unreachable");
+}

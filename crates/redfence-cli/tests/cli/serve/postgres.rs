@@ -1,0 +1,30 @@
+//! A server whose only setting is a PostgreSQL URL.
+
+use serde_json::json;
+
+use super::Daemon;
+use crate::command;
+use crate::memory::available;
+use crate::support::{PostgresServer, require_pgvector};
+
+#[test]
+fn one_url_gives_locks_memory_and_vector_search() {
+    if !available(require_pgvector()) {
+        return;
+    }
+    let server = PostgresServer::start_with_pgvector();
+    let url = PostgresServer::url_at(server.addr(), "postgres");
+    let start = |args: &[&str]| Daemon::start_as(command(&["serve", "--backend", &url]), args);
+    let (one, other) = (start(&[]), start(&["--store", &url]));
+    let lease = one.lease("a", 120_000);
+    other.acquire("a", 120_000, 0).expect(409);
+    other.heartbeat(&lease).expect(200);
+    let under = [("redfence-lease", lease.as_str())];
+    one.put_entry("a", &under, &json!({ "value": "east", "embedding": [1, 0] })).expect(200);
+    one.put_entry("b", &[], &json!({ "value": "north", "embedding": [0, 1] })).expect(200);
+    let nearest = other.post("/v1/search", &json!({ "vector": [2, 1], "limit": 1 })).expect(200).json();
+    assert_eq!(nearest["items"][0]["key"], "a");
+    assert_eq!(other.release(&lease), "released");
+    other.lease("a", 120_000);
+    start(&["--store", "in-process"]).read("a", &[]).expect(404);
+}
