@@ -70,6 +70,8 @@ enum Table {
     Search,
     /// Claims and listings in a large store, and many callers of one budget.
     Recipes,
+    /// Acquire and release in PostgreSQL, beside a hand-written lease row.
+    Postgres,
     /// The same on etcd and ZooKeeper. Needs `--features services`.
     #[cfg(feature = "services")]
     Backends,
@@ -122,6 +124,9 @@ fn main() {
     }
     if wanted(Table::Peers) {
         tables::peers::make(args.rounds);
+    }
+    if wanted(Table::Postgres) {
+        tables::postgres::make(args.rounds);
     }
     #[cfg(feature = "services")]
     if wanted(Table::Backends) {

@@ -10,6 +10,7 @@ pub(crate) mod held;
 pub(crate) mod pairs;
 pub(crate) mod peers;
 pub(crate) mod plot;
+pub(crate) mod postgres;
 pub(crate) mod recipes;
 pub(crate) mod releases;
 pub(crate) mod rounds;
