@@ -1,5 +1,7 @@
 //! An etcd cluster of one or three members on loopback.
 
+mod peers;
+
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Deref;
 use std::sync::OnceLock;
@@ -7,6 +9,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
+use self::peers::Relays;
 use super::member::{self, Member, talk};
 use super::{Certificates, Members, Port, Traffic};
 
@@ -16,7 +19,11 @@ const NO_FSYNC: &str = "--unsafe-no-fsync";
 /// Whether etcd can be started here; else the reason.
 pub fn require_etcd() -> Result<(), String> {
     static FOUND: OnceLock<Result<(), String>> = OnceLock::new();
-    FOUND.get_or_init(|| member::require("etcd", "--version", "install etcd-server")).clone()
+    FOUND.get_or_init(|| member::require(&program(), "--version", "install etcd-server")).clone()
+}
+
+fn program() -> String {
+    std::env::var("REDFENCE_ETCD_SERVER").unwrap_or_else(|_| "etcd".to_owned())
 }
 
 /// A running cluster. Elections are as quick as tests want them: TTLs below 1.5 s are raised to 2
@@ -25,6 +32,7 @@ pub fn require_etcd() -> Result<(), String> {
 pub struct EtcdCluster {
     members: Members,
     scheme: &'static str,
+    relays: Option<Relays>,
     _peers: Vec<Port>,
     _folder: TempDir,
 }
@@ -32,12 +40,17 @@ pub struct EtcdCluster {
 impl EtcdCluster {
     /// Members that do not wait for the disk. Panics with the log of one that does not come up.
     pub fn start(size: usize) -> Self {
-        Self::with(size, "http", is_healthy, &[NO_FSYNC])
+        Self::with(size, "http", is_healthy, &[NO_FSYNC], false)
+    }
+
+    /// Like [`start`](Self::start), with members that can be [isolated](Self::isolate).
+    pub fn partitionable(size: usize) -> Self {
+        Self::with(size, "http", is_healthy, &[NO_FSYNC], true)
     }
 
     /// Members that have every write on disk before they answer, as in production.
     pub fn durable(size: usize) -> Self {
-        Self::with(size, "http", is_healthy, &[])
+        Self::with(size, "http", is_healthy, &[], false)
     }
 
     /// One member that speaks TLS with its clients, and asks them for a certificate of the same
@@ -48,16 +61,25 @@ impl EtcdCluster {
                 .map(|file| member::text(file));
         let files = ["--trusted-ca-file", &authority, "--cert-file", &certificate, "--key-file", &key];
         let more = [&files[..], &["--client-cert-auth", NO_FSYNC]].concat();
-        Self::with(1, "https", |addr| TcpStream::connect(addr).is_ok(), &more)
+        Self::with(1, "https", |addr| TcpStream::connect(addr).is_ok(), &more, false)
     }
 
-    fn with(size: usize, scheme: &'static str, serves: fn(SocketAddr) -> bool, more: &[&str]) -> Self {
+    fn with(
+        size: usize,
+        scheme: &'static str,
+        serves: fn(SocketAddr) -> bool,
+        more: &[&str],
+        relayed: bool,
+    ) -> Self {
         let folder = member::folder("redfence-etcd-", !more.contains(&NO_FSYNC));
         let (clients, peers): (Vec<_>, Vec<_>) =
             (0..size).map(|_| (Port::reserve(), Port::reserve())).unzip();
         let url = |port: &Port| format!("http://{}", port.addr());
         let client_url = |port: &Port| format!("{scheme}://{}", port.addr());
-        let all: Vec<_> = peers.iter().enumerate().map(|(i, peer)| format!("n{i}={}", url(peer))).collect();
+        let relays = relayed.then(|| Relays::before(&peers));
+        let advertised = relays.as_ref().map_or(&peers, |relays| &relays.ports);
+        let all: Vec<_> =
+            advertised.iter().enumerate().map(|(i, peer)| format!("n{i}={}", url(peer))).collect();
         let all = all.join(",");
         let member = |(i, (client, peer)): (usize, (Port, &Port))| {
             let place = folder.path().join(format!("n{i}"));
@@ -68,7 +90,7 @@ impl EtcdCluster {
                 ("--listen-client-urls", client_url(&client)),
                 ("--advertise-client-urls", client_url(&client)),
                 ("--listen-peer-urls", url(peer)),
-                ("--initial-advertise-peer-urls", url(peer)),
+                ("--initial-advertise-peer-urls", url(&advertised[i])),
                 ("--initial-cluster", all.clone()),
                 ("--heartbeat-interval", "100".to_owned()),
                 ("--election-timeout", "1000".to_owned()),
@@ -78,11 +100,11 @@ impl EtcdCluster {
             let mut arguments: Vec<_> =
                 arguments.into_iter().flat_map(|(name, value)| [name.to_owned(), value]).collect();
             arguments.extend(more.iter().map(|&argument| argument.to_owned()));
-            (Member::new("etcd", arguments, log), client)
+            (Member::new(program(), arguments, log), client)
         };
         let members = clients.into_iter().zip(&peers).enumerate().map(member).collect();
         let members = Members::start("etcd member", members, serves, START_LIMIT);
-        Self { members, scheme, _peers: peers, _folder: folder }
+        Self { members, scheme, relays, _peers: peers, _folder: folder }
     }
 
     pub fn urls(&self) -> Vec<String> {
@@ -91,20 +113,36 @@ impl EtcdCluster {
 
     /// What a member has exchanged with clients since its start, as it counts itself.
     pub fn traffic(&self, member: usize) -> Option<Traffic> {
-        let metrics = talk(self.members.running(member)?, "GET /metrics HTTP/1.0\r\n\r\n")?;
-        let sum = |name: &str| -> f64 {
-            let of_it = metrics.lines().filter(|line| line.starts_with(name));
-            of_it.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
-        };
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "whole numbers from 0 on"
-        )]
-        let whole = |name| sum(name) as u64;
+        let whole = self.metrics(member)?;
         let (requests, bytes) =
             ("grpc_server_msg_received_total", "etcd_network_client_grpc_sent_bytes_total");
         Some(Traffic { requests: whole(requests), bytes_sent: Some(whole(bytes)) })
+    }
+
+    /// How many watches a member serves.
+    pub fn watchers(&self, member: usize) -> Option<u64> {
+        Some(self.metrics(member)?("etcd_debugging_mvcc_watcher_total"))
+    }
+
+    /// Whether a member responds and knows no leader.
+    pub fn is_leaderless(&self, member: usize) -> bool {
+        self.metrics(member).is_some_and(|sum| sum("etcd_server_has_leader") == 0)
+    }
+
+    /// Reads a member's metrics. The result adds up the series of a name.
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "whole numbers from 0 on")]
+    fn metrics(&self, member: usize) -> Option<impl Fn(&str) -> u64> {
+        let metrics = talk(self.members.running(member)?, "GET /metrics HTTP/1.0\r\n\r\n")?;
+        Some(move |name: &str| {
+            let of_it = metrics.lines().filter(|line| line.starts_with(name));
+            of_it.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum::<f64>() as u64
+        })
+    }
+
+    /// Cuts a member off from its peers. Its clients stay connected.
+    pub fn isolate(&self, member: usize) {
+        let id = self.status(member).and_then(|(id, _)| id.parse().ok()).expect("a member with a leader");
+        self.relays.as_ref().expect("a partitionable cluster").isolate(member, id);
     }
 
     /// The member that leads, as a running member sees it.
