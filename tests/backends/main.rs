@@ -7,6 +7,8 @@ mod child;
 mod config;
 mod connections;
 mod exclusion;
+mod failover;
+mod foreign;
 mod frozen;
 mod holding;
 mod inputs;
@@ -17,6 +19,7 @@ mod recorded;
 mod reference;
 mod semaphore;
 mod service;
+mod sessions;
 
 fn main() {
     child::play();
@@ -31,6 +34,9 @@ fn main() {
         metrics::tests(),
         frozen::tests(),
         connections::tests(),
+        sessions::tests(),
+        failover::tests(),
+        foreign::tests(),
         recorded::tests(),
         reference::tests(),
     ];

@@ -16,10 +16,12 @@ use etcd_client::{
     Compare, CompareOp, GetOptions, KeyValue, LeaseGrantOptions, PutOptions, SortOrder, SortTarget, Txn,
     TxnOp, TxnOpResponse, TxnResponse, WatchOptions, WatchStream,
 };
+use futures_util::future::try_join;
 
 use super::members::{Failed, Members};
 use crate::backend::queue::{Contender, QueueError, names};
 use crate::lease::Label;
+use crate::lease::report::NodeError;
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 
@@ -48,7 +50,7 @@ struct Look {
     /// The moment.
     revision: i64,
     mine: Option<KeyValue>,
-    /// The last key that was created before ours.
+    /// The last key that was created before ours, or the first key if ours was not created.
     before: Option<KeyValue>,
 }
 
@@ -70,23 +72,17 @@ impl EtcdContender {
                 let options = options.clone();
                 async move {
                     match etcd.lease_grant(seconds, Some(options)).await {
-                        Ok(granted) => {
-                            Ok((granted.header().map(|header| header.cluster_id()), granted.ttl()))
-                        }
+                        Ok(granted) => Ok(granted.ttl()),
                         // The first of two tries was done, and only its answer is missing.
                         Err(error) if is_there_already(&error) => {
-                            let life = etcd.lease_time_to_live(lease, None).await?;
-                            Ok((None, life.granted_ttl()))
+                            Ok(etcd.lease_time_to_live(lease, None).await?.granted_ttl())
                         }
                         Err(error) => Err(error),
                     }
                 }
             })
             .await?;
-        if let Some(cluster) = granted.0 {
-            self.members.met(cluster);
-        }
-        Ok(Duration::from_secs(u64::try_from(granted.1).unwrap_or(0)))
+        Ok(Duration::from_secs(u64::try_from(granted).unwrap_or(0)))
     }
 
     /// Creates the key, if it is not there, and looks at the queue at that very moment.
@@ -101,21 +97,21 @@ impl EtcdContender {
         let put = TxnOp::put(self.key.as_str(), self.owner.as_str(), Some(options));
         // Ours is the newest key then.
         let newest = TxnOp::get(self.folder.as_str(), Some(newest(2)));
-        let mine = TxnOp::get(self.key.as_str(), None);
-        let txn = Txn::new().when([condition]).and_then([put, newest]).or_else([mine]);
+        let (mine, first) =
+            (TxnOp::get(self.key.as_str(), None), TxnOp::get(self.folder.as_str(), Some(oldest())));
+        let txn = Txn::new().when([condition]).and_then([put, newest]).or_else([mine, first]);
         self.lined_up.store(true, Ordering::Release);
         let done = self.members.ask_until(end, move |mut etcd| {
             let txn = txn.clone();
             async move { etcd.txn(txn).await }
         });
         let done = done.await?;
-        let (revision, mut keys) = (revision(&done), keys(&done).into_iter());
-        let (mine, before) = (keys.next(), keys.next());
-        self.revision.store(mine.as_ref().map_or(0, KeyValue::create_revision), Ordering::Release);
-        match mine {
+        let look = self.read(&done);
+        self.revision.store(look.mine.as_ref().map_or(0, KeyValue::create_revision), Ordering::Release);
+        match look.mine {
             // The first of two tries was done, and only its answer is missing.
             Some(_) if !done.succeeded() => self.look(end).await,
-            mine => Ok(Look { revision, mine, before }),
+            _ => Ok(look),
         }
     }
 
@@ -129,11 +125,34 @@ impl EtcdContender {
             let txn = txn.clone();
             async move { etcd.txn(txn).await }
         });
-        let seen = seen.await?;
-        let mut keys = keys(&seen);
+        Ok(self.read(&seen.await?))
+    }
+
+    /// Separates our key from the other one that a transaction read.
+    fn read(&self, done: &TxnResponse) -> Look {
+        let mut keys = keys(done);
         let mine = keys.iter().position(|key| key.key() == self.key.as_bytes());
         let mine = mine.map(|index| keys.remove(index));
-        Ok(Look { revision: self::revision(&seen), mine, before: keys.pop() })
+        Look { revision: revision(done), mine, before: keys.pop() }
+    }
+
+    /// Fails if waiting for the key before ours is futile: without a lease it never expires.
+    fn check_predecessor(&self, look: &Look) -> Result<(), QueueError> {
+        let Some(stray) = look.before.as_ref().filter(|key| key.lease() == 0) else { return Ok(()) };
+        let key = String::from_utf8_lossy(stray.key());
+        let why = format!("{key:?} has no lease, and blocks the lock until it is deleted");
+        Err(QueueError::Failed(self.members.unanimous(NodeError::NotALock(why))))
+    }
+
+    /// Fails with [`QueueError::Gone`] if the key no longer exists. The read is linearizable.
+    async fn confirm(&self, end: Timestamp) -> Result<(), QueueError> {
+        let read =
+            self.members.ask_until(end, |mut etcd| async move { etcd.get(self.key.as_str(), None).await });
+        let (read, revision) = (read.await.map_err(failed)?, self.revision.load(Ordering::Acquire));
+        match read.kvs().first() {
+            Some(key) if key.create_revision() == revision => Ok(()),
+            _ => Err(QueueError::Gone),
+        }
     }
 
     /// Watches both keys from the moment after a look, so that nothing in between is missed.
@@ -183,11 +202,12 @@ impl Contender for EtcdContender {
                 WaitMode::OnlyIfFree => {
                     // The lease has no key, and is in nobody's way: if this fails, its TTL ends it.
                     let _ = self.revoke(end).await;
-                    Ok(None)
+                    self.check_predecessor(&look).map(|()| None)
                 }
                 WaitMode::Queue => Err(QueueError::Gone),
             };
         };
+        self.check_predecessor(&look)?;
         let token = FencingToken::from_wire(u64::try_from(mine.create_revision()).unwrap_or(0));
         let first = look.before.is_none();
         *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(look);
@@ -201,6 +221,7 @@ impl Contender for EtcdContender {
                 Some(look) => look,
                 None => self.look(self.members.end(Duration::MAX)).await.map_err(failed)?,
             };
+            self.check_predecessor(&look)?;
             let before = match (look.mine, look.before) {
                 (None, _) => return Err(QueueError::Gone),
                 (Some(_), None) => return Ok(()),
@@ -233,8 +254,11 @@ impl Contender for EtcdContender {
         }
     }
 
+    /// A lease outlives its deleted key, so a keep-alive alone does not show that the lock is held.
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        keep_alive(&self.members, self.lease, self.members.end(limit)).await.map_err(gone_or_failed)
+        let end = self.members.end(limit);
+        let alive = async { keep_alive(&self.members, self.lease, end).await.map_err(gone_or_failed) };
+        try_join(alive, self.confirm(end)).await.map(drop)
     }
 
     async fn gone(&self) {
@@ -242,9 +266,8 @@ impl Contender for EtcdContender {
             match self.look(self.members.end(Duration::MAX)).await {
                 Ok(look) if look.mine.is_none() => return,
                 Ok(look) => {
-                    // A watch on a partitioned member stays open and silent, while renewals succeed elsewhere.
-                    let again = LOOK_AGAIN.min(self.ttl.as_duration() / 3);
-                    let _ = tokio::time::timeout(again, self.change(look.revision, None)).await;
+                    // A watch on a partitioned member stays open and silent.
+                    let _ = tokio::time::timeout(LOOK_AGAIN, self.change(look.revision, None)).await;
                 }
                 // Silence proves nothing.
                 Err(_) => tokio::time::sleep(self.pause()).await,
@@ -300,6 +323,11 @@ pub(super) async fn keep_alive(members: &Members, lease: i64, end: Timestamp) ->
 /// The last keys of a queue that were created, the newest first.
 fn newest(count: i64) -> GetOptions {
     GetOptions::new().with_prefix().with_sort(SortTarget::Create, SortOrder::Descend).with_limit(count)
+}
+
+/// The first key of a queue.
+pub(super) fn oldest() -> GetOptions {
+    GetOptions::new().with_prefix().with_sort(SortTarget::Create, SortOrder::Ascend).with_limit(1)
 }
 
 /// The moment that a transaction saw.

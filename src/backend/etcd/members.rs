@@ -25,7 +25,10 @@ use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::{NodeId, Timestamp};
 
-const FORM: Form = Form { backend: "etcd", expected: "http://[user:password@]host:port, or https://.." };
+const FORM: Form = Form {
+    backend: "etcd",
+    expected: "http://[user:password@]host:port, or https://..; write a comma in a password as %2C",
+};
 
 /// Pings on connections that wait for something. Members close a connection that pings more often
 /// than every 5 s.
@@ -36,8 +39,6 @@ pub(super) struct Members {
     all: Vec<Member>,
     /// Who answered last.
     preferred: AtomicUsize,
-    /// As the members say; 0 until one has. The place to take this back end's identity from.
-    cluster: AtomicU64,
     node_timeout: Duration,
     clock: Arc<dyn Clock>,
 }
@@ -76,13 +77,14 @@ pub(super) struct Failed {
 impl Members {
     pub(super) fn new(config: &BackendConfig, clock: Arc<dyn Clock>) -> Result<Self, ConfigError> {
         let node_timeout = config.node_timeout;
-        let all: Vec<_> = (1..)
+        let mut all: Vec<_> = (1..)
             .zip(&config.etcd)
             .map(|(place, url)| Member::new(place, &url.0, config))
             .collect::<Result<_, _>>()?;
         let addresses: Vec<_> = all.iter().map(|member| member.address.clone()).collect();
         Form::distinct(&addresses)?;
-        Ok(Self { all, preferred: AtomicUsize::new(0), cluster: AtomicU64::new(0), node_timeout, clock })
+        share_user(&mut all);
+        Ok(Self { all, preferred: AtomicUsize::new(0), node_timeout, clock })
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
@@ -186,8 +188,10 @@ impl Members {
         self.all[index].client().await.map(|(_, client)| client)
     }
 
-    pub(super) fn met(&self, cluster: u64) {
-        self.cluster.store(cluster, Ordering::Relaxed);
+    /// Reports something about the stored data, which is the same on every member.
+    pub(super) fn unanimous(&self, error: NodeError) -> Report {
+        let (address, answer) = (self.addresses().join(","), NodeAnswer::Failed(error));
+        Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
     }
 }
 
@@ -325,6 +329,18 @@ impl Failed {
             _ => None,
         });
         said.unwrap_or_else(|| NodeError::NoAnswer("no member was asked".to_owned()))
+    }
+}
+
+/// The members of a cluster have the same users, so a member without a user takes the first one in the
+/// list. A password that was given for TLS is never sent without it.
+fn share_user(members: &mut [Member]) {
+    let Some(named) = members.iter().find(|member| member.user.is_some()) else { return };
+    let (user, credentials, encrypted) = (named.user.clone(), named.credentials.clone(), named.tls.is_some());
+    for member in members {
+        if member.user.is_none() && (member.tls.is_some() || !encrypted) {
+            (member.user, member.credentials) = (user.clone(), credentials.clone());
+        }
     }
 }
 

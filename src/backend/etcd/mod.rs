@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{GetOptions, KeyValue, LeaseTimeToLiveResponse, SortOrder, SortTarget};
+use etcd_client::{GetOptions, GetResponse, KeyValue, LeaseTimeToLiveResponse};
 
 use self::contender::EtcdContender;
 use self::members::Members;
@@ -23,6 +23,9 @@ use crate::lease::error::ConfigError;
 use crate::lease::report::NodeError;
 use crate::lease::{Capabilities, Inspection};
 use crate::proto::{Drift, Owner, Ttl};
+
+/// Keys per response. With the longest names they take under 2 MiB, and gRPC accepts 4 MiB.
+const PAGE: i64 = 500;
 
 /// The lock on the members of this configuration. Connects to nothing.
 pub(super) fn queue(
@@ -58,26 +61,38 @@ impl Etcd {
         }
     }
 
-    /// The keys of a queue, or of all, the first first.
-    async fn keys(&self, folder: &str) -> Result<Vec<KeyValue>, NodeError> {
-        let folder = folder.to_owned();
-        let listed = self.members.ask(move |mut etcd| {
-            let folder = folder.clone();
-            async move { etcd.get(folder, Some(in_order())).await }
+    async fn get(&self, key: &[u8], options: GetOptions) -> Result<GetResponse, NodeError> {
+        let read = self.members.ask(|mut etcd| {
+            let options = options.clone();
+            async move { etcd.get(key, Some(options)).await }
         });
-        Ok(listed.await.map_err(members::Failed::into_first)?.take_kvs())
+        read.await.map_err(members::Failed::into_first)
+    }
+
+    /// The keys under a prefix that ends with a slash, by name. The pages are not one snapshot.
+    async fn keys(&self, folder: &str) -> Result<Vec<KeyValue>, NodeError> {
+        // '0' is the byte after '/'.
+        let page =
+            GetOptions::new().with_range(format!("{}0", folder.trim_end_matches('/'))).with_limit(PAGE);
+        let (mut keys, mut from) = (Vec::new(), folder.as_bytes().to_vec());
+        loop {
+            let mut read = self.get(&from, page.clone()).await?;
+            keys.append(&mut read.take_kvs());
+            match keys.last() {
+                Some(last) if read.more() => from = [last.key(), b"\0"].concat(),
+                _ => return Ok(keys),
+            }
+        }
+    }
+
+    async fn first(&self, queue: &str) -> Result<Option<KeyValue>, NodeError> {
+        Ok(self.get(folder(queue).as_bytes(), contender::oldest()).await?.take_kvs().pop())
     }
 
     async fn life(&self, lease: i64) -> Result<LeaseTimeToLiveResponse, NodeError> {
         let life =
             self.members.ask(move |mut etcd| async move { etcd.lease_time_to_live(lease, None).await });
         life.await.map_err(members::Failed::into_first)
-    }
-
-    async fn of_owner(&self, queue: &str, owner: Owner) -> Result<Option<(usize, KeyValue)>, NodeError> {
-        let owner = owner.to_string();
-        let mut keys = self.keys(&folder(queue)).await?.into_iter().enumerate();
-        Ok(keys.find(|(_, key)| names::owner(key.value()).0 == owner))
     }
 }
 
@@ -98,10 +113,11 @@ impl Service for Etcd {
 
     async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
         let mut queues = BTreeMap::new();
-        for key in self.keys(&format!("{}/", names::ROOT)).await? {
-            // The root, the queue, the place.
+        let mut keys = self.keys(&format!("{}/", names::ROOT)).await?;
+        keys.sort_unstable_by_key(KeyValue::create_revision);
+        for key in keys {
             let path = String::from_utf8_lossy(key.key());
-            if let Some(queue) = path.split('/').nth(1) {
+            if let [_root, queue, _entry, ..] = path.split('/').collect::<Vec<_>>()[..] {
                 queues.entry(queue.to_owned()).or_insert_with(|| holder(&key));
             }
         }
@@ -109,7 +125,7 @@ impl Service for Etcd {
     }
 
     async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
-        let Some(first) = self.keys(&folder(queue)).await?.into_iter().next() else {
+        let Some(first) = self.first(queue).await? else {
             return Ok(Inspection::free());
         };
         let life = self.life(first.lease()).await?;
@@ -118,7 +134,8 @@ impl Service for Etcd {
     }
 
     async fn evict(&self, queue: &str, owner: Owner) -> Result<bool, NodeError> {
-        let Some((_, key)) = self.of_owner(queue, owner).await? else { return Ok(false) };
+        let keys = self.keys(&folder(queue)).await?;
+        let Some(key) = keys.iter().find(|key| belongs_to(key, owner)) else { return Ok(false) };
         let lease = key.lease();
         // A lease of ours has one key, so this removes that key and nothing else.
         let revoked = self.members.ask(move |mut etcd| async move { etcd.lease_revoke(lease).await }).await;
@@ -130,8 +147,8 @@ impl Service for Etcd {
     }
 
     async fn prolong(&self, queue: &str, owner: Owner, ttl: Duration) -> ExtendOutcome {
-        let first = match self.of_owner(queue, owner).await {
-            Ok(Some((0, key))) => key,
+        let first = match self.first(queue).await {
+            Ok(Some(key)) if belongs_to(&key, owner) => key,
             Ok(_) => return ExtendOutcome::NotFirst,
             Err(error) => return ExtendOutcome::Failed(error),
         };
@@ -152,16 +169,19 @@ impl Service for Etcd {
 
 /// What the key at the head of a queue says.
 fn holder(first: &KeyValue) -> Inspection {
-    let (owner, label) = names::owner(first.value());
-    let number = u64::try_from(first.create_revision()).ok();
-    Inspection { holder: Some(owner), number, label, ..Inspection::free() }
+    names::holder(
+        &String::from_utf8_lossy(first.key()),
+        first.value(),
+        first.lease() != 0,
+        first.create_revision(),
+    )
+}
+
+fn belongs_to(key: &KeyValue, owner: Owner) -> bool {
+    holder(key).holder == Some(owner.to_string())
 }
 
 /// The prefix of a queue's keys.
 fn folder(queue: &str) -> String {
     format!("{}/{queue}/", names::ROOT)
-}
-
-fn in_order() -> GetOptions {
-    GetOptions::new().with_prefix().with_sort(SortTarget::Create, SortOrder::Ascend)
 }

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use crate::lease::Label;
+use crate::lease::{Inspection, Label};
+use crate::proto::Owner;
 
 /// Where all queues are kept.
 pub(crate) const ROOT: &str = "redfence";
@@ -50,12 +51,22 @@ pub(crate) fn signed(owner: &str, label: &Label) -> String {
 }
 
 /// The owner value at a place, and who that is.
-pub(crate) fn owner(value: &[u8]) -> (String, Option<Label>) {
+fn owner(value: &[u8]) -> (String, Option<Label>) {
     let value = String::from_utf8_lossy(value);
     match value.split_once('\n') {
         Some((owner, label)) => (owner.to_owned(), Label::read(label)),
         None => (value.into_owned(), None),
     }
+}
+
+/// Describes the first entry of a queue. One that redfence did not write, because it has no owner value or
+/// never expires, is identified by its path.
+pub(crate) fn holder(path: &str, value: &[u8], expires: bool, token: i64) -> Inspection {
+    let (holder, label) = match owner(value) {
+        (owner, label) if expires && owner.parse::<Owner>().is_ok() => (owner, label),
+        _ => (path.to_owned(), None),
+    };
+    Inspection { holder: Some(holder), number: u64::try_from(token).ok(), label, ..Inspection::free() }
 }
 
 #[cfg(test)]

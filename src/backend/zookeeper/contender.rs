@@ -13,6 +13,7 @@ use zookeeper_client::{Acls, CreateMode, Error, Stat};
 use super::sessions::{Session, Sessions};
 use crate::backend::queue::{Contender, QueueError, names};
 use crate::lease::Label;
+use crate::lease::report::NodeError;
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 
@@ -40,6 +41,19 @@ pub(super) struct Znode {
     pub(super) path: String,
     pub(super) owner: String,
     sequence: i32,
+}
+
+/// Why a wait ended without the turn.
+enum Stopped {
+    /// The znode at this path is ahead in the queue and belongs to no session, so it never expires.
+    Stray(String),
+    Failed(Error),
+}
+
+impl From<Error> for Stopped {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
 }
 
 /// The znodes of a queue, the first first; other names are not ours.
@@ -83,7 +97,10 @@ impl ZooKeeperContender {
                     let _ = self.path.set(format!("{prefix}{sequence}"));
                     return Ok(stat);
                 }
-                Err(Error::NoNode) => self.sessions.within(end, self.make_folder(session)).await?,
+                Err(Error::NoNode) => match self.sessions.within(end, self.make_folder(session)).await {
+                    Err(Error::NoNode) => self.sessions.within(end, session.create_chroot()).await?,
+                    made => made?,
+                },
                 Err(error) => return Err(error),
             }
         }
@@ -128,14 +145,17 @@ impl ZooKeeperContender {
     ///
     /// Watches on children, which such znodes never have: they fire when the znode goes, and not at
     /// each renewal.
-    async fn change(&self, session: &Session, mine: &str, before: &str) -> Result<(), Error> {
+    async fn change(&self, session: &Session, mine: &str, before: &str) -> Result<(), Stopped> {
         let end = || self.sessions.end(Duration::MAX);
         let (_, own) = self.sessions.within(end(), session.client.list_and_watch_children(mine)).await?;
-        let other = self.sessions.within(end(), session.client.list_and_watch_children(before)).await;
-        let (_, other) = match other {
+        let other = self.sessions.within(end(), session.client.get_and_watch_children(before)).await;
+        let (_, stat, other) = match other {
             Err(Error::NoNode) => return Ok(()),
             other => other?,
         };
+        if stat.ephemeral_owner == 0 {
+            return Err(Stopped::Stray(before.to_owned()));
+        }
         let (mut own, mut other, mut over) =
             (pin!(own.changed()), pin!(other.changed()), pin!(session.over()));
         loop {
@@ -155,7 +175,7 @@ impl ZooKeeperContender {
 
     /// Waits for the turn. A list names all who wait: it is read once for each change that concerns
     /// this place, and not at all for those who only come.
-    async fn next(&self, session: &Session) -> Result<(), Error> {
+    async fn next(&self, session: &Session) -> Result<(), Stopped> {
         let mine = self.path.get().ok_or(Error::NoNode)?;
         let mut seen = self.before.lock().unwrap_or_else(PoisonError::into_inner).take();
         loop {
@@ -174,6 +194,21 @@ impl ZooKeeperContender {
         }
     }
 
+    /// Whether somebody is in the queue.
+    async fn is_taken(&self, session: &Session, end: Timestamp) -> Result<bool, Stopped> {
+        let Some(first) = self.list(session, end).await?.into_iter().next() else { return Ok(false) };
+        match self.sessions.within(end, session.client.check_stat(&first.path)).await {
+            Ok(Some(stat)) if stat.ephemeral_owner == 0 => Err(Stopped::Stray(first.path)),
+            _ => Ok(true),
+        }
+    }
+
+    fn stray(&self, path: &str) -> QueueError {
+        let path = self.sessions.absolute(path);
+        let why = format!("{path:?} is not ephemeral, and blocks the lock until it is deleted");
+        self.sessions.unanimous(NodeError::NotALock(why))
+    }
+
     /// What an error says before there is a place that could be lost: at worst, that another
     /// session is needed.
     async fn not_entered(&self, session: &Arc<Session>, error: Error, end: Timestamp) -> QueueError {
@@ -187,7 +222,7 @@ impl ZooKeeperContender {
     async fn error(&self, session: &Arc<Session>, error: Error, end: Timestamp) -> QueueError {
         match error {
             Error::SessionExpired | Error::ClientClosed | Error::SessionMoved => return QueueError::Gone,
-            Error::UnexpectedError(_) => self.sessions.retire(self.ttl, session),
+            Error::UnexpectedError(_) => self.sessions.retire(session),
             _ if session.is_over() => return QueueError::Gone,
             _ => {}
         }
@@ -205,10 +240,11 @@ impl Contender for ZooKeeperContender {
         let session = self.sessions.get(self.ttl, end).await?;
         let session = self.session.get_or_init(|| session);
         if mode == WaitMode::OnlyIfFree {
-            match self.list(session, end).await {
-                Ok(znodes) if !znodes.is_empty() => return Ok(None),
-                Ok(_) => {}
-                Err(error) => return Err(self.not_entered(session, error, end).await),
+            match self.is_taken(session, end).await {
+                Ok(true) => return Ok(None),
+                Ok(false) => {}
+                Err(Stopped::Stray(path)) => return Err(self.stray(&path)),
+                Err(Stopped::Failed(error)) => return Err(self.not_entered(session, error, end).await),
             }
         }
         let stat = match self.create(session, end).await {
@@ -231,15 +267,22 @@ impl Contender for ZooKeeperContender {
         let token = FencingToken::from_wire(u64::try_from(stat.czxid).unwrap_or(0));
         let before = place.checked_sub(1).map(|before| znodes[before].path.clone());
         *self.before.lock().unwrap_or_else(PoisonError::into_inner) = before;
-        Ok(Some(Enqueued { token, granted: session.granted(), first: place == 0 }))
+        Ok(Some(Enqueued {
+            token,
+            granted: session.timeout().granted(self.ttl.as_duration()),
+            first: place == 0,
+        }))
     }
 
     async fn turn(&self) -> Result<(), QueueError> {
         let session = self.session()?;
         match self.next(session).await {
             Ok(()) => Ok(()),
-            Err(Error::NoNode) => Err(QueueError::Gone),
-            Err(error) => Err(self.error(session, error, self.sessions.end(Duration::MAX)).await),
+            Err(Stopped::Stray(path)) => Err(self.stray(&path)),
+            Err(Stopped::Failed(Error::NoNode)) => Err(QueueError::Gone),
+            Err(Stopped::Failed(error)) => {
+                Err(self.error(session, error, self.sessions.end(Duration::MAX)).await)
+            }
         }
     }
 

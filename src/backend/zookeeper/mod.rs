@@ -2,7 +2,7 @@
 //! sequence numbers.
 //!
 //! `sessions` keeps the sessions, `errors` tells what is said apart, `contender` is one acquisition. The session is the lease: when it
-//! ends, its znodes go. Sessions are shared by all acquisitions with the same TTL, since a server
+//! ends, its znodes go. Sessions are shared by all acquisitions with similar TTLs, since a server
 //! takes 60 connections from one address by default, and opening a session is a write of its own.
 //! So a lock's znode may outlive its TTL as long as this process lives; the queue removes it then.
 //! Nothing is ever found again by another session: a znode has its acquisition's owner value in its
@@ -11,6 +11,7 @@
 mod contender;
 mod errors;
 mod sessions;
+mod timeouts;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +88,7 @@ impl ZooKeeper {
         match listed {
             Ok(names) => Ok(in_order(&folder, names)),
             Err(Error::NoNode) => Ok(Vec::new()),
-            Err(error) => Err(node_error(&error, &folder)),
+            Err(error) => Err(node_error(&error, &self.sessions.absolute(&folder))),
         }
     }
 }
@@ -108,7 +109,7 @@ impl Service for ZooKeeper {
         let (root, end) = (format!("/{}", names::ROOT), self.sessions.end(Duration::MAX));
         let queues = match self.sessions.within(end, session.client.list_children(&root)).await {
             Err(Error::NoNode) => Vec::new(),
-            queues => queues.map_err(|error| node_error(&error, &root))?,
+            queues => queues.map_err(|error| node_error(&error, &self.sessions.absolute(&root)))?,
         };
         let mut held = Vec::new();
         for queue in queues {
@@ -126,13 +127,12 @@ impl Service for ZooKeeper {
             let end = self.sessions.end(Duration::MAX);
             match self.sessions.within(end, session.client.get_data(&znode.path)).await {
                 Ok((data, stat)) => {
-                    let (owner, label) = names::owner(&data);
-                    let number = u64::try_from(stat.czxid).ok();
-                    return Ok(Inspection { holder: Some(owner), number, label, ..Inspection::free() });
+                    let path = self.sessions.absolute(&znode.path);
+                    return Ok(names::holder(&path, &data, stat.ephemeral_owner != 0, stat.czxid));
                 }
                 // It has just gone: the next is first.
                 Err(Error::NoNode) => {}
-                Err(error) => return Err(node_error(&error, &znode.path)),
+                Err(error) => return Err(node_error(&error, &self.sessions.absolute(&znode.path))),
             }
         }
         Ok(Inspection::free())
@@ -147,7 +147,7 @@ impl Service for ZooKeeper {
         match self.sessions.within(end, session.client.delete(&znode.path, None)).await {
             Ok(()) => Ok(true),
             Err(Error::NoNode) => Ok(false),
-            Err(error) => Err(node_error(&error, &znode.path)),
+            Err(error) => Err(node_error(&error, &self.sessions.absolute(&znode.path))),
         }
     }
 

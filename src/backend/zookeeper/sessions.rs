@@ -1,4 +1,4 @@
-//! Sessions, one for each TTL in use.
+//! Sessions, one for each class of TTLs in use.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -12,6 +12,7 @@ use tokio::time::error::Elapsed;
 use zookeeper_client::{Acls, Client, CreateMode, Error, SessionState};
 
 use super::errors::node_error;
+use super::timeouts::{self, Negotiated};
 use crate::backend::queue::QueueError;
 use crate::lease::clock::Clock;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
@@ -30,7 +31,8 @@ pub(super) struct Sessions {
     chroot: String,
     node_timeout: Duration,
     clock: Arc<dyn Clock>,
-    by_ttl: Mutex<HashMap<Ttl, Opening>>,
+    /// By the timeout that was requested.
+    by_class: Mutex<HashMap<Duration, Opening>>,
 }
 
 /// A session, or one that is being opened for all who want it: for longer than some of them wait.
@@ -39,7 +41,11 @@ type Opening = Shared<BoxFuture<'static, Result<Arc<Session>, Error>>>;
 /// One session. It is closed when nobody uses it any more, and its znodes go with it.
 #[derive(Debug)]
 pub(super) struct Session {
+    /// Its paths are relative to the chroot.
     pub(super) client: Client,
+    /// The same session outside the chroot.
+    root: Client,
+    class: Duration,
 }
 
 impl Session {
@@ -48,9 +54,13 @@ impl Session {
         self.client.state().is_terminated()
     }
 
-    /// The TTL granted: the timeout that the server has agreed to.
-    pub(super) fn granted(&self) -> Duration {
-        self.client.session_timeout()
+    pub(super) fn timeout(&self) -> Negotiated {
+        Negotiated { requested: self.class, agreed: self.client.session_timeout() }
+    }
+
+    /// Creates the chroot. That needs the right to create in its parent even if it exists.
+    pub(super) async fn create_chroot(&self) -> Result<(), Error> {
+        self.root.mkdir(self.client.path(), &CreateMode::Persistent.with_acls(Acls::anyone_all())).await
     }
 
     /// Returns when the session has ended.
@@ -79,7 +89,7 @@ impl Sessions {
         clock: Arc<dyn Clock>,
     ) -> Self {
         let connect = servers.join(",");
-        Self { servers, connect, chroot: chroot.to_owned(), node_timeout, clock, by_ttl: Mutex::default() }
+        Self { servers, connect, chroot: chroot.to_owned(), node_timeout, clock, by_class: Mutex::default() }
     }
 
     pub(super) fn servers(&self) -> &[String] {
@@ -103,18 +113,21 @@ impl Sessions {
     pub(super) async fn get(&self, ttl: Ttl, end: Timestamp) -> Result<Arc<Session>, QueueError> {
         match self.within(end, self.opening(ttl)).await {
             Ok(session) => Ok(session),
-            Err(error) => Err(self.failed(&error, &self.chroot, end).await),
+            Err(error) => Err(self.failed(&error, "", end).await),
         }
     }
 
     fn opening(&self, ttl: Ttl) -> Opening {
-        let mut by_ttl = self.by_ttl();
-        if let Some(opening) = by_ttl.get(&ttl) {
-            match opening.peek() {
-                None => return opening.clone(),
-                Some(Ok(session)) if !session.is_over() => return opening.clone(),
-                Some(_) => {}
-            }
+        let (mut by_class, class) = (self.by_class(), timeouts::class(ttl.as_duration()));
+        let serves = |(requested, opening): &(&Duration, &Opening)| match opening.peek() {
+            None => **requested == class,
+            Some(Ok(session)) => !session.is_over() && session.timeout().serves(class),
+            Some(Err(_)) => false,
+        };
+        // An open session is preferred, and the choice among several is stable.
+        let rank = |(requested, opening): &(&Duration, &Opening)| (opening.peek().is_none(), **requested);
+        if let Some((_, opening)) = by_class.iter().filter(serves).min_by_key(rank) {
+            return opening.clone();
         }
         // What is in use has an owner besides the map.
         let in_use = |opening: &Opening| match opening.peek() {
@@ -122,34 +135,31 @@ impl Sessions {
             Some(Err(_)) => false,
             None => true,
         };
-        if by_ttl.len() >= IDLE {
-            by_ttl.retain(|_, opening| in_use(opening));
+        if by_class.len() >= IDLE {
+            by_class.retain(|_, opening| in_use(opening));
         }
         let limit = self.node_timeout.max(OPEN_AT_LEAST);
-        let open = open(self.connect.clone(), self.chroot.clone(), ttl);
+        let open = open(self.connect.clone(), self.chroot.clone(), class);
         let opened = tokio::spawn(async move {
             let opened = tokio::time::timeout(limit, open).await;
             opened.unwrap_or(Err(Error::Timeout))
         });
         let opening = async move { opened.await.unwrap_or(Err(Error::ClientClosed)) }.boxed().shared();
-        by_ttl.insert(ttl, opening.clone());
+        by_class.insert(class, opening.clone());
         opening
     }
 
     /// Something went wrong that a session in its right mind does not say, as after the end of the
     /// runtime that it ran on.
-    pub(super) fn retire(&self, ttl: Ttl, session: &Arc<Session>) {
+    pub(super) fn retire(&self, session: &Arc<Session>) {
         let is_it = |opening: &Opening| {
             opening.peek().is_some_and(|opened| opened.as_ref().is_ok_and(|open| Arc::ptr_eq(open, session)))
         };
-        let mut by_ttl = self.by_ttl();
-        if by_ttl.get(&ttl).is_some_and(is_it) {
-            by_ttl.remove(&ttl);
-        }
+        self.by_class().retain(|_, opening| !is_it(opening));
     }
 
-    fn by_ttl(&self) -> MutexGuard<'_, HashMap<Ttl, Opening>> {
-        self.by_ttl.lock().unwrap_or_else(PoisonError::into_inner)
+    fn by_class(&self) -> MutexGuard<'_, HashMap<Duration, Opening>> {
+        self.by_class.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A request, until nearly this moment: the rest is for finding out who was silent. One that is
@@ -163,15 +173,24 @@ impl Sessions {
         tokio::time::timeout(left, request).await.unwrap_or(Err(Error::Timeout))
     }
 
+    /// A path including the chroot, as other tools take it.
+    pub(super) fn absolute(&self, path: &str) -> String {
+        format!("{}{path}", self.chroot)
+    }
+
+    /// An error that every server would report.
+    pub(super) fn unanimous(&self, error: NodeError) -> QueueError {
+        let (address, answer) = (self.connect.clone(), NodeAnswer::Failed(error));
+        QueueError::Failed(Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }]))
+    }
+
     /// What an error about `place` says of the servers. The client does not tell which server it was
     /// at: what the service has said, it has said as one, and if nobody spoke each server is asked
     /// for itself.
     pub(super) async fn failed(&self, error: &Error, place: &str, end: Timestamp) -> QueueError {
-        let error = node_error(error, place);
+        let error = node_error(error, &self.absolute(place));
         if !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_)) {
-            let answer = NodeAnswer::Failed(error);
-            let report = NodeReport { node: NodeId::new(0), address: self.connect.clone(), answer };
-            return QueueError::Failed(Report::from_iter([report]));
+            return self.unanimous(error);
         }
         let limit = end.since(self.clock.now()).min(self.node_timeout / 5);
         let heard = self.servers.iter().map(|server| tokio::time::timeout(limit, heard_of(server)));
@@ -195,18 +214,16 @@ impl Sessions {
     }
 }
 
-async fn open(connect: String, chroot: String, ttl: Ttl) -> Result<Arc<Session>, Error> {
+async fn open(connect: String, chroot: String, class: Duration) -> Result<Arc<Session>, Error> {
     // Eagerly: with no server up, who waits shall hear so at once and not after a whole TTL.
-    let connector = Client::connector().with_session_timeout(ttl.as_duration()).with_fail_eagerly();
-    let mut client = connector.connect(&connect).await?;
+    let connector = Client::connector().with_session_timeout(class).with_fail_eagerly();
+    let root = connector.connect(&connect).await?;
+    let mut client = root.clone();
     if !chroot.is_empty() {
-        // A chroot that is not there would be refused at each znode: make it, as the folders below
-        // it are made.
-        client.mkdir(&chroot, &CreateMode::Persistent.with_acls(Acls::anyone_all())).await?;
         client = client.chroot(chroot.as_str()).map_err(|_| Error::NoNode)?;
     }
     tracing::debug!(session = %client.session_id(), timeout = ?client.session_timeout(), "ZooKeeper session");
-    Ok(Arc::new(Session { client }))
+    Ok(Arc::new(Session { client, root, class }))
 }
 
 /// What is wrong with a server, if that can be seen from here: asked with a command that every server

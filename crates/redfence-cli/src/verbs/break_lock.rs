@@ -47,6 +47,16 @@ pub(crate) async fn run(global: &Global, args: BreakArgs) -> Result<Exit, Failur
             format!("it is unknown whether {resource:?} is held: too few nodes vote; nothing was changed");
         return Err(Failure::new(Exit::NoQuorum, what).next("run redfence ready to see what is missing"));
     }
+    // These services identify a foreign queue entry by its path.
+    if matches!(locks.backend_name(), "etcd" | "zookeeper")
+        && let Some(path) = seen.holder.as_ref().filter(|holder| holder.parse::<Owner>().is_err())
+    {
+        let what = format!(
+            "{resource:?} is blocked by {path:?}, which redfence did not create; nothing was changed"
+        );
+        return Err(Failure::new(Exit::Configuration, what)
+            .next("delete it with the service's own client, or use another name"));
+    }
     if seen.holder.is_some() && !args.yes {
         confirm(resource, &seen)?;
     }
