@@ -1,5 +1,9 @@
 //! The members of etcd or ZooKeeper: what each says of itself, and what is wrong with it.
 
+#[cfg(feature = "etcd")]
+mod etcd;
+mod versions;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -7,6 +11,7 @@ use futures_util::future::join_all;
 use redfence::lock::clock::{Clock as _, SystemClock};
 
 use super::rules::{Finding, Severity, finding};
+use crate::global::Global;
 use crate::nodes::Service;
 
 /// ZooKeeper throttles its clients at 1000 requests that wait.
@@ -39,7 +44,7 @@ pub(super) struct Said {
 }
 
 /// Asks every member by itself: the lock asks whichever answers.
-pub(super) async fn collect(service: &Service, timeout: Duration) -> Vec<Member> {
+pub(super) async fn collect(global: &Global, service: &Service, timeout: Duration) -> Vec<Member> {
     let members: Vec<String> = match service {
         Service::Etcd(urls) => urls.clone(),
         Service::ZooKeeper(connect) => {
@@ -53,7 +58,7 @@ pub(super) async fn collect(service: &Service, timeout: Duration) -> Vec<Member>
         let begun = clock.now();
         let asking = async {
             match service {
-                Service::Etcd(_) => etcd(&address).await,
+                Service::Etcd(_) => etcd::status(global, &address).await,
                 Service::ZooKeeper(_) => zookeeper(&address).await,
             }
         };
@@ -65,31 +70,11 @@ pub(super) async fn collect(service: &Service, timeout: Duration) -> Vec<Member>
     join_all(members.into_iter().map(ask)).await
 }
 
-#[cfg(feature = "etcd")]
-async fn etcd(url: &str) -> Result<Said, String> {
-    // The lock has the certificates and signs in; this question has neither.
-    if url.starts_with("https:") || url.contains('@') {
-        return Ok(Said { server: "etcd".to_owned(), ..Said::default() });
-    }
-    let text = |error| match error {
-        // Without the errors below it, which say the same in more words.
-        etcd_client::Error::GRpcStatus(status) => status.message().to_owned(),
-        error => error.to_string(),
-    };
-    let mut client = etcd_client::Client::connect([url], None).await.map_err(text)?;
-    let status = client.status().await.map_err(text)?;
-    Ok(Said {
-        server: format!("etcd {}", status.version()),
-        led: Some(status.leader() != 0),
-        cluster: status.header().map(etcd_client::ResponseHeader::cluster_id),
-        alarms: status.errors().to_vec(),
-        ..Said::default()
-    })
-}
-
 #[cfg(not(feature = "etcd"))]
-async fn etcd(_: &str) -> Result<Said, String> {
-    Err("this build has no etcd".to_owned())
+mod etcd {
+    pub(super) async fn status(_: &super::Global, _: &str) -> Result<super::Said, String> {
+        Err("this build has no etcd".to_owned())
+    }
 }
 
 /// The one question that every server answers without being set up for it.
@@ -120,6 +105,7 @@ async fn zookeeper(address: &str) -> Result<Said, String> {
 
 pub(super) fn judge(members: &[Member]) -> Vec<Finding> {
     let mut findings: Vec<_> = members.iter().filter_map(|member| judge_one(member, members.len())).collect();
+    findings.extend(versions::judge(members));
     let clusters: BTreeSet<_> =
         members.iter().filter_map(|member| member.said.as_ref().ok()?.cluster).collect();
     if clusters.len() > 1 {
@@ -149,9 +135,9 @@ fn judge_one(member: &Member, members: usize) -> Option<Finding> {
         Ok(Said { led: None, .. }) => finding(
             Severity::Unknown,
             "members",
-            "is not asked by itself: it wants TLS or a password",
-            "a member that is away is not found while the others answer",
-            "etcdctl endpoint status, with the same certificates and user",
+            "reports its status only to an authenticated user",
+            "its version, leader and alarms were not checked",
+            "run etcdctl endpoint status as root, and compare the version with docs/backends.md",
         ),
         Ok(said) if said.alone && members > 1 => finding(
             Severity::Problem,
@@ -184,21 +170,4 @@ fn judge_one(member: &Member, members: usize) -> Option<Finding> {
         Ok(_) => return None,
     };
     Some(Finding { nodes: vec![member.address.clone()], ..found })
-}
-
-#[cfg(all(test, feature = "etcd"))]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn members_behind_a_password_or_tls_are_unknown_and_their_password_is_not_told() {
-        let urls = ["http://root:secret@127.0.0.1:1", "https://127.0.0.1:2", "https://127.0.0.1:3"];
-        let members =
-            collect(&Service::Etcd(urls.map(str::to_owned).to_vec()), Duration::from_secs(60)).await;
-        let addresses: Vec<_> = members.iter().map(|member| member.address.as_str()).collect();
-        assert_eq!(addresses, ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
-        let findings = judge(&members);
-        assert_eq!(findings.len(), 3);
-        assert!(findings.iter().all(|finding| finding.severity == Severity::Unknown), "{findings:?}");
-    }
 }

@@ -115,7 +115,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     locks.drain(nodes::drain_timeout(global)).await;
     let wanted = Wanted { quorum: locks.quorum(), ttl: args.ttl };
     let members = match &global.backend {
-        Some(backend) => members::collect(&Service::parse(backend)?, timeout).await,
+        Some(backend) => members::collect(global, &Service::parse(backend)?, timeout).await,
         None => Vec::new(),
     };
     let mut findings = match members.is_empty() {

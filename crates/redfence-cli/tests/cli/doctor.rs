@@ -249,8 +249,13 @@ fn begin_weak(urls: &[String]) {
 #[test]
 fn members_of_etcd_and_zookeeper_are_asked_one_by_one() {
     let doctor = |backend: &str, code: i32| {
-        let found = finish(command(&["doctor", "--json", "--backend", backend])).expect(code).json();
-        let findings = found["findings"].as_array().expect("findings");
+        let output = finish(command(&["doctor", "--json", "--backend", backend]));
+        let found = output.json();
+        // The installed etcd may deserve a warning about its version.
+        let all = found["findings"].as_array().expect("findings");
+        let (outdated, findings): (Vec<_>, Vec<_>) =
+            all.iter().partition(|finding| finding["check"] == "version");
+        output.expect(code.max(i32::from(!outdated.is_empty())));
         let seen = findings.iter().map(|finding| {
             let at = finding["nodes"].as_array().expect("nodes").len();
             (finding["check"].as_str().expect("a name").to_owned(), at)
