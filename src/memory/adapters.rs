@@ -6,11 +6,14 @@ use super::fault::Verdict;
 use super::search::{Pager, scan};
 use super::store::unsupported;
 use super::{
-    Action, Change, Committed, Embeddings, Entry, Expiry, Fence, Fetch, Operation, Page, Put, Query, Read,
-    Store, StoreError, Written,
+    Action, BackendId, Change, Committed, Embeddings, Entry, Expiry, Fence, Fetch, Operation, Page, Put,
+    Query, Read, Store, StoreError, Written,
 };
 
 const KEYS_PER_REQUEST: usize = 1000;
+
+/// Appended to the back end's name during [`reset_tokens`].
+const RESETTING: &str = "+interrupted-reset-tokens";
 
 pub(super) async fn read(
     store: &dyn Store,
@@ -31,6 +34,16 @@ pub(super) async fn write(
 
 pub(super) async fn forget(store: &dyn Store, key: &str) -> Result<(), StoreError> {
     store.commit(&[Put::forget(key)], super::new_operation()).await.map(drop)
+}
+
+/// Moves the store to a temporary name and back, because a move clears the marks. A second call
+/// recognizes that name and completes the reset.
+pub(super) async fn reset_tokens<S: Store + ?Sized>(store: &S) -> Result<(), StoreError> {
+    let Some(stored) = store.backend().await? else { return Ok(()) };
+    let name = stored.as_str().strip_suffix(RESETTING).unwrap_or(stored.as_str());
+    let (backend, temporary) = (BackendId::new(name), BackendId::new(format!("{name}{RESETTING}")));
+    store.change_backend(&backend, &temporary).await?;
+    store.change_backend(&temporary, &backend).await
 }
 
 pub(super) async fn fetch<S: Store + ?Sized>(

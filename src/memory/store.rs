@@ -92,6 +92,18 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// [`StoreError::OtherBackend`] if the store compares the tokens of neither.
     async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError>;
 
+    /// Forgets every recorded token and keeps the back end's name: for a lock service that was rebuilt
+    /// and issues smaller tokens than before. Values and versions stay.
+    ///
+    /// **Stop the holders under the old service first.** Their larger tokens are accepted again, and would
+    /// fence out the new holders.
+    ///
+    /// # Errors
+    /// [`StoreError`]. The store may then refuse all tokens until this is called again.
+    async fn reset_tokens(&self) -> Result<(), StoreError> {
+        adapters::reset_tokens(self).await
+    }
+
     /// The optional features that this store implements. Default: none.
     fn capabilities(&self) -> Capabilities {
         Capabilities::default()
@@ -273,7 +285,7 @@ pub enum StoreError {
     },
     /// A token of another back end than the one whose tokens this store compares.
     #[error(
-        "token from back end {shown}, but this store accepts tokens from {stored}; migrate it with `redfence memory change-backend` or Store::change_backend"
+        "token from back end {shown}, but this store accepts tokens from {stored}; migrate it with `redfence memory change-backend {stored} {shown}` or Store::change_backend"
     )]
     OtherBackend {
         /// Whose tokens it compares.

@@ -14,6 +14,7 @@ pub(crate) fn cases() -> Vec<Case> {
         a_store_is_moved_to_another_back_end,
         a_store_is_moved_by_who_knows_where_it_is,
         a_move_is_one_moment_for_everybody,
+        a_reset_forgets_tokens_and_can_be_resumed,
     ]
 }
 
@@ -95,6 +96,25 @@ async fn a_store_is_moved_by_who_knows_where_it_is(kind: Kind) {
     refused(&store.read("k", Some(&fence_of("a", 1))).await, "b", "a");
     store.change_backend(&c, &b).await.expect("it is there already");
     assert_eq!(store.backend().await.expect("an answer"), Some(b));
+}
+
+async fn a_reset_forgets_tokens_and_can_be_resumed(kind: Kind) {
+    let subject = Subject::start(kind).await;
+    let store = subject.open().await;
+    store.reset_tokens().await.expect("nothing to reset");
+    assert_eq!(store.backend().await.expect("an answer"), None);
+    let (old, new) = (fence_of("etcd", 1000), fence_of("etcd", 3));
+    assert_eq!(write(&*store, "k", set(b"x", 1).under(&old)).await, applied(1));
+    assert_eq!(store.read("k", Some(&new)).await.expect("an answer"), shut_out(1000));
+    store.reset_tokens().await.expect("reset");
+    assert_eq!(store.read("k", Some(&new)).await.expect("an answer"), at(b"x", 1));
+    // What a reset leaves if it fails after its first step.
+    store
+        .change_backend(&new.backend, &BackendId::new("etcd+interrupted-reset-tokens"))
+        .await
+        .expect("moved");
+    store.reset_tokens().await.expect("resumed");
+    assert_eq!(store.read("k", Some(&fence_of("etcd", 1))).await.expect("an answer"), at(b"x", 1));
 }
 
 /// Writers under both back ends while the store is moved: once one under the new has written, none

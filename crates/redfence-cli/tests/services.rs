@@ -41,6 +41,12 @@ fn main() {
         on_zookeeper("zookeeper::a_lock_is_handed_from_command_to_command", |at, _| handed_on(at, 2)),
         on_etcd("etcd::a_command_runs_under_a_lock_and_no_longer", a_command_runs_under_a_lock),
         on_zookeeper("zookeeper::a_command_runs_under_a_lock_and_no_longer", a_command_runs_under_a_lock),
+        #[cfg(feature = "etcd")]
+        on_etcd("etcd::break_names_a_foreign_key_and_fails", |at, _| etcd::foreign_key(at)),
+        #[cfg(feature = "etcd")]
+        Live::sync("etcd::doctor_checks_the_version_also_over_tls", etcd::doctor).needing(require_etcd),
+        #[cfg(all(feature = "etcd", feature = "serve"))]
+        on_etcd("etcd::a_store_is_reset_for_a_rebuilt_cluster", |at, _| serve::rebuilt(at)),
         #[cfg(feature = "serve")]
         on_etcd("etcd::another_server_continues_a_lease", |at, _| serve::continued(at)),
         #[cfg(feature = "serve")]
@@ -55,12 +61,16 @@ const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/patient.toml");
 
 const NAME: &str = "invoices";
 
-/// Runs `redfence`; the exit code and what it printed.
-fn redfence(at: &str, arguments: &[&str]) -> (Option<i32>, Value) {
+fn command(at: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redfence"));
     command.env_remove("REDFENCE_NODES").env("REDFENCE_BACKEND", at).arg("--json").args(arguments);
     command.env("REDFENCE_CONFIG", CONFIG);
-    let output = command.output().expect("it runs");
+    command
+}
+
+/// Runs `redfence`; the exit code and what it printed.
+fn redfence(at: &str, arguments: &[&str]) -> (Option<i32>, Value) {
+    let output = command(at, arguments).output().expect("it runs");
     let printed = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
     (output.status.code(), printed)
 }
@@ -115,6 +125,63 @@ fn a_command_runs_under_a_lock(at: &str, service: &Members) {
     assert_eq!(second.child().wait().expect("it ends").code(), Some(79));
 }
 
+#[cfg(feature = "etcd")]
+mod etcd {
+    use super::*;
+
+    fn administer(url: &str, work: impl AsyncFnOnce(etcd_client::Client) -> Result<(), etcd_client::Error>) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime
+            .block_on(async { work(etcd_client::Client::connect([url], None).await?).await })
+            .expect("done");
+    }
+
+    pub(super) fn foreign_key(at: &str) {
+        let key = format!("redfence/{NAME}/note");
+        administer(&at.replace("etcd:", "http:"), async |mut etcd| {
+            etcd.put(&*key, "x", None).await.map(drop)
+        });
+        for arguments in
+            [&["break", NAME, "--yes", "--reason", "stuck"][..], &["acquire", NAME, "--timeout", "30s"]]
+        {
+            let output = command(at, arguments).output().expect("it runs");
+            let message = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.code() == Some(78) && message.contains(&key), "{output:?}");
+        }
+        assert_eq!(redfence(at, &["status", NAME]).1["owner"], key);
+    }
+
+    pub(super) fn doctor() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let files = redfence_testing::Certificates::create(folder.path());
+        let encrypted = EtcdCluster::encrypted(&files);
+        let at = encrypted.urls()[0].replace("https:", "etcds:");
+        let [ca, chain, key] =
+            [&files.authority, &files.certificate, &files.key].map(|file| file.to_str().expect("text"));
+        let (code, found) =
+            redfence(&at, &["doctor", "--node-ca", ca, "--node-certificate", chain, "--node-key", key]);
+        let server = found["nodes"][0]["server"].as_str().expect("a server");
+        assert!(code == Some(1) && server.starts_with("etcd 3."), "{found}");
+        let findings = found["findings"].as_array().expect("findings");
+        let warning = findings.iter().find(|finding| finding["check"] == "version");
+        // The versions of Debian 12 and 13.
+        assert!(warning.is_some() || !["etcd 3.4.23", "etcd 3.5.16"].contains(&server), "{found}");
+
+        let guarded = EtcdCluster::start(1);
+        administer(&guarded.urls()[0], async |mut etcd| {
+            etcd.user_add("root", "se,cret", None).await?;
+            etcd.user_grant_role("root", "root").await?;
+            etcd.auth_enable().await.map(drop)
+        });
+        let (code, found) =
+            redfence(&guarded.urls()[0].replace("http://", "etcd://root:se%2Ccret@"), &["doctor"]);
+        assert!(
+            code == Some(1) && found["trial_ms"].is_number() && !found.to_string().contains("cret"),
+            "{found}"
+        );
+    }
+}
+
 #[cfg(feature = "serve")]
 mod serve {
     use super::*;
@@ -162,6 +229,33 @@ mod serve {
         ureq::delete(format!("{second}/{id}")).call().expect("a release");
         assert!(matches!(heartbeat(&first, &id), Err(ureq::Error::StatusCode(410))));
         acquire(&first);
+    }
+
+    #[cfg(feature = "etcd")]
+    pub(super) fn rebuilt(at: &str) {
+        let folder = tempfile::tempdir().expect("a folder");
+        let store = format!("sqlite:{}", folder.path().join("store").display());
+        let write = |leases: &str, id: &str| {
+            let request = ureq::put(leases.replace("leases", "memory/k")).header("redfence-lease", id);
+            let mut answer =
+                request.config().http_status_as_error(false).build().send("v").expect("an answer");
+            answer.body_mut().read_json::<Value>().expect("JSON")
+        };
+        let (old_server, leases) = start(&["--backend", at, "--store", &store]);
+        // An earlier holder raises the old cluster's token above the first one of the new cluster.
+        ureq::delete(format!("{leases}/{}", acquire(&leases).0)).call().expect("a release");
+        assert_eq!(write(&leases, &acquire(&leases).0)["version"], 1);
+        drop(old_server);
+
+        let new = EtcdCluster::start(1);
+        let (_server, leases) =
+            start(&["--backend", &new.urls()[0].replace("http:", "etcd:"), "--store", &store]);
+        let (id, _) = acquire(&leases);
+        let refusal = write(&leases, &id);
+        assert!(refusal["code"] == "fenced" && refusal["reason"] == "tokens_behind", "{refusal}");
+        assert!(refusal["detail"].as_str().is_some_and(|text| text.contains("redfence memory reset-tokens")));
+        assert_eq!(redfence(at, &["memory", "--store", &store, "reset-tokens"]).0, Some(0));
+        assert_eq!(write(&leases, &id)["version"], 2);
     }
 
     pub(super) fn shortened(at: &str) {

@@ -48,14 +48,12 @@ pub enum UpdateError<E = Infallible> {
     /// lock's nodes were rebuilt, or started with a clock that was set back, or another lock guarded
     /// this key before. Nothing was written.
     ///
-    /// Two ways lead out. Raise the tokens above the store:
-    /// run `redfence init --floor` with the number that was seen (Redis nodes only). Or let the store
-    /// begin anew: give the locks another [`backend_id`](crate::LockBuilder::backend_id), and call
-    /// [`Store::change_backend`](crate::memory::Store::change_backend) once.
+    /// On Redis nodes, run `redfence init --floor` with the token that was seen. On any back end, stop the
+    /// old holders and call [`Store::reset_tokens`](crate::memory::Store::reset_tokens).
     #[error(
-        "the store has seen token {seen}, and the lock now issues {offered}: its nodes were rebuilt, a clock was set \
-         back, or another lock guarded this key; run redfence init --floor \
-         {seen}, or give the locks another backend_id and call Store::change_backend"
+        "the store has seen token {seen}, and the lock now issues {offered}: the lock service was rebuilt, a clock was \
+         set back, or another lock guarded this key; on Redis nodes run redfence init --floor {seen}, otherwise stop \
+         the old holders and run redfence memory reset-tokens"
     )]
     TokensBehind {
         /// The largest token that the store has seen.

@@ -101,6 +101,11 @@ pub(super) enum Action {
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         to: String,
     },
+    /// Repair: forget all recorded fencing tokens, after the lock service was rebuilt.
+    ///
+    /// Values and versions are kept. Stop the holders under the old service first: their tokens are
+    /// accepted again. If this command fails, run it again.
+    ResetTokens,
 }
 
 #[derive(Debug, Args)]

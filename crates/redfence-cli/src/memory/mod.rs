@@ -66,6 +66,10 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
             print::result(global, "forget", json!({ "key": key }), &format!("forgot {key:?}"))
         }
         Action::ChangeBackend { from, to } => change_backend(global, store, &from, &to).await,
+        Action::ResetTokens => {
+            store.reset_tokens().await?;
+            print::result(global, "reset-tokens", json!({}), "the store has forgotten its fencing tokens")
+        }
     }?;
     Ok(Exit::Ok)
 }
@@ -181,8 +185,7 @@ async fn search(global: &Global, store: &dyn Store, prefix: String, args: Search
 
 async fn change_backend(global: &Global, store: &dyn Store, from: &str, to: &str) -> Result<(), Failure> {
     if from == to {
-        let next =
-            "for rebuilt Redis nodes, run redfence init --floor with the token that the store has seen";
+        let next = "for a rebuilt lock service, run redfence memory reset-tokens, or on Redis nodes redfence init --floor";
         return Err(Failure::new(Exit::Usage, "the two back ends are the same").next(next));
     }
     store.change_backend(&BackendId::new(from), &BackendId::new(to)).await.map_err(|error| match error {

@@ -1,5 +1,6 @@
 //! Tools for shared memory.
 
+use redfence::FencingToken;
 use redfence::memory::{Entry, Fetch, Filter, Query, Read, StoreError};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
@@ -130,7 +131,7 @@ impl Session {
         match read.map_err(not_done)? {
             Read::Value { value: entry, .. } => Ok(described(&entry)),
             Read::Missing { version } => Ok(json!({ "value": null, "version": version })),
-            Read::Fenced { .. } => Err(not_held()),
+            Read::Fenced { seen } => Err(self.fenced(wanted.lock_id.as_deref(), seen).await),
         }
     }
 
@@ -194,7 +195,7 @@ impl Session {
                 let current = json!({ "value": value.as_deref().map(text_of), "version": version });
                 return Err(Refusal::new("conflict", hint).retry_after(5).with(current));
             }
-            Outcome::Fenced { .. } => return Err(not_held()),
+            Outcome::Fenced { seen } => return Err(self.fenced(lock, seen).await),
             Outcome::Reused => {
                 let hint = "This idempotency_key belongs to a different write, and nothing was written. Use a new one.";
                 return Err(Refusal::new("idempotency_key_reused", hint));
@@ -209,6 +210,18 @@ impl Session {
              call memory_update again with expected_version {version}."
         );
         Err(Refusal::new("conflict", hint).with(json!({ "value": value, "version": version })))
+    }
+
+    /// The store has rejected the token of this lock.
+    async fn fenced(&self, lock_id: Option<&str>, seen: FencingToken) -> Refusal {
+        let behind = async {
+            let (fence, lease) = (self.fence(lock_id).ok()??, self.lease(lock_id?).ok()?);
+            self.service.tokens_behind(&fence, lease.owner(), seen).await
+        };
+        let Some(cause) = behind.await else { return not_held() };
+        let hint = "The store rejects this lock although you hold it, and nothing was written. Acquiring it again \
+                    does not help. Release it, and report the cause to an operator.";
+        Refusal::new("lock_lost", hint).with(json!({ "cause": cause.to_string() }))
     }
 
     /// The embeddings of the new value, if the server is to compute them.

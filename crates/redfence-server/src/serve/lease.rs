@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::memory::Fence;
-use redfence::{ExtendError, LostReason, ReleaseOutcome};
+use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome};
 
 use super::daemon::Daemon;
 use super::lease_id::LeaseId;
@@ -93,6 +93,13 @@ impl ClientLease {
         match self {
             Self::Portable(portable) => &portable.id.claims.resource,
             Self::Local(_, held) => held.lease.resource(),
+        }
+    }
+
+    pub(super) fn owner(&self) -> Owner {
+        match self {
+            Self::Portable(portable) => portable.owner(),
+            Self::Local(_, held) => held.lease.owner(),
         }
     }
 

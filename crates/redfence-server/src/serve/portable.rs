@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redfence::lock::PortableLease;
 use redfence::memory::Fence;
-use redfence::{ExtendError, LostReason, ReleaseOutcome, Timestamp};
+use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome, Timestamp};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::lease_id::{Claims, LeaseId, Tag, is_secret};
@@ -180,6 +180,10 @@ impl Registry {
 }
 
 impl Portable {
+    pub(super) fn owner(&self) -> Owner {
+        self.lease.owner()
+    }
+
     pub(super) fn fence(&self) -> Fence {
         Fence::new(self.registry.service.locks.backend_id(), self.id.claims.token)
             .for_lock(&self.id.claims.resource)

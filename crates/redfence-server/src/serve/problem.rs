@@ -50,7 +50,7 @@ pub(crate) struct ProblemDocument {
     /// `fenced`: the largest token that the memory has seen at this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) seen: Option<u64>,
-    /// `lost`: why the lock is lost.
+    /// `lost`: why the lock is lost. `fenced`: `tokens_behind` if the lease is still held.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
     /// `conflict`, `missing`: the version that is there.

@@ -4,8 +4,12 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use redfence::lock::clock::{Clock, SystemClock};
+use redfence::lock::{LockState, Overview};
 use redfence::memory::recipes::{Budget, TaskQueue};
-use redfence::memory::{Entry, Fence, Fetch, Page, Query, RESERVED, Read, Store, StoreError, is_reserved};
+use redfence::memory::{
+    Entry, Fence, Fetch, Page, Query, RESERVED, Read, Store, StoreError, UpdateError, is_reserved,
+};
+use redfence::{FencingToken, Owner};
 
 use super::Service;
 use super::client::{Client, Forbidden, Right};
@@ -47,6 +51,20 @@ impl Service {
         held.lease
             .token()
             .map(|token| Fence::new(self.locks.backend_id(), token).for_lock(held.lease.resource()))
+    }
+
+    /// Explains why the store rejected `fence`, if its owner still holds the lock. No later holder can
+    /// exist then, so `seen` came from elsewhere, and the next lease would be rejected too.
+    pub(crate) async fn tokens_behind(
+        &self,
+        fence: &Fence,
+        owner: Owner,
+        seen: FencingToken,
+    ) -> Option<UpdateError> {
+        let nodes = self.locks.inspect(fence.lock()?).await.ok()?;
+        let lock = Overview::of(&nodes, self.locks.quorum());
+        let is_held = lock.state == LockState::Held && lock.holder == Some(owner.to_string());
+        (is_held && seen > fence.token).then_some(UpdateError::TokensBehind { seen, offered: fence.token })
     }
 }
 

@@ -245,3 +245,23 @@ fn text_is_matched_as_a_phrase() {
         assert_eq!(super::entries::keys(&found), expected);
     }
 }
+
+#[test]
+fn a_rejected_lock_that_is_still_held_names_the_cause() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = format!("sqlite:{}", folder.path().join("memory.sqlite").display());
+    // Each has its own nodes. Their tokens begin at the time of first use.
+    let (behind, ahead) =
+        (Daemon::with_tokens(TOKENS, &["--store", &store]), Daemon::start(&["--store", &store]));
+    let session = Session::open(&behind, PLANNER);
+    let lock_id = session.acquire("q/k")["lock_id"].take();
+    ahead.put("q%2Fk", &[("redfence-lease", &ahead.lease("q/k", 60_000))], b"x").expect(200);
+    let arguments = json!({ "key": "q/k", "lock_id": lock_id, "value": "y", "expected_version": 1 });
+    for tool in ["memory_read", "memory_update"] {
+        let refusal = session.tool(tool, &arguments).to_string();
+        assert!(
+            refusal.contains("lock_lost") && refusal.contains("the lock service was rebuilt"),
+            "{refusal}"
+        );
+    }
+}

@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 
 use super::super::blob::Blob;
 use super::super::daemon::{Daemon, LEASE};
+use super::super::lease::Lookup;
 use super::super::problem::{Problem, ProblemDocument};
 use super::conditions::{self, etag, single};
 use super::{Shared, millis};
@@ -156,7 +157,7 @@ pub(super) async fn fetch(
             let missing = Problem::new(StatusCode::NOT_FOUND, "missing", "there is no value at this key");
             Err(missing.with(|document| document.version = Some(version)))
         }
-        Read::Fenced { seen } => Err(fenced(seen)),
+        Read::Fenced { seen } => Err(Box::pin(diagnosed(daemon, client, headers, seen)).await),
     }
 }
 
@@ -171,7 +172,12 @@ pub(super) async fn change(
     let name = idempotency_key(headers)?.map_or_else(|| new_name().into_bytes(), <[u8]>::to_vec);
     let write = Write::new(&name, single(headers, LEASE)?, conditions::of_write(headers)?, content);
     let answered = match daemon.fence(client, headers).await.map_err(Problem::into_response) {
-        Ok(fence) => writer.write(&write, fence.as_ref()).await.map(answer),
+        Ok(fence) => match writer.write(&write, fence.as_ref()).await {
+            Ok(Outcome::Fenced { seen }) => {
+                Ok(Box::pin(diagnosed(daemon, client, headers, seen)).await.into_response())
+            }
+            outcome => outcome.map(answer),
+        },
         // An earlier send may have been applied while the lease was held, or may still be in flight.
         Err(lost) if lost.status() == StatusCode::GONE && headers.contains_key(IDEMPOTENCY_KEY) => {
             writer.cancel(&write).await.map(|earlier| earlier.map_or(lost, answer))
@@ -218,6 +224,18 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&[u8]>, Prob
 fn fenced(seen: FencingToken) -> Problem {
     let detail = "a later holder of the lock was here: this lease has ended, stop the work";
     Problem::new(StatusCode::CONFLICT, "fenced", detail).with(|document| document.seen = Some(seen.get()))
+}
+
+/// Like [`fenced`], and names the cause if the request's lease is still held.
+async fn diagnosed(daemon: &Daemon, client: &Client, headers: &HeaderMap, seen: FencingToken) -> Problem {
+    let behind = async {
+        let lease = daemon.find(headers.get(LEASE)?.to_str().ok()?, client, Lookup::Unverified).await.ok()?;
+        daemon.tokens_behind(&lease.fence()?, lease.owner(), seen).await
+    };
+    let Some(cause) = behind.await else { return fenced(seen) };
+    Problem::new(StatusCode::CONFLICT, "fenced", cause).with(|document| {
+        (document.seen, document.reason) = (Some(seen.get()), Some("tokens_behind".to_owned()))
+    })
 }
 
 /// What a store could not do.
