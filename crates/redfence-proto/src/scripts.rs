@@ -38,6 +38,26 @@ pub const PEEK: &str = concat!(
     include_str!("scripts/join.lua"),
 );
 
+/// Precedes [`Script::Acquire`], and keeps its tokens above the server's clock in microseconds.
+pub const CLOCK_BOUND: &str = include_str!("scripts/clock.lua");
+
+/// Precedes [`Script::Join`], [`PEEK`] or [`RECOVERY`] where scripts may not call `INFO`, and answers that call
+/// with what the client has read. `None` if it has read neither ID.
+pub fn info_prelude(run_id: Option<&str>, replication_id: Option<&str>, is_replica: bool) -> Option<String> {
+    // The scripts match letters and digits, and nothing else may reach their text.
+    let [run, data] = [run_id, replication_id].map(|id| {
+        id.map(|id| id.replace(|char: char| !char.is_ascii_alphanumeric(), "")).filter(|id| !id.is_empty())
+    });
+    run.as_ref().or(data.as_ref())?;
+    let ([run, data], role) =
+        ([&run, &data].map(|id| id.as_deref().unwrap_or("0")), if is_replica { "slave" } else { "master" });
+    Some(format!(
+        "local redis = {{call = redis.call, error_reply = redis.error_reply, pcall = function(name, ...)\n\
+         if name == 'INFO' then return 'run_id:{run} master_replid:{data} role:{role}' end\n\
+         return redis.pcall(name, ...) end}}\n"
+    ))
+}
+
 /// The channels that tell of releases begin with this.
 const RELEASED: &str = "redfence:released:";
 
