@@ -26,6 +26,7 @@
 //! scenario   named worlds with what is expected of them
 //! trace      one run as data: messages, validities, keys; a shortest one, or one chosen step by step
 //! draw       a trace as a picture
+//! failover   one replicated Redis whose replica is promoted (the shipped rule for WAIT): a stateright model
 //! general    clients without any policy, around the same nodes
 //! queue      contenders in a queue of etcd or ZooKeeper (the shipped machine), and an abstract service
 //! recovery   restarts under a long lease, and the time to recover: a stateright model of its own
@@ -39,6 +40,7 @@
 
 pub mod check;
 pub mod draw;
+pub mod failover;
 pub mod general;
 pub mod model;
 pub mod queue;

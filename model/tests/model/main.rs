@@ -13,6 +13,7 @@ mod cli;
 mod counterexamples;
 mod docs;
 mod drawings;
+mod failover;
 mod general;
 mod marks;
 mod queue;

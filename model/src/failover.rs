@@ -1,0 +1,342 @@
+//! One replicated Redis endpoint, whose replica is promoted while the old primary goes on accepting writes.
+//!
+//! Two clients each connect, acquire, read and write once; the first may also extend. The servers run the shipped
+//! node and store specifications, and the clients decide with the shipped [`Replication`]. Any step can be delayed
+//! without limit, and a client whose step fails gives up. Clocks are exact, and the TTL is known to the replica.
+
+use std::time::Duration;
+
+use redfence_proto::memory::{Guarded, Operation, Read, Written};
+use redfence_proto::message::Terms;
+use redfence_proto::node::{NodeState, execute};
+use redfence_proto::replication::{Replication, Verdict, Wait};
+use redfence_proto::validity::valid_until;
+use redfence_proto::{Drift, FencingToken, Owner, Reply, Request, Timestamp, Ttl};
+use stateright::{Model, Property};
+
+const TTL: Ttl = Ttl::from_millis(2).expect("a valid TTL");
+const LAST_TICK: Timestamp = Timestamp::from_millis(3);
+const OLD: usize = 0;
+const NEW: usize = 1;
+
+/// The deployment that is searched.
+#[derive(Clone, Copy, Debug)]
+pub struct FailoverModel {
+    /// The replicas that clients wait for.
+    pub wait: Wait,
+    /// The fenced value is in the servers that fail over, and not in a separate store.
+    pub shared_store: bool,
+    /// The replica can stop receiving writes before any failover.
+    pub replica_can_lag: bool,
+    /// What a client sees of the promotion.
+    pub sight: Sight,
+    /// A wrong rule: a missing acknowledgement is accepted without asking the Sentinels.
+    pub skips_confirmation: bool,
+}
+
+/// How a new primary is told from the old one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Sight {
+    /// By its incarnation: it rejoins after the TTL, above its clock.
+    Incarnation,
+    /// Not at all, but every token is at least the server's clock.
+    ClockBound,
+    /// Not at all.
+    Nothing,
+}
+
+/// The servers, the clients, and what they were told.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct State {
+    now: Timestamp,
+    phase: Phase,
+    /// The replica receives the old primary's writes.
+    attached: bool,
+    nodes: [NodeState; 2],
+    /// Each value is the set of clients that have written it. A separate store is the first.
+    stores: [Guarded<u8>; 2],
+    /// When a client first found the new primary without a vote.
+    stamp: Option<Timestamp>,
+    clients: [Client; 2],
+    /// The tokens that count, in the order in which they were granted.
+    grants: Vec<(usize, u64)>,
+    /// The clients whose write was acknowledged.
+    written: u8,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+enum Phase {
+    Steady,
+    /// The Sentinels report a failover in progress.
+    Begun,
+    Promoted,
+    /// The Sentinels name the new primary.
+    Announced,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+struct Client {
+    connection: Option<(usize, Replication)>,
+    /// An operation that was executed, and whether its `WAIT` has fallen short.
+    pending: Option<(Effect, bool)>,
+    lease: Option<(u64, Timestamp)>,
+    extended: bool,
+    value: Option<u8>,
+    done: bool,
+}
+
+/// What a client learns if its operation counts.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Effect {
+    Lease { token: u64, until: Timestamp },
+    Value(u8),
+    Written,
+}
+
+/// One step.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// A millisecond passes.
+    Tick,
+    /// The replica receives the primary's state.
+    Replicate,
+    /// The replica stops receiving it.
+    Lag,
+    /// The failover begins, promotes the replica, or is announced.
+    Failover,
+    /// This client connects to the server that the Sentinels name.
+    Connect(usize),
+    /// This client's next request is executed: acquire, read or write.
+    Request(usize),
+    /// The first client's extension is executed.
+    Extend,
+    /// This client's `WAIT` returns, or its confirmation does.
+    Settle(usize),
+}
+
+impl State {
+    fn named(&self) -> Option<usize> {
+        match self.phase {
+            Phase::Steady => Some(OLD),
+            Phase::Begun | Phase::Promoted => None,
+            Phase::Announced => Some(NEW),
+        }
+    }
+
+    fn offsets(&self, server: usize) -> &'static [u64] {
+        if server == OLD && self.attached { &[0] } else { &[] }
+    }
+
+    /// A wall clock that advances between any two grants, and is ahead of the counters.
+    fn clock(&self) -> u64 {
+        10 + self.now.as_micros() + 2 * self.grants.len() as u64
+    }
+
+    fn has_token_order(&self, ordered: impl Fn(u64, u64) -> bool) -> bool {
+        match self.grants[..] {
+            [(first, earlier), (second, later)]
+                if [first, second].iter().all(|c| self.clients[*c].lease.is_some()) =>
+            {
+                ordered(earlier, later)
+            }
+            _ => true,
+        }
+    }
+}
+
+impl FailoverModel {
+    fn replicate(&self, state: &mut State) {
+        state.nodes[NEW] = NodeState { restarted: self.sight == Sight::Incarnation, ..state.nodes[OLD] };
+        if self.shared_store {
+            state.stores[NEW] = state.stores[OLD].clone();
+        }
+    }
+
+    /// `None` if the node refuses.
+    fn acquire(&self, state: &mut State, client: usize, server: usize) -> Option<Effect> {
+        let (now, clock) = (state.now, state.clock());
+        let node = &mut state.nodes[server];
+        execute(node, Request::Greet { longest: TTL }).ok()?;
+        if node.record.epoch.is_none() && *state.stamp.get_or_insert(now) + TTL.as_duration() <= now {
+            let terms = Terms { cluster: 1, nodes: 1, longest: TTL.as_millis(), trusts_restarts: false };
+            execute(node, Request::Claim { epoch: 2 }).ok()?;
+            execute(node, Request::Admit { epoch: 2, floor: clock.max(node.number), terms }).ok()?;
+        }
+        let hint = if self.sight == Sight::ClockBound { clock } else { 0 };
+        let Ok(Reply::Mine(stand)) = execute(node, Request::Acquire { owner: owner(client), ttl: TTL, hint })
+        else {
+            return None;
+        };
+        state.grants.push((client, stand.number));
+        Some(Effect::Lease { token: stand.number, until: valid_until(now, TTL, Drift::NONE) })
+    }
+
+    fn request(&self, state: &mut State, client: usize) -> Option<()> {
+        let Client { connection, lease, value, .. } = state.clients[client];
+        let (server, _) = connection?;
+        let Some((token, _)) = lease else {
+            state.clients[client].pending = self.acquire(state, client, server).map(|effect| (effect, false));
+            return Some(());
+        };
+        let (store, token) =
+            (&mut state.stores[server * usize::from(self.shared_store)], FencingToken::from_wire(token));
+        let effect = match value {
+            None => match store.read(Some(token)) {
+                Read::Value { value, .. } => Some(Effect::Value(value)),
+                _ => None,
+            },
+            Some(value) => {
+                match store.write(value | 1 << client, Some(token), None, Operation(client as u128)) {
+                    Written::Applied { .. } => Some(Effect::Written),
+                    _ => None,
+                }
+            }
+        };
+        match effect {
+            Some(effect) if self.shared_store => state.clients[client].pending = Some((effect, false)),
+            Some(effect) => count(state, client, effect),
+            None => state.clients[client].done = true,
+        }
+        Some(())
+    }
+
+    fn settle(&self, state: &mut State, client: usize) -> Option<()> {
+        let (server, mut replication) = state.clients[client].connection?;
+        let (effect, fell_short) = state.clients[client].pending.take()?;
+        let offsets = state.offsets(server);
+        if !fell_short && replication.required() > 0 && !offsets.is_empty() {
+            self.replicate(state);
+        }
+        let verdict = match fell_short {
+            false => replication.judge(offsets.len() as u32),
+            true if state.named() == Some(server) || self.skips_confirmation => {
+                replication.confirmed(offsets, Some(0));
+                Verdict::Proceed
+            }
+            true => Verdict::Refuse,
+        };
+        state.clients[client].connection = Some((server, replication));
+        match verdict {
+            Verdict::Proceed => count(state, client, effect),
+            Verdict::Confirm => state.clients[client].pending = Some((effect, true)),
+            Verdict::Refuse => state.clients[client].done = true,
+        }
+        Some(())
+    }
+}
+
+fn owner(client: usize) -> Owner {
+    Owner::from_bits(client as u128 + 1)
+}
+
+fn count(state: &mut State, client: usize, effect: Effect) {
+    match effect {
+        Effect::Lease { token, until } => state.clients[client].lease = Some((token, until)),
+        Effect::Value(value) => state.clients[client].value = Some(value),
+        Effect::Written => (state.written, state.clients[client].done) = (state.written | 1 << client, true),
+    }
+}
+
+impl Model for FailoverModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let mut state = State {
+            now: Timestamp::ORIGIN,
+            phase: Phase::Steady,
+            attached: true,
+            nodes: [NodeState::member(1, 0); 2],
+            stores: [Guarded::starting_at(0), Guarded::starting_at(0)],
+            stamp: None,
+            clients: Default::default(),
+            grants: Vec::new(),
+            written: 0,
+        };
+        self.replicate(&mut state);
+        vec![state]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        actions.extend((state.now < LAST_TICK).then_some(Action::Tick));
+        actions.extend(state.attached.then_some(Action::Replicate));
+        actions.extend((state.attached && self.replica_can_lag).then_some(Action::Lag));
+        actions.extend((state.phase < Phase::Announced).then_some(Action::Failover));
+        for (at, client) in state.clients.iter().enumerate().filter(|(_, client)| !client.done) {
+            actions.push(match client {
+                Client { connection: None, .. } => Action::Connect(at),
+                Client { pending: Some(_), .. } => Action::Settle(at),
+                _ => Action::Request(at),
+            });
+            let may_extend = at == 0 && !client.extended && client.pending.is_none();
+            actions.extend(
+                (may_extend && client.lease.is_some_and(|(_, end)| state.now < end))
+                    .then_some(Action::Extend),
+            );
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let mut next = state.clone();
+        match action {
+            Action::Tick => {
+                next.now = state.now + Duration::from_millis(1);
+                next.nodes.iter_mut().for_each(|node| node.advance(1));
+            }
+            Action::Replicate => self.replicate(&mut next),
+            Action::Lag => next.attached = false,
+            Action::Failover => match state.phase {
+                Phase::Steady => next.phase = Phase::Begun,
+                Phase::Begun => (next.phase, next.attached) = (Phase::Promoted, false),
+                _ => next.phase = Phase::Announced,
+            },
+            Action::Connect(client) => {
+                let (server, mut replication) = (state.named()?, Replication::new(self.wait));
+                if replication.observe(state.offsets(server)) == Verdict::Confirm {
+                    replication.confirmed(state.offsets(server), None);
+                }
+                next.clients[client].connection = Some((server, replication));
+            }
+            Action::Request(client) => self.request(&mut next, client)?,
+            Action::Extend => {
+                let (client, until) = (&mut next.clients[0], valid_until(state.now, TTL, Drift::NONE));
+                let reply = execute(
+                    &mut next.nodes[client.connection?.0],
+                    Request::Extend { owner: owner(0), ttl: TTL },
+                );
+                let effect = Effect::Lease { token: client.lease?.0, until };
+                (client.extended, client.pending) =
+                    (true, (reply == Ok(Reply::Extended)).then_some((effect, false)));
+            }
+            Action::Settle(client) => self.settle(&mut next, client)?,
+        }
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always("mutual-exclusion", |_, state: &State| {
+                !state.clients.iter().all(|client| client.lease.is_some_and(|(_, end)| state.now < end))
+            }),
+            Property::always("unique-tokens", |_, state: &State| {
+                state.has_token_order(|earlier, later| earlier != later)
+            }),
+            Property::always("token-order", |_, state: &State| {
+                state.has_token_order(|earlier, later| earlier < later)
+            }),
+            Property::always("no-lost-update", |model: &Self, state: &State| {
+                let current = if model.shared_store && state.phase >= Phase::Promoted { NEW } else { OLD };
+                state.stores[current].value().is_some_and(|value| value & state.written == state.written)
+            }),
+            Property::sometimes("a-holder-on-each-server", |_, state: &State| {
+                let served_by = |server| {
+                    state
+                        .clients
+                        .iter()
+                        .any(|c| c.connection.is_some_and(|(at, _)| at == server) && c.lease.is_some())
+                };
+                served_by(OLD) && served_by(NEW)
+            }),
+        ]
+    }
+}
