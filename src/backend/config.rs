@@ -26,6 +26,7 @@ pub(crate) struct BackendConfig {
     pub(crate) drift: Drift,
     pub(crate) node_timeout: Duration,
     pub(crate) prefix: String,
+    pub(crate) namespace: String,
     pub(crate) auto_join: bool,
     /// What a join does where no quorum of nodes votes.
     pub(crate) start: Start,
@@ -51,6 +52,7 @@ impl Default for BackendConfig {
             drift: Drift::default(),
             node_timeout: Duration::from_millis(500),
             prefix: String::new(),
+            namespace: String::new(),
             auto_join: true,
             start: Start::UnlessLost,
             cap: DEFAULT_CAP,

@@ -25,6 +25,7 @@ mod queue;
 pub(crate) mod redlock;
 #[cfg(any(feature = "tls", feature = "etcd"))]
 mod tls;
+pub(crate) mod topology;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
@@ -47,6 +48,7 @@ use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::{AcquireError, ConfigError};
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::lease::{Capabilities, Inspection, Label, LeaseHandle};
+use crate::proto::memory::BackendId;
 use crate::proto::semaphore::{Size, Survey};
 use crate::proto::session::AutoExtend;
 use crate::proto::{Drift, NodeId, Owner, Quorum, Request, Timestamp, Ttl};
@@ -132,10 +134,13 @@ macro_rules! on {
 impl Backend {
     /// The one kind of back end that the configuration names.
     pub(crate) fn new(
-        config: BackendConfig,
+        mut config: BackendConfig,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, ConfigError> {
+        if config.nodes.is_empty() {
+            config.prefix.insert_str(0, &config.namespace);
+        }
         match config.kind()? {
             config::Kind::Redis => Redlock::new(config, clock, entropy).map(Self::Redlock),
             #[cfg(feature = "etcd")]
@@ -158,6 +163,14 @@ impl Backend {
             Self::Postgres(_) => "postgres",
             #[cfg(feature = "zookeeper")]
             Self::ZooKeeper(_) => "zookeeper",
+        }
+    }
+
+    /// Identifies the counters behind the tokens, so that a store never compares those of two namespaces.
+    pub(crate) fn default_id(&self) -> BackendId {
+        match self.redlock("a namespace").map_or("", |redlock| redlock.cluster.namespace().chosen()) {
+            "" => BackendId::new(self.name()),
+            namespace => BackendId::new(format!("{}:{namespace}", self.name())),
         }
     }
 

@@ -12,7 +12,7 @@ use super::config::Tls;
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// A client's TLS configuration, rebuilt when its files change.
-pub(super) struct Reloading<T> {
+pub(crate) struct Reloading<T> {
     settings: Tls,
     build: fn(&Tls) -> Result<T, String>,
     last_valid: Mutex<(Tls, T)>,
@@ -34,6 +34,17 @@ impl<T: Clone + Send + 'static> Reloading<T> {
             }
         }
         self.last_valid.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
+    }
+
+    /// The current certificates, for connections that the Redis client library opens.
+    #[cfg(feature = "tls")]
+    pub(super) async fn certificates(self: &Arc<Self>) -> redis::TlsCertificates {
+        self.current().await;
+        let Tls { authority, identity, .. } =
+            self.last_valid.lock().unwrap_or_else(PoisonError::into_inner).0.clone();
+        let client_tls =
+            identity.map(|(client_cert, client_key)| redis::ClientTlsConfig { client_cert, client_key });
+        redis::TlsCertificates { client_tls, root_cert: authority }
     }
 
     fn reload(&self) -> Result<(), String> {

@@ -79,7 +79,7 @@ pub enum ConfigError {
     },
     /// A node address that cannot be read.
     #[error(
-        "node {place} of the list: {reason}; expected redis://[user:password@]host:port, rediss://.. or unix:///path"
+        "node {place} of the list: {reason}; expected redis://[user:password@]host:port, rediss://.., unix:///path, redis+sentinel://.. or redis+cluster://.."
     )]
     BadNode {
         /// Place in the list, from 1. The address is not shown: a part of its password may stand
@@ -169,6 +169,20 @@ pub enum ConfigError {
         key: String,
         /// The reserved beginning.
         reserved: &'static str,
+    },
+    /// A namespace that cannot begin a key.
+    #[error("invalid namespace: {reason}")]
+    Namespace {
+        /// The rule that it breaks.
+        reason: &'static str,
+    },
+    /// A resource whose key would be that of a lock in a namespace, which has other token counters.
+    #[error(
+        "the key {key:?} contains \"redfence:lock:\", which marks the locks of a namespace; choose another name or prefix"
+    )]
+    NamespacedResource {
+        /// The key it would get.
+        key: String,
     },
     /// A number to start from that leaves no tokens.
     #[error("floor {floor}: tokens end at 2^53 - 1; use at most {max}")]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Label;
 use crate::proto::message::Record;
+use crate::proto::replication::Wait;
 
 /// What a node knows of a lock and of itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,6 +33,46 @@ pub struct Inspection {
     pub rejoining: bool,
     /// The first 1,000 entries of a Redis node's wait list, in order.
     pub waiters: Vec<Waiter>,
+    /// The server behind a Redis node.
+    pub server: Option<Server>,
+}
+
+/// The Redis server that answered for a node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Server {
+    /// How it was found.
+    pub topology: Topology,
+    /// Its address, without credentials.
+    pub address: String,
+    /// The replicas that must acknowledge a grant or an extension.
+    pub wait: Wait,
+    /// How its restarts and failovers are detected.
+    pub incarnation: Incarnation,
+}
+
+/// What a Redis URL names.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Topology {
+    /// One address: `redis://`.
+    Standalone,
+    /// A primary that Sentinels monitor: `redis+sentinel://`.
+    Sentinel,
+    /// A Redis Cluster: `redis+cluster://`.
+    Cluster,
+}
+
+/// Who reads a Redis server's run ID and replication ID.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Incarnation {
+    /// The lock's scripts.
+    ReadByScripts,
+    /// The client, because scripts may not call `INFO`. A single node also keeps its tokens above its clock.
+    ReadByClient,
+    /// Nobody. A single node keeps its tokens above its clock.
+    Hidden,
 }
 
 /// An entry in the wait list of a lock. The tasks of one [`DistributedLock`](crate::DistributedLock) share
@@ -62,6 +103,7 @@ impl Inspection {
             rejoin_in: None,
             rejoining: false,
             waiters: Vec::new(),
+            server: None,
         }
     }
 }

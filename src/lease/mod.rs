@@ -20,7 +20,7 @@ pub mod recorder;
 pub mod report;
 
 pub use capabilities::Capabilities;
-pub use inspection::{Inspection, Waiter};
+pub use inspection::{Incarnation, Inspection, Server, Topology, Waiter};
 pub use label::Label;
 pub(crate) use label::one_line;
 pub(crate) use lease::{Attended, Command, LeaseHandle};

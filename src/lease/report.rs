@@ -28,15 +28,15 @@ pub enum NodeError {
         "TLS failed: {0}; give the authority that signed its certificate, and a client certificate if it asks for one"
     )]
     Tls(String),
-    /// The node is a shard of a Redis Cluster, and not an independent node.
-    #[error("a cluster shard, not an independent node: {0}; give standalone servers")]
+    /// The node is a shard of a Redis Cluster, and its URL does not say so.
+    #[error("a cluster shard: {0}; write redis+cluster://HOST:PORT, which counts as one node")]
     ClusterShard(String),
     /// The server cannot do what the lock needs: it is too old, speaks another protocol, or has no such
     /// database.
     #[error("the server cannot be used: {0}; see \"Servers\" in docs/backends.md")]
     Unsupported(String),
     /// The node is a replica.
-    #[error("a read-only replica: {0}; give masters without failover")]
+    #[error("a read-only replica: {0}; give the primary, or a redis+sentinel:// URL")]
     Replica(String),
     /// The key holds data that is not a lock. It was not touched.
     #[error("the key is not a lock: {0}; choose another resource name or a prefix")]

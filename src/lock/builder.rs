@@ -55,11 +55,10 @@ impl Default for LockBuilder {
 
 impl LockBuilder {
     /// The Redis nodes, as URLs: `redis://[user:password@]host:port[/db]`, `rediss://..` for TLS,
-    /// `unix:///path`.
+    /// `unix:///path`, `redis+sentinel://host:port,host:port/name` or `redis+cluster://host:port,host:port`.
     ///
-    /// Give independent servers, without replication among them or failover (Redis page, "the
-    /// Redlock algorithm"). Give every client the same list, in any order: majorities of different
-    /// lists may not overlap.
+    /// A Sentinel group or a cluster is one node; see `docs/deployments.md`. No node may be a replica of
+    /// another. Give every client the same list, in any order: majorities of different lists may not overlap.
     pub fn nodes<I>(mut self, urls: I) -> Self
     where
         I: IntoIterator,
@@ -109,8 +108,8 @@ impl LockBuilder {
     }
 
     /// Names the service that issues the tokens, for stores that compare them: see [`BackendId`].
-    /// Default: the kind, `redlock`, `etcd`, `zookeeper` or `postgres`. Name the clusters where a store
-    /// may meet two of one kind.
+    /// Default: the kind, `redlock`, `etcd`, `zookeeper` or `postgres`; in a Redis namespace,
+    /// `redlock:NAMESPACE`. Name the clusters where a store may meet two of one kind.
     pub fn backend_id(mut self, id: BackendId) -> Self {
         self.backend_id = Some(id);
         self
@@ -211,6 +210,16 @@ impl LockBuilder {
         self
     }
 
+    /// The beginning of every Redis key and channel, so that an ACL such as `~app:* &app:*` is enough.
+    /// Default: none.
+    ///
+    /// A namespace has its own locks and token counters, which are unrelated to those of other namespaces and
+    /// of an equal [`prefix`](Self::prefix). On other back ends it is put before the prefix.
+    pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
+        self.backend.namespace = namespace.into();
+        self
+    }
+
     /// The pauses between attempts while waiting: they double from `initial` to `max`, and each is
     /// drawn from its upper half. 1 ms to 24 h; default: 4 ms to 250 ms. A release or the end of the
     /// holder's TTL ends a pause early. On Redis, the first in the wait list polls at `max`, and others less often.
@@ -271,7 +280,7 @@ impl LockBuilder {
 
     /// Allows one node, or an even number of nodes. Default: false.
     ///
-    /// One node tolerates no failure. An even number tolerates no more failures than one node
+    /// A single Sentinel group or cluster does not need it. One node tolerates no failure. An even number tolerates no more failures than one node
     /// fewer.
     pub fn allow_weak_quorum(mut self, allow: bool) -> Self {
         self.backend.allow_weak_quorum = allow;
@@ -331,7 +340,7 @@ impl LockBuilder {
         let clock = self.clock.unwrap_or_else(|| Arc::new(SystemClock::default()));
         let entropy = self.entropy.unwrap_or_else(|| Arc::new(SystemEntropy::default()));
         let backend = Backend::new(self.backend, clock, entropy)?;
-        let id = self.backend_id.unwrap_or_else(|| BackendId::new(backend.name()));
+        let id = self.backend_id.unwrap_or_else(|| backend.default_id());
         Ok(DistributedLock::new(backend, defaults, id, self.label))
     }
 }

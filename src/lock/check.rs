@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::lease::error::ConfigError;
+use crate::proto::namespace::LOCK_INFIX;
 use crate::proto::retry::Backoff;
 use crate::proto::scripts::RESERVED;
 use crate::proto::session::AutoExtend;
@@ -72,6 +73,11 @@ pub(super) fn checked_resource(prefix: &str, resource: &str) -> Result<String, C
     }
     if prefix.bytes().chain(resource.bytes()).take(RESERVED.len()).eq(RESERVED.bytes()) {
         return Err(ConfigError::ReservedResource { key: [prefix, resource].concat(), reserved: RESERVED });
+    }
+    if resource.contains(LOCK_INFIX)
+        || (!prefix.is_empty() && [prefix, resource].concat().contains(LOCK_INFIX))
+    {
+        return Err(ConfigError::NamespacedResource { key: [prefix, resource].concat() });
     }
     Ok(resource.to_owned())
 }

@@ -38,13 +38,16 @@ pub use run::RunError;
 #[cfg(feature = "postgres")]
 pub use crate::backend::postgres::{PostgresDeployment, PostgresReplication};
 pub use crate::backend::redlock::{ByteStream, ConnectFuture, Connector, JoinStep};
+pub use crate::backend::topology::regroup_urls;
 pub use crate::deprecated::lock::*;
 pub use crate::lease::{
-    Capabilities, Inspection, Label, Lease, ReleaseReport, Waiter, clock, error, recorder, report,
+    Capabilities, Incarnation, Inspection, Label, Lease, ReleaseReport, Server, Topology, Waiter, clock,
+    error, recorder, report,
 };
 pub use crate::proto::join::JoinOutcome;
 pub use crate::proto::memory::BackendId;
 pub use crate::proto::recovery::Availability;
+pub use crate::proto::replication::Wait;
 pub use crate::proto::session::{LostReason, Mode, ReleaseOutcome};
 
 use crate::backend::Backend;

@@ -14,6 +14,7 @@ use super::{InProcessStore, RedisStore, Store, StoreError, StoreOptions};
 /// |---|---|---|
 /// | `in-process` | [`InProcessStore`] | `memory` |
 /// | `redis://HOST:PORT`, `rediss://HOST:PORT` | [`RedisStore`] | `memory`; `tls` for `rediss` |
+/// | `redis+sentinel://HOST:PORT,../NAME`, `redis+cluster://HOST:PORT,..` | [`RedisStore`] | `memory` |
 /// | `sqlite:PATH` | `SqliteStore` | `sqlite` |
 /// | `postgres://HOST/DB`, `postgresql://HOST/DB` | `PostgresStore` | `postgres` |
 ///
@@ -93,6 +94,9 @@ impl FromStr for StoreUrl {
                 Ok(Self::Redis(url.to_owned()))
             }
             Some(("redis" | "rediss", rest)) if rest.starts_with("//") => Ok(Self::Redis(text.to_owned())),
+            Some(("redis+sentinel" | "rediss+sentinel" | "redis+cluster" | "rediss+cluster", _)) => {
+                Ok(Self::Redis(text.to_owned()))
+            }
             // What SQLite keeps in memory is another store for each worker: that is what in-process is for.
             Some(("sqlite", path)) if !["", ":memory:"].contains(&path) => Ok(Self::Sqlite(path.into())),
             Some(("postgres", url)) if url.starts_with("postgres://") || url.starts_with("postgresql://") => {

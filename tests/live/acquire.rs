@@ -289,13 +289,13 @@ async fn b16_b17_shards_of_a_redis_cluster_are_refused_with_the_reason() {
         assert!(matches!(error, AcquireError::Unusable { .. }), "{mode:?}: {error}");
         let shard = |said: &NodeAnswer| matches!(said, NodeAnswer::Failed(NodeError::ClusterShard(_)));
         assert!(places(&error, shard).len() >= 2, "{mode:?}: {error}");
-        assert!(error.to_string().contains("give standalone servers"), "{error}");
+        assert!(error.to_string().contains("write redis+cluster://"), "{error}");
     }
     // One endpoint alone: the keys of one lock do not share a slot.
     let one = builder([shards[0].url()]).allow_weak_quorum(true).build().expect("a lock");
     let error = one.acquire_timeout(NAME, LONG).await.expect_err("not an independent node");
     assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
-    assert!(error.to_string().contains("give standalone servers"), "{error}");
+    assert!(error.to_string().contains("write redis+cluster://"), "{error}");
 }
 
 async fn b17b_of_one_to_five_nodes_exactly_0_0_1_1_2_may_be_dead() {

@@ -260,7 +260,7 @@ async fn shards_of_a_redis_cluster_are_refused() {
         let AcquireError::Unusable { report, .. } = &error else { panic!("{error}") };
         let shard = report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::ClusterShard(_))));
         assert!(shard >= 2, "{error}");
-        assert!(error.to_string().contains("give standalone servers"), "{error}");
+        assert!(error.to_string().contains("write redis+cluster://"), "{error}");
     }
     assert!(locks.drain(SOON).await);
     assert_eq!(shards.keys("*"), vec![Some(Vec::<String>::new()); 3]);
@@ -290,7 +290,7 @@ async fn a_replica_is_refused() {
         let AcquireError::Unusable { report, .. } = &error else { panic!("{error}") };
         let replicas = report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Replica(_))));
         assert!(replicas >= 2, "{error}");
-        assert!(error.to_string().contains("give masters"), "{error}");
+        assert!(error.to_string().contains("give the primary"), "{error}");
         assert!(locks.drain(SOON).await);
         assert!(!nodes.exists_anywhere(NAME));
     }

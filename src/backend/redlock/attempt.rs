@@ -8,6 +8,7 @@ use super::cluster::Cluster;
 use super::contention::Contention;
 use super::driver::{Attempt, Failed, Running, Won};
 use super::joins::Joins;
+use super::layout::Keys;
 use super::waitlist::Precedence;
 use crate::backend::Wanted;
 use crate::lease::clock::until;
@@ -15,7 +16,6 @@ use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::lease::{Capabilities, LeaseHandle, Releases};
 use crate::proto::retry::Backoff;
-use crate::proto::scripts::Keys;
 use crate::proto::session::Config;
 use crate::proto::{Diagnosis, Owner, Refusals, Ttl};
 

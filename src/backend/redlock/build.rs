@@ -11,14 +11,18 @@ use redis::{ConnectionAddr, ConnectionInfo};
 use super::attempt::Redlock;
 use super::cluster::{Cluster, Settings};
 use super::dialer::Dialer;
+use super::layout::Layout;
 use super::link::Limits;
 use super::node::{Common, Node};
-use crate::backend::address::redis_url;
 use crate::backend::config::{BackendConfig, Endpoint, Tls};
 #[cfg(feature = "tls")]
 use crate::backend::tls::Reloading;
+use crate::backend::topology::{Access, Group, Target, regroup_urls};
+use crate::lease::Topology;
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::ConfigError;
+use crate::proto::namespace::{Namespace, hash_tag};
+use crate::proto::scripts::NODE_RECORD;
 use crate::proto::session::Mode;
 use crate::proto::tally::MAX_NODES;
 use crate::proto::{NodeId, Quorum};
@@ -30,9 +34,12 @@ impl Redlock {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, ConfigError> {
-        let infos = parse(&config.nodes)?;
+        let targets = parse(&config.nodes)?;
+        let infos: Vec<_> = targets.iter().map(|target| target.first().clone()).collect();
         check_tls(&infos, &config.tls)?;
-        let quorum = quorum(infos.len(), config.allow_weak_quorum)?;
+        let is_one_group = matches!(&targets[..], [only] if only.topology != Topology::Standalone);
+        let quorum = quorum(infos.len(), config.allow_weak_quorum || is_one_group)?;
+        let layout = layout(&targets, &config)?;
         let limits = Limits {
             connect: config.node_timeout.max(Duration::from_millis(200)),
             stall: (config.node_timeout * 2).max(Duration::from_secs(1)),
@@ -40,6 +47,7 @@ impl Redlock {
         };
         let common = Arc::new(Common {
             limits,
+            layout,
             notifications: Arc::default(),
             numbers: Arc::default(),
             clock: Arc::clone(&clock),
@@ -53,17 +61,18 @@ impl Redlock {
         });
         #[cfg(feature = "tls")]
         let tls = tls_connector(&infos, &config.tls)?;
-        let node = |(index, info)| {
-            let dialer = Dialer::new(
-                info,
-                config.connector.clone(),
-                config.credentials.clone(),
-                #[cfg(feature = "tls")]
-                tls.clone(),
-            );
+        let access = Access {
+            credentials: config.credentials.clone(),
+            #[cfg(feature = "tls")]
+            tls,
+            patience: limits.connect * 2,
+        };
+        let node = |(index, target): (usize, Target)| {
+            let group = Group::new(&target, common.layout.namespace.as_str(), access.clone());
+            let dialer = Dialer::new(target, group, config.connector.clone(), access.clone());
             Arc::new(Node::new(NodeId::new(index), dialer, &common))
         };
-        let nodes = infos.into_iter().enumerate().map(node).collect();
+        let nodes = targets.into_iter().enumerate().map(node).collect();
         let settings = Settings {
             quorum,
             mode: config.mode,
@@ -80,31 +89,51 @@ impl Redlock {
     }
 }
 
-fn parse(urls: &[Endpoint]) -> Result<Vec<ConnectionInfo>, ConfigError> {
+fn parse(entries: &[Endpoint]) -> Result<Vec<Target>, ConfigError> {
+    let urls = regroup_urls(entries.iter().map(|Endpoint(entry)| entry.as_str()));
     if urls.len() > MAX_NODES {
         return Err(ConfigError::TooManyNodes { given: urls.len(), max: MAX_NODES });
     }
     let mut seen = HashMap::new();
-    let mut infos = Vec::with_capacity(urls.len());
-    for (index, Endpoint(url)) in urls.iter().enumerate() {
-        let (url, place) = (url.trim(), index + 1);
+    let mut targets = Vec::with_capacity(urls.len());
+    for (index, url) in urls.iter().enumerate() {
+        let place = index + 1;
         if cfg!(not(feature = "tls")) && is_tls(url) {
             return Err(ConfigError::TlsNotCompiled { place });
         }
-        let info = redis_url(url).map_err(|reason| ConfigError::BadNode { place, reason })?;
-        let address = info.addr().to_string();
+        let target = Target::parse(url).map_err(|reason| ConfigError::BadNode { place, reason })?;
+        let address = target.address();
         if let Some(first) = seen.insert(address.clone(), place) {
             return Err(ConfigError::DuplicateNode { address, first, second: place });
         }
-        infos.push(info);
+        targets.push(target);
     }
-    Ok(infos)
+    Ok(targets)
+}
+
+fn layout(targets: &[Target], config: &BackendConfig) -> Result<Arc<Layout>, ConfigError> {
+    if config.connector.is_some() && targets.iter().any(|target| target.topology != Topology::Standalone) {
+        return Err(ConfigError::Unsupported {
+            what: "a connector with Sentinel or Cluster",
+            backend: "redlock",
+        });
+    }
+    let is_clustered = targets.iter().any(|target| target.topology == Topology::Cluster);
+    // Such a prefix lets a redis:// URL work on a cluster, with other keys than a redis+cluster:// URL has.
+    if is_clustered && hash_tag(&config.prefix) == Some(NODE_RECORD) {
+        let reason = "redis+cluster:// does not share locks with redis:// clients that use the prefix {redfence:node}; \
+                      stop those clients, and remove the prefix";
+        return Err(ConfigError::Namespace { reason });
+    }
+    let namespace = Namespace::new(&config.namespace, is_clustered)
+        .map_err(|reason| ConfigError::Namespace { reason })?;
+    Ok(Layout::new(namespace, is_clustered, targets.len()))
 }
 
 /// Schemes that mean TLS to the Redis client.
 fn is_tls(url: &str) -> bool {
-    url.split_once("://")
-        .is_some_and(|(scheme, _)| ["rediss", "valkeys"].iter().any(|tls| scheme.eq_ignore_ascii_case(tls)))
+    let scheme = url.split_once("://").and_then(|(scheme, _)| scheme.split('+').next());
+    scheme.is_some_and(|scheme| ["rediss", "valkeys"].iter().any(|tls| scheme.eq_ignore_ascii_case(tls)))
 }
 
 /// A caller that gives certificates expects encryption: nodes that would be reached without it are
@@ -152,7 +181,7 @@ mod tests {
     #[test]
     #[cfg(not(feature = "tls"))]
     fn a_build_without_tls_names_the_feature_that_is_missing() {
-        let error = parse(&[Endpoint("rediss://u:secret@host:1".to_owned())]).unwrap_err();
+        let error = parse(&[Endpoint("rediss://u:secret@host:1".to_owned())]).err().unwrap();
         assert!(matches!(error, ConfigError::TlsNotCompiled { .. }), "{error}");
         let text = error.to_string();
         assert!(text.contains("\"tls\"") && !text.contains("secret"), "{text}");

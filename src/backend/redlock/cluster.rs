@@ -7,6 +7,7 @@ use futures_util::future::{join, join_all};
 use tokio_util::task::TaskTracker;
 
 use super::driver::Failed;
+use super::layout::Keys;
 use super::node::{Common, Node};
 use super::notifications::{Change, Subscription};
 use super::recovery::Peek;
@@ -20,8 +21,8 @@ use crate::lease::{Inspection, Label};
 use crate::proto::join::{Plan, Signs, Start};
 use crate::proto::message::MAX_NUMBER;
 use crate::proto::mutant::Mutants;
+use crate::proto::namespace::Namespace;
 use crate::proto::recovery::{self, Survey};
-use crate::proto::scripts::Keys;
 use crate::proto::semaphore::{channel_name, parse_permit};
 use crate::proto::session::{AcquireFailure, Mode};
 use crate::proto::{Drift, NodeSet, Owner, Quorum, Request, Ttl};
@@ -75,6 +76,10 @@ impl Cluster {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
+    pub(crate) fn namespace(&self) -> &Namespace {
+        &self.common.layout.namespace
+    }
+
     pub(crate) fn clock(&self) -> &dyn Clock {
         self.clock.as_ref()
     }
@@ -84,9 +89,9 @@ impl Cluster {
     }
 
     pub(super) fn keys(&self, resource: &str) -> Keys {
-        let mut keys = Keys::new(&self.settings.prefix, resource);
+        let mut keys = self.common.layout.keys(&self.settings.prefix, resource);
         if let Some((semaphore, _)) = parse_permit(resource) {
-            keys.channel = Keys::new(&self.settings.prefix, &channel_name(semaphore)).channel;
+            keys.channel = self.common.layout.keys(&self.settings.prefix, &channel_name(semaphore)).channel;
         }
         keys
     }

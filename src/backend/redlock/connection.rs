@@ -15,12 +15,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use redis::aio::ConnectionLike;
-use redis::{Cmd, Parser, Pipeline, PushInfo, PushKind, RedisError, RedisFuture, Value};
+use redis::{Cmd, Parser, Pipeline, PushInfo, PushKind, RedisError, RedisFuture, ServerError, Value};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
 use super::dialer::ByteStream;
+use super::handshake::Sight;
+use crate::backend::topology::Replicas;
 use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
 
@@ -45,7 +47,10 @@ pub(super) struct Connection(Arc<Shared>);
 struct Shared {
     clock: Arc<dyn Clock>,
     queue: Mutex<Queue>,
-    read_only: AtomicBool,
+    superseded: AtomicBool,
+    sight: Sight,
+    /// Only where failovers are expected.
+    replicas: Option<Replicas>,
 }
 
 #[derive(Debug, Default)]
@@ -75,10 +80,11 @@ impl Connection {
         stream: Box<dyn ByteStream>,
         clock: Arc<dyn Clock>,
         stall: Duration,
+        replicas: Option<Replicas>,
         hear: impl Fn(PushInfo) + Send + 'static,
     ) -> (Self, Pump) {
-        let connection =
-            Self(Arc::new(Shared { clock, queue: Mutex::default(), read_only: AtomicBool::new(false) }));
+        let (queue, superseded, sight) = Default::default();
+        let connection = Self(Arc::new(Shared { clock, queue, superseded, sight, replicas }));
         let pump = Pump {
             connection: connection.clone(),
             stream,
@@ -103,9 +109,17 @@ impl Connection {
         self.queue().end.is_some()
     }
 
-    /// Whether the server has refused a write because it is a replica.
-    pub(super) fn is_read_only(&self) -> bool {
-        self.0.read_only.load(Ordering::Relaxed)
+    /// Whether the server is a replica, or another has taken its place.
+    pub(super) fn is_superseded(&self) -> bool {
+        self.0.superseded.load(Ordering::Relaxed) || self.replicas().is_some_and(Replicas::has_failed)
+    }
+
+    pub(super) fn sight(&self) -> &Sight {
+        &self.0.sight
+    }
+
+    pub(super) fn replicas(&self) -> Option<&Replicas> {
+        self.0.replicas.as_ref()
     }
 
     /// Nobody asks here any more.
@@ -176,12 +190,11 @@ impl Connection {
     }
 
     /// An answer goes to whoever waits for it, anything else to `hear`.
-    fn take(&self, value: Value, hear: &(dyn Fn(PushInfo) + Send)) {
-        // Before Redis 7, an error within a script has the code ERR and quotes its cause.
+    fn take(&self, mut value: Value, hear: &(dyn Fn(PushInfo) + Send)) {
         if let Value::ServerError(error) = &value
-            && (error.code() == "READONLY" || error.details().is_some_and(|text| text.contains("-READONLY")))
+            && let Some(transient) = self.note_failover(error)
         {
-            self.0.read_only.store(true, Ordering::Relaxed);
+            value = transient;
         }
         match value {
             Value::Push { kind, data } if !is_reply(&kind) => hear(PushInfo { kind, data }),
@@ -191,6 +204,21 @@ impl Connection {
                 let _ = waiting.and_then(|waiting| waiting.told).map(|told| told.send(value));
             }
         }
+    }
+
+    /// Where failovers are expected, returns a transient error in place of one that would end the retries.
+    fn note_failover(&self, error: &ServerError) -> Option<Value> {
+        let (code, details) = (error.code(), error.details().unwrap_or_default());
+        // Before Redis 7, an error within a script has the code ERR and quotes its cause.
+        let demoted = code == "READONLY" || details.contains("-READONLY");
+        self.0.superseded.fetch_or(demoted, Ordering::Relaxed);
+        let group = self.replicas().filter(|replicas| demoted || replicas.has_group())?;
+        self.0.superseded.fetch_or(group.has_group() && code == "MOVED", Ordering::Relaxed);
+        if !demoted && !matches!(code, "MOVED" | "ASK" | "CLUSTERDOWN") {
+            return None;
+        }
+        let line = format!("-TRYAGAIN a failover or a slot migration is under way ({code})\r\n");
+        redis::parse_redis_value(line.as_bytes()).ok()
     }
 
     fn reason(&self) -> RedisError {
@@ -438,170 +466,4 @@ fn closed() -> RedisError {
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-
-    use redis::ErrorKind;
-
-    use super::*;
-    use crate::lease::clock::SystemClock;
-
-    /// Tokio's clock, which is virtual in a paused runtime.
-    #[derive(Debug)]
-    struct RuntimeClock(tokio::time::Instant);
-
-    impl Clock for RuntimeClock {
-        fn now(&self) -> Timestamp {
-            Timestamp::ORIGIN + self.0.elapsed()
-        }
-
-        fn unix_micros(&self) -> u64 {
-            self.now().as_micros()
-        }
-    }
-
-    /// The other end of a connection, and what was heard on it.
-    fn connected(stall: Duration) -> (Connection, DuplexStream, Arc<Mutex<Vec<PushKind>>>) {
-        let (ours, theirs) = duplex(64);
-        let heard = Arc::<Mutex<Vec<_>>>::default();
-        let hear = {
-            let heard = Arc::clone(&heard);
-            move |push: PushInfo| heard.lock().unwrap().push(push.kind)
-        };
-        #[expect(clippy::disallowed_methods, reason = "virtual time")]
-        let clock = Arc::new(RuntimeClock(tokio::time::Instant::now()));
-        let (connection, pump) = Connection::new(Box::new(ours), clock, stall, hear);
-        tokio::spawn(pump);
-        (connection, theirs, heard)
-    }
-
-    const LONG: Duration = Duration::from_secs(60);
-
-    #[tokio::test]
-    async fn answers_come_in_order_however_they_are_cut_and_whatever_is_said_between() {
-        let (connection, mut node, heard) = connected(LONG);
-        let asked = async {
-            tokio::join!(connection.ask(b"one"), connection.ask_all(b"two,three", 2), connection.ask(b"four"))
-        };
-        let said = ":1\r\n>3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n$3\r\ntwo\r\n-NOPERM no\r\n%1\r\n+a\r\n:4\r\n";
-        let answering = async {
-            let mut read = [0; 16];
-            node.read_exact(&mut read).await.unwrap();
-            assert_eq!(&read, b"onetwo,threefour");
-            for byte in said.bytes() {
-                node.write_all(&[byte]).await.unwrap();
-                tokio::task::yield_now().await;
-            }
-        };
-        let ((one, two, four), ()) = tokio::join!(asked, answering);
-        assert_eq!(one.unwrap(), Value::Int(1));
-        let two = two.unwrap();
-        assert_eq!(two[0], Value::BulkString(b"two".to_vec()));
-        assert_eq!(two[1].clone().extract_error().unwrap_err().code(), Some("NOPERM"));
-        assert_eq!(four.unwrap(), Value::Map(vec![(Value::SimpleString("a".to_owned()), Value::Int(4))]));
-        assert_eq!(*heard.lock().unwrap(), [PushKind::Message]);
-    }
-
-    #[tokio::test]
-    async fn attributes_are_skipped_before_pushes_replies_and_elements() {
-        let (connection, mut node, heard) = connected(LONG);
-        let reply = connection.queue_one(b"one");
-        let said = "@>3\r\n+message\r\n+c\r\n+m\r\n@*2\r\n:1\r\n@:2\r\n".replace('@', "|1\r\n+ttl\r\n:9\r\n");
-        node.write_all(said.as_bytes()).await.unwrap();
-        assert_eq!(reply.await.unwrap(), Value::Array(vec![Value::Int(1), Value::Int(2)]));
-        assert_eq!(*heard.lock().unwrap(), [PushKind::Message]);
-    }
-
-    /// Notes what is written in one piece, and answers nothing.
-    struct Pieces(Arc<Mutex<Vec<Vec<u8>>>>);
-
-    impl AsyncRead for Pieces {
-        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-            Poll::Pending
-        }
-    }
-
-    impl AsyncWrite for Pieces {
-        fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-            self.0.lock().unwrap().push(bytes.to_vec());
-            Poll::Ready(Ok(bytes.len()))
-        }
-
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-
-        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-    }
-
-    #[tokio::test]
-    async fn where_many_are_at_work_the_next_requests_leave_together() {
-        for (waiting, expected) in [(0, vec!["one", "two"]), (MANY, vec!["onetwo"])] {
-            let pieces = Arc::<Mutex<Vec<_>>>::default();
-            let stream = Box::new(Pieces(Arc::clone(&pieces)));
-            let (connection, pump) = Connection::new(stream, Arc::<SystemClock>::default(), LONG, |_| {});
-            tokio::spawn(pump);
-            let _waiting: Vec<_> = (0..waiting).map(|_| connection.queue_one(b"w")).collect();
-            while !connection.queue().unsent.is_empty() {
-                tokio::task::yield_now().await;
-            }
-            pieces.lock().unwrap().clear();
-            // The second is asked by a task that wakes after the one that writes.
-            let asking = connection.clone();
-            tokio::spawn(async move {
-                drop(asking.queue_one(b"one"));
-                tokio::spawn(async move { drop(asking.queue_one(b"two")) });
-            });
-            while pieces.lock().unwrap().concat() != b"onetwo" {
-                tokio::task::yield_now().await;
-            }
-            let expected: Vec<_> = expected.iter().map(|piece| piece.as_bytes().to_vec()).collect();
-            assert_eq!(*pieces.lock().unwrap(), expected, "{waiting} requests without an answer");
-        }
-    }
-
-    #[tokio::test]
-    async fn whoever_waits_is_told_why_nothing_comes() {
-        let (connection, node, heard) = connected(LONG);
-        drop(node);
-        let closed = connection.ask(b"anything").await.unwrap_err();
-        assert!(closed.is_connection_dropped() && connection.has_ended(), "{closed}");
-        assert_eq!(*heard.lock().unwrap(), [PushKind::Disconnection]);
-
-        let (connection, mut node, _) = connected(LONG);
-        node.write_all(b"HTTP/1.1 400 Bad Request\r\n").await.unwrap();
-        let strange = connection.ask(b"anything").await.unwrap_err();
-        assert!(strange.kind() == ErrorKind::Parse && strange.is_unrecoverable_error(), "{strange}");
-
-        let (connection, _node, _) = connected(Duration::from_millis(20));
-        let (first, second) = tokio::join!(connection.ask(b"one"), connection.ask(b"two"));
-        assert!(first.unwrap_err().is_timeout() && second.unwrap_err().is_timeout());
-        assert!(connection.ask(b"three").await.unwrap_err().is_timeout(), "it is over");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_node_that_goes_on_answers_those_who_have_not_waited_for_long() {
-        let (connection, mut node, heard) = connected(Duration::from_millis(300));
-        let late = async {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-            connection.ask(b"late").await
-        };
-        let standing = async {
-            while !connection.has_ended() {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            assert!(connection.ask(b"new").await.unwrap_err().is_timeout(), "nobody else asks here");
-            node.write_all(b":1\r\n:2\r\n").await.unwrap();
-            // The task ends when nobody waits.
-            let mut read = Vec::new();
-            node.read_to_end(&mut read).await.unwrap();
-            assert_eq!(read, b"earlylate");
-        };
-        let (early, late, ()) = tokio::join!(connection.ask(b"early"), late, standing);
-        assert!(early.unwrap_err().is_timeout());
-        assert_eq!(late.unwrap(), Value::Int(2));
-        assert_eq!(*heard.lock().unwrap(), [PushKind::Disconnection], "once");
-    }
-}
+mod tests;

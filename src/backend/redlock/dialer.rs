@@ -11,14 +11,12 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::socket2::{SockRef, TcpKeepalive};
-use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisError};
+use redis::{AsyncConnectionConfig, ConnectionAddr, ProtocolVersion, RedisError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::wire;
-#[cfg(feature = "tls")]
-use crate::backend::tls::Reloading;
-use crate::credentials::CredentialsProvider;
+use crate::backend::topology::{Access, Group, Target};
 use crate::lease::report::NodeError;
 
 /// A byte stream to a node.
@@ -36,63 +34,57 @@ pub type ConnectFuture<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Byte
 
 /// Opens connections to one node.
 pub(crate) struct Dialer {
-    info: ConnectionInfo,
+    pub(super) target: Target,
+    pub(super) group: Option<Arc<Group>>,
     connector: Option<Arc<dyn Connector>>,
-    credentials: Option<Arc<dyn CredentialsProvider>>,
-    #[cfg(feature = "tls")]
-    tls: Option<Arc<Reloading<tokio_rustls::TlsConnector>>>,
+    access: Access,
 }
 
 impl Dialer {
     pub(super) fn new(
-        info: ConnectionInfo,
+        target: Target,
+        group: Option<Arc<Group>>,
         connector: Option<Arc<dyn Connector>>,
-        credentials: Option<Arc<dyn CredentialsProvider>>,
-        #[cfg(feature = "tls")] tls: Option<Arc<Reloading<tokio_rustls::TlsConnector>>>,
+        access: Access,
     ) -> Self {
-        // RESP3: releases are heard on the same connection.
-        let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
-        Self {
-            info: info.set_redis_settings(settings),
-            connector,
-            credentials,
-            #[cfg(feature = "tls")]
-            tls,
-        }
-    }
-
-    /// Without credentials.
-    pub(super) fn address(&self) -> String {
-        self.info.addr().to_string()
+        Self { target, group, connector, access }
     }
 
     fn encrypts(&self) -> bool {
-        matches!(self.info.addr(), ConnectionAddr::TcpTls { .. })
+        matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. })
+    }
+
+    /// The server that is the node now.
+    pub(super) async fn locate(&self) -> Result<ConnectionAddr, NodeError> {
+        match &self.group {
+            Some(group) => group.locate().await,
+            None => Ok(self.target.first().addr().clone()),
+        }
     }
 
     /// Opens a stream, and logs in there.
-    pub(super) async fn dial(&self) -> Result<Box<dyn ByteStream>, NodeError> {
+    pub(super) async fn dial(&self, server: &ConnectionAddr) -> Result<Box<dyn ByteStream>, NodeError> {
         let stream = match &self.connector {
-            Some(connector) => connector.connect(&self.address()).await,
-            None => self.open().await,
+            Some(connector) => connector.connect(&server.to_string()).await,
+            None => self.open(server).await,
         };
         let explain = |error| tls_error(&error).unwrap_or_else(|| wire::explain(&error.into(), false));
-        self.log_in(stream.map_err(explain)?).await
+        self.log_in(server, stream.map_err(explain)?).await
     }
 
     /// What else a connection timeout can mean.
     pub(super) fn timeout_hint(&self) -> String {
         // A server without TLS waits for the end of what it takes for a command.
         let tls = self.encrypts().then_some("; if it speaks no TLS, write redis:// and not rediss://");
-        let provider = self.credentials.as_ref().map(|_| " (including the time to get credentials)");
+        let provider = self.access.credentials.as_ref().map(|_| " (including the time to get credentials)");
         provider.into_iter().chain(tls).collect()
     }
 
-    async fn open(&self) -> io::Result<Box<dyn ByteStream>> {
-        match self.info.addr() {
+    async fn open(&self, server: &ConnectionAddr) -> io::Result<Box<dyn ByteStream>> {
+        match server {
             ConnectionAddr::Tcp(host, port) => Ok(Box::new(connect(host, *port).await?)),
             #[cfg(feature = "tls")]
-            ConnectionAddr::TcpTls { host, port, .. } if let Some(tls) = &self.tls => {
+            ConnectionAddr::TcpTls { host, port, .. } if let Some(tls) = &self.access.tls => {
                 let name = rustls::pki_types::ServerName::try_from(host.clone()).map_err(io::Error::other)?;
                 let stream = connect(host, *port).await?;
                 Ok(Box::new(tls.current().await.connect(name, stream).await?))
@@ -104,11 +96,16 @@ impl Dialer {
     }
 
     /// The client library knows how: by version, user and database. Then it gives the stream back.
-    async fn log_in(&self, stream: Box<dyn ByteStream>) -> Result<Box<dyn ByteStream>, NodeError> {
-        let mut settings = self.info.redis_settings().clone();
-        if let Some(provider) = &self.credentials {
+    async fn log_in(
+        &self,
+        server: &ConnectionAddr,
+        stream: Box<dyn ByteStream>,
+    ) -> Result<Box<dyn ByteStream>, NodeError> {
+        // RESP3: releases are heard on the same connection.
+        let mut settings = self.target.first().redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
+        if let Some(provider) = &self.access.credentials {
             let failed = |error| NodeError::Unreachable(format!("cannot get credentials: {error}"));
-            settings = provider.credentials(&self.address()).await.map_err(failed)?.apply(settings);
+            settings = provider.credentials(&server.to_string()).await.map_err(failed)?.apply(settings);
         }
         let mut lent = Lent { stream: Arc::new(Mutex::new(stream)), tls_error: Arc::default() };
         // Whoever dials bounds the time.

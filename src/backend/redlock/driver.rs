@@ -23,6 +23,7 @@ use tokio::task::JoinHandle;
 
 use super::joins::Joins;
 use super::labels;
+use super::layout::Keys;
 use super::node::{Asking, Node};
 use super::notifications::ReleaseNotice;
 use super::waitlist::Precedence;
@@ -34,7 +35,6 @@ use crate::lease::report::{NodeAnswer, NodeReport, Report};
 use crate::lease::{Attended, Command, Label, Lease, LeaseHandle, Leaving, ReleaseReport};
 use crate::proto::join::Signs;
 use crate::proto::recovery::{Effect, Holder};
-use crate::proto::scripts::Keys;
 use crate::proto::session::{AcquireFailure, Config, Event, ExtendFailure, Input, LostReason, Output, Round};
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Reply, Request, Session, Timestamp, Ttl};
 use crate::spans::{self, Work};

@@ -8,11 +8,10 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::Pipeline;
 
+use super::layout::{Keys, Layout};
 use super::node::Node;
 use crate::lease::{Inspection, Label, Waiter};
 use crate::proto::Owner;
-use crate::proto::scripts::{Keys, RESERVED};
-use crate::proto::waitlist::scripts::SHOW;
 
 /// How much of a wait list is shown.
 const MAX_WAITERS: usize = 1_000;
@@ -24,25 +23,25 @@ const REMEMBERED: Duration = Duration::from_secs(7 * 24 * 3600);
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Below the owner value, so that no holder writes over the label of another.
-pub(super) fn of_owner(owner: &str) -> String {
-    format!("{RESERVED}label:{owner}")
+pub(super) fn of_owner(layout: &Layout, owner: &str) -> String {
+    layout.own(format_args!("label:{owner}"))
 }
 
 fn of_break(keys: &Keys) -> String {
-    format!("{RESERVED}broken:{}", keys.lock)
+    keys.layout.own(format_args!("broken:{}", keys.lock))
 }
 
 /// Writes down who holds a lock, for as long as its keys live.
 pub(super) async fn sign(nodes: &[Arc<Node>], owner: Owner, label: &Label, validity: Duration) {
     // The keys live a little longer than the holder may rely on.
     let life = validity + validity / 50 + Duration::from_millis(100);
-    tell(nodes, &set(&of_owner(&owner.to_string()), label, life)).await;
+    tell(nodes, &set(&of_owner(&nodes[0].common.layout, &owner.to_string()), label, life)).await;
 }
 
 /// A holder whose lock was extended by somebody else still has its name there.
 pub(super) async fn prolong(nodes: &[Arc<Node>], owner: Owner, ttl: Duration) {
     let mut longer = redis::pipe();
-    longer.cmd("PEXPIRE").arg(of_owner(&owner.to_string())).arg(millis(ttl));
+    longer.cmd("PEXPIRE").arg(of_owner(&nodes[0].common.layout, &owner.to_string())).arg(millis(ttl));
     tell(nodes, &longer).await;
 }
 
@@ -55,7 +54,7 @@ pub(super) async fn broken(nodes: &[Arc<Node>], keys: &Keys, reason: &Label) {
 pub(super) async fn read(node: &Node, keys: &Keys, seen: &mut Inspection) {
     let mut question = redis::pipe();
     let holder = seen.holder.as_deref().unwrap_or_default();
-    question.cmd("GET").arg(of_owner(holder)).cmd("GET").arg(of_break(keys));
+    question.cmd("GET").arg(of_owner(&keys.layout, holder)).cmd("GET").arg(of_break(keys));
     match node.query::<(Option<String>, Option<String>)>(&question).await {
         Ok((label, broken)) => {
             seen.label = label.as_deref().and_then(Label::read);
@@ -68,7 +67,7 @@ pub(super) async fn read(node: &Node, keys: &Keys, seen: &mut Inspection) {
 /// The waiters that this node lists, in order.
 pub(super) async fn waiters(node: &Node, keys: &Keys) -> Vec<Waiter> {
     let mut question = redis::pipe();
-    question.cmd("EVAL").arg(SHOW).arg(1).arg(&keys.lock).arg(MAX_WAITERS);
+    question.cmd("EVAL").arg(&*keys.layout.show.text).arg(1).arg(&keys.lock).arg(MAX_WAITERS);
     let (listed,): (Vec<(String, u64)>,) = node.query(&question).await.unwrap_or_else(|error| {
         tracing::debug!(node = %node.address, %error, "no wait list");
         Default::default()

@@ -13,6 +13,8 @@ use super::connection::Connection;
 use super::dialer::Dialer;
 use super::node::Common;
 use super::wire;
+use crate::backend::topology::{Replicas, Target};
+use crate::lease::Server;
 use crate::lease::report::NodeError;
 use crate::proto::retry::Backoff;
 use crate::proto::{NodeId, Timestamp};
@@ -25,6 +27,9 @@ const AFTER_REJECTION: Duration = Duration::from_millis(100);
 
 /// The minimum age at which a connection to a replica is replaced. It limits the rate of reconnects.
 const REPLICA_RECONNECT: Duration = Duration::from_secs(1);
+
+/// The same where failovers are expected.
+const FAILOVER_RECONNECT: Duration = Duration::from_millis(100);
 
 /// Bounds on waiting for one node.
 #[derive(Clone, Copy, Debug)]
@@ -106,6 +111,14 @@ impl Link {
         }
     }
 
+    /// The server at the other end of this connection.
+    pub(super) fn server(&self, connection: &Connection) -> Server {
+        let Target { topology, wait, .. } = self.dialer.target;
+        let address =
+            connection.replicas().map_or(self.address.clone(), |replicas| replicas.primary().to_string());
+        Server { topology, address, wait, incarnation: connection.sight().incarnation() }
+    }
+
     /// Notes that a step of setting up the connection has completed.
     pub(super) fn advance(&self) {
         self.advanced.store(self.common.clock.now().as_micros(), Ordering::Relaxed);
@@ -153,10 +166,11 @@ impl Link {
         drop(state.open.take_if(|open| open.0.has_ended()));
         // After a failover, the address may lead to the new primary.
         let demoted = |Open(connection, since): &mut Open| {
-            connection.is_read_only() && self.common.clock.now().since(*since) >= REPLICA_RECONNECT
+            let age = if connection.replicas().is_some() { FAILOVER_RECONNECT } else { REPLICA_RECONNECT };
+            connection.is_superseded() && self.common.clock.now().since(*since) >= age
         };
         if state.open.take_if(demoted).is_some() {
-            tracing::info!(node = %self.address, "reconnecting, because the server is a read-only replica");
+            tracing::info!(node = %self.address, "reconnecting, because the server is a read-only replica or was replaced");
             self.common.notifications.deaf(self.id);
         }
         if let Some(open) = &state.open {
@@ -209,7 +223,11 @@ impl Link {
 
     async fn connect(&self) -> Result<Open, NodeError> {
         let limit = self.common.limits.connect;
-        let stream = match tokio::time::timeout(limit, self.dialer.dial()).await {
+        let server = self.dialer.locate().await?;
+        if self.dialer.group.is_some() {
+            self.advance();
+        }
+        let stream = match tokio::time::timeout(limit, self.dialer.dial(&server)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(error),
             Err(_) => {
@@ -220,10 +238,13 @@ impl Link {
         let (id, common) = (self.id, Arc::clone(&self.common));
         let hear = move |push: PushInfo| match push.kind {
             PushKind::Disconnection => common.notifications.deaf(id),
-            _ => common.notifications.notify(id, &push, &common.numbers),
+            _ => common.notifications.notify(id, &push, &common.layout, &common.numbers),
         };
         let (clock, stall) = (Arc::clone(&self.common.clock), self.common.limits.stall);
-        let (connection, pump) = Connection::new(stream, clock, stall, hear);
+        let Dialer { target, group, .. } = &self.dialer;
+        let replicas =
+            Replicas::new(target, group.clone(), server, self.common.limits.suspicion, Arc::clone(&clock));
+        let (connection, pump) = Connection::new(stream, clock, stall, replicas, hear);
         tokio::spawn(pump);
         Ok(Open(connection, self.common.clock.now()))
     }

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::labels;
+use super::layout::Keys;
 use super::node::Node;
 use super::restoration::{BROKEN, record_end};
 use crate::lease::report::NodeError;
 use crate::lease::{Inspection, Label};
 use crate::proto::Owner;
-use crate::proto::scripts::{Keys, RESERVED, Script};
 
 /// Keys looked at in one step: half a millisecond of a node, or less.
 const STEP: usize = 250;
@@ -26,7 +26,11 @@ type Lock = (Vec<u8>, Vec<u8>, i64);
 pub(super) async fn locks(node: &Node, prefix: &str) -> Result<Vec<(String, Inspection)>, NodeError> {
     // A key may be told twice.
     let (mut found, mut cursor) = (Found::new(), 0_u64);
-    let pattern = format!("{}*", escaped(prefix));
+    let (layout, pattern) = (&node.common.layout, node.common.layout.pattern(prefix));
+    if layout.is_clustered {
+        // SCAN names no key, so a server that is losing or has lost the slot would answer it.
+        node.query::<redis::Value>(redis::pipe().cmd("PTTL").arg(layout.no_resource().lock)).await?;
+    }
     loop {
         let mut scan = redis::pipe();
         scan.cmd("SCAN")
@@ -47,7 +51,8 @@ pub(super) async fn locks(node: &Node, prefix: &str) -> Result<Vec<(String, Insp
 }
 
 async fn look(node: &Node, prefix: &str, mut keys: Vec<Vec<u8>>, found: &mut Found) -> Result<(), NodeError> {
-    keys.retain(|key| !key.starts_with(RESERVED.as_bytes()));
+    let layout = &node.common.layout;
+    keys.retain(|key| layout.is_lock(key));
     if keys.is_empty() {
         return Ok(());
     }
@@ -59,7 +64,7 @@ async fn look(node: &Node, prefix: &str, mut keys: Vec<Vec<u8>>, found: &mut Fou
     for (key, owner, left) in locks {
         let (Ok(key), Ok(owner)) = (String::from_utf8(key), String::from_utf8(owner)) else { continue };
         if owner.parse::<Owner>().is_ok() {
-            question.cmd("GET").arg(labels::of_owner(&owner));
+            question.cmd("GET").arg(labels::of_owner(layout, &owner));
             held.push((key, owner, left));
         }
     }
@@ -70,27 +75,21 @@ async fn look(node: &Node, prefix: &str, mut keys: Vec<Vec<u8>>, found: &mut Fou
     for ((key, owner, left), text) in held.into_iter().zip(texts) {
         let remaining = u64::try_from(left).ok().map(Duration::from_millis);
         let label = text.as_deref().and_then(Label::read);
-        let resource = key.strip_prefix(prefix).unwrap_or(&key).to_owned();
+        let name = layout.namespace.lock_name(&key).unwrap_or(&key);
+        let resource = name.strip_prefix(prefix).unwrap_or(name).to_owned();
         found.insert(resource, Inspection { holder: Some(owner), remaining, label, ..Inspection::free() });
     }
     Ok(())
 }
 
-/// So that a prefix stands for itself alone.
-fn escaped(prefix: &str) -> String {
-    prefix
-        .chars()
-        .flat_map(|char| "*?[]\\".contains(char).then_some('\\').into_iter().chain([char]))
-        .collect()
-}
-
 /// Removes the lock key if one of these holds it, whichever client set it, and wakes those who wait.
 pub(super) async fn evict(node: &Node, keys: &Keys, owners: &[String]) {
     for owner in owners {
-        let mut release = owner.parse().map_or_else(|_| redis::pipe(), |owner| record_end(owner, BROKEN));
+        let mut release =
+            owner.parse().map_or_else(|_| redis::pipe(), |owner| record_end(&keys.layout, owner, BROKEN));
         release
             .cmd("EVAL")
-            .arg(Script::Release.with_wait_list())
+            .arg(&*keys.layout.release().text)
             .arg(1)
             .arg(&keys.lock)
             .arg(owner)
@@ -98,14 +97,5 @@ pub(super) async fn evict(node: &Node, keys: &Keys, owners: &[String]) {
         if let Err(error) = node.query::<redis::Value>(&release).await {
             tracing::warn!(node = %node.address, %error, "the lock was not broken here");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_prefix_is_no_pattern() {
-        assert_eq!(super::escaped("a*b[c]?\\"), "a\\*b\\[c\\]\\?\\\\");
-        assert_eq!(super::escaped("jobs:"), "jobs:");
     }
 }

@@ -1,5 +1,6 @@
 //! A Lua script that is called by its digest.
 
+use std::borrow::Cow;
 use std::sync::OnceLock;
 
 use redis::{ErrorKind, RedisError, ServerErrorKind, ToRedisArgs, Value};
@@ -8,17 +9,21 @@ use super::connection::Connection;
 
 #[derive(Debug)]
 pub(super) struct Loadable {
-    pub(super) text: &'static str,
+    pub(super) text: Cow<'static, str>,
     digest: OnceLock<String>,
 }
 
 impl Loadable {
-    pub(super) const fn new(text: &'static str) -> Self {
+    pub(super) const fn new(text: Cow<'static, str>) -> Self {
         Self { text, digest: OnceLock::new() }
     }
 
+    pub(super) const fn fixed(text: &'static str) -> Self {
+        Self::new(Cow::Borrowed(text))
+    }
+
     pub(super) fn digest(&self) -> &str {
-        self.digest.get_or_init(|| redis::Script::new(self.text).get_hash().to_owned())
+        self.digest.get_or_init(|| redis::Script::new(&self.text).get_hash().to_owned())
     }
 
     /// Calls it with one key, and sends its text if the node does not know it.
@@ -28,11 +33,12 @@ impl Loadable {
         key: &str,
         arguments: impl ToRedisArgs,
     ) -> Result<Value, RedisError> {
-        let command =
-            |name, script| redis::cmd(name).arg(script).arg(1).arg(key).arg(&arguments).get_packed_command();
+        let command = |name, script: &str| {
+            redis::cmd(name).arg(script).arg(1).arg(key).arg(&arguments).get_packed_command()
+        };
         match connection.ask(&command("EVALSHA", self.digest())).await?.extract_error() {
             Err(error) if is_unknown_script(&error) => {
-                connection.ask(&command("EVAL", self.text)).await?.extract_error()
+                connection.ask(&command("EVAL", &self.text)).await?.extract_error()
             }
             answer => answer,
         }

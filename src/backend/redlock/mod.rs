@@ -7,7 +7,8 @@
 //! attempts. `labels` and `listing` are for people who look at locks; `skew` measures the clocks of
 //! the nodes. `rejoin` runs the recovery machine for `joins`, with the node commands in `recovery`.
 //! `try_once` retries split votes. `portable` continues leases by their owner value. `waitlist` queues a
-//! waiter on the nodes, with `mailboxes` and `contention`. `permits` reads a semaphore.
+//! waiter on the nodes, with `mailboxes` and `contention`. `permits` reads a semaphore. `layout` names
+//! the keys and scripts of a namespace, and `handshake` detects restarts.
 
 mod attempt;
 mod build;
@@ -17,8 +18,10 @@ mod contention;
 mod dialer;
 mod driver;
 mod extensions;
+mod handshake;
 mod joins;
 mod labels;
+mod layout;
 mod link;
 mod listing;
 mod loadable;
@@ -43,3 +46,4 @@ pub(crate) use notifications::Subscription;
 pub use rejoin::JoinStep;
 pub(crate) use rejoin::Wish;
 pub(crate) use waitlist::{Precedence, Queued, Turn};
+pub(super) use wire::explain;

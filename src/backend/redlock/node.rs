@@ -16,16 +16,16 @@ use tracing::{Instrument, Span};
 use super::connection::Connection;
 use super::dialer::Dialer;
 use super::extensions::Extensions;
-use super::labels;
+use super::layout::{Keys, Layout};
 use super::link::{Failure, Limits, Link};
 use super::notifications::{Change, Notifications};
 use super::numbers::Numbers;
 use super::recovery::Peek;
 use super::wire::{self, Answer, Greeting, Question};
+use super::{handshake, labels};
 use crate::lease::Inspection;
 use crate::lease::clock::Clock;
 use crate::lease::report::{NodeAnswer, NodeError};
-use crate::proto::scripts::Keys;
 use crate::proto::{NodeId, Reply, Stand, Timestamp, Ttl};
 use crate::spans;
 
@@ -47,6 +47,7 @@ const MAX_PROBES: usize = 4;
 #[derive(Debug)]
 pub(crate) struct Common {
     pub(crate) limits: Limits,
+    pub(crate) layout: Arc<Layout>,
     pub(crate) notifications: Arc<Notifications>,
     pub(crate) numbers: Arc<Numbers>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -125,6 +126,8 @@ struct Greetings {
     objects: AtomicBool,
     /// The log has told that restarts of the node cannot be seen.
     unseen: AtomicBool,
+    /// Its scripts could not see its incarnation.
+    blind: AtomicBool,
 }
 
 /// Requests under way, and when the node was heard last.
@@ -172,6 +175,26 @@ impl Traffic {
     }
 }
 
+/// A grant or an extension counts once it survives a failover, or is known to precede any (`R19`).
+async fn replicated(connection: &Connection, question: &Question, answer: Answer) -> Answer {
+    let Some(replicas) = connection.replicas() else { return answer };
+    if !matches!(answer.reply, Reply::Mine(_) | Reply::Extended) && question.others().is_empty() {
+        // A waiter must not stay with a replaced primary either.
+        if matches!(answer.reply, Reply::Taken { .. }) {
+            let _ = replicas.follow(&mut connection.clone()).await;
+        }
+        return answer;
+    }
+    match replicas.acknowledge(&mut connection.clone()).await {
+        Ok(()) => answer,
+        Err(error) => {
+            question.void_others();
+            // The key is there, and has to be released.
+            Answer { reply: Reply::Unknown, ..Answer::failed(error) }
+        }
+    }
+}
+
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Node({}, {})", self.id, self.address)
@@ -180,7 +203,7 @@ impl fmt::Debug for Node {
 
 impl Node {
     pub(crate) fn new(id: NodeId, dialer: Dialer, common: &Arc<Common>) -> Self {
-        let address = dialer.address();
+        let address = dialer.target.address();
         Self {
             id,
             address: address.clone(),
@@ -315,11 +338,14 @@ impl Node {
                 return Ok(Answer::failed(NodeError::Unreachable("the connection has changed".into())));
             }
             question.queue(self.id, generation);
-            let answer = question.ask(self.id, &mut connection, again).await?;
+            let mut answer = question.ask(self.id, &mut connection, again).await?;
             if let (Reply::Mine(stand), Some(ttl)) = (answer.reply, question.ttl())
                 && (stand.epoch != self.greetings.epoch.load(Ordering::Acquire) || !self.has_recorded(ttl))
             {
-                return Box::pin(self.confirm_grant(&mut connection, answer, stand, ttl)).await;
+                answer = Box::pin(self.confirm_grant(&mut connection, answer, stand, ttl)).await?;
+            }
+            if connection.replicas().is_some() {
+                return Ok(Box::pin(replicated(&connection, question, answer)).await);
             }
             Ok(answer)
         };
@@ -365,7 +391,14 @@ impl Node {
         let (greeting, peek) = self.peek().await?;
         self.link.advance();
         let looking = |mut connection: Connection, _| async move {
-            wire::inspect(&mut connection, keys, greeting).await
+            let seen = wire::inspect(&mut connection, keys, greeting).await?;
+            let current = match connection.replicas() {
+                Some(replicas) => replicas.follow(&mut connection.clone()).await,
+                None => Ok(()),
+            };
+            Ok(current
+                .and(seen)
+                .map(|seen| Inspection { server: Some(self.link.server(&connection)), ..seen }))
         };
         let mut seen = self.link.with_connection(looking).await?;
         if let Ok(seen) = &mut seen {
@@ -396,6 +429,10 @@ impl Node {
         }
         let greetings = &self.greetings;
         let is_new = greetings.generation.swap(generation, Ordering::AcqRel) != generation;
+        // Requests may queue behind a handshake only if it is a single script.
+        if is_new && greetings.blind.load(Ordering::Relaxed) {
+            greetings.done.store(false, Ordering::Release);
+        }
         let done = !is_new && greetings.done.load(Ordering::Acquire);
         let at = Timestamp::from_micros(greetings.at.load(Ordering::Relaxed));
         let old = now.since(at) >= GREET_AGAIN;
@@ -414,9 +451,9 @@ impl Node {
             self.link.advance();
         } else if old {
             // Queued before the question, on the same connection.
-            let mut connection = connection.clone();
+            let (mut connection, layout) = (connection.clone(), Arc::clone(&self.common.layout));
             greetings.at.store(now.as_micros(), Ordering::Relaxed);
-            tokio::spawn(async move { wire::greet(&mut connection, Ttl::MIN).await });
+            tokio::spawn(async move { handshake::greet(&mut connection, &layout, Ttl::MIN).await });
             tokio::task::yield_now().await;
         }
         let objection = if question.is_for_a_lock() { self.objection() } else { None };
@@ -436,13 +473,14 @@ impl Node {
         connection: &mut Connection,
         longest: Ttl,
     ) -> Result<Result<Greeting, NodeError>, RedisError> {
-        let greeting = wire::greet(connection, longest).await?;
+        let greeting = handshake::greet(connection, &self.common.layout, longest).await?;
         if let Ok(greeting @ Greeting { record, .. }) = &greeting {
             self.observe(greeting);
             let greetings = &self.greetings;
             greetings.at.store(self.common.clock.now().as_micros(), Ordering::Relaxed);
             greetings.longest.store(record.terms.map_or(0, |terms| terms.longest), Ordering::Release);
             greetings.epoch.store(record.epoch.unwrap_or(0), Ordering::Release);
+            greetings.blind.store(connection.sight().is_blind(), Ordering::Relaxed);
             greetings.done.store(true, Ordering::Release);
         }
         Ok(greeting)
@@ -454,9 +492,13 @@ impl Node {
         let greetings = &self.greetings;
         let theirs = record.terms.map_or(ours, |terms| usize::from(terms.nodes));
         if life.is_none() && !greetings.unseen.swap(true, Ordering::Relaxed) {
+            let bound = match self.common.layout.is_bounded_by_clock() {
+                true => "; its tokens are kept above its clock, if scripts may call TIME",
+                false => "",
+            };
             tracing::warn!(
                 node = %self.address,
-                "restarts of this node cannot be seen: INFO is denied, so it votes whatever it has lost"
+                "restarts of this node cannot be seen: INFO is denied, so it votes whatever it has lost{bound}"
             );
         }
         let elsewhere =

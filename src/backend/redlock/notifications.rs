@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use redis::{PushInfo, PushKind, Value};
 use tokio::sync::Notify;
 
+use super::layout::Layout;
 use super::mailboxes::Mailboxes;
 use super::numbers::Numbers;
 use crate::proto::scripts::Slot;
@@ -125,20 +126,21 @@ impl Notifications {
     }
 
     /// Takes a message from a node's connection.
-    pub(super) fn notify(&self, node: NodeId, push: &PushInfo, numbers: &Numbers) {
+    pub(super) fn notify(&self, node: NodeId, push: &PushInfo, layout: &Layout, numbers: &Numbers) {
         let text = |value: &Value| match value {
             Value::BulkString(bytes) => String::from_utf8(bytes.clone()).ok(),
             _ => None,
         };
         let (PushKind::Message, [channel, told]) = (&push.kind, push.data.as_slice()) else { return };
         let Some(channel) = text(channel) else { return };
-        if channel.starts_with(CHANNEL_PREFIX) {
+        let Some(name) = channel.strip_prefix(layout.namespace.as_str()) else { return };
+        if name.starts_with(CHANNEL_PREFIX) {
             text(told).and_then(|message| self.mailboxes.deliver(node, &message, numbers));
             return;
         }
         // Other clients say something else, or nothing.
         let told = text(told).and_then(|told| ReleaseNotice::read(&told));
-        if let (Some(slot), Some(told)) = (Slot::of_channel(&channel), told) {
+        if let (Some(slot), Some(told)) = (Slot::of_channel(name), told) {
             numbers.learn_from_rival(slot, told.best);
         }
         let by_channel = self.by_channel.lock().unwrap_or_else(PoisonError::into_inner);

@@ -11,9 +11,9 @@ use crate::proto::waitlist::scripts::TURN_PREFIX;
 
 impl Cluster {
     pub(crate) async fn survey_permits(&self, semaphore: &str, size: Size) -> Survey {
-        let prefixed = format!("{}{semaphore}", self.settings.prefix);
+        let prefixed = self.namespace().lock(format!("{}{semaphore}", self.settings.prefix));
         let queue = queue_name(&prefixed);
-        let turn = format!("{TURN_PREFIX}{queue}");
+        let turn = self.namespace().own(&format!("{TURN_PREFIX}{queue}"));
         let mut commands = Vec::new();
         for key in (0..size.get()).map(|index| permit_name(&prefixed, index)).chain([queue, turn]) {
             redis::cmd("GET").arg(key).write_packed_command(&mut commands);

@@ -10,6 +10,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use super::attempt::Redlock;
 use super::cluster::Cluster;
 use super::labels;
+use super::layout::Keys;
 use super::node::Node;
 use super::notifications::ReleaseNotice;
 use super::restoration::{RELEASED, record_end, tombstone};
@@ -18,7 +19,6 @@ use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::renewal::{Renewal, Sighting, Standing};
 use crate::proto::retry::Backoff;
-use crate::proto::scripts::Keys;
 use crate::proto::session::Mode;
 use crate::proto::{NodeId, NodeSet, Owner, Request, Ttl, Verdict};
 
@@ -118,7 +118,7 @@ impl Cluster {
         let (quorum, mut report) = (self.settings.quorum, self.silence());
         let mut answers = self.fan_out(quorum.all(), |node| {
             let asking = Arc::clone(&node).ask(Arc::clone(&question), None);
-            let note = record_end(owner, RELEASED);
+            let note = record_end(&self.common.layout, owner, RELEASED);
             // The tombstone is queued first, on the same connection.
             async move { join(node.query::<redis::Value>(&note), asking).await.1.answer }
         });
@@ -158,7 +158,7 @@ impl Cluster {
         let missing = report.iter().filter(|node| node.answer == NodeAnswer::NotMine).map(|node| node.node);
         let mut answers = self.fan_out(missing.collect(), |node| async move {
             let mut question = redis::pipe();
-            question.cmd("GET").arg(tombstone(owner));
+            question.cmd("GET").arg(tombstone(&node.common.layout, owner));
             node.query::<(Option<String>,)>(&question).await
         });
         while let Some((_, answer)) = answers.next().await {

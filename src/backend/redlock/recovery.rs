@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use redis::{Cmd, FromRedisValue, RedisError};
+use redis::{Cmd, FromRedisValue, RedisError, ToRedisArgs};
 
 use super::connection::Connection;
+use super::handshake;
 use super::node::Node;
 use super::wire::{self, Greeting};
 use crate::lease::report::NodeError;
 use crate::proto::recovery::{Key, Probe, Response, Stamp};
-use crate::proto::scripts::{AMEND, Keys, NODE_RECORD, RECOVERY, RESERVED, STOPWATCH};
+use crate::proto::scripts::{AMEND, RECOVERY};
 use crate::proto::{Owner, Ttl};
 
 /// Keys per request: a few milliseconds of a node's time.
@@ -41,13 +42,9 @@ impl Node {
         turn: Option<u64>,
         longest: u64,
     ) -> Result<Probe, NodeError> {
-        let mut command = script::<&str>(&[], "probe");
-        command.arg(fresh).arg(turn.unwrap_or(0)).arg(longest);
         let probing = |mut connection: Connection, _| async move {
-            let second = connection.clone();
-            let (greeting, stamp) =
-                join(self.greet(&mut connection, Ttl::MIN), stamp(second, &command)).await;
-            both(greeting?, stamp)
+            let (second, step) = (connection.clone(), ("probe", fresh, turn.unwrap_or(0), longest));
+            self.stamp_after(self.greet(&mut connection, Ttl::MIN), second, step).await
         };
         let (greeting, raw) = self.link.with_connection(probing).await??;
         if let Some((id, 0.., .., cause)) = &raw
@@ -71,11 +68,9 @@ impl Node {
 
     /// What a probe would return, without writing anything.
     pub(super) async fn peek(&self) -> Result<(Greeting, Peek), NodeError> {
-        let command = script::<&str>(&[], "peek");
         let peeking = |mut connection: Connection, _| async move {
             let second = connection.clone();
-            let (greeting, stamp) = join(wire::peek(&mut connection), stamp(second, &command)).await;
-            both(greeting?, stamp)
+            self.stamp_after(handshake::peek(&mut connection, &self.common.layout), second, "peek").await
         };
         let (greeting, raw) = self.link.with_connection(peeking).await??;
         self.observe(&greeting);
@@ -86,13 +81,16 @@ impl Node {
 
     /// Lets status commands show that this node's wait is not capped.
     pub(super) async fn uncap(&self) -> Result<(), NodeError> {
-        self.call(&script::<&str>(&[], "uncap")).await
+        self.step::<&str, _>(&[], "uncap").await
     }
 
     /// Fails if the server refuses writes, as when its memory or disk is full. Changes nothing, because
     /// the key never exists. A user who may only read can still check readiness.
     pub(super) async fn check_writable(&self) -> Result<(), NodeError> {
-        match self.call::<()>(redis::cmd("SET").arg(Keys::of_no_resource().lock).arg("").arg("XX")).await {
+        match self
+            .call::<()>(redis::cmd("SET").arg(self.common.layout.no_resource().lock).arg("").arg("XX"))
+            .await
+        {
             // The embedded node has no XX.
             Err(NodeError::Other(text)) if text.contains("syntax error") => Ok(()),
             Err(error) if !error.is_permanent() => Err(error),
@@ -105,9 +103,12 @@ impl Node {
         for _ in 0..if optional { OPTIONAL_PAGES } else { usize::MAX } {
             let mut scan = redis::cmd("SCAN");
             scan.arg(cursor).arg("COUNT").arg(PAGE).arg("TYPE").arg("string");
+            if !self.common.layout.namespace.as_str().is_empty() {
+                scan.arg("MATCH").arg(self.common.layout.pattern(""));
+            }
             let mut names: Vec<Vec<u8>>;
             (cursor, names) = self.call(&scan).await?;
-            names.retain(|name| !name.starts_with(RESERVED.as_bytes()));
+            names.retain(|name| self.common.layout.is_lock(name));
             // The last page is read even if it is empty: that checks the stamp.
             if names.is_empty() && cursor != 0 {
                 continue;
@@ -145,7 +146,7 @@ impl Node {
         stamp: u64,
         names: &[N],
     ) -> Result<Option<Vec<Key>>, NodeError> {
-        let found: Option<Vec<RawKey>> = self.call(script(names, "read").arg(stamp)).await?;
+        let found: Option<Vec<RawKey>> = self.step(names, ("read", stamp)).await?;
         let key = |(name, owner, left): RawKey| {
             Some(Key { name: String::from_utf8(name).ok()?, owner: owner.parse().ok()?, left })
         };
@@ -156,12 +157,11 @@ impl Node {
         let mut response = Response::Written;
         for page in keys.chunks(PAGE) {
             let names: Vec<_> = page.iter().map(|key| &key.name).collect();
-            let mut command = script(&names, "write");
-            command.arg(stamp).arg(Owner::CONFLICT.to_string());
-            for key in page {
-                command.arg(key.owner.to_string()).arg(key.left);
-            }
-            match self.call::<Option<u64>>(&command).await? {
+            let leases: Vec<_> = page.iter().map(|key| (key.owner.to_string(), key.left)).collect();
+            match self
+                .step::<_, Option<u64>>(&names, ("write", stamp, Owner::CONFLICT.to_string(), leases))
+                .await?
+            {
                 None => return Ok(Response::Failed),
                 Some(0) => {}
                 Some(_) => response = Response::Unable,
@@ -173,7 +173,7 @@ impl Node {
     /// Raises the token floor, and can declare restarts safe. Returns false if the node has no vote.
     pub(super) async fn amend(&self, floor: u64, trust_restarts: bool) -> Result<bool, NodeError> {
         let mut command = redis::cmd("EVAL");
-        command.arg(AMEND).arg(1).arg(NODE_RECORD).arg(floor).arg(u8::from(trust_restarts));
+        command.arg(AMEND).arg(1).arg(&self.common.layout.record).arg(floor).arg(u8::from(trust_restarts));
         // The handshake first: a restart that has already happened must not become a trusted one.
         let amending = |mut connection: Connection, _| async move {
             match self.greet(&mut connection, Ttl::MIN).await?.err().or_else(|| self.objection()) {
@@ -189,16 +189,52 @@ impl Node {
             |mut connection: Connection, _| async move { command.query_async(&mut connection).await };
         Ok(self.link.with_connection(asking).await?)
     }
-}
 
-fn script<N: AsRef<[u8]>>(names: &[N], step: &str) -> Cmd {
-    let mut command = redis::cmd("EVAL");
-    command.arg(RECOVERY).arg(names.len() + 2).arg(NODE_RECORD).arg(STOPWATCH);
-    for name in names {
-        command.arg(name.as_ref());
+    /// Runs one step of the recovery script on these lock keys.
+    async fn step<N: AsRef<[u8]>, T: FromRedisValue>(
+        &self,
+        names: &[N],
+        step: impl ToRedisArgs,
+    ) -> Result<T, NodeError> {
+        let asking = |mut connection: Connection, _| async move {
+            self.script(&connection, names, step).query_async(&mut connection).await
+        };
+        Ok(self.link.with_connection(asking).await?)
     }
-    command.arg(step);
-    command
+
+    fn script<N: AsRef<[u8]>>(&self, connection: &Connection, names: &[N], step: impl ToRedisArgs) -> Cmd {
+        let (mut command, layout) = (redis::cmd("EVAL"), &self.common.layout);
+        command.arg(&*connection.sight().script(RECOVERY)).arg(names.len() + 2);
+        command.arg(&layout.record).arg(&layout.stopwatch);
+        for name in names {
+            command.arg(name.as_ref());
+        }
+        command.arg(step);
+        command
+    }
+
+    /// A handshake and then a step that returns the stamp. They share a round trip if scripts see the incarnation.
+    async fn stamp_after(
+        &self,
+        handshake: impl Future<Output = Result<Result<Greeting, NodeError>, RedisError>>,
+        connection: Connection,
+        step: impl ToRedisArgs,
+    ) -> Result<Result<(Greeting, Option<RawStamp>), NodeError>, RedisError> {
+        let read = async || stamp(connection.clone(), &self.script::<&str>(&connection, &[], &step)).await;
+        let (greeting, stamp) = match connection.sight().is_blind() {
+            true => (handshake.await, None),
+            false => {
+                let (greeting, stamp) = join(handshake, read()).await;
+                (greeting, Some(stamp).filter(|_| !connection.sight().is_blind()))
+            }
+        };
+        // If both fail, the handshake explains it better.
+        match (greeting?, stamp) {
+            (Ok(greeting), Some(stamp)) => Ok(Ok((greeting, stamp?))),
+            (Ok(greeting), None) => Ok(Ok((greeting, read().await?))),
+            (Err(error), _) => Ok(Err(error)),
+        }
+    }
 }
 
 /// `None` if the ACL denies the stopwatch.
@@ -206,17 +242,6 @@ async fn stamp(mut connection: Connection, command: &Cmd) -> Result<Option<RawSt
     match command.query_async(&mut connection).await {
         Err(error) if matches!(wire::explain(&error, true), NodeError::Denied(_)) => Ok(None),
         answer => answer,
-    }
-}
-
-/// If both fail, the handshake explains it better.
-fn both<T>(
-    greeting: Result<Greeting, NodeError>,
-    stamp: Result<T, RedisError>,
-) -> Result<Result<(Greeting, T), NodeError>, RedisError> {
-    match greeting {
-        Ok(greeting) => Ok(Ok((greeting, stamp?))),
-        Err(error) => Ok(Err(error)),
     }
 }
 

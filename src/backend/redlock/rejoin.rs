@@ -14,7 +14,6 @@ use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::join::{JoinOutcome, Start, Step};
 use crate::proto::recovery::{self, Availability, Command, Recovery, Response};
 use crate::proto::retry::Backoff;
-use crate::proto::scripts::Keys;
 use crate::proto::{NodeId, NodeSet, Reply, Request};
 
 /// Pauses between runs that were interrupted.
@@ -247,7 +246,8 @@ fn execute(cluster: &Cluster, id: NodeId, command: Command) -> BoxFuture<'_, Res
                 return cluster.within(node, probing).await?.map(Response::Probed);
             }
             Command::Join(request) => {
-                let question = Arc::new(Question::new(&Arc::new(Keys::of_no_resource()), request));
+                let question =
+                    Arc::new(Question::new(&Arc::new(cluster.common.layout.no_resource()), request));
                 let answer = cluster.within(node, Arc::clone(node).ask(question, None)).await?;
                 return match (answer.reply, answer.answer) {
                     (Reply::Record(record), _) => Ok(Response::Record(record)),

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use redis::{Pipeline, Value};
 
 use super::cluster::Cluster;
+use super::layout::Layout;
 use crate::proto::renewal::{RESTORATION_TIMER, TOMBSTONE_LIFE};
-use crate::proto::scripts::{NODE_RECORD, RESERVED, RESTORE};
+use crate::proto::scripts::{NODE_RECORD, RESTORE};
 use crate::proto::{NodeId, Owner, Ttl};
 
 /// The values of a tombstone.
@@ -14,14 +15,14 @@ pub(super) const RELEASED: &str = "released";
 pub(super) const BROKEN: &str = "broken";
 
 /// The key that records the end of a lease. The hash tag keeps it in the node record's slot.
-pub(super) fn tombstone(owner: Owner) -> String {
-    format!("{RESERVED}ended:{{{NODE_RECORD}}}:{owner}")
+pub(super) fn tombstone(layout: &Layout, owner: Owner) -> String {
+    layout.own(format_args!("ended:{{{NODE_RECORD}}}:{owner}"))
 }
 
 /// The command that writes a tombstone. It must reach a node before the lock key is deleted there.
-pub(super) fn record_end(owner: Owner, how: &str) -> Pipeline {
+pub(super) fn record_end(layout: &Layout, owner: Owner, how: &str) -> Pipeline {
     let mut command = redis::pipe();
-    command.cmd("SET").arg(tombstone(owner)).arg(how).arg("PX").arg(TOMBSTONE_LIFE.as_millis());
+    command.cmd("SET").arg(tombstone(layout, owner)).arg(how).arg("PX").arg(TOMBSTONE_LIFE.as_millis());
     command
 }
 
@@ -34,7 +35,8 @@ impl Cluster {
         owner: Owner,
         ttl: Ttl,
     ) -> bool {
-        let timer = format!("{RESERVED}restoring:{{{NODE_RECORD}}}:{owner}:{}", self.clock.unix_micros());
+        let (layout, now) = (&self.common.layout, self.clock.unix_micros());
+        let timer = layout.own(format_args!("restoring:{{{NODE_RECORD}}}:{owner}:{now}"));
         let mut start = redis::pipe();
         start.cmd("SET").arg(&timer).arg(1).arg("NX").arg("PX").arg(RESTORATION_TIMER.as_millis());
         if self.command(node, start).await != Some(Value::Okay) {
@@ -49,8 +51,8 @@ impl Cluster {
             .arg(RESTORE)
             .arg(4)
             .arg(&keys.lock)
-            .arg(NODE_RECORD)
-            .arg(tombstone(owner))
+            .arg(&layout.record)
+            .arg(tombstone(layout, owner))
             .arg(timer);
         restore.arg(owner.to_string()).arg(ttl.as_millis()).arg(keys.slot.to_string()).arg(0).arg(deadline);
         self.command(node, restore).await == Some(Value::Array(vec![Value::Int(-1)]))

@@ -11,7 +11,6 @@ use crate::backend::Wanted;
 use crate::lease::LeaseHandle;
 use crate::lease::error::AcquireError;
 use crate::lease::report::NodeAnswer;
-use crate::proto::scripts::NODE_RECORD;
 use crate::proto::session::Mode;
 use crate::proto::split::{Next, Shortfall, Sighting, TryOnce, Votes};
 use crate::proto::{NodeSet, Owner};
@@ -87,7 +86,7 @@ impl Redlock {
             let mut read = redis::pipe();
             read.cmd("GET").arg(cluster.keys(resource).lock);
             if cluster.settings.mode == Mode::Fenced {
-                read.cmd("HMGET").arg(NODE_RECORD).arg("epoch");
+                read.cmd("HMGET").arg(&cluster.common.layout.record).arg("epoch");
             }
             let mut open = FuturesUnordered::new();
             for node in cluster.nodes.iter().filter(|node| !skipped.contains(node.id)) {

@@ -9,18 +9,15 @@ use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
 use super::cluster::Cluster;
-use super::loadable::Loadable;
+use super::layout::Keys;
 use super::node::Node;
 use super::notifications::Subscription;
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::retry::Backoff;
-use crate::proto::scripts::Keys;
 use crate::proto::waiting::Snapshot;
 use crate::proto::waitlist::{Config, Input, Notice, Obstacle, Output, Reply, Standing, Waiter, scripts};
 use crate::proto::{NodeId, NodeSet};
-
-static WAIT: Loadable = Loadable::new(scripts::WAIT);
 
 /// How an attempt relates to the wait list.
 #[derive(Clone, Debug, Default)]
@@ -102,7 +99,12 @@ impl Entry {
                 let entered = async {
                     // A node drops the entry of a client that is not listening.
                     node.listen(&connection, generation, &entry.channel).await?;
-                    WAIT.call(&connection, &entry.keys.lock, (&entry.member, ticket, life)).await
+                    entry
+                        .keys
+                        .layout
+                        .wait
+                        .call(&connection, &entry.keys.lock, (&entry.member, ticket, life))
+                        .await
                 };
                 match entered.await {
                     Ok(value) => Ok(standing(value).map_or(Reply::Denied, Reply::Listed)),
@@ -126,7 +128,7 @@ impl Entry {
             self.send(&mut requests, id, async move {
                 let (entry, node) = (&*entry, &entry.nodes[id.index()]);
                 let leaving = node.link.with_connection(|connection, _| async move {
-                    WAIT.call(&connection, &entry.keys.lock, &entry.member).await
+                    entry.keys.layout.wait.call(&connection, &entry.keys.lock, &entry.member).await
                 });
                 if let Err(error) = leaving.await.map_err(NodeError::from) {
                     tracing::debug!(node = %node.address, %error, "the wait list entry is left to expire");
@@ -138,8 +140,11 @@ impl Entry {
 
 /// Whether a node that serves locks refuses the list: by its ACL, or because it lacks a command.
 fn is_denial(error: &RedisError) -> bool {
-    const UNRELATED: [&str; 6] = ["NOTTL", "LOADING", "BUSY", "OOM", "READONLY", "MISCONF"];
+    const UNRELATED: [&str; 8] =
+        ["NOTTL", "LOADING", "BUSY", "OOM", "READONLY", "MISCONF", "TRYAGAIN", "NOREPLICAS"];
+    // What a script says of a key that a slot migration has moved.
     error.code().is_some_and(|code| !UNRELATED.contains(&code))
+        && !error.to_string().contains("non local key")
 }
 
 fn standing(value: Value) -> Option<Standing> {
@@ -200,7 +205,7 @@ impl Queued {
         let entry = Arc::new(Entry {
             member: format!("{client:x} {serial} {} {label}", config.turn_timeout().as_millis()),
             keys,
-            channel: format!("{}{client:x}", scripts::CHANNEL_PREFIX),
+            channel: cluster.namespace().own(&format!("{}{client:x}", scripts::CHANNEL_PREFIX)),
             nodes: Arc::clone(&cluster.nodes),
             tasks: cluster.tasks.clone(),
             requests: Mutex::new(Requests { entered: NodeSet::EMPTY, latest }),

@@ -1,5 +1,6 @@
 //! One request as a Redis command, and one answer as a reply.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -7,15 +8,17 @@ use std::time::Duration;
 use redis::{Cmd, ErrorKind, RedisError, RedisWrite, ServerErrorKind, ToRedisArgs, Value};
 
 use super::connection::Connection;
-use super::loadable::{Loadable, is_unknown_script};
+use super::handshake::greet;
+use super::layout::Keys;
+use super::loadable::is_unknown_script;
 use super::notifications::ReleaseNotice;
 use super::waitlist::Precedence;
 use crate::lease::Inspection;
 use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::message::{Record, Terms};
-use crate::proto::scripts::{Keys, NODE_RECORD, PEEK, Script};
+use crate::proto::scripts::{NODE_RECORD, Script};
 use crate::proto::tally::MAX_NODES;
-use crate::proto::{NodeId, Reply, Request, Stand, Ttl, waitlist};
+use crate::proto::{NodeId, Reply, Request, Stand, Ttl};
 
 /// What a node answered: for the state machine, and for people.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -54,8 +57,6 @@ pub(crate) struct Question {
     keys: Arc<Keys>,
     /// As it is written.
     command: Vec<u8>,
-    /// The script behind an EVALSHA.
-    script: Option<&'static Loadable>,
     /// What is asked in the same message.
     others: Vec<Other>,
     /// The TTL of the lease that it asks for or relies on.
@@ -93,11 +94,11 @@ impl Question {
         told: ReleaseNotice,
         precedence: Precedence,
     ) -> Self {
-        let (script, entry) = (script(&request, &precedence), precedence.argument());
+        let (script, entry) = (keys.layout.script(&request, &precedence, false), precedence.argument());
         let command = match script {
             // Rare: no digest is tried.
             Some(script) if request.owner().is_none() => {
-                call("EVAL", script.text, keys, &request, told, entry)
+                call("EVAL", &script.text, keys, &request, told, entry)
             }
             Some(script) => call("EVALSHA", script.digest(), keys, &request, told, entry),
             None => set(keys, &request),
@@ -110,7 +111,6 @@ impl Question {
             precedence,
             keys: Arc::clone(keys),
             command,
-            script,
             others: Vec::new(),
             ttl: match request {
                 Request::Acquire { ttl, .. } | Request::Extend { ttl, .. } => Some(ttl),
@@ -129,7 +129,6 @@ impl Question {
             precedence: self.precedence.clone(),
             keys: Arc::clone(&self.keys),
             command: self.command.clone(),
-            script: self.script,
             others: others.into_iter().map(other).collect(),
             ttl: self.ttl,
         }
@@ -211,6 +210,23 @@ impl Question {
         self.ttl
     }
 
+    /// The command for this connection. It differs where scripts cannot see the server's incarnation.
+    fn command_for(&self, connection: &Connection) -> Cow<'_, [u8]> {
+        let (sight, entry) = (connection.sight(), self.precedence.argument());
+        let script = sight.is_blind().then(|| self.keys.layout.script(&self.request, &self.precedence, true));
+        let Some(script) = script.flatten() else { return Cow::Borrowed(&self.command) };
+        let command = match self.request.owner() {
+            None => call("EVAL", &sight.script(&script.text), &self.keys, &self.request, self.told, entry),
+            Some(_) => call("EVALSHA", script.digest(), &self.keys, &self.request, self.told, entry),
+        };
+        Cow::Owned(command.get_packed_command())
+    }
+
+    /// Discards the answers of the questions that went along, which then share this one's.
+    pub(super) fn void_others(&self) {
+        self.others.iter().for_each(|other| drop(other.answer()));
+    }
+
     /// Asks a node on an open connection. `again`: it was asked before, and may have been done.
     pub(crate) async fn ask(
         &self,
@@ -221,7 +237,7 @@ impl Question {
         if !self.others.is_empty() {
             return Box::pin(self.ask_together(connection)).await;
         }
-        let answer = connection.ask(&self.command).await.and_then(Value::extract_error);
+        let answer = connection.ask(&self.command_for(connection)).await.and_then(Value::extract_error);
         match answer {
             Ok(value) if !self.asks_more(&value, again) => Ok(understand(&self.request, &value)),
             // Rare, and so in a box: each request under way is as large as all that may become of it.
@@ -323,19 +339,19 @@ impl Question {
         connection: &mut Connection,
         answer: Result<Value, RedisError>,
     ) -> Result<Value, RedisError> {
-        match (answer, self.script) {
-            (Err(error), Some(script)) if is_unknown_script(&error) => {
-                // It may be another life of the server, behind a connection that a proxy has kept:
-                // no vote is loaded there before the greeting.
-                if self.is_for_a_lock() {
-                    greet(connection, Ttl::MIN).await?.map_err(refusal)?;
-                }
-                let entry = self.precedence.argument();
-                let command = call("EVAL", script.text, &self.keys, &self.request, self.told, entry);
-                send(connection, &command).await
-            }
-            (answer, _) => answer,
+        let error = match answer {
+            Err(error) if is_unknown_script(&error) => error,
+            answer => return answer,
+        };
+        // It may be another life of the server, behind a connection that a proxy has kept:
+        // no vote is loaded there before the greeting.
+        if self.is_for_a_lock() {
+            greet(connection, &self.keys.layout, Ttl::MIN).await?.map_err(refusal)?;
         }
+        let script = self.keys.layout.script(&self.request, &self.precedence, connection.sight().is_blind());
+        let entry = self.precedence.argument();
+        let command = call("EVAL", &script.ok_or(error)?.text, &self.keys, &self.request, self.told, entry);
+        send(connection, &command).await
     }
 }
 
@@ -347,36 +363,6 @@ pub(crate) struct Greeting {
     pub(crate) life: Option<String>,
 }
 
-/// Greets a node: first on every connection, before anything else is asked of it.
-pub(crate) async fn greet(
-    connection: &mut Connection,
-    longest: Ttl,
-) -> Result<Result<Greeting, NodeError>, RedisError> {
-    let question = Question::new(&Arc::new(Keys::of_no_resource()), Request::Greet { longest });
-    handshake(connection, &question.command).await
-}
-
-/// What a greeting would return, without its writes.
-pub(super) async fn peek(connection: &mut Connection) -> Result<Result<Greeting, NodeError>, RedisError> {
-    let command = redis::cmd("EVAL").arg(PEEK).arg(1).arg(NODE_RECORD).arg(0).get_packed_command();
-    handshake(connection, &command).await
-}
-
-async fn handshake(
-    connection: &mut Connection,
-    command: &[u8],
-) -> Result<Result<Greeting, NodeError>, RedisError> {
-    match connection.ask(command).await.and_then(Value::extract_error) {
-        Err(error) if is_wrong_type(&error) => {
-            Ok(Err(which_key(connection, &Keys::of_no_resource(), &error).await))
-        }
-        answer => {
-            let value = answer?;
-            Ok(greeting(&value).ok_or_else(|| damaged(&value)))
-        }
-    }
-}
-
 /// Asks what a node knows of a lock, after its greeting.
 pub(crate) async fn inspect(
     connection: &mut Connection,
@@ -384,7 +370,11 @@ pub(crate) async fn inspect(
     Greeting { record, life }: Greeting,
 ) -> Result<Result<Inspection, NodeError>, RedisError> {
     let mut cmd = redis::cmd("EVAL");
-    cmd.arg(Script::Inspect.text()).arg(2).arg(&keys.lock).arg(NODE_RECORD).arg(keys.slot.to_string());
+    cmd.arg(Script::Inspect.text())
+        .arg(2)
+        .arg(&keys.lock)
+        .arg(&keys.layout.record)
+        .arg(keys.slot.to_string());
     let value = match send(connection, &cmd).await {
         Err(error) if is_wrong_type(&error) => return Ok(Err(which_key(connection, keys, &error).await)),
         answer => answer?,
@@ -403,31 +393,6 @@ pub(crate) async fn inspect(
         restarts_seen: life.is_some(),
         ..Inspection::free()
     }))
-}
-
-/// The script that a request runs. Classic Redlock sets its key with a plain command, unless it has waited.
-fn script(request: &Request, precedence: &Precedence) -> Option<&'static Loadable> {
-    static ACQUIRE_CLASSIC: Loadable = Loadable::new(waitlist::scripts::ACQUIRE_CLASSIC);
-    static ACQUIRE: Loadable = Loadable::new(Script::Acquire.with_wait_list());
-    static CONFIRM: Loadable = Loadable::new(Script::Confirm.text());
-    static EXTEND: Loadable = Loadable::new(Script::Extend.text());
-    static RELEASE: Loadable = Loadable::new(Script::Release.with_wait_list());
-    static JOIN: Loadable = Loadable::new(Script::Join.text());
-    match request {
-        Request::AcquireClassic { .. } => {
-            matches!(precedence, Precedence::Listed(_)).then_some(&ACQUIRE_CLASSIC)
-        }
-        Request::Acquire { .. } => Some(&ACQUIRE),
-        Request::Confirm { .. } => Some(&CONFIRM),
-        Request::Extend { .. } => Some(&EXTEND),
-        Request::Release { .. } => Some(&RELEASE),
-        Request::Greet { .. }
-        | Request::Claim { .. }
-        | Request::Begin { .. }
-        | Request::Raise { .. }
-        | Request::Admit { .. }
-        | Request::Forget { .. } => Some(&JOIN),
-    }
 }
 
 /// An argument that is formatted straight into its command.
@@ -460,11 +425,16 @@ fn call(
     let mut cmd = Cmd::with_capacity(16, 256 + script.len());
     cmd.arg(name).arg(script);
     match request {
-        Request::Acquire { .. } | Request::Confirm { .. } => cmd.arg(2).arg(&keys.lock).arg(NODE_RECORD),
+        Request::Acquire { .. } | Request::Confirm { .. } => {
+            cmd.arg(2).arg(&keys.lock).arg(&keys.layout.record)
+        }
         Request::Extend { .. } | Request::Release { .. } | Request::AcquireClassic { .. } => {
             cmd.arg(1).arg(&keys.lock)
         }
-        _ => cmd.arg(1).arg(NODE_RECORD),
+        Request::Greet { .. } => cmd.arg(1).arg(&keys.layout.record),
+        // With a missing key among its own, a script is refused during a slot migration instead of failing halfway.
+        _ if keys.layout.is_clustered => cmd.arg(2).arg(&keys.layout.record).arg(&keys.lock),
+        _ => cmd.arg(1).arg(&keys.layout.record),
     };
     match *request {
         Request::Acquire { owner, ttl, hint } => {
@@ -513,15 +483,15 @@ async fn why_taken(connection: &mut Connection, keys: &Keys) -> Result<Answer, R
 }
 
 /// By the text as well: inside a script, Redis 6 puts another code in front.
-fn is_wrong_type(error: &RedisError) -> bool {
+pub(super) fn is_wrong_type(error: &RedisError) -> bool {
     error.code() == Some("WRONGTYPE") || error.to_string().contains("WRONGTYPE")
 }
 
 /// "Wrong type" does not say of which key, and the next step depends on it: that is worth one more
 /// question.
-async fn which_key(connection: &mut Connection, keys: &Keys, error: &RedisError) -> NodeError {
+pub(super) async fn which_key(connection: &mut Connection, keys: &Keys, error: &RedisError) -> NodeError {
     let mut question = redis::pipe();
-    for key in [keys.lock.as_str(), NODE_RECORD] {
+    for key in [&keys.lock, &keys.layout.record] {
         question.cmd("TYPE").arg(key);
     }
     let kinds: Result<(String, String), _> = question.query_async(connection).await;
@@ -531,7 +501,7 @@ async fn which_key(connection: &mut Connection, keys: &Keys, error: &RedisError)
             NodeError::NotALock(holds("it", lock))
         }
         Ok((_, record)) if !matches!(record.as_str(), "hash" | "none") => {
-            NodeError::Damaged(holds(NODE_RECORD, record))
+            NodeError::Damaged(holds(&keys.layout.record, record))
         }
         _ => explain(error, true),
     }
@@ -611,7 +581,7 @@ fn read(request: &Request, value: &Value) -> Option<Answer> {
 }
 
 /// The answer of the script `join`.
-fn greeting(value: &Value) -> Option<Greeting> {
+pub(super) fn greeting(value: &Value) -> Option<Greeting> {
     let [epoch, joining, high, cluster, nodes, longest, restarts, life] = array(value)? else { return None };
     let number = |value: &Value| match value {
         Value::Nil => Some(None),
@@ -642,7 +612,7 @@ fn text(value: &Value) -> Option<&str> {
     }
 }
 
-fn damaged(value: &Value) -> NodeError {
+pub(super) fn damaged(value: &Value) -> NodeError {
     NodeError::Damaged(format!("{NODE_RECORD} holds what redfence did not write: {value:?}"))
 }
 
@@ -659,6 +629,13 @@ fn strange(value: &Value) -> NodeError {
 fn is_unsupported(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     ["unknown command", "noproto", "db index", "invalid db"].iter().any(|words| text.contains(words))
+}
+
+/// What a Sentinel answers to the first command of a lock or a store.
+fn is_sentinel(text: &str) -> bool {
+    let unknown =
+        text.split_once("unknown command ").map_or("", |(_, rest)| rest.trim_start_matches(['\'', '`']));
+    ["EVAL", "SET"].iter().any(|command| unknown.starts_with(command))
 }
 
 /// Sorts a client error into what it means for the lock. `sent`: the request may have reached the
@@ -684,6 +661,10 @@ pub(crate) fn explain(error: &RedisError, sent: bool) -> NodeError {
             _,
         ) => NodeError::ClusterShard(text),
         (ErrorKind::Server(ServerErrorKind::ReadOnly), _) => NodeError::Replica(text),
+        _ if is_sentinel(&text) => NodeError::Unsupported(
+            "it runs no scripts, as a Sentinel does not; for one, write redis+sentinel://HOST:PORT/NAME"
+                .to_owned(),
+        ),
         _ if is_unsupported(&text) => NodeError::Unsupported(text),
         (_, "WRONGTYPE" | "NOTTL") => NodeError::NotALock(text),
         (_, "NEWERFORMAT") => NodeError::NewerFormat(error.detail().unwrap_or_default().to_owned()),

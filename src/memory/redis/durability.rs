@@ -33,6 +33,10 @@ impl Settings {
         self.differs("role", "master")
     }
 
+    pub(super) fn is_sentinel(&self) -> bool {
+        self.field("sentinel_masters").is_some()
+    }
+
     pub(super) fn is_embedded(&self) -> bool {
         self.field("redfence_version").is_some()
     }
@@ -42,7 +46,8 @@ impl Settings {
         self.field("run_id").filter(|_| !self.is_replica())
     }
 
-    pub(super) fn findings(&self) -> Vec<Finding> {
+    /// `waits`: writes are acknowledged only once replicas have them.
+    pub(super) fn findings(&self, waits: bool) -> Vec<Finding> {
         let no_log = self.differs("aof_enabled", "1");
         let risks = [
             (
@@ -62,10 +67,10 @@ impl Settings {
                 "the server can evict values and fencing marks; set maxmemory-policy noeviction",
             ),
             (
-                self.is_replica() || self.differs("connected_slaves", "0"),
+                self.is_replica() || (!waits && self.differs("connected_slaves", "0")),
                 "store-replicas",
                 "replication is asynchronous, so promoting a replica can lose acknowledged writes; switch \
-                 only with the FAILOVER command",
+                 only with the FAILOVER command, or add ?wait=1 to the URL",
             ),
             (
                 self.info.is_none() || (self.fsync.is_none() && !self.is_embedded()),

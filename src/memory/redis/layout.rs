@@ -16,9 +16,12 @@ use redis::{Script, ScriptInvocation};
 
 use super::answer::Answer;
 use super::link::{Effect, Link};
+use crate::backend::topology::Target;
+use crate::lease::Topology;
 use crate::memory::entry::now;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::{BackendId, StoreError, StoreOptions, new_operation};
+use crate::proto::namespace::in_one_slot;
 
 const SCHEMA: i64 = 2;
 
@@ -38,7 +41,8 @@ fn script(body: &str) -> Script {
 #[derive(Debug)]
 pub(super) struct Layout {
     pub(super) link: Link,
-    pub(super) keys: [String; 3],
+    /// The keys that every script declares, the store's record first.
+    pub(super) keys: Vec<String>,
     values: String,
     id: String,
     /// The highest write counter seen. A server with a lower one has lost data.
@@ -53,17 +57,30 @@ impl Layout {
         prefix: Arc<str>,
         options: &StoreOptions,
     ) -> Result<Self, StoreError> {
-        let link = Link::new(url, options)?;
-        let keys = ["store", "keys", "expiry"].map(|name| format!("{prefix}{name}"));
+        let target = Target::parse(url).map_err(|problem| StoreError::Address { problem })?;
+        let (prefix, names) = match target.topology {
+            // `value:` never exists, so a slot migration refuses whole scripts instead of failing them halfway.
+            Topology::Cluster => {
+                let invalid = |why| StoreError::Address { problem: format!("invalid key prefix: {why}") };
+                (
+                    in_one_slot(&prefix, "{store}:").map_err(invalid)?,
+                    &["store", "keys", "expiry", "value:"][..],
+                )
+            }
+            _ => (prefix.to_string(), &["store", "keys", "expiry"][..]),
+        };
+        let link = Link::new(target, &prefix, options);
+        let keys: Vec<_> = names.iter().map(|name| format!("{prefix}{name}")).collect();
         let mut open = OPEN.key(&keys);
         open.arg(format!("{:032x}", new_operation().0)).arg(options.existing_only);
-        let mut answer = link.invoke(Effect::None, Duration::ZERO, &open).await?;
+        let (mut answer, session) = link.invoke(Effect::None, Duration::ZERO, &open).await?;
         match answer.number().ok_or_else(|| link.strange(Effect::None))? {
             SCHEMA => {}
             found @ ..SCHEMA => options.permit_migration(link.store(), found)?,
             found => return Err(StoreError::Schema { store: link.store().to_owned(), found, known: SCHEMA }),
         }
         let (id, writes) = (answer.text().unwrap_or_default(), AtomicU64::new(answer.number().unwrap_or(0)));
+        link.replicated(&session, Effect::None, (!id.is_empty()).then_some(&keys[0])).await?;
         let layout =
             Self { link, keys, values: format!("{prefix}value:"), id, writes, failing: false.into() };
         if answer.text().is_some() {
@@ -118,8 +135,10 @@ impl Layout {
         extra: Duration,
         call: &ScriptInvocation<'_>,
     ) -> Result<(String, Answer), StoreError> {
-        let mut answer = self.link.invoke(effect, extra, call).await?;
+        let (mut answer, session) = self.link.invoke(effect, extra, call).await?;
         let (writes, tag) = answer.number().zip(answer.text()).ok_or_else(|| self.link.strange(effect))?;
+        let is_new = writes > self.writes.load(Ordering::Relaxed);
+        self.link.replicated(&session, effect, is_new.then_some(&self.keys[0])).await?;
         let store = self.link.store();
         let mut field = || answer.text().unwrap_or_default();
         let lost = |evidence| StoreError::DataLoss { store: store.to_owned(), evidence };

@@ -17,16 +17,24 @@ use redis::{
 
 use super::answer::Answer;
 use super::durability::Settings;
-use crate::backend::address::redis_url;
+use super::errors::verdict;
 use crate::backend::failover::{self, Primary};
+use crate::backend::topology::{Access, Group, Replicas, Target};
+use crate::lease::Topology;
+use crate::lease::clock::{Clock, SystemClock};
+use crate::lease::report::NodeError;
 use crate::memory::fault::Verdict;
 use crate::memory::health::log_warnings;
 use crate::memory::{Finding, StoreError, StoreOptions};
+use crate::proto::replication::Wait;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the manager's own reconnect may take before a new manager is tried.
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The pause between calls while a group has no primary.
+const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a request does if it arrives, so what it means that no answer came.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,11 +44,13 @@ pub(super) enum Effect {
 }
 
 pub(super) struct Link {
-    client: Client,
+    target: Target,
+    group: Option<Arc<Group>>,
     /// Without credentials.
     store: String,
     options: StoreOptions,
     timeout: Duration,
+    clock: Arc<dyn Clock>,
     primary: Primary,
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
     /// The warnings that were logged last.
@@ -55,6 +65,8 @@ pub(super) struct Session {
     primary_id: Option<String>,
     disconnected: Arc<AtomicBool>,
     retired: AtomicBool,
+    /// Only where failovers are expected.
+    replicas: Option<Replicas>,
 }
 
 impl fmt::Debug for Link {
@@ -64,31 +76,101 @@ impl fmt::Debug for Link {
 }
 
 impl Link {
-    pub(super) fn new(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
-        let client = client(url).map_err(|problem| StoreError::Address { problem })?;
-        Ok(Self {
-            store: format!("redis at {}", client.get_connection_info().addr()),
-            client,
+    /// Every key begins with `prefix`.
+    pub(super) fn new(target: Target, prefix: &str, options: &StoreOptions) -> Self {
+        #[cfg(feature = "tls")]
+        if matches!(target.first().addr(), ConnectionAddr::TcpTls { .. }) {
+            // Without a default, a program that links two providers would panic at its first such
+            // connection.
+            let _ = rustls::crypto::ring::default_provider().install_default();
+        }
+        let timeout = options.timeout.unwrap_or(TIMEOUT);
+        let access = Access {
+            credentials: options.credentials.clone(),
+            #[cfg(feature = "tls")]
+            tls: None,
+            patience: timeout / 3,
+        };
+        Self {
+            store: format!("redis at {}", target.address()),
+            group: Group::new(&target, prefix, access),
+            target,
             options: options.clone(),
-            timeout: options.timeout.unwrap_or(TIMEOUT),
+            timeout,
+            clock: Arc::<SystemClock>::default(),
             primary: Primary::default(),
             session: tokio::sync::Mutex::default(),
             warned: Mutex::default(),
-        })
+        }
     }
 
     pub(super) fn store(&self) -> &str {
         &self.store
     }
 
+    /// Also returns the session that carried the call, for [`replicated`](Self::replicated). Under Sentinel and
+    /// Cluster, a call that has done nothing is repeated until the timeout, to outlast a short failover.
     pub(super) async fn invoke(
         &self,
         effect: Effect,
         extra: Duration,
         call: &ScriptInvocation<'_>,
-    ) -> Result<Answer, StoreError> {
+    ) -> Result<(Answer, Arc<Session>), StoreError> {
+        let deadline = self.group.as_ref().map(|_| self.clock.now() + self.timeout);
+        loop {
+            match self.invoke_once(effect, extra, call).await {
+                Err(StoreError::Unavailable { .. })
+                    if deadline.is_some_and(|deadline| self.clock.now() < deadline) =>
+                {
+                    self.clock.sleep(FAILOVER_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn invoke_once(
+        &self,
+        effect: Effect,
+        extra: Duration,
+        call: &ScriptInvocation<'_>,
+    ) -> Result<(Answer, Arc<Session>), StoreError> {
+        let session = self.session().await?;
         let ask = |mut connection| async move { call.invoke_async(&mut connection).await };
-        Answer::parse(self.ask(effect, extra, ask).await?).ok_or_else(|| self.strange(effect))
+        let answer = Answer::parse(self.ask_on(&session, effect, extra, ask).await?);
+        Ok((answer.ok_or_else(|| self.strange(effect))?, session))
+    }
+
+    /// Succeeds if a reply can be relied on through a failover (`R19`). `unconfirmed`: the store's record, if
+    /// the reply shows writes of other clients that no replica is known to have.
+    pub(super) async fn replicated(
+        &self,
+        session: &Session,
+        effect: Effect,
+        unconfirmed: Option<&str>,
+    ) -> Result<(), StoreError> {
+        let Some(replicas) = &session.replicas else { return Ok(()) };
+        let check = |mut connection: ConnectionManager| async move {
+            if !replicas.waits() || (effect == Effect::None && unconfirmed.is_none()) {
+                return Ok(replicas.follow(&mut connection).await);
+            }
+            if let (Effect::None, Some(record)) = (effect, unconfirmed) {
+                // WAIT covers only what precedes this connection's last write. A read-only user cannot have that.
+                let _ =
+                    redis::cmd("HINCRBY").arg(record).arg("writes").arg(0).exec_async(&mut connection).await;
+            }
+            Ok(replicas.acknowledge(&mut connection).await)
+        };
+        match self.ask_on(session, effect, Duration::ZERO, check).await? {
+            Ok(()) if session.disconnected.load(Ordering::Acquire) => {
+                Err(self.no_answer(effect, "the connection ended before the replicas had answered"))
+            }
+            Ok(()) => Ok(()),
+            Err(error) => {
+                session.retired.store(true, Ordering::Release);
+                Err(if effect == Effect::None { self.refusal(error) } else { self.no_answer(effect, error) })
+            }
+        }
     }
 
     /// Sends what `work` sends, and waits `extra` longer than usual for the reply.
@@ -101,13 +183,26 @@ impl Link {
     where
         F: Future<Output = Result<T, RedisError>>,
     {
-        let (session, limit) = (self.session().await?, self.timeout.saturating_add(extra));
+        self.ask_on(&*self.session().await?, effect, extra, work).await
+    }
+
+    async fn ask_on<T, F>(
+        &self,
+        session: &Session,
+        effect: Effect,
+        extra: Duration,
+        work: impl FnOnce(ConnectionManager) -> F,
+    ) -> Result<T, StoreError>
+    where
+        F: Future<Output = Result<T, RedisError>>,
+    {
+        let limit = self.timeout.saturating_add(extra);
         let give_up = async {
             self.primary.give_up(session.primary_id.as_deref(), limit, &|| Box::pin(self.dial())).await
         };
         tokio::select! {
             biased;
-            answer = work(session.manager.clone()) => answer.map_err(|error| self.failed(&session, effect, error)),
+            answer = work(session.manager.clone()) => answer.map_err(|error| self.failed(session, effect, error)),
             why = give_up => {
                 session.retired.store(true, Ordering::Release);
                 Err(self.no_answer(effect, why))
@@ -127,9 +222,14 @@ impl Link {
             (Some("WRONGPASS"), _) if self.options.credentials.is_some() => {
                 Verdict::Later.told(&self.store, error)
             }
-            (Some("CROSSSLOT"), _) => {
-                Verdict::Never.told(&self.store, format!("Redis Cluster is not supported as a store: {text}"))
-            }
+            (Some("MOVED" | "ASK"), _) if self.target.topology == Topology::Cluster => Verdict::Later
+                .told(&self.store, format!("a failover or a slot migration is under way: {text}")),
+            (Some("CROSSSLOT" | "MOVED" | "ASK"), _) => Verdict::Never.told(
+                &self.store,
+                format!("the server is in a Redis Cluster; write redis+cluster://HOST:PORT: {text}"),
+            ),
+            (Some("ERR"), _) if session.settings.is_sentinel() => Verdict::Never
+                .told(&self.store, "the server is a Sentinel; write redis+sentinel://HOST:PORT/NAME"),
             // A script that fails unexpectedly may already have written.
             (Some("ERR"), Some(Verdict::Never))
                 if effect == Effect::Change && text.contains("script") && !text.contains("WRONGTYPE") =>
@@ -151,6 +251,13 @@ impl Link {
         let opening = async {
             let mut slot = self.session.lock().await;
             let session = match slot.take().filter(|session| !session.retired.load(Ordering::Acquire)) {
+                // What was known of the replicas belongs to the connection that has ended.
+                Some(session) if session.replicas.is_some() => {
+                    match session.disconnected.load(Ordering::Acquire) {
+                        true => Arc::new(Box::pin(self.connect(None)).await?),
+                        false => session,
+                    }
+                }
                 Some(session) if !session.disconnected.swap(false, Ordering::AcqRel) => session,
                 previous => Arc::new(Box::pin(self.connect(previous)).await?),
             };
@@ -158,7 +265,7 @@ impl Link {
         };
         tokio::time::timeout(self.timeout, opening).await.map_err(|_| {
             // A server without TLS waits for the end of what it takes for a command.
-            let tls = matches!(self.client.get_connection_info().addr(), ConnectionAddr::TcpTls { .. });
+            let tls = matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. });
             let hint = if tls { "; does this port speak TLS?" } else { "" };
             Verdict::Later.told(&self.store, format!("no connection within {:?}{hint}", self.timeout))
         })?
@@ -175,7 +282,14 @@ impl Link {
     }
 
     async fn dial(&self) -> Result<Session, StoreError> {
-        let mut info = self.client.get_connection_info().clone();
+        // RESP3: the end of a connection is told.
+        let settings = self.target.first().redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
+        let mut info = self.target.first().clone().set_redis_settings(settings);
+        if let Some(group) = &self.group {
+            info = info.set_addr(group.locate().await.map_err(|error| self.refusal(error))?);
+        }
+        let (group, clock) = (self.group.clone(), Arc::clone(&self.clock));
+        let replicas = Replicas::new(&self.target, group, info.addr().clone(), self.timeout / 3, clock);
         if let Some(credentials) = self.options.login(&self.store, &info.addr().to_string()).await? {
             let settings = credentials.apply(info.redis_settings().clone());
             info = info.set_redis_settings(settings);
@@ -196,11 +310,31 @@ impl Link {
             let manager = ConnectionManager::new_with_config(Client::open(info)?, config).await?;
             self.inspect(manager, disconnected).await
         };
-        opening.await.map_err(|error| {
+        let session = opening.await.map_err(|error| {
             // What does not speak Redis will not learn it.
             let unsaid = if error.kind() == ErrorKind::Parse { Verdict::Never } else { Verdict::Later };
             verdict(&error).unwrap_or(unsaid).told(&self.store, error)
-        })
+        })?;
+        // The replicas are counted before the first write, while a failure still means that nothing was done.
+        if let Some(replicas) = &replicas {
+            replicas.follow(&mut session.manager.clone()).await.map_err(|error| self.refusal(error))?;
+        }
+        Ok(Session { replicas, ..session })
+    }
+
+    /// A failure to find or to keep a primary.
+    fn refusal(&self, error: NodeError) -> StoreError {
+        let verdict = match error {
+            NodeError::Authentication(_) | NodeError::Denied(_) => Verdict::Denied,
+            NodeError::Tls(_) => Verdict::Tls,
+            _ if error.is_permanent() => Verdict::Never,
+            _ => Verdict::Later,
+        };
+        verdict.told(&self.store, error)
+    }
+
+    pub(super) fn findings(&self, settings: &Settings) -> Vec<Finding> {
+        settings.findings(self.target.wait != Wait::Replicas(0))
     }
 
     async fn inspect(
@@ -209,7 +343,7 @@ impl Link {
         disconnected: Arc<AtomicBool>,
     ) -> Result<Session, RedisError> {
         let settings = Settings::read(manager.clone()).await?;
-        let (findings, primary_id) = (settings.findings(), settings.primary_id());
+        let (findings, primary_id) = (self.findings(&settings), settings.primary_id());
         if let Some(id) = &primary_id {
             self.primary.observe(id);
         }
@@ -219,7 +353,8 @@ impl Link {
             *warned = findings;
         }
         // A replica serves one request, since the address may move to the primary at any time.
-        Ok(Session { manager, retired: settings.is_replica().into(), settings, primary_id, disconnected })
+        let retired = settings.is_replica().into();
+        Ok(Session { manager, retired, settings, primary_id, disconnected, replicas: None })
     }
 
     fn no_answer(&self, effect: Effect, source: impl Into<Box<dyn Error + Send + Sync>>) -> StoreError {
@@ -227,141 +362,5 @@ impl Link {
             Effect::None => Verdict::Later.told(&self.store, source),
             Effect::Change => StoreError::Unknown { store: self.store.clone(), source: source.into() },
         }
-    }
-}
-
-fn client(url: &str) -> Result<Client, String> {
-    let info = redis_url(url)?;
-    // RESP3: the end of a connection is told.
-    let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
-    #[cfg(feature = "tls")]
-    if matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
-        // Without a default, a program that links two providers would panic at its first such
-        // connection.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-    }
-    Client::open(info.set_redis_settings(settings)).map_err(|error| error.to_string())
-}
-
-/// What the server meant when it said no; `None` if the error is not the server's. Either way
-/// nothing was done: our scripts fail before they write.
-fn verdict(error: &RedisError) -> Option<Verdict> {
-    // Of a pipeline or a transaction, the first command that failed says why.
-    let said = error.clone().into_server_errors();
-    if let Some((_, first)) = said.as_ref().and_then(|errors| errors.first()) {
-        return Some(said_by_server(first.code(), first.details().unwrap_or_default()));
-    }
-    match error.kind() {
-        ErrorKind::Server(_) | ErrorKind::Extension => {
-            Some(said_by_server(error.code().unwrap_or_default(), &error.to_string()))
-        }
-        ErrorKind::AuthenticationFailed => Some(Verdict::Denied),
-        ErrorKind::InvalidClientConfig | ErrorKind::RESP3NotSupported => Some(Verdict::Never),
-        _ => Verdict::of_connection(error),
-    }
-}
-
-fn said_by_server(code: &str, text: &str) -> Verdict {
-    match code {
-        "NOAUTH" | "WRONGPASS" | "NOPERM" | "DENIED" => Verdict::Denied,
-        // It starts; it has no room; another script runs; its disk fails; it lacks replicas, its
-        // master, or a part of its cluster; the script was forgotten just now.
-        "LOADING" | "OOM" | "BUSY" | "MISCONF" | "NOREPLICAS" | "MASTERDOWN" | "CLUSTERDOWN" | "TRYAGAIN"
-        | "NOSCRIPT" => Verdict::Later,
-        // A failover is under way.
-        "READONLY" | "UNBLOCKED" => Verdict::Later,
-        "ERR" if text.contains("max number of clients") => Verdict::Later,
-        "ERR" if text.contains("can't run this command") || text.contains("no permissions") => {
-            Verdict::Denied
-        }
-        // Before version 7 a command that fails in a script is told as "ERR .. @user_script: 1: -OOM ..".
-        "ERR" => {
-            let mut words = text.split([' ', ':']).filter_map(|word| word.strip_prefix('-'));
-            let code =
-                words.find(|word| word.len() > 2 && word.bytes().all(|byte| byte.is_ascii_uppercase()));
-            code.filter(|code| *code != "ERR").map_or(Verdict::Never, |code| said_by_server(code, text))
-        }
-        _ => Verdict::Never,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use redis::{Value, parse_redis_value};
-
-    use super::*;
-
-    fn server(line: &str) -> RedisError {
-        match parse_redis_value(format!("-{line}\r\n").as_bytes()) {
-            Ok(Value::ServerError(error)) => error.into(),
-            other => panic!("{line}: {other:?}"),
-        }
-    }
-
-    #[test]
-    fn every_code_of_the_server_has_its_meaning() {
-        use Verdict::{Denied, Later, Never};
-        let table = [
-            (Later, "LOADING Redis is loading the dataset in memory"),
-            (Later, "OOM command not allowed when used memory > 'maxmemory'."),
-            (Later, "BUSY Redis is busy running a script."),
-            (
-                Later,
-                "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist",
-            ),
-            (Later, "NOREPLICAS Not enough good replicas to write."),
-            (Later, "MASTERDOWN Link with MASTER is down"),
-            (Later, "CLUSTERDOWN The cluster is down"),
-            (Later, "TRYAGAIN Multiple keys request during rehashing of slot"),
-            (Later, "NOSCRIPT No matching script."),
-            (Later, "ERR max number of clients reached"),
-            (
-                Later,
-                "ERR Error running script (call to f_1): @user_script:1: @user_script: 1: -OOM command not allowed",
-            ),
-            (Denied, "NOAUTH Authentication required."),
-            (Denied, "WRONGPASS invalid username-password pair or user is disabled."),
-            (Denied, "NOPERM this user has no permissions to run the 'hset' command"),
-            (Denied, "DENIED Redis is running in protected mode"),
-            (Denied, "ERR The user executing the script can't run this command or subcommand script: f_1"),
-            (Denied, "ERR ACL failure in script: User app has no permissions to run the 'hset' command"),
-            (
-                Denied,
-                "ERR Error running script: -NOPERM this user has no permissions to access one of the keys",
-            ),
-            (Later, "READONLY You can't write against a read only replica."),
-            // A shard does not get other keys, a key keeps its type.
-            (Never, "MOVED 3999 127.0.0.1:6381"),
-            (Never, "ASK 3999 127.0.0.1:6381"),
-            (Never, "CROSSSLOT Keys in request don't hash to the same slot"),
-            (Never, "WRONGTYPE Operation against a key holding the wrong kind of value"),
-            (Never, "EXECABORT Transaction discarded because of previous errors."),
-            (Never, "NOPROTO unsupported protocol version"),
-            (Never, "ERR unknown command 'EVALSHA'"),
-            (Never, "ERR -1 is out of range"),
-            (Never, "UNHEARDOF of"),
-        ];
-        for (meaning, line) in table {
-            assert_eq!(verdict(&server(line)), Some(meaning), "{line}");
-        }
-    }
-
-    #[test]
-    fn what_nobody_said_is_told_from_what_the_server_said() {
-        let torn = RedisError::from(std::io::Error::from(std::io::ErrorKind::ConnectionReset));
-        let strange = RedisError::from((ErrorKind::Parse, "?"));
-        assert_eq!((verdict(&torn), verdict(&strange)), (None, None));
-        let closed = RedisError::from(std::io::Error::from(std::io::ErrorKind::PermissionDenied));
-        assert_eq!(verdict(&closed), Some(Verdict::Denied));
-        let password = RedisError::from((ErrorKind::AuthenticationFailed, "no"));
-        assert_eq!(verdict(&password), Some(Verdict::Denied));
-    }
-
-    #[test]
-    #[cfg(feature = "tls")]
-    fn a_certificate_that_is_not_trusted_is_no_broken_connection() {
-        let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
-        let shaken = std::io::Error::new(std::io::ErrorKind::InvalidData, unknown);
-        assert_eq!(verdict(&RedisError::from(shaken)), Some(Verdict::Tls));
     }
 }

@@ -7,6 +7,7 @@
 
 mod answer;
 mod durability;
+mod errors;
 mod layout;
 mod link;
 
@@ -41,8 +42,9 @@ pub struct RedisStore {
 }
 
 impl RedisStore {
-    /// Connects to the server of this URL (`redis://`, `rediss://`, `redis+unix://`). All keys
-    /// begin with `prefix`, as in `memory:`; no store's prefix may begin with another's.
+    /// Connects to the server of this URL (`redis://`, `rediss://`, `redis+unix://`), or to the primary of a
+    /// `redis+sentinel://` or `redis+cluster://` URL. All keys begin with `prefix`, as in `memory:`; no store's
+    /// prefix may begin with another's. On a cluster, `{store}:` follows a prefix that has no hash tag.
     ///
     /// # Errors
     /// [`StoreError::Address`] for what is no such URL, [`StoreError::Unavailable`] if there is no
@@ -241,8 +243,8 @@ impl Store for RedisStore {
 
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {
         let loss = self.layout.maintain(Effect::None, "ready", &[]).await?.text();
-        let mut findings =
-            self.layout.link.ask(Effect::None, Duration::ZERO, Settings::read).await?.findings();
+        let link = &self.layout.link;
+        let mut findings = link.findings(&link.ask(Effect::None, Duration::ZERO, Settings::read).await?);
         findings.extend(loss.map(|loss| {
             let record = &self.layout.keys[0];
             Finding::warning(

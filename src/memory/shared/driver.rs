@@ -13,6 +13,7 @@ use crate::lock::{DistributedLock, LockGuard};
 use crate::memory::fault::in_full;
 use crate::memory::{Fence, Fetch, Idempotency, KeyedWrite, Operation, REMEMBERED, Read, StoreError};
 use crate::proto::Timestamp;
+use crate::proto::namespace::LOCK_INFIX;
 use crate::spans;
 
 /// The longest time for which a dead or cancelled holder delays optimistic writers.
@@ -196,8 +197,11 @@ impl<'a> Driver<'a> {
         }
         self.locked_at.get_or_insert(conflicts);
         let guard = match self.lock(locks, memory.resource.as_deref().unwrap_or(self.key)).await {
-            Err(AcquireError::Config(ConfigError::ReservedResource { .. })) if memory.resource.is_none() => {
-                self.lock(locks, &format!("memory:{}", self.key)).await?
+            Err(AcquireError::Config(
+                ConfigError::ReservedResource { .. } | ConfigError::NamespacedResource { .. },
+            )) if memory.resource.is_none() => {
+                self.lock(locks, &format!("memory:{}", self.key.replace(LOCK_INFIX, "redfence:lock/")))
+                    .await?
             }
             acquired => acquired?,
         };

@@ -17,6 +17,8 @@ mod port;
 mod postgres_server;
 mod proxy;
 mod reaper;
+mod redis_cluster;
+mod redis_sentinel;
 mod redis_server;
 mod tls;
 mod zookeeper_server;
@@ -30,6 +32,8 @@ pub use port::Port;
 pub use postgres_server::{LOCKED_USER, PostgresServer, require_pgvector, require_postgres};
 pub use proxy::{Flow, Proxy, Seen};
 pub use reaper::{KillOnDrop, remove_at_the_end};
+pub use redis_cluster::RedisCluster;
+pub use redis_sentinel::SentinelGroup;
 pub use redis_server::{
     Condition, Options, RedisServer, Restart, memory_folder, redis_binary, require_redis,
 };

@@ -115,6 +115,15 @@ impl Options {
         Self::default()
     }
 
+    /// A Sentinel that monitors this primary. More settings follow as `sentinel NAME GROUP`.
+    pub fn sentinel(mut self, group: &str, primary: SocketAddr, quorum: usize) -> Self {
+        self.config.retain(|name, _| name == "bind" || name.starts_with("tls-"));
+        self.config(
+            &format!("sentinel MONITOR {group}"),
+            &format!("{} {} {quorum}", primary.ip(), primary.port()),
+        )
+    }
+
     /// One line of redis.conf. A later line of the same name replaces an earlier one.
     pub fn config(mut self, name: &str, value: &str) -> Self {
         self.config.insert(name.into(), value.into());
@@ -507,6 +516,13 @@ impl RedisServer {
         let process = KillOnDrop::spawn(
             Command::new(redis_binary())
                 .arg(self.config_path())
+                .args(
+                    self.options
+                        .config
+                        .keys()
+                        .any(|name| name.starts_with("sentinel "))
+                        .then_some("--sentinel"),
+                )
                 .envs(self.clock.iter().flat_map(OwnClock::environment))
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
@@ -582,6 +598,13 @@ impl RedisServer {
             line("user", rules);
         }
         std::fs::write(self.config_path(), text).expect("the configuration can be written");
+    }
+
+    /// Adds lines to the configuration, for the next start.
+    pub fn append_config(&self, lines: &str) {
+        let text = std::fs::read_to_string(self.config_path()).expect("the configuration can be read");
+        std::fs::write(self.config_path(), format!("{text}\n{lines}\n"))
+            .expect("the configuration can be written");
     }
 
     fn config_path(&self) -> PathBuf {

@@ -1,0 +1,135 @@
+//! A Redis primary with replicas, monitored by real Sentinels.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::{Condition, Options, RedisServer, wait_until};
+
+/// A Sentinel that was starved of CPU does nothing for 30 s.
+const LIMIT: Duration = Duration::from_secs(120);
+
+#[derive(Debug)]
+pub struct SentinelGroup {
+    pub servers: Vec<RedisServer>,
+    pub sentinels: Vec<RedisServer>,
+}
+
+impl RedisServer {
+    /// Starts a replica of this server, and waits until it acknowledges writes.
+    pub fn replica(&self, options: &Options) -> Self {
+        self.ask::<()>(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+        let (expected, primary) = (self.replicas() + 1, self.addr());
+        let options = options.clone().config("repl-diskless-sync-delay", "0");
+        let replica = options.config("replicaof", &format!("{} {}", primary.ip(), primary.port())).start();
+        wait_until(LIMIT, || self.replicas() == expected);
+        replica
+    }
+
+    /// The replicas that are online and have acknowledged the current state.
+    pub fn replicas(&self) -> usize {
+        let mut probe = redis::pipe();
+        probe.cmd("SET").arg("replicated").arg(1).ignore().cmd("DEL").arg("replicated").ignore();
+        // In cluster mode the key may belong to another shard, and nothing is written.
+        let mut connection = self.connection();
+        let _ = probe.exec(&mut connection);
+        let online = self.ask::<String>(&["INFO", "replication"]).matches("state=online").count();
+        redis::cmd("WAIT").arg(online).arg(100).query(&mut connection).unwrap_or(0)
+    }
+
+    pub fn is_primary(&self) -> bool {
+        self.condition() == Condition::Running
+            && self.ask::<String>(&["INFO", "replication"]).contains("role:master")
+    }
+}
+
+impl SentinelGroup {
+    /// The name of the monitored primary.
+    pub const NAME: &str = "main";
+
+    pub fn start(replicas: usize, sentinels: usize) -> Self {
+        Self::with(replicas, sentinels, &Options::new(), |sentinel| sentinel)
+    }
+
+    /// `adjust` receives the options of each Sentinel.
+    pub fn with(
+        replicas: usize,
+        sentinels: usize,
+        options: &Options,
+        adjust: impl Fn(Options) -> Options,
+    ) -> Self {
+        let mut servers = vec![options.clone().start()];
+        for _ in 0..replicas {
+            servers.push(servers[0].replica(options));
+        }
+        // Only `crash` shortens the detection, so that a busy machine causes no failover of its own.
+        let sentinel = Options::new()
+            .sentinel(Self::NAME, servers[0].addr(), sentinels / 2 + 1)
+            .config(&format!("sentinel down-after-milliseconds {}", Self::NAME), "60000")
+            .config(&format!("sentinel failover-timeout {}", Self::NAME), "5000");
+        let group =
+            Self { servers, sentinels: (0..sentinels).map(|_| adjust(sentinel.clone()).start()).collect() };
+        let knows = |sentinel, field, count: usize| Self::entry(sentinel)[field] == count.to_string();
+        for sentinel in &group.sentinels {
+            wait_until(LIMIT, || {
+                knows(sentinel, "num-slaves", replicas)
+                    && knows(sentinel, "num-other-sentinels", sentinels - 1)
+            });
+        }
+        group
+    }
+
+    fn entry(sentinel: &RedisServer) -> HashMap<String, String> {
+        sentinel.ask(&["SENTINEL", "MASTER", Self::NAME])
+    }
+
+    /// `HOST:PORT,../NAME`
+    pub fn address(&self) -> String {
+        let hosts: Vec<_> = self.sentinels.iter().map(|sentinel| sentinel.addr().to_string()).collect();
+        format!("{}/{}", hosts.join(","), Self::NAME)
+    }
+
+    pub fn url(&self) -> String {
+        format!("redis+sentinel://{}", self.address())
+    }
+
+    /// The server that the first Sentinel names.
+    pub fn primary(&self) -> &RedisServer {
+        let (_, port): (String, u16) =
+            self.sentinels[0].ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", Self::NAME]);
+        self.servers.iter().find(|server| server.addr().port() == port).expect("one of the servers")
+    }
+
+    /// `SENTINEL FAILOVER`. When it returns, the old primary accepts writes for several more seconds.
+    pub fn fail_over(&self) -> &RedisServer {
+        let old = self.primary().addr();
+        wait_until(LIMIT, || {
+            self.primary().addr() != old || {
+                let _ = self.sentinels[0].try_ask::<()>(&["SENTINEL", "FAILOVER", Self::NAME]);
+                false
+            }
+        });
+        self.settled_after(old.port())
+    }
+
+    /// Kills the primary, and waits until the Sentinels have replaced it.
+    pub fn crash(&self) -> &RedisServer {
+        let detect_within = |millis| {
+            for sentinel in &self.sentinels {
+                sentinel.ask::<()>(&["SENTINEL", "SET", Self::NAME, "down-after-milliseconds", millis]);
+            }
+        };
+        let old = self.primary();
+        old.kill();
+        detect_within("1500");
+        let new = self.settled_after(old.addr().port());
+        detect_within("60000");
+        new
+    }
+
+    fn settled_after(&self, old: u16) -> &RedisServer {
+        let has_switched =
+            |entry: HashMap<String, String>| entry["port"] != old.to_string() && entry["flags"] == "master";
+        wait_until(LIMIT, || self.sentinels.iter().map(Self::entry).all(has_switched));
+        self.primary()
+    }
+}

@@ -1,0 +1,68 @@
+//! What one member of a Redis Cluster says of the slot that holds all keys.
+//!
+//! The client library's cluster connection is not used. It repeats and reorders requests, follows `ASK`
+//! to a server whose incarnation was not checked, and does not say which server answered. The handshake
+//! (`R10`), the order of a grant and its release (`R12`) and `WAIT` (`R19`) all need one known connection.
+
+use redis::{ConnectionAddr, Value};
+
+use super::group::{Group, Members, View, failure};
+use crate::lease::report::NodeError;
+
+/// The primaries that are asked in a large cluster.
+const MAX_PRIMARIES: usize = 9;
+
+/// One entry of `CLUSTER SLOTS`.
+struct Range {
+    slots: std::ops::RangeInclusive<usize>,
+    primary: ConnectionAddr,
+    replicas: Vec<ConnectionAddr>,
+}
+
+pub(super) async fn ask(group: &Group, member: &ConnectionAddr) -> Result<View, NodeError> {
+    let login = group.login(member).await?;
+    let asking = async {
+        redis::cmd("CLUSTER").arg("SLOTS").query_async(&mut group.connect(member, &login).await?).await
+    };
+    let entries: Vec<Vec<Value>> = asking.await.map_err(|error| match failure(member, &error) {
+        failure
+            if matches!(failure, NodeError::Unsupported(_))
+                || error.to_string().contains("support disabled") =>
+        {
+            NodeError::Unsupported(format!(
+                "{member} is not in cluster mode; write redis:// for a single server"
+            ))
+        }
+        failure => failure,
+    })?;
+    let ranges: Vec<_> = entries.iter().filter_map(|entry| range(group, member, entry)).collect();
+    let Some(ours) = ranges.iter().find(|range| range.slots.contains(&group.slot)) else {
+        return Err(NodeError::Unreachable(format!("{member} knows no server for slot {}", group.slot)));
+    };
+    let mut primaries = vec![ours.primary.clone()];
+    for Range { primary, .. } in &ranges {
+        if primaries.len() < MAX_PRIMARIES && !primaries.contains(primary) {
+            primaries.push(primary.clone());
+        }
+    }
+    Ok(View::Primary(ours.primary.clone(), Members { primaries, replicas: ours.replicas.clone() }))
+}
+
+fn range(group: &Group, asked: &ConnectionAddr, entry: &[Value]) -> Option<Range> {
+    let [Value::Int(first), Value::Int(last), primary, replicas @ ..] = entry else { return None };
+    let (ConnectionAddr::Tcp(asked, _) | ConnectionAddr::TcpTls { host: asked, .. }) = asked else {
+        return None;
+    };
+    let address = |node: &Value| {
+        let [host, Value::Int(port), ..] = node.as_sequence()? else { return None };
+        // An empty or null host stands for the one that was asked.
+        let host: Option<String> = redis::from_redis_value_ref(host).ok()?;
+        let host = host.filter(|host| !host.is_empty()).unwrap_or_else(|| asked.clone());
+        Some(group.address(host, u16::try_from(*port).ok()?))
+    };
+    Some(Range {
+        slots: usize::try_from(*first).ok()?..=usize::try_from(*last).ok()?,
+        primary: address(primary)?,
+        replicas: replicas.iter().filter_map(address).collect(),
+    })
+}

@@ -1,0 +1,269 @@
+//! Finds the primary of a Sentinel group or of a cluster's slot, by asking all known members at once.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
+
+use super::{Target, cluster, sentinel};
+use crate::backend::redlock::explain;
+#[cfg(feature = "tls")]
+use crate::backend::tls::Reloading;
+use crate::credentials::CredentialsProvider;
+use crate::lease::Topology;
+use crate::lease::report::NodeError;
+use crate::proto::namespace::hash_tag;
+use crate::proto::scripts::Slot;
+
+/// How long the remaining members may take once a majority has named a primary.
+const GRACE: Duration = Duration::from_millis(50);
+
+/// What connections to the members need besides the URL.
+#[derive(Clone, Default)]
+pub(crate) struct Access {
+    pub(crate) credentials: Option<Arc<dyn CredentialsProvider>>,
+    /// `None` for the system's authorities and no client certificate.
+    #[cfg(feature = "tls")]
+    pub(crate) tls: Option<Arc<Reloading<tokio_rustls::TlsConnector>>>,
+    /// The longest time for one round of questions.
+    pub(crate) patience: Duration,
+}
+
+/// A Sentinel group or a cluster.
+pub(crate) struct Group {
+    pub(super) target: Target,
+    access: Access,
+    /// On a cluster, the slot of all keys.
+    pub(super) slot: usize,
+    /// The members that the latest slot map showed, so that the ones in the URL may fail.
+    learned: Mutex<Members>,
+    pub(super) sentinels: sentinel::Connections,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Members {
+    pub(super) primaries: Vec<ConnectionAddr>,
+    /// The replicas of the slot.
+    pub(super) replicas: Vec<ConnectionAddr>,
+}
+
+/// What one member says.
+pub(super) enum View {
+    Primary(ConnectionAddr, Members),
+    /// This Sentinel is replacing this primary.
+    Replacing(ConnectionAddr),
+}
+
+/// The primary, and whether a majority of the Sentinels or of the cluster's primaries named it.
+struct Found {
+    primary: ConnectionAddr,
+    by_majority: bool,
+}
+
+impl Group {
+    /// `None` for a single server. Every key begins with `prefix`, which has a hash tag on a cluster.
+    pub(crate) fn new(target: &Target, prefix: &str, access: Access) -> Option<Arc<Self>> {
+        let slot = Slot::of(hash_tag(prefix).unwrap_or_default()).index();
+        (target.topology != Topology::Standalone).then(|| {
+            Arc::new(Self {
+                target: target.clone(),
+                access,
+                slot,
+                learned: Mutex::default(),
+                sentinels: sentinel::Connections::default(),
+            })
+        })
+    }
+
+    /// The address of the primary.
+    pub(crate) async fn locate(&self) -> Result<ConnectionAddr, NodeError> {
+        Ok(self.find(None).await??.primary)
+    }
+
+    /// Succeeds if the members name this primary and report no failover. Without `by_majority`, also if
+    /// none answers.
+    pub(super) async fn confirm(&self, primary: &ConnectionAddr, by_majority: bool) -> Result<(), NodeError> {
+        let found = match self.find(Some(primary)).await {
+            Err(_) if !by_majority => return Ok(()),
+            found => found??,
+        };
+        if found.primary.to_string() != primary.to_string() {
+            return Err(NodeError::Unreachable(format!(
+                "{} has replaced the primary {primary}",
+                found.primary
+            )));
+        }
+        if by_majority && !found.by_majority {
+            return Err(NodeError::Unreachable(format!(
+                "no majority of the Sentinels or of the cluster's primaries confirms that {primary} is the primary"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The outer error means that no member named a server. `known` has just answered as a primary.
+    fn find<'a>(
+        &'a self,
+        known: Option<&'a ConnectionAddr>,
+    ) -> BoxFuture<'a, Result<Result<Found, NodeError>, NodeError>> {
+        Box::pin(async move {
+            let seeds: Vec<_> = self.target.seeds.iter().map(|seed| seed.addr().clone()).collect();
+            let Members { primaries, replicas } =
+                self.learned.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let voters = if primaries.is_empty() { seeds.clone() } else { primaries };
+            let mut members = voters.clone();
+            for member in replicas.into_iter().chain(seeds) {
+                if !members.contains(&member) {
+                    members.push(member);
+                }
+            }
+            let (views, error) = self.gather(members, &voters, known).await;
+            let (primary, members) = match self.elect(&views).ok_or(error)? {
+                Ok(elected) => elected,
+                Err(dispute) => return Ok(Err(dispute)),
+            };
+            *self.learned.lock().unwrap_or_else(PoisonError::into_inner) = members.clone();
+            let names_it = |view: &View| matches!(view, View::Primary(named, _) if named == primary);
+            let votes =
+                views.iter().filter(|(member, view)| voters.contains(member) && names_it(view)).count();
+            Ok(Ok(Found { primary: primary.clone(), by_majority: votes * 2 > voters.len() }))
+        })
+    }
+
+    /// The views of the members that answer in time, and the most telling error of the others.
+    async fn gather(
+        &self,
+        members: Vec<ConnectionAddr>,
+        voters: &[ConnectionAddr],
+        known: Option<&ConnectionAddr>,
+    ) -> (Vec<(ConnectionAddr, View)>, NodeError) {
+        let ask = |member: ConnectionAddr| async move {
+            let view = match self.target.topology {
+                Topology::Sentinel => sentinel::ask(self, &member, known).await,
+                _ => cluster::ask(self, &member).await,
+            };
+            (member, view)
+        };
+        let mut open: FuturesUnordered<_> = members.into_iter().map(ask).collect();
+        let patience = self.access.patience;
+        let (mut views, mut error) = (Vec::new(), None::<NodeError>);
+        let mut note = |(member, view): (ConnectionAddr, Result<View, NodeError>)| {
+            match view {
+                Ok(view) => views.push((member, view)),
+                Err(new) if error.as_ref().is_none_or(|old| !old.is_permanent()) => error = Some(new),
+                Err(_) => {}
+            }
+            views
+                .iter()
+                .filter(|(member, view)| voters.contains(member) && matches!(view, View::Primary(..)))
+                .count()
+        };
+        let asking = async {
+            while open.next().await.is_some_and(|answer| note(answer) * 2 <= voters.len()) {}
+            let rest = async {
+                while let Some(answer) = open.next().await {
+                    note(answer);
+                }
+            };
+            let _ = tokio::time::timeout(GRACE, rest).await;
+        };
+        let _ = tokio::time::timeout(patience, asking).await;
+        let silence = || NodeError::Unreachable(format!("no primary was found within {patience:?}"));
+        (views, error.unwrap_or_else(silence))
+    }
+
+    /// `None` if there are no views. A cluster's members redirect a client that is wrong, so most of them
+    /// decide. A primary under Sentinel does not know that it was replaced, so all Sentinels must agree.
+    fn elect<'a>(
+        &self,
+        views: &'a [(ConnectionAddr, View)],
+    ) -> Option<Result<(&'a ConnectionAddr, &'a Members), NodeError>> {
+        let is_replaced =
+            |primary| views.iter().any(|(_, view)| matches!(view, View::Replacing(old) if old == primary));
+        let named = views.iter().filter_map(|(_, view)| match view {
+            View::Primary(primary, members) if !is_replaced(primary) => Some((primary, members)),
+            _ => None,
+        });
+        let named: Vec<_> = named.collect();
+        let votes = |primary| named.iter().filter(|(other, _)| *other == primary).count();
+        let Some(&(primary, members)) = named.iter().max_by_key(|(primary, _)| votes(*primary)) else {
+            return (!views.is_empty())
+                .then(|| Err(NodeError::Unreachable("a failover is under way".to_owned())));
+        };
+        let is_rival = |other| self.target.topology == Topology::Sentinel || votes(other) == votes(primary);
+        Some(match named.iter().find(|(other, _)| *other != primary && is_rival(*other)) {
+            Some((other, _)) => {
+                Err(NodeError::Unreachable(format!("both {primary} and {other} are reported as the primary")))
+            }
+            None => Ok((primary, members)),
+        })
+    }
+
+    /// An address that a member reported, to be reached like the ones in the URL.
+    pub(super) fn address(&self, host: String, port: u16) -> ConnectionAddr {
+        match self.target.first().addr() {
+            ConnectionAddr::TcpTls { .. } => {
+                ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None }
+            }
+            _ => ConnectionAddr::Tcp(host, port),
+        }
+    }
+
+    /// The credentials for the data server at this address.
+    pub(super) async fn login(&self, address: &ConnectionAddr) -> Result<RedisConnectionInfo, NodeError> {
+        let settings = self.target.first().redis_settings().clone().set_db(0);
+        let Some(provider) = &self.access.credentials else { return Ok(settings) };
+        match provider.credentials(&address.to_string()).await {
+            Ok(credentials) => Ok(credentials.apply(settings)),
+            Err(error) => Err(NodeError::Unreachable(format!("cannot get credentials: {error}"))),
+        }
+    }
+
+    #[cfg(feature = "tls")]
+    pub(super) async fn certificates(&self) -> Option<redis::TlsCertificates> {
+        if !matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. }) {
+            return None;
+        }
+        // Without a default, the client library panics in a program that links two providers.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        Some(self.access.tls.as_ref()?.certificates().await)
+    }
+
+    pub(super) async fn connect(
+        &self,
+        address: &ConnectionAddr,
+        login: &RedisConnectionInfo,
+    ) -> Result<MultiplexedConnection, RedisError> {
+        let info: ConnectionInfo =
+            self.target.first().clone().set_addr(address.clone()).set_redis_settings(login.clone());
+        #[cfg(feature = "tls")]
+        let client = match self.certificates().await {
+            Some(certificates) => Client::build_with_tls(info, certificates)?,
+            None => Client::open(info)?,
+        };
+        #[cfg(not(feature = "tls"))]
+        let client = Client::open(info)?;
+        let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        client.get_multiplexed_async_connection_with_config(&config).await
+    }
+}
+
+/// An error of the client library, with the member that caused it.
+pub(super) fn failure(member: impl std::fmt::Display, error: &RedisError) -> NodeError {
+    let at = |text| format!("{member}: {text}");
+    match explain(error, false) {
+        // The library keeps only the text of a TLS error.
+        NodeError::Unreachable(text) if text.to_ascii_lowercase().contains("certificate") => {
+            NodeError::Tls(at(text))
+        }
+        NodeError::Unreachable(text) | NodeError::Other(text) | NodeError::ClusterShard(text) => {
+            NodeError::Unreachable(at(text))
+        }
+        NodeError::Authentication(text) => NodeError::Authentication(at(text)),
+        NodeError::Denied(text) => NodeError::Denied(at(text)),
+        other => other,
+    }
+}

@@ -1,0 +1,207 @@
+//! Runs a [`Replication`] on one connection to a primary (`R19`).
+//!
+//! After any failure the connection must be replaced: every later call fails in the same way.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use redis::aio::ConnectionLike;
+use redis::{ConnectionAddr, RedisError, Role};
+use tokio::sync::Mutex;
+
+use super::{Group, Target};
+use crate::backend::redlock::explain;
+use crate::lease::Topology;
+use crate::lease::clock::Clock;
+use crate::lease::report::NodeError;
+use crate::proto::Timestamp;
+use crate::proto::replication::{Replication, Verdict, Wait};
+
+/// How often a connection that is in use counts the replicas.
+const OBSERVE_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Replicas {
+    group: Option<Arc<Group>>,
+    primary: ConnectionAddr,
+    wait: Wait,
+    /// How long `WAIT` blocks the connection.
+    timeout: Duration,
+    clock: Arc<dyn Clock>,
+    /// When the replicas were last counted, in microseconds; `u64::MAX` before the first time.
+    observed: AtomicU64,
+    /// The number of `WAIT` commands that have been started.
+    started: AtomicU64,
+    state: Mutex<State>,
+    failure: OnceLock<NodeError>,
+}
+
+struct State {
+    replication: Replication,
+    /// The number of the latest `WAIT` that counted.
+    counted: u64,
+}
+
+impl fmt::Debug for Replicas {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Replicas({}, wait={})", self.primary, self.wait)
+    }
+}
+
+impl Replicas {
+    /// `None` for a single server that is not expected to fail over.
+    pub(crate) fn new(
+        target: &Target,
+        group: Option<Arc<Group>>,
+        primary: ConnectionAddr,
+        timeout: Duration,
+        clock: Arc<dyn Clock>,
+    ) -> Option<Self> {
+        target.fails_over().then(|| Self {
+            group,
+            primary,
+            wait: target.wait,
+            timeout,
+            clock,
+            observed: AtomicU64::new(u64::MAX),
+            started: AtomicU64::new(0),
+            state: Mutex::new(State { replication: Replication::new(target.wait), counted: 0 }),
+            failure: OnceLock::new(),
+        })
+    }
+
+    pub(crate) fn has_group(&self) -> bool {
+        self.group.is_some()
+    }
+
+    pub(crate) fn primary(&self) -> &ConnectionAddr {
+        &self.primary
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failure.get().is_some()
+    }
+
+    /// Whether any write is ever waited for.
+    #[cfg(feature = "memory")]
+    pub(crate) fn waits(&self) -> bool {
+        self.wait != Wait::Replicas(0)
+    }
+
+    /// Fails if the server has been replaced. It asks at most once a second.
+    pub(crate) async fn follow(&self, connection: &mut impl ConnectionLike) -> Result<(), NodeError> {
+        if self.group.is_some() && self.age().is_none_or(|age| age >= OBSERVE_EVERY) {
+            let mut state = self.state.lock().await;
+            if !self.has_failed() && self.age().is_none_or(|age| age >= OBSERVE_EVERY) {
+                self.note(self.observe(&mut state.replication, connection).await);
+            }
+        }
+        self.outcome()
+    }
+
+    /// Succeeds if the writes that this connection has completed count. Concurrent callers share one `WAIT`.
+    pub(crate) async fn acknowledge(&self, connection: &mut impl ConnectionLike) -> Result<(), NodeError> {
+        let arrived = self.started.load(Ordering::Acquire);
+        self.follow(connection).await?;
+        let mut state = self.state.lock().await;
+        if state.counted <= arrived && !self.has_failed() {
+            let number = self.started.fetch_add(1, Ordering::AcqRel) + 1;
+            self.note(self.wait(&mut state.replication, connection).await);
+            state.counted = number;
+        }
+        self.outcome()
+    }
+
+    fn age(&self) -> Option<Duration> {
+        let observed = self.observed.load(Ordering::Acquire);
+        (observed != u64::MAX).then(|| self.clock.now().since(Timestamp::from_micros(observed)))
+    }
+
+    fn note(&self, result: Result<(), NodeError>) {
+        if let Err(error) = result {
+            tracing::info!(primary = %self.primary, %error, "leaving this primary");
+            let _ = self.failure.set(error);
+        }
+    }
+
+    fn outcome(&self) -> Result<(), NodeError> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+
+    async fn observe(
+        &self,
+        replication: &mut Replication,
+        connection: &mut impl ConnectionLike,
+    ) -> Result<(), NodeError> {
+        let now = self.clock.now();
+        let offsets = match self.offsets(connection).await {
+            // A service that hides its replicas can still be used without waiting for them.
+            Err(error) if error.is_permanent() && self.wait != Wait::All => Vec::new(),
+            offsets => offsets?,
+        };
+        // A cluster's primary stops by itself when it is cut off or replaced. One under Sentinel does not.
+        let needs_watching =
+            self.group.as_ref().is_some_and(|group| group.target.topology == Topology::Sentinel);
+        if replication.observe(&offsets) == Verdict::Confirm || needs_watching {
+            self.confirm().await?;
+            replication.confirmed(&offsets, None);
+        }
+        self.observed.store(now.as_micros(), Ordering::Release);
+        Ok(())
+    }
+
+    async fn wait(
+        &self,
+        replication: &mut Replication,
+        connection: &mut impl ConnectionLike,
+    ) -> Result<(), NodeError> {
+        let (required, timeout) = (replication.required(), self.timeout);
+        if required == 0 {
+            return Ok(());
+        }
+        let mut wait = redis::cmd("WAIT");
+        wait.arg(required).arg(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1));
+        let acknowledged = wait.query_async(connection).await.map_err(|error| refusal("WAIT", &error))?;
+        let shortfall =
+            || format!("{acknowledged} of {required} replicas acknowledged a write within {timeout:?}");
+        match replication.judge(acknowledged) {
+            Verdict::Proceed => {}
+            Verdict::Refuse => return Err(NodeError::Other(shortfall())),
+            Verdict::Confirm => {
+                let offsets = self.offsets(connection).await?;
+                self.confirm().await?;
+                replication.confirmed(&offsets, Some(acknowledged));
+                tracing::warn!(primary = %self.primary, "{}; continuing without the others", shortfall());
+            }
+        }
+        Ok(())
+    }
+
+    async fn offsets(&self, connection: &mut impl ConnectionLike) -> Result<Vec<u64>, NodeError> {
+        match redis::cmd("ROLE").query_async(connection).await.map_err(|error| refusal("ROLE", &error))? {
+            Role::Primary { replicas, .. } => Ok(replicas
+                .iter()
+                .map(|replica| u64::try_from(replica.replication_offset).unwrap_or(0))
+                .collect()),
+            _ => Err(NodeError::Unreachable(format!("{} is no longer the primary", self.primary))),
+        }
+    }
+
+    async fn confirm(&self) -> Result<(), NodeError> {
+        match &self.group {
+            Some(group) => group.confirm(&self.primary, self.wait == Wait::All).await,
+            None => Err(NodeError::Unreachable(format!("nothing can confirm the primary {}", self.primary))),
+        }
+    }
+}
+
+fn refusal(command: &str, error: &RedisError) -> NodeError {
+    match explain(error, true) {
+        NodeError::Unsupported(_) => NodeError::Unsupported(format!(
+            "it has no {command} command, which waiting for replicas needs; ?wait=0 in the URL turns that off"
+        )),
+        NodeError::Replica(text) => NodeError::Other(text),
+        other => other,
+    }
+}

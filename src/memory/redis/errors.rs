@@ -1,0 +1,128 @@
+//! What the errors of a Redis server mean for a store.
+
+use redis::{ErrorKind, RedisError};
+
+use crate::memory::fault::Verdict;
+
+/// What the server meant when it said no; `None` if the error is not the server's. Either way
+/// nothing was done: our scripts fail before they write.
+pub(super) fn verdict(error: &RedisError) -> Option<Verdict> {
+    // Of a pipeline or a transaction, the first command that failed says why.
+    let said = error.clone().into_server_errors();
+    if let Some((_, first)) = said.as_ref().and_then(|errors| errors.first()) {
+        return Some(said_by_server(first.code(), first.details().unwrap_or_default()));
+    }
+    match error.kind() {
+        ErrorKind::Server(_) | ErrorKind::Extension => {
+            Some(said_by_server(error.code().unwrap_or_default(), &error.to_string()))
+        }
+        ErrorKind::AuthenticationFailed => Some(Verdict::Denied),
+        ErrorKind::InvalidClientConfig | ErrorKind::RESP3NotSupported => Some(Verdict::Never),
+        _ => Verdict::of_connection(error),
+    }
+}
+
+fn said_by_server(code: &str, text: &str) -> Verdict {
+    match code {
+        "NOAUTH" | "WRONGPASS" | "NOPERM" | "DENIED" => Verdict::Denied,
+        // It starts; it has no room; another script runs; its disk fails; it lacks replicas, its
+        // master, or a part of its cluster; the script was forgotten just now.
+        "LOADING" | "OOM" | "BUSY" | "MISCONF" | "NOREPLICAS" | "MASTERDOWN" | "CLUSTERDOWN" | "TRYAGAIN"
+        | "NOSCRIPT" => Verdict::Later,
+        // A failover is under way.
+        "READONLY" | "UNBLOCKED" => Verdict::Later,
+        "ERR" if text.contains("max number of clients") => Verdict::Later,
+        "ERR" if text.contains("can't run this command") || text.contains("no permissions") => {
+            Verdict::Denied
+        }
+        // Before version 7 a command that fails in a script is told as "ERR .. @user_script: 1: -OOM ..".
+        "ERR" => {
+            let mut words = text.split([' ', ':']).filter_map(|word| word.strip_prefix('-'));
+            let code =
+                words.find(|word| word.len() > 2 && word.bytes().all(|byte| byte.is_ascii_uppercase()));
+            code.filter(|code| *code != "ERR").map_or(Verdict::Never, |code| said_by_server(code, text))
+        }
+        _ => Verdict::Never,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redis::{Value, parse_redis_value};
+
+    use super::*;
+
+    fn server(line: &str) -> RedisError {
+        match parse_redis_value(format!("-{line}\r\n").as_bytes()) {
+            Ok(Value::ServerError(error)) => error.into(),
+            other => panic!("{line}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn every_code_of_the_server_has_its_meaning() {
+        use Verdict::{Denied, Later, Never};
+        let table = [
+            (Later, "LOADING Redis is loading the dataset in memory"),
+            (Later, "OOM command not allowed when used memory > 'maxmemory'."),
+            (Later, "BUSY Redis is busy running a script."),
+            (
+                Later,
+                "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist",
+            ),
+            (Later, "NOREPLICAS Not enough good replicas to write."),
+            (Later, "MASTERDOWN Link with MASTER is down"),
+            (Later, "CLUSTERDOWN The cluster is down"),
+            (Later, "TRYAGAIN Multiple keys request during rehashing of slot"),
+            (Later, "NOSCRIPT No matching script."),
+            (Later, "ERR max number of clients reached"),
+            (
+                Later,
+                "ERR Error running script (call to f_1): @user_script:1: @user_script: 1: -OOM command not allowed",
+            ),
+            (Denied, "NOAUTH Authentication required."),
+            (Denied, "WRONGPASS invalid username-password pair or user is disabled."),
+            (Denied, "NOPERM this user has no permissions to run the 'hset' command"),
+            (Denied, "DENIED Redis is running in protected mode"),
+            (Denied, "ERR The user executing the script can't run this command or subcommand script: f_1"),
+            (Denied, "ERR ACL failure in script: User app has no permissions to run the 'hset' command"),
+            (
+                Denied,
+                "ERR Error running script: -NOPERM this user has no permissions to access one of the keys",
+            ),
+            (Later, "READONLY You can't write against a read only replica."),
+            // A shard does not get other keys, a key keeps its type.
+            (Never, "MOVED 3999 127.0.0.1:6381"),
+            (Never, "ASK 3999 127.0.0.1:6381"),
+            (Never, "CROSSSLOT Keys in request don't hash to the same slot"),
+            (Never, "WRONGTYPE Operation against a key holding the wrong kind of value"),
+            (Never, "EXECABORT Transaction discarded because of previous errors."),
+            (Never, "NOPROTO unsupported protocol version"),
+            (Never, "ERR unknown command 'EVALSHA'"),
+            (Never, "ERR -1 is out of range"),
+            (Never, "UNHEARDOF of"),
+        ];
+        for (meaning, line) in table {
+            assert_eq!(verdict(&server(line)), Some(meaning), "{line}");
+        }
+    }
+
+    #[test]
+    fn what_nobody_said_is_told_from_what_the_server_said() {
+        let torn = RedisError::from(std::io::Error::from(std::io::ErrorKind::ConnectionReset));
+        let strange = RedisError::from((ErrorKind::Parse, "?"));
+        assert_eq!((verdict(&torn), verdict(&strange)), (None, None));
+        let closed = RedisError::from(std::io::Error::from(std::io::ErrorKind::PermissionDenied));
+        assert_eq!(verdict(&closed), Some(Verdict::Denied));
+        let password = RedisError::from((ErrorKind::AuthenticationFailed, "no"));
+        assert_eq!(verdict(&password), Some(Verdict::Denied));
+    }
+
+    #[test]
+    #[cfg(feature = "tls")]
+    fn a_certificate_that_is_not_trusted_is_no_broken_connection() {
+        let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        let shaken = std::io::Error::new(std::io::ErrorKind::InvalidData, unknown);
+        assert_eq!(verdict(&RedisError::from(shaken)), Some(Verdict::Tls));
+    }
+}

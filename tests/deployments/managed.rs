@@ -1,0 +1,125 @@
+//! One address that follows a failover, as a managed service has it.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use redfence::LockBuilder;
+use redfence::lock::{ByteStream, ConnectFuture, Connector, Incarnation};
+use tokio::io::AsyncWrite;
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
+
+use crate::setup::{SOON, builder};
+use crate::support::{Live, Options, Proxy, RedisServer, live_tests, wait_until};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![multi_thread:
+        a_failover_is_seen_where_only_scripts_may_not_call_info,
+        tokens_grow_by_the_clock_where_nobody_may_call_info,
+        a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1,
+    ]
+}
+
+/// Makes `INFO` an unknown command in every script that it sends.
+#[derive(Debug)]
+struct NoInfoInScripts;
+
+struct Rewriting(OwnedWriteHalf);
+
+impl Connector for NoInfoInScripts {
+    fn connect<'a>(&'a self, address: &'a str) -> ConnectFuture<'a> {
+        Box::pin(async move {
+            let (read, write) = TcpStream::connect(address).await?.into_split();
+            Ok(Box::new(tokio::io::join(read, Rewriting(write))) as Box<dyn ByteStream>)
+        })
+    }
+}
+
+impl AsyncWrite for Rewriting {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let text = std::str::from_utf8(bytes).expect("the lock sends text").replace("'INFO'", "'NONE'");
+        Pin::new(&mut self.0).poll_write(context, text.as_bytes())
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
+
+struct Service {
+    primary: RedisServer,
+    replica: RedisServer,
+    address: Proxy,
+}
+
+impl Service {
+    fn start() -> Self {
+        let options = Options::new().user("blind on >secret ~* &* +@all -info");
+        let primary = options.clone().start();
+        Self { replica: primary.replica(&options), address: Proxy::to(primary.addr()), primary }
+    }
+
+    fn client(&self, login: &str, query: &str) -> LockBuilder {
+        builder(&format!("redis://{login}{}{query}", self.address.addr())).allow_weak_quorum(true)
+    }
+
+    /// From now on the replica misses every write.
+    fn promote(&self) {
+        wait_until(SOON, || self.primary.replicas() == 1);
+        self.replica.ask::<()>(&["REPLICAOF", "NO", "ONE"]);
+    }
+
+    /// Takes a lock that the replica never sees, fails over, and takes it again. Returns the replica's epochs
+    /// before and after.
+    async fn lose_a_grant(&self, client: LockBuilder, expected: Incarnation) -> [u64; 2] {
+        let [first, second] = [(); 2].map(|()| client.clone().build().expect("a lock"));
+        first.acquire_timeout("x", SOON).await.expect("free").release().await;
+        let seen = first.inspect("x").await.expect("a name").into_iter().next().expect("a node");
+        assert_eq!(seen.answer.expect("an answer").server.expect("a Redis server").incarnation, expected);
+        self.promote();
+        let epoch = || self.replica.ask::<u64>(&["HGET", "redfence:node", "epoch"]);
+        let (lost, before) = (first.acquire_timeout("x", SOON).await.expect("free"), epoch());
+        self.primary.kill();
+        self.address.redirect(&self.replica);
+        assert!(second.acquire_timeout("x", SOON).await.expect("free").token() > lost.token());
+        [before, epoch()]
+    }
+}
+
+async fn a_failover_is_seen_where_only_scripts_may_not_call_info() {
+    let service = Service::start();
+    let client = service.client("", "").connector(Arc::new(NoInfoInScripts));
+    let [before, after] = service.lose_a_grant(client, Incarnation::ReadByClient).await;
+    assert_ne!(before, after, "the new primary has rejoined");
+    assert!(service.replica.votes(), "scripts that can call INFO see the same incarnation");
+}
+
+async fn tokens_grow_by_the_clock_where_nobody_may_call_info() {
+    let service = Service::start();
+    let [before, after] =
+        service.lose_a_grant(service.client("blind:secret@", ""), Incarnation::Hidden).await;
+    assert_eq!(before, after, "the failover went unnoticed");
+}
+
+async fn a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1() {
+    let service = Service::start();
+    let locks = service.client("", "?wait=1").node_timeout(Duration::from_secs(1)).build().expect("a lock");
+    let guard = locks.acquire_timeout("held", SOON).await.expect("free");
+    assert!(service.replica.exists("held"));
+    service.promote();
+    assert!(guard.extend(Duration::from_secs(3000)).await.is_err());
+    assert!(guard.remaining() <= Duration::from_secs(300));
+    let error = locks.lock("x").timeout(Duration::from_secs(2)).acquire().await.expect_err("no replica");
+    assert!(error.is_retryable(), "{error}");
+}

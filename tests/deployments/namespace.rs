@@ -1,0 +1,69 @@
+//! Namespaces on independent nodes (R20).
+
+use redfence::lock::error::{AcquireError, ConfigError};
+use redfence::memory::{InProcessStore, SharedMemory, StoreError, Strategy, UpdateError};
+
+use crate::setup::{SOON, assert_confined, builder, namespace_user, use_everything};
+use crate::support::{Cluster, Live, Options, Restart, eventually, live_tests};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![multi_thread:
+        a_namespace_holds_every_key_and_channel_also_through_a_rejoin,
+        no_lock_has_two_counters,
+    ]
+}
+
+async fn a_namespace_holds_every_key_and_channel_also_through_a_rejoin() {
+    let nodes = Cluster::with(3, &Options::new().user(&namespace_user()));
+    let urls: Vec<_> = nodes.iter().map(|node| node.url_as("app", "secret")).collect();
+    let client = builder(&urls.join(",")).namespace("app:");
+    use_everything(client.clone(), &urls[0]).await;
+
+    // Keys that this user may not read must not keep a lease from being copied.
+    nodes.iter().for_each(assert_confined);
+    let foreign = builder(&nodes.urls().join(",")).build().expect("a lock");
+    let _foreign = foreign.acquire_timeout("foreign", SOON).await.expect("free");
+    let locks = client.build().expect("a lock");
+    let _guard = locks.acquire_timeout("held", SOON).await.expect("free");
+    eventually(SOON, || {
+        nodes.iter().all(|node| node.exists("app:redfence:lock:held") && node.exists("foreign"))
+    })
+    .await;
+    nodes[2].restart(Restart::Empty);
+    let rejoined = async {
+        while nodes[2].ask::<Option<u64>>(&["HGET", "app:redfence:node", "epoch"]).is_none() {
+            locks.join(|_| {}).await.expect("Redis nodes");
+        }
+    };
+    tokio::time::timeout(SOON, rejoined).await.expect("the wait is capped");
+    assert!(nodes[2].exists("app:redfence:lock:held"));
+    assert_confined(&nodes[2]);
+}
+
+async fn no_lock_has_two_counters() {
+    let nodes = Cluster::start(3);
+    let client = builder(&nodes.urls().join(","));
+    let prefixed = client.clone().prefix("app:").build().expect("a lock");
+    let namespaced = client.clone().namespace("app:").build().expect("a lock");
+    let _guards = (
+        prefixed.acquire_timeout("x", SOON).await.expect("free"),
+        namespaced.acquire_timeout("x", SOON).await.expect("another lock"),
+    );
+    for locks in [&prefixed, &namespaced] {
+        assert_eq!(locks.list().await.locks.keys().collect::<Vec<_>>(), ["x"]);
+    }
+    let intruder = prefixed.try_acquire("redfence:lock:x").await;
+    assert!(
+        matches!(intruder, Err(AcquireError::Config(ConfigError::NamespacedResource { .. }))),
+        "{intruder:?}"
+    );
+    assert!(matches!(client.namespace("a*").build(), Err(ConfigError::Namespace { .. })));
+
+    // One store never compares the tokens of both.
+    let memory = SharedMemory::new(InProcessStore::default());
+    let value =
+        |locks| memory.clone().with_locks(locks).json::<u8>("a:redfence:lock:b").strategy(Strategy::Locked);
+    value(prefixed).update(|_| 1).await.expect("written");
+    let mixed = value(namespaced).update(|_| 2).await;
+    assert!(matches!(mixed, Err(UpdateError::Store(StoreError::OtherBackend { .. }))), "{mixed:?}");
+}

@@ -1,0 +1,193 @@
+//! A primary under Sentinel (R19).
+
+use std::time::Duration;
+
+use redfence::lock::error::AcquireError;
+use redfence::memory::{Change, Read, RedisStore, Store, StoreError};
+
+use crate::counter;
+use crate::setup::{
+    SOON, assert_confined, blocking, builder, namespace_user, refusal, store_refusal, use_everything,
+};
+use crate::support::{Live, Options, RedisServer, SentinelGroup, live_tests, wait_until};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![multi_thread:
+        the_counter_ends_at_3000_through_a_planned_failover_and_a_crash,
+        a_replaced_primary_that_accepts_writes_grants_and_stores_nothing,
+        a_busy_client_leaves_a_primary_that_was_cut_off_from_its_replica_and_replaced,
+        a_silent_replica_is_left_behind_unless_a_number_is_required,
+        a_confined_user_finds_the_primary_through_the_sentinels_that_answer,
+        sentinels_and_primary_are_reached_over_tls,
+        mistakes_are_refused_by_name,
+    ]
+}
+
+async fn the_counter_ends_at_3000_through_a_planned_failover_and_a_crash() {
+    let group = SentinelGroup::start(2, 3);
+    let planned = || {
+        let primary = group.fail_over();
+        wait_until(SOON, || primary.replicas() >= 1);
+    };
+    counter::ends_at_3000(&group.url(), &[&planned, &|| _ = group.crash()]).await;
+}
+
+async fn a_replaced_primary_that_accepts_writes_grants_and_stores_nothing() {
+    let group = SentinelGroup::start(1, 1);
+    let [holder, bystander] = [(); 2].map(|()| builder(&group.url()).build().expect("a lock"));
+    let store = RedisStore::open(&group.url(), "memory:").await.expect("a store");
+    let guard = holder.acquire_timeout("held", SOON).await.expect("free");
+    let before = bystander.acquire_timeout("free", SOON).await.expect("free");
+    let token = before.token();
+    before.release().await;
+    // A release is not waited for. This write, which follows it, is.
+    store.write("k", Change::set(b"before")).await.expect("written");
+
+    // Sentinel would demote it within seconds.
+    let old = group.primary();
+    old.ask::<()>(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"]);
+    let new = blocking(|| group.fail_over());
+    assert!(old.is_primary());
+
+    // All three still have their connections to the old primary.
+    let after = bystander.acquire_timeout("free", SOON).await.expect("free");
+    assert!(new.exists("free") && after.token() > token);
+    let longer = Duration::from_secs(3000);
+    tokio::time::timeout(SOON, async { while guard.extend(longer).await.is_err() {} })
+        .await
+        .expect("extended");
+    assert!(new.pttl("held") > 2_000_000, "the extension counted only at the new primary");
+    assert!(matches!(bystander.try_acquire("held").await, Err(AcquireError::Contended { .. })));
+
+    let change = Change::set(b"after");
+    while let Err(error) = store.write("k", change).await {
+        assert!(matches!(error, StoreError::Unknown { .. }) || error.is_retryable(), "{error:?}");
+    }
+    let direct = RedisStore::open(&new.url(), "memory:").await.expect("a store");
+    assert_eq!(
+        direct.read("k", None).await.expect("read"),
+        Read::Value { value: b"after".to_vec(), version: 2 }
+    );
+}
+
+async fn a_busy_client_leaves_a_primary_that_was_cut_off_from_its_replica_and_replaced() {
+    let group = SentinelGroup::start(1, 1);
+    let (old, locks) = (group.primary(), builder(&group.url()).build().expect("a lock"));
+    locks.acquire_timeout("first", SOON).await.expect("free").release().await;
+    old.ask::<()>(&["ACL", "SETUSER", "default", "-psync", "-sync", "-slaveof", "-replicaof"]);
+    old.ask::<()>(&["CLIENT", "KILL", "TYPE", "replica"]);
+    locks.acquire_timeout("x", SOON).await.expect("the Sentinel confirms it").release().await;
+
+    let new = blocking(|| group.fail_over());
+    let moved = async {
+        loop {
+            let guard = locks.acquire_timeout("x", SOON).await.expect("free");
+            if new.exists("x") {
+                return;
+            }
+            guard.release().await;
+        }
+    };
+    tokio::time::timeout(SOON, moved).await.expect("a grant at the new primary");
+    assert!(old.is_primary());
+}
+
+async fn a_silent_replica_is_left_behind_unless_a_number_is_required() {
+    let group = SentinelGroup::start(1, 1);
+    let (patient, strict) = (group.url(), format!("{}?wait=1", group.url()));
+    let quick = |url| builder(url).node_timeout(Duration::from_secs(1)).build().expect("a lock");
+    let (patient_locks, strict_locks) = (quick(&patient), quick(&strict));
+    let open = async |url| RedisStore::open(url, "memory:").await.expect("a store");
+    let (patient_store, strict_store) = (open(&patient).await, open(&strict).await);
+    strict_locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+
+    group.servers[1].stop();
+    let error =
+        strict_locks.lock("y").timeout(Duration::from_secs(2)).acquire().await.expect_err("no replica");
+    assert!(error.is_retryable(), "{error}");
+    let error = strict_store.write("k", Change::set(b"")).await.expect_err("no replica");
+    assert!(
+        matches!(error, StoreError::Unknown { .. }) && error.with_causes().contains("0 of 1 replicas"),
+        "{error:?}"
+    );
+    patient_locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+    patient_store.write("k", Change::set(b"")).await.expect("written");
+
+    let waits = group.primary().calls("wait");
+    group.servers[1].cont();
+    let waited_for_again = async {
+        while group.primary().calls("wait") == waits {
+            patient_store.write("k", Change::set(b"")).await.expect("written");
+        }
+    };
+    tokio::time::timeout(SOON, waited_for_again).await.expect("the replica counts again");
+
+    // Without the Sentinels, a missing replica cannot be told from a promoted one.
+    group.sentinels[0].kill();
+    group.servers[1].kill();
+    assert!(patient_store.write("k", Change::set(b"")).await.is_err());
+}
+
+async fn a_confined_user_finds_the_primary_through_the_sentinels_that_answer() {
+    let group = SentinelGroup::with(1, 3, &Options::new().user(&namespace_user()), |sentinel| sentinel);
+    for sentinel in &group.sentinels {
+        sentinel.ask::<()>(&[
+            "ACL",
+            "SETUSER",
+            "finder",
+            "on",
+            ">other",
+            "+sentinel|master",
+            "+sentinel|masters",
+            "+role",
+        ]);
+    }
+    let primary = group.primary();
+    group.sentinels[0].stop();
+    let url = format!(
+        "redis+sentinel://app:secret@{}?sentinel_username=finder&sentinel_password=other",
+        group.address()
+    );
+    use_everything(builder(&url).namespace("app:"), &url).await;
+    assert_confined(primary);
+}
+
+/// Also: a Sentinel that wants a password is given the primary's.
+async fn sentinels_and_primary_are_reached_over_tls() {
+    let primary = Options::new().tls().password("secret").start();
+    let address = primary.tls_url().trim_start_matches("rediss://").parse().expect("an address");
+    let authority = primary.certificates().authority.display().to_string();
+    let sentinel = Options::new().sentinel("main", address, 1).config("sentinel auth-pass main", "secret");
+    let sentinel = sentinel.tls().password("secret").start();
+    sentinel.kill();
+    sentinel.append_config(&format!("tls-replication yes\ntls-ca-cert-file {authority}"));
+    sentinel.restart(crate::support::Restart::KeepData);
+
+    let url = sentinel.tls_url().replace("rediss://", "rediss+sentinel://:secret@") + "/main";
+    let read = |server: &RedisServer| std::fs::read(&server.certificates().authority).expect("a certificate");
+    let locks =
+        builder(&url).tls_authority([read(&primary), read(&sentinel)].concat()).build().expect("a lock");
+    let _guard = locks.acquire_timeout("x", SOON).await.expect("free");
+    assert!(primary.exists("x"));
+    assert!(refusal(builder(&url).tls_authority(read(&primary))).await.contains("TLS failed"));
+}
+
+async fn mistakes_are_refused_by_name() {
+    let group = SentinelGroup::with(0, 1, &Options::new(), |sentinel| sentinel);
+    let (sentinel, primary) = (group.sentinels[0].addr(), group.servers[0].addr());
+    for (url, part) in [
+        (format!("redis+sentinel://{sentinel}/other"), "monitors no primary named \"other\""),
+        (format!("redis+sentinel://{primary}/main"), "is not a Sentinel"),
+        (format!("redis://{sentinel}"), "write redis+sentinel://"),
+        (format!("redis+cluster://{primary}"), "is not in cluster mode"),
+        (format!("redis+sentinel://nobody:hunter2@{sentinel}/main"), "authentication failed"),
+        (
+            format!("redis+sentinel://{sentinel}/main?sentinel_username=a&sentinel_password=hunter2"),
+            "the Sentinel",
+        ),
+    ] {
+        for error in [refusal(builder(&url)).await, store_refusal(&url).await] {
+            assert!(error.contains(part) && !error.contains("hunter2"), "{url}: {error}");
+        }
+    }
+}
