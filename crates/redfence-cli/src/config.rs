@@ -19,7 +19,7 @@ use crate::{output, parse};
 const FILE: &str = "REDFENCE_CONFIG";
 
 /// The options that the file may set: those of every command.
-const KEYS: [(&str, Kind); 13] = [
+const KEYS: [(&str, Kind); 14] = [
     ("nodes", Kind::Addresses),
     ("backend", Kind::Addresses),
     ("prefix", Kind::Text),
@@ -33,6 +33,7 @@ const KEYS: [(&str, Kind); 13] = [
     ("node-certificate", Kind::Path),
     ("node-key", Kind::Path),
     ("store-credentials", Kind::Path),
+    ("namespace", Kind::Text),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -241,6 +242,7 @@ pub(crate) fn show(global: &Global, origins: &Origins) -> Result<Exit, Failure> 
         "nodes" => global.nodes.as_deref().map(masked),
         "backend" => global.backend.as_deref().map(masked),
         "prefix" => Some(global.prefix.clone()),
+        "namespace" => Some(redact::argument(&global.namespace)).filter(|text| !text.is_empty()),
         "allow-weak-quorum" => Some(global.allow_weak_quorum.to_string()),
         "node-timeout" => Some(humantime::format_duration(global.node_timeout).to_string()),
         "max-rejoin-wait" => Some(humantime::format_duration(global.max_rejoin_wait).to_string()),

@@ -18,6 +18,7 @@ use crate::parse::{address_list, duration, listen_address, optional_path};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Global {
     /// Redis nodes, as URLs or HOST:PORT, separated by commas or whitespace.
+    /// redis+sentinel://HOST:PORT,../NAME and redis+cluster://HOST:PORT,.. are one node each.
     /// Every client must use the same list. tour, simulate and agents also accept embedded:5, which
     /// starts five nodes inside this process.
     #[arg(long, global = true, help_heading = HEADING, value_parser = address_list, env = "REDFENCE_NODES", hide_env_values = true, value_name = "URL,URL,..")]
@@ -29,6 +30,9 @@ pub(crate) struct Global {
     /// Key prefix, prepended to every lock name.
     #[arg(long, global = true, help_heading = HEADING, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
+    /// Beginning of every Redis key and channel, also of a store's. Each namespace has its own locks and tokens.
+    #[arg(long, global = true, help_heading = HEADING, env = "REDFENCE_NAMESPACE", hide_env_values = true, default_value = "", hide_default_value = true)]
+    pub(crate) namespace: String,
     /// Allow one node, or an even number of nodes.
     #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) allow_weak_quorum: bool,

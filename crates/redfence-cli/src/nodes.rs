@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use redfence::lock::LockBuilder;
 use redfence::lock::error::ConfigError;
+use redfence::lock::{LockBuilder, regroup_urls};
 use redfence::node::EmbeddedCluster;
 use redfence::{DistributedLock, NodeId};
 use redfence_proto::tally::MAX_NODES;
@@ -37,7 +37,7 @@ impl Nodes {
         }
         let url =
             |entry: String| if parse::is_host_and_port(&entry) { format!("redis://{entry}") } else { entry };
-        let urls: Vec<_> = parse::addresses(text).into_iter().map(url).collect();
+        let urls: Vec<_> = regroup_urls(parse::addresses(text)).into_iter().map(url).collect();
         match urls.iter().all(String::is_empty) {
             true => Err(ConfigError::NoNodes.into()),
             false => Ok(Self::Urls(urls)),
@@ -63,6 +63,12 @@ pub(crate) async fn servers(global: &Global) -> Result<(Vec<String>, Option<Embe
         return Err(Failure::new(Exit::Usage, "this command does not support --backend").next(next));
     }
     match Nodes::given(global, Nodes::Embedded(5))? {
+        Nodes::Urls(urls)
+            if !global.namespace.is_empty() || urls.iter().any(|url| member_url(url, "").is_some()) =>
+        {
+            let what = "the demos do not support --namespace, Sentinel or Cluster";
+            Err(Failure::new(Exit::Usage, what).next("pass --nodes embedded:5, or independent Redis servers"))
+        }
         Nodes::Urls(urls) => Ok((urls, None)),
         Nodes::Embedded(number) => {
             let max = MAX_NODES;
@@ -106,6 +112,7 @@ pub(crate) fn lock_with(
     let mut builder = DistributedLock::builder()
         .mode(global.mode().into())
         .prefix(global.prefix.clone())
+        .namespace(global.namespace.clone())
         .node_timeout(global.node_timeout)
         .max_rejoin_wait(global.max_rejoin_wait)
         .restart_after_total_loss(global.restart_after_total_loss)
@@ -136,6 +143,7 @@ pub(crate) fn lock_with(
                     .next("check --node-ca, --node-certificate and --node-key");
             }
             ConfigError::OutOfRange { .. } => &["node-timeout", "max-rejoin-wait"],
+            ConfigError::Namespace { .. } => &["namespace", "prefix"],
             ConfigError::PlainNode { .. } => &["nodes", "node-ca", "node-certificate"],
             ConfigError::Ttl(_) | ConfigError::NoValidity { .. } | ConfigError::ExtendTooRare { .. } => &[],
             _ => &["nodes", "backend"],
@@ -150,8 +158,24 @@ fn located(failure: Failure, global: &Global, keys: &[&str]) -> Failure {
     places.fold(failure, |failure, (key, place)| failure.note(format!("{key} is set in {place}")))
 }
 
-/// A plain Redis client for each of the user's nodes, with the lock's credentials and certificates.
-pub(crate) async fn clients(global: &Global) -> Result<Vec<redis::Client>, Failure> {
+/// For a Sentinel or Cluster URL, the URL of the server at `address`, with the same credentials.
+fn member_url(url: &str, address: &str) -> Option<String> {
+    let (scheme, rest) = url.split_once("://")?;
+    let scheme = scheme.to_ascii_lowercase();
+    let scheme = scheme.strip_suffix("+sentinel").or_else(|| scheme.strip_suffix("+cluster"))?;
+    let login = &rest[..rest.rfind('@').map_or(0, |at| at + 1)];
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    let host =
+        if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host.to_owned() };
+    Some(format!("{scheme}://{login}{host}:{port}"))
+}
+
+/// A plain Redis client for each of the user's nodes, with the lock's credentials and certificates. `servers`
+/// has the address that answered for each; a Sentinel group or a cluster without one gets no client.
+pub(crate) async fn clients(
+    global: &Global,
+    servers: &[Option<&str>],
+) -> Result<Vec<Option<redis::Client>>, Failure> {
     fn invalid(error: impl std::error::Error + 'static) -> Failure {
         Failure::new(Exit::Configuration, error)
     }
@@ -166,7 +190,14 @@ pub(crate) async fn clients(global: &Global) -> Result<Vec<redis::Client>, Failu
     let certificates = redis::TlsCertificates { client_tls, root_cert };
     let (provider, urls) = (global.node_credentials()?, urls(global)?);
     let mut clients = Vec::new();
-    for url in urls {
+    for (url, server) in urls.into_iter().zip(servers) {
+        let url = match (member_url(&url, server.unwrap_or_default()), server) {
+            (Some(_), None) => {
+                clients.push(None);
+                continue;
+            }
+            (member, _) => member.unwrap_or(url),
+        };
         let mut info = redis::IntoConnectionInfo::into_connection_info(url).map_err(invalid)?;
         if let Some(provider) = &provider {
             let credentials = provider.credentials(&info.addr().to_string()).await.map_err(invalid)?;
@@ -180,7 +211,7 @@ pub(crate) async fn clients(global: &Global) -> Result<Vec<redis::Client>, Failu
             redis::ConnectionAddr::TcpTls { .. } => redis::Client::build_with_tls(info, certificates.clone()),
             _ => redis::Client::open(info),
         };
-        clients.push(client.map_err(invalid)?);
+        clients.push(Some(client.map_err(invalid)?));
     }
     Ok(clients)
 }
@@ -336,6 +367,10 @@ mod tests {
             ("redis://u:12,x@a:1", "redis://u:12|x@a:1"),
             ("redis://a\nb", "redis://a|b"),
             ("a:1,,", "redis://a:1|"),
+            (
+                "redis+sentinel://a:1,b:1/m,c:1 redis+cluster://d:1, e:1",
+                "redis+sentinel://a:1,b:1/m|redis://c:1|redis+cluster://d:1,e:1",
+            ),
         ] {
             assert_eq!(
                 Nodes::parse(text).unwrap(),

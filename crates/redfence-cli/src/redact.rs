@@ -85,8 +85,10 @@ fn scheme(url: &str) -> &str {
         "postgres",
         "postgresql",
     ];
+    let is_known =
+        |name: &str| KNOWN.contains(&name.trim_end_matches("+sentinel").trim_end_matches("+cluster"));
     match url.split_once("://") {
-        Some((name, rest)) if KNOWN.contains(&name.trim_start().to_ascii_lowercase().as_str()) => {
+        Some((name, rest)) if is_known(&name.trim_start().to_ascii_lowercase()) => {
             &url[..url.len() - rest.len()]
         }
         _ => "",
@@ -115,6 +117,11 @@ mod tests {
             ("redis://u:hunter2", "redis://***"),
             ("a:1,password=x@hunter2", "***"),
             ("redis://[::1]:1/2,b:2,", "redis://[::1]:1/2,b:2,"),
+            (
+                "redis+sentinel://:hunter2@a:1,b:2/m?sentinel_password=hunter2",
+                "redis+sentinel://***@a:1,b:2/m?***",
+            ),
+            ("rediss+cluster://u:hunter2@a:1,b:2,redis://c", "rediss+cluster://***@a:1,b:2,redis://c"),
             ("embedded:5", "embedded:5"),
         ] {
             assert_eq!(masked(urls), shown);

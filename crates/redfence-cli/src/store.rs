@@ -1,6 +1,8 @@
 //! Store addresses and failures for the commands that access a store directly.
 
+use redfence::lock::error::ConfigError;
 use redfence::memory::{StoreError, StoreOptions, StoreUrl};
+use redfence_proto::namespace::Namespace;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -8,6 +10,13 @@ use crate::global::Global;
 
 /// The prefix that `serve` and `mcp` use in a Redis server.
 pub(crate) const REDIS_PREFIX: &str = "memory:";
+
+/// A store's prefix in a Redis server, within `--namespace`.
+pub(crate) fn redis_prefix(global: &Global, prefix: &str) -> Result<String, Failure> {
+    let namespace =
+        Namespace::new(&global.namespace, false).map_err(|reason| ConfigError::Namespace { reason })?;
+    Ok(namespace.own(prefix))
+}
 
 /// Parses `--store`. The error does not repeat the URL, which may contain a password.
 pub(crate) fn durable(url: &str) -> Result<StoreUrl, Failure> {

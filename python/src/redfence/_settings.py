@@ -35,6 +35,11 @@ class Settings:
         return cls(urls, backend, store or _variable("REDFENCE_STORE") or database, restart_after_total_loss)
 
     @property
+    def namespace(self) -> str:
+        """The server reads the same variable."""
+        return os.environ.get("REDFENCE_NAMESPACE", "")
+
+    @property
     def has_locks(self) -> bool:
         """Whether the user has chosen where the locks are."""
         return bool(self.nodes or self.backend)

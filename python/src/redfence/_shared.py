@@ -66,7 +66,8 @@ class SharedServer:
         kind, _, file = settings.store.partition(":")
         if kind == "sqlite" and file not in ("", ":memory:"):
             settings = replace(settings, store=f"sqlite:{Path(file).resolve()}")
-        self._identity = _digest(repr((sorted(settings.nodes), settings.backend, settings.store)))
+        namespace = (settings.namespace,) if settings.namespace else ()
+        self._identity = _digest(repr((sorted(settings.nodes), settings.backend, settings.store, *namespace)))
         if settings.has_locks and settings.store:
             # No data is kept here, so servers with different settings can run side by side.
             directory /= self._identity

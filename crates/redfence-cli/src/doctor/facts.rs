@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redfence::lock::Inspection;
 use redfence::lock::clock::{Clock as _, SystemClock};
 use redfence::lock::report::{NodeError, NodeReport, Report};
+use redfence::lock::{Inspection, Server, Wait};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, RedisError};
 
@@ -55,6 +55,25 @@ impl Facts {
         self.field(name)?.parse().ok()
     }
 
+    /// The server that answered for it.
+    pub(super) fn primary(&self) -> Option<&Server> {
+        self.seen.as_ref().ok()?.server.as_ref()
+    }
+
+    pub(super) fn replicas(&self) -> Option<u64> {
+        self.number("connected_slaves")
+    }
+
+    /// Whether grants wait for replicas.
+    pub(super) fn waits(&self) -> bool {
+        self.primary().is_some_and(|server| server.wait != Wait::Replicas(0))
+    }
+
+    /// From `INFO` where `CONFIG GET` is denied.
+    pub(super) fn eviction_policy(&self) -> Option<&str> {
+        self.setting("maxmemory-policy").or_else(|| self.field("maxmemory_policy"))
+    }
+
     /// Kind and version.
     pub(super) fn server(&self) -> Option<String> {
         let own = |name: &str, field: &str| self.field(field).map(|version| format!("{name} {version}"));
@@ -82,14 +101,14 @@ impl Facts {
 /// Asks every node. `clients`: none for services that are no Redis nodes.
 pub(super) async fn collect(
     seen: Report<Result<Inspection, NodeError>>,
-    clients: &[redis::Client],
+    clients: &[Option<redis::Client>],
     watch: Duration,
     timeout: Duration,
 ) -> Vec<Facts> {
     let ask = async |(place, NodeReport { address, answer: seen, .. }): (usize, NodeReport<_>)| {
         let mut facts =
             Facts { address, seen, info: None, config: None, clock: None, round_trips: Vec::new() };
-        if let Some(client) = clients.get(place)
+        if let Some(Some(client)) = clients.get(place)
             && let Some(mut connection) = connect(client, timeout).await
         {
             facts.ask(&mut connection, watch).await;

@@ -3,6 +3,7 @@
 //! `facts` asks the nodes, `rules` judges what they say, `trial` acquires a lock of its own. `members` does
 //! both for etcd and ZooKeeper, `postgres` for PostgreSQL, `store` for shared memory.
 
+mod deployment;
 mod facts;
 mod members;
 mod postgres;
@@ -13,6 +14,7 @@ mod trial;
 use std::time::Duration;
 
 use clap::Args;
+use redfence::lock::Topology;
 use serde::Serialize;
 
 use crate::exit::Exit;
@@ -21,6 +23,7 @@ use crate::global::Global;
 use crate::nodes::Service;
 use crate::parse::{duration, ttl};
 use crate::{nodes, output};
+use deployment::Deployment;
 use facts::Facts;
 use members::Member;
 use rules::{Finding, Severity, Wanted};
@@ -58,6 +61,8 @@ pub(crate) struct DoctorArgs {
 #[derive(Debug, Serialize)]
 struct Diagnosis<'a> {
     schema: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deployment: Option<Deployment>,
     nodes: Vec<NodeLine<'a>>,
     /// Acquiring, extending and releasing a lock took so long in all.
     trial_ms: Option<f64>,
@@ -70,6 +75,9 @@ struct Diagnosis<'a> {
 #[derive(Debug, Serialize)]
 struct NodeLine<'a> {
     node: &'a str,
+    /// The server behind a Sentinel group or a cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    primary: Option<&'a str>,
     server: Option<String>,
     /// The median.
     round_trip_ms: Option<f64>,
@@ -88,7 +96,14 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
         let findings = &store_findings;
         return report(
             global,
-            &Diagnosis { schema: SCHEMA, nodes: Vec::new(), trial_ms: None, store, findings },
+            &Diagnosis {
+                schema: SCHEMA,
+                deployment: None,
+                nodes: Vec::new(),
+                trial_ms: None,
+                store,
+                findings,
+            },
         );
     }
     // Redis nodes record the longest TTL granted, and wait for as long after a restart.
@@ -99,14 +114,16 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
         let trial = trial::run(&locks, ttl).await;
         locks.drain(nodes::drain_timeout(global)).await;
         let findings = &[trial.explain(server.findings()), store_findings].concat();
+        let deployment = server.replication().map(Deployment::of_postgres);
         let (nodes, trial_ms) = (vec![server.line()], trial.took.map(millis));
-        return report(global, &Diagnosis { schema: SCHEMA, nodes, trial_ms, store, findings });
+        return report(global, &Diagnosis { schema: SCHEMA, deployment, nodes, trial_ms, store, findings });
     }
     let seen = locks.inspect(trial::NAME).await?;
     let outage = rules::outage(&seen);
+    let servers = seen.iter().map(|node| Some(node.answer.as_ref().ok()?.server.as_ref()?.address.as_str()));
     let clients = match &global.backend {
         Some(_) => Vec::new(),
-        None => nodes::clients(global).await?,
+        None => nodes::clients(global, &servers.collect::<Vec<_>>()).await?,
     };
     let timeout = global.node_timeout.max(MIN_TIMEOUT);
     let asking = facts::collect(seen, &clients, args.watch, timeout);
@@ -129,6 +146,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     let lines = facts.iter().map(NodeLine::of).filter(|_| members.is_empty());
     let diagnosis = Diagnosis {
         schema: SCHEMA,
+        deployment: Deployment::of(locks.backend_name(), &facts),
         store,
         nodes: lines.chain(members.iter().map(NodeLine::of_member)).collect(),
         trial_ms: trial.took.map(millis),
@@ -157,6 +175,10 @@ impl<'a> NodeLine<'a> {
     fn of(facts: &'a Facts) -> Self {
         Self {
             node: &facts.address,
+            primary: facts
+                .primary()
+                .filter(|server| server.topology != Topology::Standalone)
+                .map(|server| &*server.address),
             server: facts.server(),
             round_trip_ms: facts.round_trip().map(millis),
             clock_ahead_ms: facts.clock.as_ref().map(|clock| (clock.ahead * 1e4).round() / 10.0),
@@ -169,6 +191,7 @@ impl<'a> NodeLine<'a> {
         let said = member.said.as_ref().ok();
         Self {
             node: &member.address,
+            primary: None,
             server: said.map(|said| said.server.clone()),
             round_trip_ms: said.map(|_| millis(member.round_trip)),
             clock_ahead_ms: None,
@@ -185,7 +208,7 @@ fn print(diagnosis: &Diagnosis<'_>) {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let votes = node.votes.map(|votes| if votes { "yes" } else { "no" }.to_owned());
         table.add_row([
-            node.node.to_owned(),
+            node.primary.map_or(node.node.to_owned(), |primary| format!("{} ({primary})", node.node)),
             or_dash(node.server.clone()),
             or_dash(node.persistence.clone()),
             or_dash(node.round_trip_ms.map(|time| format!("{time} ms"))),
@@ -195,6 +218,9 @@ fn print(diagnosis: &Diagnosis<'_>) {
     }
     if !diagnosis.nodes.is_empty() {
         output::line(table);
+    }
+    if let Some(deployment) = diagnosis.deployment {
+        output::line(deployment);
     }
     if let Some(store) = &diagnosis.store {
         output::line(format_args!("store: {}", store.name));

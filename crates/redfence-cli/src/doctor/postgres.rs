@@ -49,6 +49,7 @@ impl Server {
         };
         NodeLine {
             node: &self.address,
+            primary: None,
             server: deployment.map(server),
             round_trip_ms: None,
             clock_ahead_ms: None,

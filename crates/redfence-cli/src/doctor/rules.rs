@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use redfence::lock::Inspection;
 use redfence::lock::report::{NodeError, Report};
+use redfence::lock::{Inspection, Topology};
 use redfence_proto::Quorum;
 use serde::Serialize;
 
@@ -81,6 +81,7 @@ pub(super) fn judge(facts: &[Facts], trial: &Trial, wanted: &Wanted) -> Vec<Find
             let rules = [
                 votes,
                 restarts_seen,
+                replicas,
                 eviction,
                 memory,
                 trusted_restarts,
@@ -92,7 +93,7 @@ pub(super) fn judge(facts: &[Facts], trial: &Trial, wanted: &Wanted) -> Vec<Find
             rules.iter().filter_map(|rule| rule(node)).for_each(|finding| findings.add(Some(node), finding));
         }
     }
-    let together = [epochs(facts), clocks(facts), size(wanted.quorum)];
+    let together = [epochs(facts), clocks(facts), size(wanted.quorum, facts)];
     together.into_iter().flatten().for_each(|finding| findings.add(None, finding));
     // New nodes start together: those that can wait for those that cannot.
     let votes = facts.iter().filter(|node| node.seen.as_ref().is_ok_and(|seen| seen.record.epoch.is_some()));
@@ -173,7 +174,8 @@ pub(super) fn outage(seen: &Report<Result<Inspection, NodeError>>) -> Option<Fin
 }
 
 fn restarts_seen(node: &Facts) -> Option<Finding> {
-    let why = "after a restart it votes whatever it has lost, so a token can repeat (R10)";
+    let why = "after a restart it votes whatever it has lost, so a token can repeat (R10); a single node keeps its \
+               tokens above its clock instead, if scripts may call TIME";
     let next = "grant INFO to this user: ACL SETUSER NAME +info";
     let unseen = !node.seen.as_ref().ok()?.restarts_seen;
     unseen.then(|| {
@@ -181,8 +183,33 @@ fn restarts_seen(node: &Facts) -> Option<Finding> {
     })
 }
 
+fn replicas(node: &Facts) -> Option<Finding> {
+    let is_group = node.primary()?.topology != Topology::Standalone;
+    match node.replicas()? {
+        0 if is_group => {
+            let why = "nothing can take its place, and a restart stops the locks";
+            Some(finding(
+                Severity::Warning,
+                "no-replica",
+                "its primary has no replica",
+                why,
+                "attach a replica",
+            ))
+        }
+        1.. if !node.waits() => {
+            let why = "a promoted replica may lack a lease, and the old primary goes on granting locks (R19)";
+            let next = match is_group {
+                true => "remove wait=0 from its URL",
+                false => "use a redis+sentinel:// URL, or add ?wait=N to its URL, with N replicas",
+            };
+            Some(finding(Severity::Warning, "replicas", "has replicas that are not waited for", why, next))
+        }
+        _ => None,
+    }
+}
+
 fn eviction(node: &Facts) -> Option<Finding> {
-    let (policy, limit) = (node.setting("maxmemory-policy")?, node.number("maxmemory")?);
+    let (policy, limit) = (node.eviction_policy()?, node.number("maxmemory")?);
     (limit > 0 && policy != "noeviction").then(|| {
         let what = format!("may evict locks: maxmemory-policy is {policy}");
         let why = "a lock key that is evicted lets a second holder in (S7 in docs/limitations.md)";
@@ -192,7 +219,7 @@ fn eviction(node: &Facts) -> Option<Finding> {
 
 fn memory(node: &Facts) -> Option<Finding> {
     let (used, limit) = (node.number("used_memory")?, node.number("maxmemory")?);
-    let full = node.setting("maxmemory-policy")? == "noeviction" && limit > 0 && used >= limit / 10 * 9;
+    let full = node.eviction_policy()? == "noeviction" && limit > 0 && used >= limit / 10 * 9;
     full.then(|| {
         let why = "a full node refuses to lock";
         let next = "give it more memory (CONFIG SET maxmemory), or use the node for locks alone";
@@ -244,7 +271,9 @@ fn clock_rate(node: &Facts) -> Option<Finding> {
 }
 
 fn settings(node: &Facts) -> Option<Finding> {
-    node.config.is_none().then(|| {
+    // Persistence matters only to a node that votes at once after a restart.
+    let trusts = node.seen.as_ref().ok()?.record.terms.is_some_and(|terms| terms.trusts_restarts);
+    (node.config.is_none() && (trusts || node.eviction_policy().is_none())).then(|| {
         let what = "eviction and persistence are unknown: CONFIG GET is denied";
         let why = "an evicting node can lose locks";
         finding(
@@ -299,9 +328,12 @@ fn clocks(facts: &[Facts]) -> Option<Finding> {
     Some(finding(Severity::Warning, "clocks", what, why, next))
 }
 
-fn size(quorum: Quorum) -> Option<Finding> {
+fn size(quorum: Quorum, facts: &[Facts]) -> Option<Finding> {
     let nodes = quorum.nodes();
-    (nodes.is_multiple_of(2) || nodes == 1).then(|| {
+    // A Sentinel group or a cluster replaces its primary. A node that did not answer has a finding of its own.
+    let is_plain =
+        |node: &Facts| node.primary().is_some_and(|server| server.topology == Topology::Standalone);
+    (nodes.is_multiple_of(2) || (nodes == 1 && facts.iter().any(is_plain))).then(|| {
         let what = format!("{nodes} node(s) tolerate {} failure(s)", quorum.spare());
         let why = "one node tolerates none, and an even number no more than one node fewer (R1)";
         finding(Severity::Warning, "size", what, why, "use three or five nodes")

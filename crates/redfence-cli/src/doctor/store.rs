@@ -21,7 +21,10 @@ pub(super) async fn check(
     prefix: &str,
 ) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
     let options = crate::store::options(global)?.existing_only();
-    let store = match crate::store::durable(url)?.open_with(prefix, &options).await {
+    let store = match crate::store::durable(url)?
+        .open_with(&crate::store::redis_prefix(global, prefix)?, &options)
+        .await
+    {
         Ok(store) => store,
         Err(error) => return Ok((None, vec![unusable(&error)])),
     };

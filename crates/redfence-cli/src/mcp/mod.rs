@@ -24,7 +24,8 @@ pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure>
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let (locks, _nodes) = nodes::lock_or_embedded(global, args.embedded, &clock).await?;
     let (store_url, options) = crate::store::of_server(global, args.store, &locks)?;
-    let store = store_url.open_with(crate::store::REDIS_PREFIX, &options).await.map_err(|error| {
+    let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
+    let store = store_url.open_with(&redis_prefix, &options).await.map_err(|error| {
         Failure::new(Exit::Configuration, error).next("check --store, and whether its server runs")
     })?;
     if store_url == StoreUrl::InProcess {

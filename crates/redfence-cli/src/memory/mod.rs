@@ -29,6 +29,7 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
     {
         return Err(Failure::new(Exit::Usage, "--prefix applies only to list, search and export"));
     }
+    let redis_prefix = store::redis_prefix(global, &redis_prefix)?;
     let mut options = store::options(global)?;
     if let Some(timeout) = timeout {
         options = options.timeout(timeout);

@@ -10,7 +10,6 @@ use redfence::memory::{
 use tokio::sync::watch;
 
 use crate::output::note;
-use crate::store::REDIS_PREFIX;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -18,6 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct DeferredStore {
     url: StoreUrl,
+    redis_prefix: String,
     options: StoreOptions,
     store: OnceLock<Arc<dyn Store>>,
     /// The result of the latest attempt.
@@ -25,13 +25,19 @@ pub(super) struct DeferredStore {
 }
 
 impl DeferredStore {
-    pub(super) fn new(url: StoreUrl, options: StoreOptions) -> Arc<Self> {
-        Arc::new(Self { url, options, store: OnceLock::new(), attempt: watch::Sender::default() })
+    pub(super) fn new(url: StoreUrl, redis_prefix: String, options: StoreOptions) -> Arc<Self> {
+        Arc::new(Self {
+            url,
+            redis_prefix,
+            options,
+            store: OnceLock::new(),
+            attempt: watch::Sender::default(),
+        })
     }
 
     /// Makes one attempt.
     pub(super) async fn open(&self) -> Result<(), StoreError> {
-        let opened = self.url.open_with(REDIS_PREFIX, &self.options).await.map(|store| {
+        let opened = self.url.open_with(&self.redis_prefix, &self.options).await.map(|store| {
             self.store.get_or_init(|| store);
         });
         self.attempt.send_replace(Some(opened.as_ref().copied().map_err(StoreError::with_causes)));

@@ -44,7 +44,8 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
         None => (locks, embedded) = nodes::lock_or_embedded(global, args.embedded, &clock).await?,
     }
     let (store_url, store_options) = crate::store::of_server(global, args.store.clone(), &locks)?;
-    let store = DeferredStore::new(store_url.clone(), store_options);
+    let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
+    let store = DeferredStore::new(store_url.clone(), redis_prefix, store_options);
     // Embedded nodes start empty, so there is no lease to continue.
     let outlasts_outage = embedded.is_none();
     if store_url == StoreUrl::InProcess {

@@ -196,7 +196,10 @@ fn what_a_node_does_not_tell_is_unknown_and_not_well() {
     let mut list = urls(&nodes);
     begin(&list);
     list[0] = nodes[0].url_as("agent", "secret");
-    finds(&list, &[], 1, &[("settings", &[0])]);
+    // INFO has the eviction policy too.
+    finds(&list, &[], 0, &[]);
+    nodes[0].ask::<String>(&["ACL", "SETUSER", "agent", "-info"]);
+    finds(&list, &[], 1, &[("restarts", &[0]), ("settings", &[0])]);
     nodes[0].ask::<String>(&["ACL", "SETUSER", "agent", "+config", "-info"]);
     finds(&list, &[], 1, &[("restarts", &[0])]);
 }

@@ -123,7 +123,7 @@ fn replicas_and_nodes_that_are_away_are_named_with_the_next_step() {
     let (host, port) = (nodes[3].addr().ip().to_string(), nodes[3].addr().port().to_string());
     let urls = nodes.urls()[..3].to_vec();
     nodes[2].ask::<()>(&["REPLICAOF", &host, &port]);
-    redfence(&urls, &["join"]).expect(69).reports("give masters without failover");
+    redfence(&urls, &["join"]).expect(69).reports("give the primary, or a redis+sentinel:// URL");
     nodes[2].ask::<()>(&["REPLICAOF", "NO", "ONE"]);
     redfence(&urls, &["join"]).expect(0);
     [0, 1].iter().for_each(|&node: &usize| RedisServer::kill(&nodes[node]));

@@ -8,6 +8,7 @@ use redfence_testing as support;
 mod advice;
 mod agents;
 mod bad_input;
+mod deployments;
 mod doctor;
 mod experiments;
 mod handles;
@@ -76,7 +77,7 @@ fn command(args: &[&str]) -> Command {
 /// The same for another program, such as a shell that starts `redfence`.
 fn program(name: impl AsRef<std::ffi::OsStr>, args: &[&str]) -> Command {
     let mut command = Command::new(name);
-    for name in ["REDFENCE_NODES", "REDFENCE_NODE_PASSWORD", "RUST_LOG"] {
+    for name in ["REDFENCE_NODES", "REDFENCE_NODE_PASSWORD", "REDFENCE_NAMESPACE", "RUST_LOG"] {
         command.env_remove(name);
     }
     command.env("REDFENCE_CONFIG", CONFIG);
@@ -156,6 +157,7 @@ fn settings_come_from_a_file_the_environment_and_the_command_line_and_the_last_w
         ["node-certificate", "", "default"],
         ["node-key", "", "default"],
         ["store-credentials", "", "default"],
+        ["namespace", "", "default"],
     ];
     let expected =
         expected.map(|parts| parts.map(|part| Some(part.to_owned()).filter(|part| !part.is_empty())));

@@ -50,7 +50,12 @@ fn no_setting_reveals_its_secret() {
     for setting in settings["settings"].as_array().unwrap() {
         let name = setting["name"].as_str().unwrap();
         let (values, nodes) = match name {
-            "nodes" => (addresses("redis", &port).to_vec(), String::new()),
+            "nodes" => {
+                let urls =
+                    ["redis", "redis+cluster", "rediss+sentinel"].map(|scheme| addresses(scheme, &port));
+                (urls.concat(), String::new())
+            }
+            "namespace" => (addresses("redis", &port).to_vec(), format!("redis://{}", port.addr())),
             "backend" => (addresses("etcd", &port).to_vec(), String::new()),
             "node-credentials" | "node-ca" | "node-certificate" | "node-key" | "store-credentials" => {
                 // A key that has lost its line breaks, and too many lines for credentials.

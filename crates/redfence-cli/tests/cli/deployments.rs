@@ -1,0 +1,73 @@
+//! The commands on Sentinel, on a cluster and in a namespace.
+
+use crate::support::{Options, RedisCluster, RedisServer, SentinelGroup, require_redis};
+use crate::{CommandOutput, redfence};
+
+fn has_redis() -> bool {
+    let found = require_redis();
+    assert!(found.is_ok() || !crate::support::live_required(), "{found:?}");
+    found.is_ok()
+}
+
+fn doctor(url: &str, more: &[&str]) -> CommandOutput {
+    redfence(&[&["doctor", "--json", "--watch", "1ms", "--ttl", "10m", "--nodes", url], more].concat())
+}
+
+fn checks(report: &serde_json::Value) -> Vec<&str> {
+    report["findings"]
+        .as_array()
+        .expect("a list of findings")
+        .iter()
+        .map(|finding| finding["check"].as_str().expect("a list of findings"))
+        .collect()
+}
+
+#[test]
+fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deployment() {
+    if !has_redis() {
+        return;
+    }
+    let (group, cluster) = (SentinelGroup::start(1, 1), RedisCluster::start(&Options::new()));
+    let deployments = [
+        (group.url(), group.primary(), "redis-sentinel"),
+        (cluster.url(), &cluster.servers[0], "redis-cluster"),
+    ];
+    for (url, primary, kind) in deployments {
+        let run = |args: &[&str]| redfence(&[&["--namespace", "app:", "--nodes", &url], args].concat());
+        run(&["run", "job", "--timeout", "1m", "--", "true"]).expect(0);
+        run(&["memory", "--store", &url, "upgrade"]).expect(0);
+        assert_eq!(primary.keys("*"), primary.keys("app:*"));
+        assert!(!primary.keys("app:memory:*").is_empty());
+
+        let report = doctor(&url, &["--namespace", "app:", "--store", &url]).json();
+        assert_eq!(report["deployment"]["kind"], kind);
+        assert_eq!(report["nodes"][0]["primary"], primary.addr().to_string());
+        assert_eq!(checks(&report), [""; 0], "{report}");
+        run(&["simulate"]).expect(2).reports("the demos do not support");
+    }
+}
+
+#[test]
+fn doctor_tells_single_addresses_apart() {
+    if !has_redis() {
+        return;
+    }
+    let server = Options::new()
+        .user("blind on >secret ~* &* +@all -info")
+        .user("managed on >secret ~* &* +@all -config");
+    let server: RedisServer = server.start();
+    redfence(&["init", "--allow-weak-quorum", "--nodes", &server.url()]).expect(0);
+    let seen = |url: &str| doctor(url, &["--allow-weak-quorum"]).json();
+    assert_eq!(seen(&server.url())["deployment"]["kind"], "redis-single");
+    assert_eq!(seen(&server.url_as("blind", "secret"))["deployment"]["kind"], "redis-hidden");
+
+    server.ask::<()>(&["CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "volatile-lru"]);
+    assert!(checks(&seen(&server.url_as("managed", "secret"))).contains(&"eviction"));
+
+    let _replica = server.replica(&Options::new());
+    for (query, warned) in [("", true), ("?wait=1", false)] {
+        let report = seen(&format!("{}{query}", server.url()));
+        assert_eq!(report["deployment"]["kind"], "redis-replicated");
+        assert_eq!(checks(&report).contains(&"replicas"), warned, "{report}");
+    }
+}
