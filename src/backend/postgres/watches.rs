@@ -153,7 +153,8 @@ impl Shared {
                 pause = SHORTEST_PAUSE;
                 sleep(pause).await;
             }
-            pause = (pause * 5 / 4).min(PAUSE_WITHOUT_NOTIFICATIONS);
+            // Slowly, because each waiter's delay lengthens the wait of all behind it.
+            pause = (pause * 17 / 16).min(PAUSE_WITHOUT_NOTIFICATIONS);
             let is_full = self.clock.now() >= full_at;
             let entries = if is_full { self.all() } else { self.first_waiters() };
             if let Err(error) = self.wake_those_due(&entries).await {
