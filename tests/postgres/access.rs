@@ -88,6 +88,7 @@ async fn the_documented_privileges_suffice() {
 
 async fn passwords_are_checked_and_never_shown() {
     let server = PostgresServer::start();
+    server.sql("ALTER ROLE tester SET password_encryption = 'scram-sha-256'");
     server.sql(&format!("CREATE ROLE {LOCKED_USER} SUPERUSER LOGIN PASSWORD 'right'"));
     let url = format!("postgresql://{LOCKED_USER}:hunter2@{}/postgres", server.addr());
     let wrong = locks(&url);

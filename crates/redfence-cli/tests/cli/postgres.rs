@@ -45,6 +45,7 @@ fn a_password_comes_from_the_url_or_a_file_and_is_never_shown() {
         return;
     }
     let server = PostgresServer::start();
+    server.sql("ALTER ROLE tester SET password_encryption = 'scram-sha-256'");
     server.sql(&format!("CREATE ROLE {LOCKED_USER} SUPERUSER LOGIN PASSWORD 'right'"));
     let url = format!("postgres://{LOCKED_USER}:hunter2@{0},{0}/postgres", server.addr());
     let refused = on(&url, "acquire a --ttl 5m").expect(78);
