@@ -50,6 +50,12 @@ fn main() {
         #[cfg(feature = "serve")]
         on_etcd("etcd::another_server_continues_a_lease", |at, _| serve::continued(at)),
         #[cfg(feature = "serve")]
+        Live::sync("postgres::another_server_continues_a_lease", || {
+            let server = redfence_testing::PostgresServer::start();
+            serve::continued(&format!("postgres://tester@{}/postgres", server.addr()));
+        })
+        .needing(redfence_testing::require_postgres),
+        #[cfg(feature = "serve")]
         on_zookeeper("zookeeper::a_server_uses_the_ttl_that_was_granted", |at, _| serve::shortened(at)),
         #[cfg(feature = "serve")]
         Live::sync("redis::a_server_is_not_ready_while_its_store_refuses_writes", serve::readiness),
@@ -229,6 +235,11 @@ mod serve {
         ureq::delete(format!("{second}/{id}")).call().expect("a release");
         assert!(matches!(heartbeat(&first, &id), Err(ureq::Error::StatusCode(410))));
         acquire(&first);
+        let mut metrics = ureq::get(first.replace("v1/leases", "metrics")).call().expect("metrics");
+        let metrics = metrics.body_mut().read_to_string().expect("text");
+        let counts_a_loss =
+            |line: &&str| line.starts_with("redfence_locks_lost_total") && !line.ends_with(" 0");
+        assert_eq!(metrics.lines().find(counts_a_loss), None, "a release is no loss");
     }
 
     #[cfg(feature = "etcd")]

@@ -216,9 +216,9 @@ impl Portable {
             }
             Ok(()) => {}
             Err(ExtendError::NoQuorum { remaining, .. }) if !remaining.is_zero() => {}
-            // etcd does not tell a release on another server from a loss.
+            // Only Redis nodes tell a release on another server from a loss.
             Err(ExtendError::Lost(reason @ LostReason::QuorumGone))
-                if self.registry.service.locks.backend_name() == "etcd" =>
+                if self.registry.service.locks.backend_name() != "redlock" =>
             {
                 self.end(reason);
             }
