@@ -20,7 +20,7 @@ BUILT = Path(__file__).parents[2] / "target/debug/redfence"
 if BUILT.exists():
     os.environ.setdefault("REDFENCE_BIN", str(BUILT))
 
-for variable in ("URL", "NODES", "BACKEND", "STORE"):
+for variable in ("URL", "NODES", "BACKEND", "STORE", "NAMESPACE"):
     os.environ.pop(f"REDFENCE_{variable}", None)
 os.environ["REDFENCE_CONFIG"] = str(Path(__file__).with_name("config.toml"))
 

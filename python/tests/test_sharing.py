@@ -95,6 +95,16 @@ def test_one_redis_serves_several_machines(tmp_path, monkeypatch):
             node.kill()
 
 
+def test_namespaces_do_not_share_a_server(nodes, tmp_path, monkeypatch):
+    settings = {"directory": tmp_path, "nodes": nodes, "store": nodes.split(",")[0]}
+    monkeypatch.setenv("REDFENCE_NAMESPACE", "one:")
+    with redfence.shared(**settings) as one, one.lock("a", ttl=LIMIT):
+        one.memory.write("a", 1)
+        monkeypatch.setenv("REDFENCE_NAMESPACE", "two:")
+        with redfence.shared(**settings) as two:
+            assert not two.locked("a") and two.memory.get("a") is None
+
+
 def test_half_sharing_warns_and_names_the_fix(nodes, server, tmp_path, monkeypatch):
     with pytest.warns(redfence.SharingWarning, match="pass store=") as warned:
         redfence.local(nodes=nodes.split(",")).close()

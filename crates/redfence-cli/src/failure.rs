@@ -62,6 +62,7 @@ impl From<ConfigError> for Failure {
             | ConfigError::BadEndpoint { .. }
             | ConfigError::SeveralBackends { .. }
             | ConfigError::NotCompiled { .. }
+            | ConfigError::Namespace { .. }
             | ConfigError::WeakQuorum { .. } => Exit::Configuration,
             ConfigError::NoRuntime => Exit::Internal,
             _ => Exit::Usage,

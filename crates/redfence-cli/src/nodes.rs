@@ -247,6 +247,27 @@ pub(crate) async fn lock_or_embedded(
     Ok((locks, cluster))
 }
 
+/// Fails if too many Redis nodes are of a kind that cannot serve locks. Nodes that are down, slow or reject the
+/// credentials are no reason not to start.
+#[cfg(any(feature = "serve", feature = "mcp"))]
+pub(crate) async fn refuse_unsupported(global: &Global, locks: &DistributedLock) -> Result<(), Failure> {
+    use redfence::lock::report::NodeError::{ClusterShard, Unsupported};
+    if locks.backend_name() != "redlock" {
+        return Ok(());
+    }
+    let asking = tokio::time::timeout(Duration::from_secs(2), locks.inspect("redfence-start"));
+    let Ok(Ok(seen)) = asking.await else { return Ok(()) };
+    let refusals = seen.iter().filter_map(|node| match &node.answer {
+        Err(error @ (Unsupported(_) | ClusterShard(_))) => Some(format!("{}: {error}", node.address)),
+        _ => None,
+    });
+    let refusals: Vec<_> = refusals.collect();
+    match locks.quorum().is_blocked_by(refusals.len()) {
+        true => Err(located(Failure::new(Exit::Configuration, refusals.join("; ")), global, &["nodes"])),
+        false => Ok(()),
+    }
+}
+
 /// The configured nodes that have these addresses or URLs.
 pub(crate) fn named(locks: &DistributedLock, names: &[String]) -> Result<redfence::lock::Nodes, Failure> {
     let addresses = locks.addresses();

@@ -63,7 +63,10 @@ class LeaseLost(RedfenceError):
 
 
 class Fenced(LeaseLost):
-    """A later holder was here before this write or read: the lock had been lost without notice."""
+    """A later holder was here before this write or read: the lock had been lost without notice.
+
+    `reason` is `tokens_behind` if the lock service was rebuilt; see `redfence memory reset-tokens`.
+    """
 
 
 class Conflict(RedfenceError):

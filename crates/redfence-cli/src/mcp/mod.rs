@@ -23,6 +23,7 @@ pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure>
     telemetry::serve_metrics(global)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let (locks, _nodes) = nodes::lock_or_embedded(global, args.embedded, &clock).await?;
+    nodes::refuse_unsupported(global, &locks).await?;
     let (store_url, options) = crate::store::of_server(global, args.store, &locks)?;
     let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
     let store = store_url.open_with(&redis_prefix, &options).await.map_err(|error| {

@@ -69,8 +69,11 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     let stopped = signals::stop();
     let report = ServeReport { schema: "redfence.serve/1", url: server.url() };
     // Heartbeats are served meanwhile: an unreachable store can take longer than a TTL to time out.
+    let checked = locks.clone();
     let lifetime = async {
-        match store.open().await {
+        let (supported, opened) = tokio::join!(nodes::refuse_unsupported(global, &checked), store.open());
+        supported?;
+        match opened {
             // Only now is it known whether PostgreSQL has pgvector.
             Ok(()) => drop(args.embeddings.embedder(&*store)?),
             Err(error) if error.is_retryable() && outlasts_outage => {

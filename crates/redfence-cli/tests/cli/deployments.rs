@@ -44,6 +44,20 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
         assert_eq!(report["nodes"][0]["primary"], primary.addr().to_string());
         assert_eq!(checks(&report), [""; 0], "{report}");
         run(&["simulate"]).expect(2).reports("the demos do not support");
+        redfence(&["--namespace", "a b", "--nodes", &url, "status", "x"])
+            .expect(78)
+            .reports("invalid namespace");
+    }
+    if cfg!(all(feature = "serve", feature = "mcp")) {
+        for (server, advice) in
+            [(&group.sentinels[0], "redis+sentinel://"), (&cluster.servers[0], "redis+cluster://")]
+        {
+            for command in [&["serve", "--listen", "127.0.0.1:0"][..], &["mcp"]] {
+                redfence(&[command, &["--allow-weak-quorum", "--nodes", &server.url()]].concat())
+                    .expect(78)
+                    .reports(advice);
+            }
+        }
     }
 }
 
