@@ -71,7 +71,7 @@ const POSTGRES: Deployment = Deployment {
     name: "PostgreSQL, alone or with a synchronous standby",
     guaranteed: "One holder and increasing tokens, also through a restart or a synchronous promotion.",
     failover: "No locks until a primary accepts writes. Leases that last that long survive.",
-    tested: "PostgreSQL 15, PgBouncer 1.18",
+    tested: "PostgreSQL 13.23, 15.18, 18.6; PgBouncer 1.18.0",
 };
 
 const POSTGRES_ASYNCHRONOUS: Deployment = Deployment {
@@ -79,7 +79,7 @@ const POSTGRES_ASYNCHRONOUS: Deployment = Deployment {
     name: "PostgreSQL with an asynchronous standby",
     guaranteed: "The same until a promotion, which can lose the latest leases, fences and writes. Token order then depends on the clocks.",
     failover: "No locks until a primary accepts writes. A lost lease admits a second holder at once.",
-    tested: "PostgreSQL 15",
+    tested: "PostgreSQL 13.23, 15.18, 18.6",
 };
 
 const ETCD: Deployment = Deployment {
@@ -87,7 +87,7 @@ const ETCD: Deployment = Deployment {
     name: "etcd",
     guaranteed: "One holder and increasing tokens while a majority keeps its data. Tokens need no clock.",
     failover: "No locks during a leader election.",
-    tested: "etcd 3.4.23",
+    tested: "etcd 3.4.23, 3.5.30",
 };
 
 const ZOOKEEPER: Deployment = Deployment {
