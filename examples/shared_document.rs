@@ -32,6 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let document = memory.get("notes/plan").await?.unwrap_or_default();
         let lines = String::from_utf8(document)?.lines().count();
         println!("{strategy:?}: {lines} of {} lines written, {retries} retries", AGENTS * LINES);
+        assert_eq!(lines, AGENTS * LINES);
     }
     Ok(())
 }
@@ -52,4 +53,9 @@ async fn write_lines(memory: SharedMemory, strategy: Strategy, agent: usize) -> 
         retries += updated.conflicts + updated.fenced;
     }
     Ok(retries)
+}
+
+#[test]
+fn no_line_is_lost() -> Result<(), Box<dyn Error>> {
+    main()
 }

@@ -45,5 +45,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     let calls = calls.load(Ordering::Relaxed);
     println!("{AGENTS} agents have the summary; the model was called {calls} time(s)");
+    assert_eq!(calls, 1);
     Ok(())
+}
+
+#[test]
+fn the_model_is_called_once() -> Result<(), Box<dyn Error>> {
+    main()
 }

@@ -36,12 +36,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     println!("{} of {TASKS} tasks are done, each once", done.len());
+    assert_eq!(done.len(), TASKS);
     println!("{} did the task of the sleeper", done[&sleeper.task]);
     match queue.complete(&sleeper).await {
         Err(TaskError::Stale { task, number }) => {
             println!("the sleeper wakes and completes {task}: rejected, claim {number} has ended")
         }
-        other => println!("unexpected: {other:?}"),
+        other => panic!("the late result was not rejected: {other:?}"),
     }
     Ok(())
 }
@@ -64,4 +65,9 @@ async fn work(queue: TaskQueue, name: String) -> Result<Vec<(String, String)>, T
         }
     }
     Ok(done)
+}
+
+#[test]
+fn each_task_is_done_once() -> Result<(), Box<dyn Error>> {
+    main()
 }

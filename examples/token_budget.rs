@@ -32,7 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let account = budget.account().await?;
     println!("{AGENTS} agents made {calls} calls and spent {} of {LIMIT} tokens", account.spent);
     println!("{} tokens are left, fewer than the {MAX_COST} that a call may cost", account.available());
-    assert!(account.spent <= LIMIT && account.spent == calls * COST);
+    assert!(calls > 0 && account.spent <= LIMIT && account.spent == calls * COST);
     Ok(())
 }
 
@@ -51,4 +51,9 @@ async fn spend(budget: Budget) -> Result<u64, BudgetError> {
         budget.settle(&reservation, COST).await?;
         calls += 1;
     }
+}
+
+#[test]
+fn the_budget_is_not_exceeded() -> Result<(), Box<dyn Error>> {
+    main()
 }

@@ -14,6 +14,7 @@ mod experiments;
 mod handles;
 mod joins;
 mod looking;
+mod manual;
 mod memory;
 mod nodes;
 mod operations;
