@@ -1,11 +1,11 @@
-//! The table of `docs/metrics.md` is the one of the code.
+//! The table of `docs/reference/metrics.md` is the one of the code.
 
 use std::fs;
 use std::path::Path;
 
 use redfence::metrics::{ALL, Metric};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/metrics.md");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
 
 fn row(metric: &Metric) -> String {
     let code = |name: &&str| format!("`{name}`");
@@ -19,7 +19,7 @@ fn row(metric: &Metric) -> String {
 
 #[test]
 fn the_documentation_lists_every_metric_and_no_other() {
-    let text = fs::read_to_string(FILE).expect("docs/metrics.md");
+    let text = fs::read_to_string(FILE).expect("docs/reference/metrics.md");
     let is_row = |line: &&str| line.starts_with("| `redfence_");
     let expected: Vec<_> = ALL.iter().map(row).collect();
     if std::env::var_os("REDFENCE_UPDATE").is_some_and(|set| set == "1") {
@@ -31,7 +31,7 @@ fn the_documentation_lists_every_metric_and_no_other() {
                 lines.push(line.to_owned());
             }
         }
-        fs::write(FILE, lines.join("\n") + "\n").expect("docs/metrics.md");
+        fs::write(FILE, lines.join("\n") + "\n").expect("docs/reference/metrics.md");
         return;
     }
     let shown: Vec<_> = text.lines().filter(is_row).collect();
@@ -42,7 +42,8 @@ fn the_documentation_lists_every_metric_and_no_other() {
 #[test]
 fn no_document_names_a_metric_that_does_not_exist() {
     let mut found = 0;
-    for entry in fs::read_dir(Path::new(FILE).with_file_name("")).expect("docs/") {
+    let folders = Path::new(FILE).ancestors().skip(1).take(2);
+    for entry in folders.flat_map(|folder| fs::read_dir(folder).expect("docs/reference/ and docs/")) {
         let path = entry.expect("an entry").path();
         let Ok(text) = fs::read_to_string(&path) else { continue };
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
