@@ -230,16 +230,23 @@ mod serve {
     pub(super) fn continued(at: &str) {
         let ((_first, first), (_second, second)) = (start(&["--backend", at]), start(&["--backend", at]));
         let (id, _) = acquire(&first);
-        heartbeat(&second, &id).expect("an extension");
-        heartbeat(&first, &id).expect("an extension");
         ureq::delete(format!("{second}/{id}")).call().expect("a release");
-        assert!(matches!(heartbeat(&first, &id), Err(ureq::Error::StatusCode(410))));
-        acquire(&first);
+        assert!(matches!(
+            ureq::get(format!("{first}/{id}/events")).call(),
+            Err(ureq::Error::StatusCode(410))
+        ));
         let mut metrics = ureq::get(first.replace("v1/leases", "metrics")).call().expect("metrics");
         let metrics = metrics.body_mut().read_to_string().expect("text");
         let counts_a_loss =
             |line: &&str| line.starts_with("redfence_locks_lost_total") && !line.ends_with(" 0");
         assert_eq!(metrics.lines().find(counts_a_loss), None, "a release is no loss");
+
+        let (id, _) = acquire(&first);
+        heartbeat(&second, &id).expect("an extension");
+        heartbeat(&first, &id).expect("an extension");
+        ureq::delete(format!("{second}/{id}")).call().expect("a release");
+        assert!(matches!(heartbeat(&first, &id), Err(ureq::Error::StatusCode(410))));
+        acquire(&first);
     }
 
     #[cfg(feature = "etcd")]

@@ -24,7 +24,7 @@ const PING: Duration = Duration::from_secs(10);
 /// `extended` with the new `validity_ms`; `lost` with a `reason` and what the `nodes` know; `released`;
 /// `ping` while nothing happens. The stream ends with the lease, and with the server: then only the
 /// client's own deadline counts. A stream is no heartbeat. What happens on another server appears within
-/// about a second. On etcd, a release there appears as `lost`.
+/// about a second. On etcd and PostgreSQL, a release there appears as `lost`.
 #[utoipa::path(get, path = "/v1/leases/{lease_id}/events", tag = "leases", operation_id = "lease_events",
     params(("lease_id" = String, Path, description = "From `POST /v1/leases`")), responses(
     (status = 200, description = "Events", body = String, content_type = "text/event-stream"),

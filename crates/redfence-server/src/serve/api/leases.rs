@@ -76,7 +76,7 @@ fn default_ttl() -> u64 {
 /// A lock that this client holds.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Lease {
-    /// Names the lease in later calls, on any server with the same Redis nodes or etcd cluster. Opaque and
+    /// Names the lease in later calls, on any server with the same Redis nodes, database or etcd cluster. Opaque and
     /// URL-safe, up to 1,500 characters. Keep it secret: it can release the lock.
     lease_id: String,
     /// For a semaphore, the index of the permit, from 0. Its lock is named `{resource}/permit-{permit}`. Tokens are comparable only within one permit.
