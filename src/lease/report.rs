@@ -18,7 +18,7 @@ pub enum NodeError {
     #[error("no answer: {0}")]
     NoAnswer(String),
     /// The user may not run a command that the lock needs.
-    #[error("a command is denied: {0}; grant it to the user in the node's ACL")]
+    #[error("a command is denied: {0}; grant it to this user")]
     Denied(String),
     /// The user name or the password is wrong, or missing.
     #[error("authentication failed: {0}; give user and password in the URL, as user:password@host:port")]

@@ -217,7 +217,7 @@ async fn denied(rights: &str) -> AcquireError {
     let AcquireError::Unusable { report, .. } = &error else { panic!("{rights}: {error}") };
     let denied = report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Denied(_))));
     assert!(denied >= 2, "{rights}: {error}");
-    assert!(error.to_string().contains("grant it to the user in the node's ACL"), "{error}");
+    assert!(error.to_string().contains("grant it to this user"), "{error}");
     assert!(locks.drain(LONG).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before, "{rights}");
     error

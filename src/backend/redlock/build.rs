@@ -66,6 +66,7 @@ impl Redlock {
             #[cfg(feature = "tls")]
             tls,
             patience: limits.connect * 2,
+            confirmation: limits.connect * 3 / 4,
         };
         let node = |(index, target): (usize, Target)| {
             let group = Group::new(&target, common.layout.namespace.as_str(), access.clone());
@@ -163,7 +164,7 @@ fn tls_connector(
     let Some(index) = infos.iter().position(encrypted) else { return Ok(None) };
     let bad = |reason| ConfigError::BadNode { place: index + 1, reason };
     if infos.iter().any(|info| matches!(info.addr(), ConnectionAddr::TcpTls { insecure: true, .. })) {
-        return Err(bad("a certificate that nobody checks protects nothing: remove #insecure".to_owned()));
+        return Err(bad("certificate verification cannot be disabled: remove #insecure".to_owned()));
     }
     Reloading::new(tls, |tls| Ok(Arc::new(tls.client()?).into())).map(Some).map_err(bad)
 }

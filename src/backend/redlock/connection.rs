@@ -214,7 +214,7 @@ impl Connection {
         self.0.superseded.fetch_or(demoted, Ordering::Relaxed);
         let group = self.replicas().filter(|replicas| demoted || replicas.has_group())?;
         self.0.superseded.fetch_or(group.has_group() && code == "MOVED", Ordering::Relaxed);
-        if !demoted && !matches!(code, "MOVED" | "ASK" | "CLUSTERDOWN") {
+        if !demoted && !matches!(code, "MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN") {
             return None;
         }
         let line = format!("-TRYAGAIN a failover or a slot migration is under way ({code})\r\n");

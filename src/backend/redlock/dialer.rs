@@ -130,6 +130,7 @@ fn login_error(error: &RedisError) -> NodeError {
     let unknown = error.to_string().to_ascii_lowercase().contains("unknown command");
     match unknown || error.kind() == redis::ErrorKind::RESP3NotSupported {
         true => NodeError::Unsupported("unknown command in the handshake (HELLO 3 or SELECT)".to_owned()),
+        false if error.to_string().contains("no permissions") => NodeError::Denied(error.to_string()),
         false => wire::explain(error, false),
     }
 }

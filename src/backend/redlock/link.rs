@@ -223,10 +223,11 @@ impl Link {
 
     async fn connect(&self) -> Result<Open, NodeError> {
         let limit = self.common.limits.connect;
+        // Discovery may take longer than a node timeout, and its error says more than a timeout does.
+        let discovering = || self.dialer.group.iter().for_each(|_| self.advance());
+        discovering();
         let server = self.dialer.locate().await?;
-        if self.dialer.group.is_some() {
-            self.advance();
-        }
+        discovering();
         let stream = match tokio::time::timeout(limit, self.dialer.dial(&server)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(error),

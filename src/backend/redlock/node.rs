@@ -179,10 +179,6 @@ impl Traffic {
 async fn replicated(connection: &Connection, question: &Question, answer: Answer) -> Answer {
     let Some(replicas) = connection.replicas() else { return answer };
     if !matches!(answer.reply, Reply::Mine(_) | Reply::Extended) && question.others().is_empty() {
-        // A waiter must not stay with a replaced primary either.
-        if matches!(answer.reply, Reply::Taken { .. }) {
-            let _ = replicas.follow(&mut connection.clone()).await;
-        }
         return answer;
     }
     match replicas.acknowledge(&mut connection.clone()).await {
@@ -332,6 +328,12 @@ impl Node {
     ) -> Result<Answer, Failure> {
         let asking = |mut connection: Connection, generation| async move {
             if let Err(error) = self.greet_if_due(&connection, generation, question, now).await? {
+                return Ok(Answer::failed(error));
+            }
+            // Before the request, so that no key is left at a primary that cannot be confirmed.
+            if let Some(replicas) = connection.replicas().filter(|_| question.is_for_a_lock())
+                && let Err(error) = Box::pin(replicas.follow(&mut connection.clone())).await
+            {
                 return Ok(Answer::failed(error));
             }
             if behind.is_some_and(|behind| behind != generation) {

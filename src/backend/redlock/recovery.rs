@@ -84,9 +84,14 @@ impl Node {
         self.step::<&str, _>(&[], "uncap").await
     }
 
-    /// Fails if the server refuses writes, as when its memory or disk is full. Changes nothing, because
+    /// Fails if the server refuses writes, as when its memory or disk is full or it lacks replicas. Changes nothing, because
     /// the key never exists. A user who may only read can still check readiness.
     pub(super) async fn check_writable(&self) -> Result<(), NodeError> {
+        let replicated = |connection: Connection, _| async move {
+            let Some(replicas) = connection.replicas() else { return Ok(Ok(())) };
+            Ok(replicas.acknowledge(&mut connection.clone()).await)
+        };
+        self.link.with_connection(replicated).await??;
         match self
             .call::<()>(redis::cmd("SET").arg(self.common.layout.no_resource().lock).arg("").arg("XX"))
             .await

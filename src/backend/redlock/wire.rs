@@ -650,6 +650,9 @@ pub(crate) fn explain(error: &RedisError, sent: bool) -> NodeError {
             if sent { NodeError::NoAnswer(text) } else { NodeError::Unreachable(text) }
         }
         (ErrorKind::AuthenticationFailed, _) | (_, "NOAUTH" | "WRONGPASS") => NodeError::Authentication(text),
+        (ErrorKind::Server(ServerErrorKind::NoPerm), _) if text.contains("to access") => {
+            NodeError::Denied(format!("{text} (a user that is limited to a key prefix needs that namespace)"))
+        }
         (ErrorKind::Server(ServerErrorKind::NoPerm), _) => NodeError::Denied(text),
         (
             ErrorKind::Server(

@@ -18,7 +18,7 @@ use crate::lease::report::NodeError;
 use crate::proto::namespace::hash_tag;
 use crate::proto::scripts::Slot;
 
-/// How long the remaining members may take once a majority has named a primary.
+/// How long the remaining members may take once enough have named a primary.
 const GRACE: Duration = Duration::from_millis(50);
 
 /// What connections to the members need besides the URL.
@@ -28,8 +28,10 @@ pub(crate) struct Access {
     /// `None` for the system's authorities and no client certificate.
     #[cfg(feature = "tls")]
     pub(crate) tls: Option<Arc<Reloading<tokio_rustls::TlsConnector>>>,
-    /// The longest time for one round of questions.
+    /// The longest time for finding the primary.
     pub(crate) patience: Duration,
+    /// The longest time for confirming it, which takes fewer round trips.
+    pub(crate) confirmation: Duration,
 }
 
 /// A Sentinel group or a cluster.
@@ -148,7 +150,11 @@ impl Group {
             (member, view)
         };
         let mut open: FuturesUnordered<_> = members.into_iter().map(ask).collect();
-        let patience = self.access.patience;
+        // A confirmation always follows the discovery of a Sentinel group's primary, and a cluster redirects.
+        let (patience, enough) = match known {
+            Some(_) => (self.access.confirmation, voters.len() / 2 + 1),
+            None => (self.access.patience, 1),
+        };
         let (mut views, mut error) = (Vec::new(), None::<NodeError>);
         let mut note = |(member, view): (ConnectionAddr, Result<View, NodeError>)| {
             match view {
@@ -162,7 +168,7 @@ impl Group {
                 .count()
         };
         let asking = async {
-            while open.next().await.is_some_and(|answer| note(answer) * 2 <= voters.len()) {}
+            while open.next().await.is_some_and(|answer| note(answer) < enough) {}
             let rest = async {
                 while let Some(answer) = open.next().await {
                     note(answer);
@@ -171,7 +177,9 @@ impl Group {
             let _ = tokio::time::timeout(GRACE, rest).await;
         };
         let _ = tokio::time::timeout(patience, asking).await;
-        let silence = || NodeError::Unreachable(format!("no primary was found within {patience:?}"));
+        let tls = matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. });
+        let hint = if tls { "; do these ports speak TLS?" } else { "" };
+        let silence = || NodeError::Unreachable(format!("no primary was found within {patience:?}{hint}"));
         (views, error.unwrap_or_else(silence))
     }
 

@@ -90,6 +90,7 @@ impl Link {
             #[cfg(feature = "tls")]
             tls: None,
             patience: timeout / 3,
+            confirmation: timeout / 3,
         };
         Self {
             store: format!("redis at {}", target.address()),

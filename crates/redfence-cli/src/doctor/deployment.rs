@@ -53,7 +53,7 @@ const HIDDEN: Deployment = Deployment {
 const SENTINEL: Deployment = Deployment {
     kind: "redis-sentinel",
     name: "Redis Sentinel",
-    guaranteed: "Leases and store writes survive a failover to a replica that was keeping up. Token order then depends on the clocks.",
+    guaranteed: "Leases and store writes survive a failover to a replica that was keeping up. Token order then depends on the clocks. A restart without a failover is as with one server.",
     failover: "No locks until the promotion, and for the rejoin wait after it.",
     tested: REDIS_VERSIONS,
 };

@@ -82,6 +82,8 @@ pub(super) fn judge(facts: &[Facts], trial: &Trial, wanted: &Wanted) -> Vec<Find
                 votes,
                 restarts_seen,
                 replicas,
+                lagging,
+                volatile,
                 eviction,
                 memory,
                 trusted_restarts,
@@ -206,6 +208,31 @@ fn replicas(node: &Facts) -> Option<Finding> {
         }
         _ => None,
     }
+}
+
+/// A replica acknowledges every second.
+const MAX_LAG_SECONDS: u64 = 10;
+
+fn lagging(node: &Facts) -> Option<Finding> {
+    let lag = |replica| {
+        node.field(&format!("slave{replica}"))?
+            .split(',')
+            .find_map(|field| field.strip_prefix("lag=")?.parse().ok())
+    };
+    let worst: u64 = (0..node.replicas()?).filter_map(lag).max()?;
+    (node.waits() && worst >= MAX_LAG_SECONDS).then(|| {
+        let what = format!("a replica has acknowledged nothing for {worst} s");
+        let why = "it is not waited for, so promoting it would lose leases and writes (R19)";
+        finding(Severity::Warning, "replica-lag", what, why, "repair or remove the replica")
+    })
+}
+
+fn volatile(node: &Facts) -> Option<Finding> {
+    let is_group = node.primary()?.topology != Topology::Standalone;
+    (is_group && node.field("aof_enabled")? == "0").then(|| {
+        let why = "a primary that restarts before a failover comes back without its leases, and its replicas follow it";
+        finding(Severity::Warning, "persistence", "its primary has no append-only file", why, "set appendonly yes on every server")
+    })
 }
 
 fn eviction(node: &Facts) -> Option<Finding> {

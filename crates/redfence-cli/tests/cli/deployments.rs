@@ -1,7 +1,7 @@
 //! The commands on Sentinel, on a cluster and in a namespace.
 
 use crate::support::{Options, RedisCluster, RedisServer, SentinelGroup, require_redis};
-use crate::{CommandOutput, redfence};
+use crate::{CommandOutput, SHORT_NODE_TIMEOUT, redfence};
 
 fn has_redis() -> bool {
     let found = require_redis();
@@ -84,4 +84,28 @@ fn doctor_tells_single_addresses_apart() {
         assert_eq!(report["deployment"]["kind"], "redis-replicated");
         assert_eq!(checks(&report).contains(&"replicas"), warned, "{report}");
     }
+}
+
+#[test]
+fn a_group_that_cannot_grant_is_not_ready_and_keeps_no_key() {
+    if !has_redis() {
+        return;
+    }
+    let group = SentinelGroup::with(1, 3, &Options::new().append_only(false), |sentinel| sentinel);
+    let (url, primary) = (group.url(), group.primary());
+    redfence(&["--nodes", &url, "run", "job", "--timeout", "1m", "--", "true"]).expect(0);
+    assert_eq!(checks(&doctor(&url, &[]).json()), ["persistence"]);
+    redfence(&["--nodes", &format!("{url}?wait=2"), "--node-timeout=4s", "ready"])
+        .expect(69)
+        .reports("1 of 2 replicas");
+
+    group.sentinels[1..].iter().for_each(RedisServer::stop);
+    for _ in 0..3 {
+        redfence(&["--nodes", &url, SHORT_NODE_TIMEOUT, "run", "job", "--ttl", "10m", "-n", "--", "true"])
+            .expect(69);
+        assert!(!primary.exists("job"));
+    }
+    redfence(&["--nodes", &url, "--node-timeout=4s", "ready"])
+        .expect(69)
+        .reports("no majority of the Sentinels");
 }
