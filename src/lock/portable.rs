@@ -17,6 +17,9 @@ use crate::spans;
 
 pub(super) const WHAT: &str = "a portable lease";
 
+/// The pause between releases that the service has not answered.
+const RELEASE_PAUSE: Duration = Duration::from_millis(250);
+
 /// A lease whose only state is on the nodes, for services that hold locks on behalf of their clients.
 ///
 /// One process calls [`acquire_portable`](super::LockRequest::acquire_portable), and any number may then
@@ -185,7 +188,7 @@ impl PortableLease {
         extended
     }
 
-    /// Releases the lock. On Redis, nodes that do not confirm are asked again in the background.
+    /// Releases the lock. If that is not confirmed, it is repeated in the background.
     pub async fn release(&self) -> ReleaseReport {
         let (backend, span) = (&self.locks.inner.backend, spans::release(&self.resource, self.owner));
         let token = self.token.map_or(0, FencingToken::get);
@@ -201,10 +204,30 @@ impl PortableLease {
             Verdict::Lost => ReleaseOutcome::NotHeld,
             Verdict::Pending => ReleaseOutcome::Unknown,
         };
+        if outcome == ReleaseOutcome::Unknown && backend.redlock(WHAT).is_err() {
+            self.keep_releasing();
+        }
         spans::end(&span, spans::released(outcome));
         tracing::info!(resource = self.resource, owner = self.owner.short(), %outcome, nodes = %report, "released");
         self.record_end(LostReason::Released);
         ReleaseReport { outcome, report }
+    }
+
+    /// Until the service answers, or the entry has expired. The Redis back end repeats its own releases.
+    fn keep_releasing(&self) {
+        let (locks, resource, owner) = (self.locks.clone(), self.resource.clone(), self.owner);
+        // etcd restarts the TTL of every lease when it elects a leader.
+        let end = self.now() + self.ttl.as_duration() * 2;
+        tokio::spawn(async move {
+            let backend = &locks.inner.backend;
+            while backend.clock().now() < end {
+                backend.clock().sleep(RELEASE_PAUSE).await;
+                let report = backend.release_owner(&resource, owner).await;
+                if report.count(|answer| matches!(answer, NodeAnswer::Released | NodeAnswer::NotMine)) > 0 {
+                    return;
+                }
+            }
+        });
     }
 
     /// Reports the end of the lease to the log and the metrics. This is left to the caller, because on

@@ -75,7 +75,7 @@ impl DistributedLock {
     }
 
     async fn joined(&self, wish: Option<Wish>, step: impl FnMut(JoinStep)) -> Result<Joined, ConfigError> {
-        let redlock = self.inner.backend.redlock("a join of nodes")?;
+        let redlock = self.inner.backend.redlock("initializing or rejoining nodes")?;
         let (outcome, report) = redlock.joins.by_hand(wish, step).await;
         Ok(Joined { outcome, report })
     }

@@ -20,7 +20,8 @@ pub(crate) fn tests() -> Vec<Live> {
             the_counter_ends_at_3000_through_a_synchronous_promotion,
             a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion,
             an_asynchronous_promotion_loses_a_lock_and_tokens_still_grow,
-            a_standby_grants_nothing_until_it_is_promoted;
+            a_portable_release_outlasts_an_outage,
+        a_standby_grants_nothing_until_it_is_promoted;
     ])
 }
 
@@ -184,4 +185,15 @@ async fn a_standby_grants_nothing_until_it_is_promoted() {
     primary.stop();
     block_in_place(|| standby.promote());
     release(waiting.await.expect("no panic").expect("it is the primary now")).await;
+}
+
+async fn a_portable_release_outlasts_an_outage() {
+    let server = PostgresServer::start();
+    let address = Proxy::to(server.addr());
+    let request = locks(&url(address.addr())).lock(NAME).ttl(SOON * 100).timeout(SOON);
+    let lease = request.acquire_portable().await.expect("free");
+    address.cut();
+    assert_eq!(lease.release().await.outcome, redfence::lock::ReleaseOutcome::Unknown);
+    address.pass();
+    release(acquire(&locks(&url(server.addr()))).await).await;
 }

@@ -118,6 +118,8 @@ impl Contender for PostgresContender {
         if !self.sent.load(Ordering::Acquire) {
             return Ok(false);
         }
+        let disown = self.call("disown", [Argument::Number(self.ttl.as_millis())]);
+        self.link.query(&disown).await.map_err(|error| self.failed(error))?;
         let withdrawn = self.link.query(&self.call("withdraw", [])).await;
         Ok(flag(&withdrawn.map_err(|error| self.failed(error))?) == Some(true))
     }

@@ -26,7 +26,8 @@ CREATE TABLE redfence_lock.entry (
   PRIMARY KEY (slot, token)
 ) WITH (vacuum_truncate = false);  -- truncation would lock the table
 
--- Owners that gave up without a reply to `enter`. That request may still arrive.
+-- Owners that gave up without a reply to `enter`. That request may still arrive, or commit. Their entries
+-- count as expired.
 CREATE TABLE redfence_lock.withdrawn (
   slot    integer,
   owner   text COLLATE "C",
@@ -56,6 +57,12 @@ BEGIN
   IF current_setting('transaction_read_only') = 'on' THEN
     RAISE read_only_sql_transaction USING MESSAGE = 'the server is a standby or read-only';
   END IF;
+  -- The commit would wait for a standby, and take effect after its client has given up.
+  IF current_setting('synchronous_standby_names') <> '' AND current_setting('synchronous_commit') <> 'local' THEN
+    IF NOT EXISTS (SELECT FROM pg_stat_get_wal_senders()) THEN
+      RAISE insufficient_resources USING MESSAGE = 'commits wait for a synchronous standby, and none is connected';
+    END IF;
+  END IF;
   IF current_setting('synchronous_commit') = 'off' THEN
     ignored := set_config('synchronous_commit', 'on', true);
   END IF;
@@ -63,6 +70,13 @@ BEGIN
   ignored := set_config('enable_seqscan', 'off', true) || set_config('enable_bitmapscan', 'off', true)
     || set_config('jit', 'off', true);
   RETURN redfence_lock.slot(queue);
+END $$;
+
+-- Deletes the entries that have expired or whose owner has withdrawn. The caller has locked the slot.
+CREATE FUNCTION redfence_lock.sweep(at integer) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  DELETE FROM redfence_lock.entry e WHERE e.slot = at AND (e.expires <= clock_timestamp()
+    OR EXISTS (SELECT FROM redfence_lock.withdrawn w WHERE w.slot = at AND w.owner = e.owner));
 END $$;
 
 -- Adds an entry. Returns no row if `only_if_free` and the lock is taken, or if the owner has withdrawn.
@@ -79,7 +93,7 @@ BEGIN
     OR EXISTS (SELECT FROM redfence_lock.withdrawn WHERE slot = at AND owner = who)
   THEN
     -- This also removes the entries of names that are never used again.
-    DELETE FROM redfence_lock.entry WHERE slot = at AND expires <= clock_timestamp();
+    PERFORM redfence_lock.sweep(at);
     is_first := NOT EXISTS (SELECT FROM redfence_lock.entry WHERE slot = at AND name = queue);
     IF only_if_free AND NOT is_first
       OR EXISTS (SELECT FROM redfence_lock.withdrawn WHERE slot = at AND owner = who)
@@ -100,13 +114,14 @@ DECLARE
   at integer := redfence_lock.start(queue);
   ahead timestamptz;
 BEGIN
-  SELECT expires INTO ahead FROM redfence_lock.entry
+  SELECT CASE WHEN EXISTS (SELECT FROM redfence_lock.withdrawn w WHERE w.slot = at AND w.owner = e.owner)
+    THEN '-infinity' ELSE expires END INTO ahead FROM redfence_lock.entry e
   WHERE slot = at AND token < mine AND name = queue ORDER BY token LIMIT 1;
   -- An expired entry counts until it is deleted: a timely renewal may be about to commit, and the
   -- deletion waits for it.
   IF ahead <= clock_timestamp() THEN
     PERFORM FROM redfence_lock.counter WHERE slot = at FOR UPDATE;
-    DELETE FROM redfence_lock.entry WHERE slot = at AND expires <= clock_timestamp();
+    PERFORM redfence_lock.sweep(at);
   END IF;
   RETURN (
     SELECT NOT EXISTS (SELECT FROM redfence_lock.entry WHERE slot = at AND token < mine AND name = queue)
@@ -124,6 +139,7 @@ BEGIN
     SELECT e.expires <= clock_timestamp() OR w.waits AND NOT EXISTS (
       SELECT FROM redfence_lock.entry a
       WHERE a.slot = e.slot AND a.token < e.token AND a.name = e.name AND a.expires > clock_timestamp()
+        AND NOT EXISTS (SELECT FROM redfence_lock.withdrawn d WHERE d.slot = a.slot AND d.owner = a.owner)
     ) FROM redfence_lock.entry e WHERE e.slot = w.slot AND e.token = w.token
   ), true);
 END $$;
@@ -172,6 +188,15 @@ BEGIN
   RETURN coalesce(alive, false);
 END $$;
 
+-- Precedes `withdraw`, which waits behind an `enter` that a silent standby holds up. This waits for nothing.
+CREATE FUNCTION redfence_lock.disown(queue text, who text, ttl bigint) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM set_config('synchronous_commit', 'off', true);
+  INSERT INTO redfence_lock.withdrawn
+  VALUES (redfence_lock.slot(queue), who, clock_timestamp() + interval '1 hour' + ttl * interval '1 millisecond')
+  ON CONFLICT DO NOTHING;
+END $$;
+
 -- Undoes a call of `enter` whose outcome is unknown, whether it runs before or after this one.
 CREATE FUNCTION redfence_lock.withdraw(queue text, who text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
@@ -195,6 +220,7 @@ BEGIN
     e.name, e.owner, e.token, e.ttl_ms, least(e.ttl_ms, floor(date_part('epoch', e.expires - moment) * 1000)::bigint), e.label
   FROM redfence_lock.entry e
   WHERE e.slot BETWEEN coalesce(at, 0) AND coalesce(at, 1023) AND e.name = coalesce(queue, e.name) AND e.expires > moment
+    AND NOT EXISTS (SELECT FROM redfence_lock.withdrawn w WHERE w.slot = e.slot AND w.owner = e.owner)
   ORDER BY e.name, e.token;
 END $$;
 

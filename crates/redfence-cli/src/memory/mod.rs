@@ -34,6 +34,7 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
     if let Some(timeout) = timeout {
         options = options.timeout(timeout);
     }
+    let url = url.or_else(|| crate::nodes::postgres_url(global.backend.as_deref()?));
     let url = store::durable(&url.unwrap_or_default())?;
     if let (StoreUrl::Sqlite(database), Action::Export { file }) = (&url, &action) {
         files::check_distinct(database, file)?;

@@ -1,9 +1,13 @@
 //! The commands with `--backend postgres://..`.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use crate::memory::available;
-use crate::support::{LOCKED_USER, PgBouncer, Port, PostgresServer, require_pgbouncer, require_postgres};
+use crate::support::{
+    LOCKED_USER, PgBouncer, Port, PostgresServer, require_pgbouncer, require_postgres, wait_until,
+};
 use crate::{CommandOutput, command, finish};
 
 fn on(backend: &str, args: &str) -> CommandOutput {
@@ -97,4 +101,27 @@ fn the_doctor_reports_durability_replication_and_notifications() {
     server.sql("ALTER ROLE app SET synchronous_commit = local");
     expect(server.addr(), "fsync replication", "synchronous_commit local, 1 standby(s), asynchronous");
     assert_eq!(doctor(standby.addr(), 2).0, "unreachable");
+}
+
+#[test]
+fn a_missing_synchronous_standby_is_named_and_leaves_no_holder() {
+    if !available(require_postgres()) {
+        return;
+    }
+    let primary = PostgresServer::start();
+    let standby = primary.synchronous_standby();
+    let run = |args: &str| on(&PostgresServer::url_at(primary.addr(), "postgres"), args);
+    run("run job -- true").expect(0);
+    run("memory put note 1").expect(0);
+
+    // The acquisition commits only after its client has exited.
+    standby.freeze();
+    run("run job --ttl 10m --nowait --node-timeout 2s -- true").expect(69);
+    standby.thaw();
+    run("run job --timeout 1m -- true").expect(0);
+
+    standby.stop();
+    wait_until(Duration::from_secs(60), || primary.sql("SELECT count(*) FROM pg_stat_replication") == "0");
+    run("ready").expect(69).reports("synchronous standby");
+    assert_eq!(run("list").expect(69).stdout, "");
 }
