@@ -79,7 +79,7 @@ pub(super) const HANDOFF_DURATION: Metric = of(
     "redfence_handoff_duration_seconds",
     WAITS,
     &["backend"],
-    "Time from the news that a lock is free to its acquisition by the waiter who heard it.",
+    "Time from a release notification to the acquisition by the notified waiter.",
 );
 
 pub(super) const LOCKS_HELD: Metric =

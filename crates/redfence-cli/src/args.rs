@@ -19,7 +19,7 @@ use crate::run::RunArgs;
 use crate::serve::ServeArgs;
 use crate::workload::{Fault, Strategy};
 
-/// A distributed lock on a quorum of independent Redis nodes, with fencing tokens.
+/// A distributed lock with fencing tokens, on Redis, PostgreSQL, etcd or ZooKeeper.
 ///
 /// Without a command, redfence runs the tour. It needs no server and takes less than a minute.
 #[derive(Debug, Parser)]

@@ -105,6 +105,9 @@ impl From<AcquireError> for Failure {
             {
                 (Exit::NoQuorum, "leftover keys block the lock: see redfence status RESOURCE, and redfence break".to_owned())
             }
+            AcquireError::NoQuorum { report, .. } if report.len() == 1 => {
+                (Exit::NoQuorum, "try again; if it lasts, run redfence doctor".to_owned())
+            }
             // Those that come back have no vote until they have joined the others, which takes a quorum.
             AcquireError::NoQuorum { .. } => {
                 (Exit::NoQuorum, "start the unreachable nodes, then try again".to_owned())
@@ -118,7 +121,7 @@ impl From<AcquireError> for Failure {
             AcquireError::Unusable { report, .. }
                 if report.count(|said| matches!(said, NodeAnswer::Failed(NodeError::Tls(_)))) > 0 =>
             {
-                (Exit::Configuration, "check --node-ca, --node-certificate and the nodes' certificates".to_owned())
+                (Exit::Configuration, "check --node-ca, --node-certificate and the nodes' certificates; for PostgreSQL, the URL".to_owned())
             }
             AcquireError::Unusable { .. } => {
                 (Exit::Configuration, "fix what the nodes report, then try again".to_owned())

@@ -35,6 +35,10 @@ impl Nodes {
             };
             return number.trim().parse().map(Self::Embedded).map_err(|_| wrong());
         }
+        if postgres_url(text).is_some() {
+            let failure = Failure::new(Exit::Configuration, "--nodes takes Redis URLs");
+            return Err(failure.next("pass a postgres:// URL as --backend, or in REDFENCE_BACKEND"));
+        }
         let url =
             |entry: String| if parse::is_host_and_port(&entry) { format!("redis://{entry}") } else { entry };
         let urls: Vec<_> = regroup_urls(parse::addresses(text)).into_iter().map(url).collect();

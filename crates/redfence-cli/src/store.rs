@@ -23,7 +23,7 @@ pub(crate) fn durable(url: &str) -> Result<StoreUrl, Failure> {
     match url.parse() {
         Ok(StoreUrl::InProcess) | Err(_) => {
             Err(Failure::new(Exit::Usage, "this command needs a durable store")
-                .next("pass --store sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB"))
+                .next("pass --store sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB; redis+sentinel:// and redis+cluster:// work too"))
         }
         Ok(url) => Ok(url),
     }

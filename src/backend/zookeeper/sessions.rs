@@ -240,7 +240,7 @@ async fn heard_of(server: &str) -> Option<NodeError> {
     };
     match spoken.await {
         Ok(1..) if answer.contains("not currently serving") => {
-            Some(NodeError::Other("it serves nobody at present: it has no quorum".to_owned()))
+            Some(NodeError::Other("the server is not serving requests: it has no quorum".to_owned()))
         }
         Ok(1..) => None,
         Ok(0) => Some(NodeError::NoAnswer("it hangs up".to_owned())),

@@ -19,7 +19,7 @@ pub(crate) struct McpArgs {
     /// More tools than those for locks and memory.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND,..")]
     pub(super) tools: Vec<Tools>,
-    /// Release a lock when it was held for this long: models forget to.
+    /// Maximum hold time, after which a lock is released.
     #[arg(long, value_parser = duration, default_value = "5m", value_name = "DURATION")]
     pub(super) max_hold: Duration,
     /// How long others wait for a lock if this process is killed.
@@ -34,7 +34,7 @@ pub(crate) struct McpArgs {
 /// Tools that not everybody needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Tools {
-    /// Claim tasks that are each done once.
+    /// Claim tasks, each of which is completed once.
     Tasks,
     /// Reserve before you spend.
     Budget,

@@ -20,7 +20,7 @@ pub(crate) struct RunArgs {
     #[arg(short = 'c', long = "command", conflicts_with = "command", value_name = "STRING")]
     shell_command: Option<OsString>,
     /// How long the lock lives if it is not extended: how long others wait if this machine crashes,
-    /// and how long the nodes may be away. It is extended while the command runs.
+    /// and the longest tolerated node outage. It is extended while the command runs.
     #[arg(long, value_parser = ttl, default_value = "30s")]
     pub(super) ttl: Duration,
     /// Treat RESOURCE as a semaphore: up to K commands run at once, and the others wait in order. Every
@@ -104,7 +104,7 @@ pub(super) enum OnLost {
     Term,
     /// Send SIGKILL, just before the lock can pass to somebody else.
     Kill,
-    /// Let it go on: for commands whose stores check the fencing token.
+    /// Let the command continue: for commands whose stores check the fencing token.
     Ignore,
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct ServeArgs {
     /// Private key of the certificate, in PEM.
     #[arg(long, value_name = "FILE", requires = "tls_certificate")]
     pub(super) tls_key: Option<PathBuf>,
-    /// Another name by which clients may call this server. IP addresses and localhost are always
+    /// An additional allowed Host header. IP addresses and localhost are always
     /// allowed.
     #[arg(long, value_name = "NAME")]
     pub(super) allow_host: Vec<String>,
@@ -48,13 +48,13 @@ pub(crate) struct ServeArgs {
     #[cfg(feature = "mcp")]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND,..")]
     pub(super) tools: Vec<crate::mcp::Tools>,
-    /// Most leases that are held and waited for at the same time.
+    /// Maximum number of held and pending leases.
     #[arg(long, default_value_t = 20_000, value_name = "N")]
     pub(super) max_leases: usize,
     /// Longest TTL that a client may ask for.
     #[arg(long, value_parser = positive, default_value = "5m", value_name = "DURATION")]
     pub(super) max_ttl: Duration,
-    /// Longest time that a client may hold a lock in all.
+    /// Maximum total time for which a client may hold a lock.
     #[arg(long, value_parser = positive, default_value = "24h", value_name = "DURATION")]
     pub(super) max_hold: Duration,
     /// Largest body of a request, in bytes.

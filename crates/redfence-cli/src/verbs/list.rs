@@ -61,6 +61,8 @@ pub(crate) async fn run(global: &Global, args: ListArgs) -> Result<Exit, Failure
     };
     match global.json {
         true => output::json(&list)?,
+        // An empty list would read as "no locks".
+        false if list.locks.is_empty() && list.failed.len() > locks.quorum().spare() => {}
         false => {
             print(&list, locks.quorum().nodes());
             for (resource, owner) in &list.leftovers {
@@ -86,7 +88,8 @@ pub(crate) async fn run(global: &Global, args: ListArgs) -> Result<Exit, Failure
     let reasons: Vec<_> = list.failed.iter().map(|(node, error)| format!("{node}: {error}")).collect();
     let what = format!("{failed} nodes could not list their locks [{}]", reasons.join("; "));
     match failed > locks.quorum().spare() {
-        true => Err(Failure::new(Exit::NoQuorum, what).next("start the unreachable nodes")),
+        true => Err(Failure::new(Exit::NoQuorum, what)
+            .next("fix what the nodes report, or start those that are down")),
         false => {
             note!("{what}");
             Ok(Exit::Ok)

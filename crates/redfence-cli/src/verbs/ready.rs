@@ -80,6 +80,9 @@ pub(crate) async fn run(global: &Global, args: ReadyArgs) -> Result<Exit, Failur
         return Ok(Exit::Ok);
     }
     let reasons: Vec<_> = reasons.into_iter().chain(seen.advice()).collect();
-    let next = "run redfence join, which waits until every node votes";
+    let next = match seen.count(Result::is_ok) {
+        0 => "run redfence doctor",
+        _ => "run redfence join, which waits until every node votes",
+    };
     Err(Failure::new(Exit::NoQuorum, format!("not ready [{}]", reasons.join("; "))).next(next))
 }

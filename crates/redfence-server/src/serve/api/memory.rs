@@ -222,7 +222,7 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&[u8]>, Prob
 }
 
 fn fenced(seen: FencingToken) -> Problem {
-    let detail = "a later holder of the lock was here: this lease has ended, stop the work";
+    let detail = "the store has seen a newer fencing token: this lease has ended, stop the work";
     Problem::new(StatusCode::CONFLICT, "fenced", detail).with(|document| document.seen = Some(seen.get()))
 }
 
