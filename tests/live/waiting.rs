@@ -12,8 +12,8 @@ use redfence::lock::error::AcquireError;
 use redfence_proto::Owner;
 
 use crate::setup::{
-    LONG, NAME, Proxied, SOON, builder, diskless, listed, locks, measured, ms, subscribers, timed,
-    timed_without_stalls, warm,
+    LONG, NAME, Proxied, SOON, builder, diskless, hold_everywhere, listed, locks, measured, ms, subscribers,
+    timed, timed_without_stalls, warm,
 };
 use crate::support::{Cluster, Live, Options, Stopwatch, eventually, live_tests};
 
@@ -55,7 +55,8 @@ async fn a_release_wakes_a_waiter_that_does_not_poll() {
     let waiter = builder(nodes.urls()).backoff(never, never).entropy(Arc::new(NoJitter::default()));
     let waiter = waiter.build().expect("a lock");
     for _ in 0..3 {
-        let guard = holder.acquire_timeout(NAME, SOON).await.expect("free");
+        // A node without the key would give the waiter the turn instead of listing it.
+        let guard = hold_everywhere(&holder, &nodes, NAME).await;
         let waits = waiter.clone();
         let waiting = tokio::spawn(async move { waits.acquire_timeout(NAME, LONG).await });
         eventually(SOON, || listed(&nodes) >= 5).await;
@@ -124,7 +125,7 @@ async fn b67b_a_waiter_that_vanished_leaves_nothing_for_the_next_to_trip_over() 
     let nodes = Cluster::start(3);
     let (a, b) = (locks(&nodes), locks(&nodes));
     warm(&a).await;
-    let guard = a.acquire_timeout(NAME, SOON).await.expect("free");
+    let guard = hold_everywhere(&a, &nodes, NAME).await;
     for end in ["cancelled", "connections killed"] {
         let crashing = locks(&nodes);
         let waiting = tokio::spawn(async move { crashing.acquire_timeout(NAME, LONG).await });
