@@ -67,9 +67,7 @@ pub(crate) async fn servers(global: &Global) -> Result<(Vec<String>, Option<Embe
         return Err(Failure::new(Exit::Usage, "this command does not support --backend").next(next));
     }
     match Nodes::given(global, Nodes::Embedded(5))? {
-        Nodes::Urls(urls)
-            if !global.namespace.is_empty() || urls.iter().any(|url| member_url(url, "").is_some()) =>
-        {
+        Nodes::Urls(urls) if !global.namespace.is_empty() || urls.iter().any(|url| group(url).is_some()) => {
             let what = "the demos do not support --namespace, Sentinel or Cluster";
             Err(Failure::new(Exit::Usage, what).next("pass --nodes embedded:5, or independent Redis servers"))
         }
@@ -162,62 +160,11 @@ fn located(failure: Failure, global: &Global, keys: &[&str]) -> Failure {
     places.fold(failure, |failure, (key, place)| failure.note(format!("{key} is set in {place}")))
 }
 
-/// For a Sentinel or Cluster URL, the URL of the server at `address`, with the same credentials.
-fn member_url(url: &str, address: &str) -> Option<String> {
+/// The scheme of the members of a Sentinel or Cluster URL, and what follows `://`.
+pub(crate) fn group(url: &str) -> Option<(String, &str)> {
     let (scheme, rest) = url.split_once("://")?;
     let scheme = scheme.to_ascii_lowercase();
-    let scheme = scheme.strip_suffix("+sentinel").or_else(|| scheme.strip_suffix("+cluster"))?;
-    let login = &rest[..rest.rfind('@').map_or(0, |at| at + 1)];
-    let (host, port) = address.rsplit_once(':').unwrap_or_default();
-    let host =
-        if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host.to_owned() };
-    Some(format!("{scheme}://{login}{host}:{port}"))
-}
-
-/// A plain Redis client for each of the user's nodes, with the lock's credentials and certificates. `servers`
-/// has the address that answered for each; a Sentinel group or a cluster without one gets no client.
-pub(crate) async fn clients(
-    global: &Global,
-    servers: &[Option<&str>],
-) -> Result<Vec<Option<redis::Client>>, Failure> {
-    fn invalid(error: impl std::error::Error + 'static) -> Failure {
-        Failure::new(Exit::Configuration, error)
-    }
-    let read = |file: &std::path::Path| redfence::text::read(file).map(String::into_bytes).map_err(invalid);
-    let root_cert = global.node_ca.as_deref().map(read).transpose()?;
-    let client_tls = match global.node_identity()? {
-        Some((chain, key)) => {
-            Some(redis::ClientTlsConfig { client_cert: read(chain)?, client_key: read(key)? })
-        }
-        None => None,
-    };
-    let certificates = redis::TlsCertificates { client_tls, root_cert };
-    let (provider, urls) = (global.node_credentials()?, urls(global)?);
-    let mut clients = Vec::new();
-    for (url, server) in urls.into_iter().zip(servers) {
-        let url = match (member_url(&url, server.unwrap_or_default()), server) {
-            (Some(_), None) => {
-                clients.push(None);
-                continue;
-            }
-            (member, _) => member.unwrap_or(url),
-        };
-        let mut info = redis::IntoConnectionInfo::into_connection_info(url).map_err(invalid)?;
-        if let Some(provider) = &provider {
-            let credentials = provider.credentials(&info.addr().to_string()).await.map_err(invalid)?;
-            let mut settings = info.redis_settings().clone().set_password(credentials.password());
-            if let Some(user) = credentials.user() {
-                settings = settings.set_username(user);
-            }
-            info = info.set_redis_settings(settings);
-        }
-        let client = match info.addr() {
-            redis::ConnectionAddr::TcpTls { .. } => redis::Client::build_with_tls(info, certificates.clone()),
-            _ => redis::Client::open(info),
-        };
-        clients.push(Some(client.map_err(invalid)?));
-    }
-    Ok(clients)
+    Some((scheme.strip_suffix("+sentinel").or_else(|| scheme.strip_suffix("+cluster"))?.to_owned(), rest))
 }
 
 /// The lock on the user's nodes or, for a process that lives as long as its locks, on this many embedded

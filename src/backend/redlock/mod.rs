@@ -33,6 +33,7 @@ mod permits;
 mod portable;
 mod recovery;
 mod rejoin;
+mod replicated;
 mod restoration;
 #[cfg(feature = "metrics")]
 mod skew;

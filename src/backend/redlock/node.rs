@@ -21,6 +21,7 @@ use super::link::{Failure, Limits, Link};
 use super::notifications::{Change, Notifications};
 use super::numbers::Numbers;
 use super::recovery::Peek;
+use super::replicated::replicated;
 use super::wire::{self, Answer, Greeting, Question};
 use super::{handshake, labels};
 use crate::lease::Inspection;
@@ -172,22 +173,6 @@ impl Traffic {
     fn hear(&self, now: Timestamp) {
         self.heard.fetch_max(now.as_micros(), Ordering::Relaxed);
         self.silent.store(false, Ordering::Relaxed);
-    }
-}
-
-/// A grant or an extension counts once it survives a failover, or is known to precede any (`R19`).
-async fn replicated(connection: &Connection, question: &Question, answer: Answer) -> Answer {
-    let Some(replicas) = connection.replicas() else { return answer };
-    if !matches!(answer.reply, Reply::Mine(_) | Reply::Extended) && question.others().is_empty() {
-        return answer;
-    }
-    match replicas.acknowledge(&mut connection.clone()).await {
-        Ok(()) => answer,
-        Err(error) => {
-            question.void_others();
-            // The key is there, and has to be released.
-            Answer { reply: Reply::Unknown, ..Answer::failed(error) }
-        }
     }
 }
 

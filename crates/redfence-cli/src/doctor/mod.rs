@@ -3,6 +3,7 @@
 //! `facts` asks the nodes, `rules` judges what they say, `trial` acquires a lock of its own. `members` does
 //! both for etcd and ZooKeeper, `postgres` for PostgreSQL, `store` for shared memory.
 
+mod clients;
 mod deployment;
 mod facts;
 mod members;
@@ -123,7 +124,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     let servers = seen.iter().map(|node| Some(node.answer.as_ref().ok()?.server.as_ref()?.address.as_str()));
     let clients = match &global.backend {
         Some(_) => Vec::new(),
-        None => nodes::clients(global, &servers.collect::<Vec<_>>()).await?,
+        None => clients::clients(global, &servers.collect::<Vec<_>>()).await?,
     };
     let timeout = global.node_timeout.max(MIN_TIMEOUT);
     let asking = facts::collect(seen, &clients, args.watch, timeout);
