@@ -13,12 +13,12 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use redis::Commands;
 use serde_json::Value;
-use support::{KillOnDrop, Live, Port, live_tests, redis_binary, require_redis, wait_until};
+use support::{KillOnDrop, Live, Port, redis_binary, require_redis, wait_until};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docker-compose.yml");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker-compose.yml");
 const SOON: Duration = Duration::from_secs(20);
 
-fn main() {
+pub(crate) fn tests() -> Vec<Live> {
     let nothing = || Ok(());
     let mut tests = vec![
         Live::sync("a_compose_implementation_accepts_the_file", a_compose_implementation_accepts_the_file)
@@ -34,8 +34,11 @@ fn main() {
         )
         .needing(nothing),
     ];
-    tests.extend(live_tests![multi_thread: nodes_with_these_settings_keep_a_lock, ]);
-    support::run_live(tests);
+    tests.push(Live::multi_thread(
+        "nodes_with_these_settings_keep_a_lock",
+        nodes_with_these_settings_keep_a_lock,
+    ));
+    tests
 }
 
 /// Whether there is a compose implementation; it needs no engine to read a file.

@@ -8,7 +8,7 @@
 //! An `async fn` is compiled again in every crate that awaits it. Calls outside the acquisition path
 //! therefore return boxed futures, which are compiled once.
 //!
-//! **Nothing here imports from `lock` or `memory`**; `tests/rules.rs` checks it.
+//! **Nothing here imports from `lock` or `memory`**; `tests/repository/rooms.rs` checks it.
 
 pub(crate) mod address;
 mod config;

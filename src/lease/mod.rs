@@ -6,7 +6,7 @@
 //! keeps an acquisition behind the release before it. `clock` is the only place that reads a clock or
 //! draws chance. `recorder` receives what the state machine did.
 //!
-//! **Nothing here imports from `lock`, `backend` or `memory`**; `tests/rules.rs` checks it.
+//! **Nothing here imports from `lock`, `backend` or `memory`**; `tests/repository/rooms.rs` checks it.
 
 mod capabilities;
 pub mod clock;

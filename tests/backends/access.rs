@@ -5,8 +5,8 @@ use redfence::lock::LockBuilder;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::{NodeAnswer, NodeError};
 
-use crate::service::{Kind, NAME, SOON, TTL, acquire, measured, ms, on_both, release};
-use crate::support::{Certificates, EtcdCluster, Live, Stopwatch, ZooKeeperEnsemble};
+use crate::backends::service::{Kind, NAME, SOON, TTL, acquire, measured, ms, on_both, release};
+use crate::backends::support::{Certificates, EtcdCluster, Live, Stopwatch, ZooKeeperEnsemble};
 
 pub(crate) fn tests() -> Vec<Live> {
     on_both![who_may_not_is_told_at_once_and_why, encryption_is_there_or_refused_and_never_left_out]

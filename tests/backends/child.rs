@@ -2,9 +2,9 @@
 
 use redfence::DistributedLock;
 
-use crate::inputs::Inputs;
-use crate::service::{Kind, NAME, SHORT_TTL, SOON, Service};
-use crate::support::ChildProcess;
+use crate::backends::inputs::Inputs;
+use crate::backends::service::{Kind, NAME, SHORT_TTL, SOON, Service};
+use crate::backends::support::ChildProcess;
 
 const ROLE: &str = "REDFENCE_BACKENDS_CHILD";
 const KIND: &str = "REDFENCE_BACKENDS_KIND";

@@ -6,8 +6,8 @@ use redfence::DistributedLock;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::{FirstStart, LockBuilder, Mode};
 
-use crate::service::{Kind, NAME, ms};
-use crate::support::{Live, live_tests};
+use crate::backends::service::{Kind, NAME, ms};
+use crate::backends::support::{Live, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     let anywhere = live_tests![
@@ -16,7 +16,7 @@ pub(crate) fn tests() -> Vec<Live> {
             a_back_end_that_is_not_in_the_build_is_named_with_its_feature;
     ];
     let anywhere = anywhere.into_iter().map(|test| test.needing(|| Ok(())));
-    anywhere.chain(crate::service::on_each![bad_settings_are_typed_errors_and_ask_nobody]).collect()
+    anywhere.chain(crate::backends::service::on_each![bad_settings_are_typed_errors_and_ask_nobody]).collect()
 }
 
 fn refused(builder: LockBuilder) -> ConfigError {

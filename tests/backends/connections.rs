@@ -4,12 +4,12 @@ use redfence::lock::ReleaseOutcome;
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, NodeError};
 
-use crate::inputs::Inputs;
-use crate::service::{
+use crate::backends::inputs::Inputs;
+use crate::backends::service::{
     Kind, NAME, Proxied, SHORT_TTL, SOON, Service, TTL, acquire, measured, ms, on, on_both, on_each, release,
     token, warm_up,
 };
-use crate::support::{Live, Stopwatch};
+use crate::backends::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
     [

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::service::{
+use crate::backends::service::{
     Kind, NAME, SOON, Service, acquire, measured, ms, on, on_both, on_each, release, token,
 };
-use crate::support::{Live, Stopwatch};
+use crate::backends::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
     [

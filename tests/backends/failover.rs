@@ -8,8 +8,8 @@ use redfence::memory::{InProcessStore, SharedMemory, Strategy};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::service::{Kind, NAME, SOON, Service, TTL, acquire, measured, ms, on, release, token};
-use crate::support::{EtcdCluster, Live, Stopwatch, eventually};
+use crate::backends::service::{Kind, NAME, SOON, Service, TTL, acquire, measured, ms, on, release, token};
+use crate::backends::support::{EtcdCluster, Live, Stopwatch, eventually};
 
 pub(crate) fn tests() -> Vec<Live> {
     let mut tests = on![Etcd, ZooKeeper => a_holder_and_its_waiters_outlive_the_leader, a_fenced_counter_outlives_the_leader];

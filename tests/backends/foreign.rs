@@ -5,8 +5,8 @@ use redfence::lock::error::{AcquireError, ExtendError};
 use redfence::lock::{LockState, LostReason, Overview};
 use zookeeper_client::{Acls, CreateMode};
 
-use crate::service::{Kind, NAME, SOON, Service, TTL, acquire, on, release};
-use crate::support::Live;
+use crate::backends::service::{Kind, NAME, SOON, Service, TTL, acquire, on, release};
+use crate::backends::support::Live;
 
 pub(crate) fn tests() -> Vec<Live> {
     let mut tests =

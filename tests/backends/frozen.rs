@@ -10,12 +10,12 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::{LostReason, ReleaseOutcome};
 use redfence_proto::Timestamp;
 
-use crate::child;
-use crate::service::{
+use crate::backends::child;
+use crate::backends::service::{
     Kind, NAME, Proxied, SHORT_TTL, SOON, Service, acquire, measured, ms, on_both, on_each, release, token,
     warm_up,
 };
-use crate::support::{Live, Stopwatch};
+use crate::backends::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
     [

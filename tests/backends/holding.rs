@@ -6,12 +6,12 @@ use redfence::lock::error::{ConfigError, ExtendError};
 use redfence::lock::{LostReason, ReleaseOutcome};
 use redfence_proto::queue::{Fault, Input};
 
-use crate::inputs::Inputs;
-use crate::service::{
+use crate::backends::inputs::Inputs;
+use crate::backends::service::{
     Kind, NAME, SHORT_TTL, SOON, Service, WATCHED, acquire, measured, ms, on, on_both, on_each, release,
     token,
 };
-use crate::support::{Live, MAX_SESSION, Stopwatch, eventually};
+use crate::backends::support::{Live, MAX_SESSION, Stopwatch, eventually};
 
 pub(crate) fn tests() -> Vec<Live> {
     let polls = Live::multi_thread("etcd::holding::a_holder_polls_its_key", a_holder_polls_its_key);

@@ -7,8 +7,8 @@ use redfence::{DistributedLock, LockBuilder};
 use redfence_proto::Owner;
 use redfence_proto::queue::Input;
 
-use crate::service::SOON;
-use crate::support::eventually;
+use crate::backends::service::SOON;
+use crate::backends::support::eventually;
 
 /// The inputs of one client's state machines.
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 use redfence::DistributedLock;
 use redfence::lock::{LockState, Overview};
 
-use crate::service::{Kind, NAME, SOON, Service, TTL, acquire, ms, on, on_each, release};
-use crate::support::{Live, Stopwatch};
+use crate::backends::service::{Kind, NAME, SOON, Service, TTL, acquire, ms, on, on_each, release};
+use crate::backends::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
     [

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 
-use crate::inputs::Inputs;
-use crate::service::{Kind, NAME, Service, acquire, ms, release};
-use crate::support::{Live, eventually};
+use crate::backends::inputs::Inputs;
+use crate::backends::service::{Kind, NAME, Service, acquire, ms, release};
+use crate::backends::support::{Live, eventually};
 
 /// On one thread: its recorder sees nothing of other tests.
 pub(crate) fn tests() -> Vec<Live> {

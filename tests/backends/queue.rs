@@ -5,11 +5,11 @@ use redfence::lock::ReleaseOutcome;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::NodeAnswer;
 
-use crate::service::{
+use crate::backends::service::{
     Kind, NAME, SHORT_TTL, SOON, Service, TTL, WATCHED, acquire, measured, ms, on, on_both, on_each, release,
     token,
 };
-use crate::support::{Live, Stopwatch};
+use crate::backends::support::{Live, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
     [

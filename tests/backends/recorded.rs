@@ -6,8 +6,8 @@ use std::sync::Arc;
 use redfence::lock::recorder::{QueueStep, Recorder, Step};
 use redfence_proto::Owner;
 
-use crate::service::{Kind, NAME, Proxied, SOON, measured, ms, on_each};
-use crate::support::{CampaignReplay, Live};
+use crate::backends::service::{Kind, NAME, Proxied, SOON, measured, ms, on_each};
+use crate::backends::support::{CampaignReplay, Live};
 
 pub(crate) fn tests() -> Vec<Live> {
     on_each![acquisitions_say_the_same_when_run_again,]

@@ -7,9 +7,9 @@ use redfence::lock::error::AcquireError;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::service::{Kind, NAME, SOON, Service, on, on_each, release, token};
-use crate::support::Live;
-use crate::support::queue::ReferenceQueue;
+use crate::backends::service::{Kind, NAME, SOON, Service, on, on_each, release, token};
+use crate::backends::support::Live;
+use crate::backends::support::queue::ReferenceQueue;
 
 pub(crate) fn tests() -> Vec<Live> {
     [

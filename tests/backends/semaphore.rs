@@ -3,8 +3,8 @@
 use redfence::lock::error::AcquireError;
 use redfence_proto::semaphore::{permit_name, queue_name};
 
-use crate::service::{Kind, NAME, SOON, Service, on, on_each, release, token};
-use crate::support::Live;
+use crate::backends::service::{Kind, NAME, SOON, Service, on, on_each, release, token};
+use crate::backends::support::Live;
 
 pub(crate) fn tests() -> Vec<Live> {
     [

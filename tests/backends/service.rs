@@ -6,7 +6,7 @@ use std::time::Duration;
 use redfence::lock::ReleaseReport;
 use redfence::{DistributedLock, LockBuilder, LockGuard};
 
-use crate::support::{
+use crate::backends::support::{
     EtcdCluster, PgBouncer, PostgresServer, Proxy, Stopwatch, Traffic, ZooKeeperEnsemble, require_etcd,
     require_pgbouncer, require_postgres, require_zookeeper, wait_until,
 };
@@ -410,8 +410,8 @@ async fn postgres_places(addresses: &[String], name: &str) -> Vec<Seen> {
 /// Lists cases, each a function of the kind, once for each given kind: `on![Etcd, Postgres => one, two]`.
 macro_rules! on {
     ($($kind:ident),+ => $($case:ident),+ $(,)?) => {{
-        use $crate::service::Kind;
-        use $crate::support::{Live, test_name};
+        use $crate::backends::service::Kind;
+        use $crate::backends::support::{Live, test_name};
         [$(Kind::$kind),+]
             .into_iter()
             .flat_map(|kind| {
@@ -427,12 +427,12 @@ pub(crate) use on;
 
 /// On the services that have members: etcd and ZooKeeper.
 macro_rules! on_both {
-    ($($case:ident),+ $(,)?) => { $crate::service::on![Etcd, ZooKeeper => $($case),+] };
+    ($($case:ident),+ $(,)?) => { $crate::backends::service::on![Etcd, ZooKeeper => $($case),+] };
 }
 pub(crate) use on_both;
 
 /// On each back end with a queue.
 macro_rules! on_each {
-    ($($case:ident),+ $(,)?) => { $crate::service::on![Etcd, ZooKeeper, Postgres => $($case),+] };
+    ($($case:ident),+ $(,)?) => { $crate::backends::service::on![Etcd, ZooKeeper, Postgres => $($case),+] };
 }
 pub(crate) use on_each;

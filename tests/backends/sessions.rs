@@ -4,8 +4,8 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::service::{Kind, NAME, SOON, Service, TTL, acquire, ms, on, release};
-use crate::support::{EtcdCluster, Live, MAX_SESSION, ZooKeeperEnsemble};
+use crate::backends::service::{Kind, NAME, SOON, Service, TTL, acquire, ms, on, release};
+use crate::backends::support::{EtcdCluster, Live, MAX_SESSION, ZooKeeperEnsemble};
 
 pub(crate) fn tests() -> Vec<Live> {
     let mut tests =
@@ -64,7 +64,7 @@ async fn a_chroot_is_created_only_if_a_lock_needs_it(kind: Kind) {
 }
 
 async fn one_encoded_password_serves_all_members(_: Kind) {
-    let (etcd, down) = (EtcdCluster::start(1), crate::support::Port::reserve());
+    let (etcd, down) = (EtcdCluster::start(1), crate::backends::support::Port::reserve());
     let mut admin = etcd_client::Client::connect(etcd.urls(), None).await.expect("a client");
     admin.user_add("root", "a,b@c%", None).await.expect("a user");
     admin.user_grant_role("root", "root").await.expect("a role");

@@ -6,11 +6,11 @@ use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::memory::{Change, RedisStore, Store};
 use tokio::runtime::Handle;
 
-use crate::counter;
-use crate::setup::{
+use crate::deployments::counter;
+use crate::deployments::setup::{
     SOON, assert_confined, blocking, builder, namespace_user, refusal, store_refusal, use_everything,
 };
-use crate::support::{Cluster, Live, Options, RedisCluster, live_tests};
+use crate::deployments::support::{Cluster, Live, Options, RedisCluster, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![multi_thread:

@@ -9,8 +9,8 @@ use redfence::DistributedLock;
 use redfence::memory::{Idempotency, RedisStore, SharedMemory, Strategy, UpdateError};
 use tokio::sync::Semaphore;
 
-use crate::setup::blocking;
-use crate::support::eventually;
+use crate::deployments::setup::blocking;
+use crate::deployments::support::eventually;
 
 const LIMIT: Duration = Duration::from_secs(240);
 

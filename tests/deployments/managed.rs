@@ -12,8 +12,8 @@ use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 
-use crate::setup::{SOON, builder};
-use crate::support::{Live, Options, Proxy, RedisServer, live_tests, wait_until};
+use crate::deployments::setup::{SOON, builder};
+use crate::deployments::support::{Live, Options, Proxy, RedisServer, live_tests, wait_until};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![multi_thread:

@@ -3,8 +3,8 @@
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::memory::{InProcessStore, SharedMemory, StoreError, Strategy, UpdateError};
 
-use crate::setup::{SOON, assert_confined, builder, namespace_user, use_everything};
-use crate::support::{Cluster, Live, Options, Restart, eventually, live_tests};
+use crate::deployments::setup::{SOON, assert_confined, builder, namespace_user, use_everything};
+use crate::deployments::support::{Cluster, Live, Options, Restart, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![multi_thread:

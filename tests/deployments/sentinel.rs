@@ -5,11 +5,11 @@ use std::time::Duration;
 use redfence::lock::error::AcquireError;
 use redfence::memory::{Change, Read, RedisStore, Store, StoreError};
 
-use crate::counter;
-use crate::setup::{
+use crate::deployments::counter;
+use crate::deployments::setup::{
     SOON, assert_confined, blocking, builder, namespace_user, refusal, store_refusal, use_everything,
 };
-use crate::support::{Live, Options, RedisServer, SentinelGroup, live_tests, wait_until};
+use crate::deployments::support::{Live, Options, RedisServer, SentinelGroup, live_tests, wait_until};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![multi_thread:
@@ -161,7 +161,7 @@ async fn sentinels_and_primary_are_reached_over_tls() {
     let sentinel = sentinel.tls().password("secret").start();
     sentinel.kill();
     sentinel.append_config(&format!("tls-replication yes\ntls-ca-cert-file {authority}"));
-    sentinel.restart(crate::support::Restart::KeepData);
+    sentinel.restart(crate::deployments::support::Restart::KeepData);
 
     let url = sentinel.tls_url().replace("rediss://", "rediss+sentinel://:secret@") + "/main";
     let read = |server: &RedisServer| std::fs::read(&server.certificates().authority).expect("a certificate");

@@ -7,7 +7,7 @@ use redfence::lock::error::AcquireError;
 use redfence::memory::{RedisStore, SharedMemory, Strategy};
 use redfence::{DistributedLock, LockBuilder};
 
-use crate::support::RedisServer;
+use crate::deployments::support::RedisServer;
 
 /// The bound on everything that should happen soon. The machine may be busy.
 pub(crate) const SOON: Duration = Duration::from_secs(60);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, KillOnDrop, require_redis};
+use crate::interop::support::{Cluster, KillOnDrop, require_redis};
 
 /// A Python or Node process starts slowly on a busy machine.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ impl Client {
     }
 
     fn run(self, urls: &[String], words: &[&str]) -> Process {
-        let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/interop");
+        let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("interop");
         let mut command = match self {
             Self::RedlockPy => {
                 let mut command = Command::new(installed("venv/bin/python"));
@@ -140,5 +140,5 @@ impl Process {
 
 /// Where `scripts/test` puts the other clients.
 fn installed(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("target/interop").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/interop").join(path)
 }

@@ -8,9 +8,9 @@ use redfence::lock::ReleaseOutcome;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::{DistributedLock, LockGuard};
 
-use crate::clients::Client;
-use crate::support::{Cluster, Stopwatch, eventually};
-use crate::{SOON, TTL};
+use crate::interop::clients::Client;
+use crate::interop::support::{Cluster, Stopwatch, eventually};
+use crate::interop::{SOON, TTL};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 

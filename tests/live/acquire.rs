@@ -9,10 +9,12 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::lock::{LockBuilder, Mode, ReleaseOutcome};
 
-use crate::checker::{acquires, places, signed};
-use crate::clock::TestClock;
-use crate::setup::{LONG, NAME, NODE_TIMEOUT, Proxied, SOON, builder, locks, measured, ms, timed, warm};
-use crate::support::{Cluster, Live, eventually, live_tests};
+use crate::live::checker::{acquires, places, signed};
+use crate::live::clock::TestClock;
+use crate::live::setup::{
+    LONG, NAME, NODE_TIMEOUT, Proxied, SOON, builder, locks, measured, ms, timed, warm,
+};
+use crate::live::support::{Cluster, Live, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

@@ -13,7 +13,7 @@ use redfence::lock::report::NodeAnswer;
 use redfence_proto::invariants::{Acquisition, History, judge};
 use redfence_proto::{FencingToken, Owner, Timestamp};
 
-use crate::support::{Cluster, Proxy, Seen, Stopwatch};
+use crate::live::support::{Cluster, Proxy, Seen, Stopwatch};
 
 /// The short form of a long test, or with `REDFENCE_SOAK=1` its full length.
 pub(crate) fn soak<T>(short: T, long: T) -> T {

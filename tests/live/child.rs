@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 
-use crate::support::ChildProcess;
+use crate::live::support::ChildProcess;
 
 const ROLE: &str = "REDFENCE_LIVE_CHILD";
 const NODES: &str = "REDFENCE_LIVE_NODES";

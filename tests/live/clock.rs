@@ -7,7 +7,7 @@ use redfence::lock::clock::{Clock, SleepFuture, SystemClock};
 use redfence_proto::Timestamp;
 use tokio::sync::watch;
 
-use crate::support::Stopwatch;
+use crate::live::support::Stopwatch;
 
 /// Runs in real time unless it is paused or skipped forward. The servers' clocks are unaffected.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl TestClock {
     /// Runs `work` with the clock paused: no round times out, and none is retried.
     pub(crate) async fn paused<T>(&self, work: impl Future<Output = T>) -> T {
         self.time.send_modify(|time| *time = Time { base: time.now(), running: None });
-        let done = tokio::time::timeout(crate::setup::SOON, work).await.expect("it needs no timer");
+        let done = tokio::time::timeout(crate::live::setup::SOON, work).await.expect("it needs no timer");
         self.time.send_modify(|time| time.running = Some(Stopwatch::start()));
         done
     }

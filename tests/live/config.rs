@@ -10,8 +10,8 @@ use redfence::lock::error::{AcquireError, ConfigError, ExtendError};
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::setup::{LONG, NAME, SOON, builder, field, locks, ms, warm};
-use crate::support::{Cluster, Live, Options, Port, RedisServer, eventually, live_tests};
+use crate::live::setup::{LONG, NAME, SOON, builder, field, locks, ms, warm};
+use crate::live::support::{Cluster, Live, Options, Port, RedisServer, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

@@ -5,8 +5,8 @@ use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::{DistributedLock, LockBuilder};
 
-use crate::setup::{LONG, NAME, SOON, builder};
-use crate::support::{Cluster, Live, Options, RedisServer, eventually, live_tests};
+use crate::live::setup::{LONG, NAME, SOON, builder};
+use crate::live::support::{Cluster, Live, Options, RedisServer, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

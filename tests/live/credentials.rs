@@ -7,8 +7,8 @@ use std::{fs, io};
 use redfence::credentials::{Credentials, CredentialsFile, CredentialsFuture, CredentialsProvider};
 use redfence::{AcquireError, DistributedLock, LockBuilder, Mode};
 
-use crate::setup::{LONG, NAME, builder, ms};
-use crate::support::{Certificates, Live, Options, Port, RedisServer, Stopwatch, live_tests, log};
+use crate::live::setup::{LONG, NAME, builder, ms};
+use crate::live::support::{Certificates, Live, Options, Port, RedisServer, Stopwatch, live_tests, log};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

@@ -8,11 +8,11 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use tokio::task::JoinSet;
 
-use crate::setup::{
+use crate::live::setup::{
     LONG, NAME, SOON, bootstrap, builder, diskless, listed, locks, measured, ms, timed, timed_without_stalls,
     warm,
 };
-use crate::support::{Cluster, Live, Stopwatch, eventually, live_tests};
+use crate::live::support::{Cluster, Live, Stopwatch, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

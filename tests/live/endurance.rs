@@ -8,10 +8,10 @@ use std::time::Duration;
 use redfence::{DistributedLock, FencingToken};
 use tokio::task::JoinSet;
 
-use crate::checker::soak;
-use crate::crowds::resident;
-use crate::setup::{SOON, bootstrap, builder, measured, ms, warm};
-use crate::support::{Cluster, Live, Proxy, Restart, Stopwatch, live_tests};
+use crate::live::checker::soak;
+use crate::live::crowds::resident;
+use crate::live::setup::{SOON, bootstrap, builder, measured, ms, warm};
+use crate::live::support::{Cluster, Live, Proxy, Restart, Stopwatch, live_tests};
 
 const WORKERS: usize = 200;
 const RESOURCES: usize = 50;

@@ -10,9 +10,9 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::NodeAnswer;
 
-use crate::checker::{Holds, soak};
-use crate::setup::{LONG, NAME, SOON, locks, measured, ms, warm};
-use crate::support::{Cluster, Live, Stopwatch, live_tests};
+use crate::live::checker::{Holds, soak};
+use crate::live::setup::{LONG, NAME, SOON, locks, measured, ms, warm};
+use crate::live::support::{Cluster, Live, Stopwatch, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     let limit = soak(ms(120_000), ms(600_000));

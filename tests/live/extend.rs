@@ -8,13 +8,13 @@ use redfence::lock::error::ExtendError;
 use redfence::lock::report::NodeAnswer;
 use redfence::lock::{LostReason, ReleaseOutcome};
 
-use crate::checker::{Life, extends, releases, signed};
-use crate::child;
-use crate::clock::TestClock;
-use crate::setup::{
+use crate::live::checker::{Life, extends, releases, signed};
+use crate::live::child;
+use crate::live::clock::TestClock;
+use crate::live::setup::{
     LONG, NAME, NODE_TIMEOUT, Proxied, SOON, builder, keys_expired, locks, measured, ms, reach_all, warm,
 };
-use crate::support::{Cluster, Live, Stopwatch, eventually, live_tests};
+use crate::live::support::{Cluster, Live, Stopwatch, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

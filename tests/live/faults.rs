@@ -7,9 +7,9 @@ use redfence::lock::report::NodeAnswer;
 use redfence::lock::{LostReason, ReleaseOutcome};
 use redfence_proto::Owner;
 
-use crate::checker::{Life, places, signed};
-use crate::setup::{LONG, NAME, SOON, builder, locks, ms, reach_all, trust_restarts, warm};
-use crate::support::{Cluster, Condition, Live, Restart, eventually, live_tests};
+use crate::live::checker::{Life, places, signed};
+use crate::live::setup::{LONG, NAME, SOON, builder, locks, ms, reach_all, trust_restarts, warm};
+use crate::live::support::{Cluster, Condition, Live, Restart, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

@@ -10,12 +10,12 @@ use std::time::Duration;
 use redfence::DistributedLock;
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::joins::{quick, without_persistence, work_until_it_votes};
-use crate::setup::{NAME, SOON, bootstrap, builder, measured, ms, warm};
-use crate::support::{
+use crate::live::joins::{quick, without_persistence, work_until_it_votes};
+use crate::live::setup::{NAME, SOON, bootstrap, builder, measured, ms, warm};
+use crate::live::support::{
     Cluster, Live, Options, Proxy, RedisServer, Restart, Stopwatch, eventually, live_tests, wait_until,
 };
-use crate::tokens::next_token;
+use crate::live::tokens::next_token;
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

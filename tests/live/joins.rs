@@ -11,11 +11,11 @@ use redfence::{DistributedLock, LockBuilder, NodeId};
 use redfence_proto::scripts::{NODE_RECORD, Script};
 use tokio::sync::Notify;
 
-use crate::checker::signed;
-use crate::setup::{LONG, NAME, SOON, bootstrap, builder, measured, ms, warm};
-use crate::support::log;
-use crate::support::{Cluster, Live, Options, RedisServer, Restart, Stopwatch, eventually, live_tests};
-use crate::tokens::next_token;
+use crate::live::checker::signed;
+use crate::live::setup::{LONG, NAME, SOON, bootstrap, builder, measured, ms, warm};
+use crate::live::support::log;
+use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, Stopwatch, eventually, live_tests};
+use crate::live::tokens::next_token;
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use redfence::lock::report::NodeError;
 
-use crate::clock::TestClock;
-use crate::setup::{
+use crate::live::clock::TestClock;
+use crate::live::setup::{
     LONG, NAME, Proxied, SOON, builder, hold_everywhere, measured, ms, timed, timed_without_stalls, warm,
 };
-use crate::support::{Cluster, Live, Proxy, Restart, live_tests};
+use crate::live::support::{Cluster, Live, Proxy, Restart, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

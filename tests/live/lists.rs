@@ -7,12 +7,12 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::checker::places;
-use crate::joins::quick;
-use crate::setup::{LONG, NAME, SOON, builder, locks, ms, warm};
-use crate::support::log;
-use crate::support::{Cluster, Live, Options, Proxy, Restart, eventually, live_tests};
-use crate::tokens::next_token;
+use crate::live::checker::places;
+use crate::live::joins::quick;
+use crate::live::setup::{LONG, NAME, SOON, builder, locks, ms, warm};
+use crate::live::support::log;
+use crate::live::support::{Cluster, Live, Options, Proxy, Restart, eventually, live_tests};
+use crate::live::tokens::next_token;
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
@@ -115,7 +115,7 @@ async fn a_mistake_that_was_corrected_is_forgotten() {
     three.try_acquire(NAME).await.expect_err("nodes of a cluster of five");
     nodes.each(|node| node.ask::<()>(&["FLUSHALL"]));
     let mut last = 0;
-    let watch = crate::support::Stopwatch::start();
+    let watch = crate::live::support::Stopwatch::start();
     while three.try_acquire("warm-up").await.is_err() {
         assert!(watch.elapsed() < SOON * 2, "it still takes them for nodes of another cluster");
         tokio::time::sleep(ms(50)).await;

@@ -7,11 +7,11 @@ use redfence::DistributedLock;
 use redfence::lock::error::ExtendError;
 use redfence::lock::{Inspection, Label, LockState, LostReason, Overview};
 
-use crate::checker::signed;
-use crate::setup::{
+use crate::live::checker::signed;
+use crate::live::setup::{
     LONG, NAME, Proxied, SOON, builder, diskless, hold_everywhere, locks, measured, ms, timed, warm,
 };
-use crate::support::{Cluster, Live, Stopwatch, eventually, live_tests};
+use crate::live::support::{Cluster, Live, Stopwatch, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

@@ -1,6 +1,6 @@
 //! The nodes themselves: what all other live tests stand on.
 
-use crate::support::{Cluster, Live, live_tests};
+use crate::live::support::{Cluster, Live, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync: five_independent_nodes_keep_their_own_keys]

@@ -7,11 +7,11 @@ use redfence::DistributedLock;
 use redfence::lock::error::{AcquireError, ExtendError};
 use redfence::lock::{LockGuard, ReleaseOutcome};
 
-use crate::checker::signed;
-use crate::setup::{
+use crate::live::checker::signed;
+use crate::live::setup::{
     LONG, NAME, Proxied, SOON, locks, measured, ms, timed_without_stalls, trust_restarts, warm,
 };
-use crate::support::{Cluster, Live, RedisServer, Restart, Stopwatch, eventually, live_tests};
+use crate::live::support::{Cluster, Live, RedisServer, Restart, Stopwatch, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

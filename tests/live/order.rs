@@ -10,8 +10,10 @@ use redfence_proto::scripts::{Keys, Script};
 use redfence_proto::waitlist::scripts::{LIST_PREFIX, TURN_PREFIX};
 use tokio::task::JoinSet;
 
-use crate::setup::{LONG, NAME, Proxied, SOON, builder, diskless, listed, locks, ms, subscribers, warm};
-use crate::support::{Cluster, Live, Options, RedisServer, eventually, live_tests};
+use crate::live::setup::{
+    LONG, NAME, Proxied, SOON, builder, diskless, listed, locks, ms, subscribers, warm,
+};
+use crate::live::support::{Cluster, Live, Options, RedisServer, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
@@ -50,7 +52,7 @@ struct Queue<'a> {
 impl<'a> Queue<'a> {
     async fn behind(holder: &DistributedLock, nodes: &'a Cluster) -> (Self, LockGuard) {
         warm(holder).await;
-        let guard = crate::setup::hold_everywhere(holder, nodes, NAME).await;
+        let guard = crate::live::setup::hold_everywhere(holder, nodes, NAME).await;
         (Self { nodes, served: Arc::default(), tasks: JoinSet::new(), entered: 0 }, guard)
     }
 

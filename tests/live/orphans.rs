@@ -7,13 +7,13 @@ use std::time::Duration;
 use redfence::lock::error::AcquireError;
 use redfence::{DistributedLock, LockGuard};
 
-use crate::checker::releases;
-use crate::clock::TestClock;
-use crate::setup::{
+use crate::live::checker::releases;
+use crate::live::clock::TestClock;
+use crate::live::setup::{
     LONG, NAME, Proxied, SOON, bootstrap, builder, hold_everywhere, locks, measured, ms, number, timed,
     timed_without_stalls, warm,
 };
-use crate::support::{Cluster, Live, Proxy, Stopwatch, eventually, live_tests, wait_until};
+use crate::live::support::{Cluster, Live, Proxy, Stopwatch, eventually, live_tests, wait_until};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

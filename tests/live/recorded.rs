@@ -8,8 +8,8 @@ use redfence::lock::recorder::{Recorder, Step};
 use redfence_proto::session::Config;
 use redfence_proto::{Output, Owner, Session};
 
-use crate::setup::{LONG, NAME, Proxied, SOON, bootstrap, measured, ms};
-use crate::support::{Live, live_tests};
+use crate::live::setup::{LONG, NAME, Proxied, SOON, bootstrap, measured, ms};
+use crate::live::support::{Live, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

@@ -13,10 +13,12 @@ use redfence::{DistributedLock, LockBuilder, LockGuard, Owner};
 use redfence_proto::scripts::{NODE_RECORD, STOPWATCH};
 use tokio::sync::Notify;
 
-use crate::joins::without_persistence;
-use crate::setup::{LONG, NAME, SOON, builder, hold_everywhere, ms, warm};
-use crate::support::{Cluster, Live, Options, Proxy, RedisServer, Restart, eventually, live_tests, log};
-use crate::tokens::next_token;
+use crate::live::joins::without_persistence;
+use crate::live::setup::{LONG, NAME, SOON, builder, hold_everywhere, ms, warm};
+use crate::live::support::{
+    Cluster, Live, Options, Proxy, RedisServer, Restart, eventually, live_tests, log,
+};
+use crate::live::tokens::next_token;
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

@@ -9,13 +9,13 @@ use redfence::lock::{LostReason, ReleaseOutcome};
 use redfence_proto::Owner;
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::checker::signed;
-use crate::clock::TestClock;
-use crate::setup::{
+use crate::live::checker::signed;
+use crate::live::clock::TestClock;
+use crate::live::setup::{
     LONG, NAME, Proxied, SOON, bootstrap, builder, hold_everywhere, keys_expired, locks, measured, ms, timed,
     warm,
 };
-use crate::support::{Cluster, Live, Proxy, RedisServer, eventually, live_tests};
+use crate::live::support::{Cluster, Live, Proxy, RedisServer, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::setup::{NAME, builder, warm};
-use crate::support::{Cluster, Live, Proxy, eventually, live_tests};
+use crate::live::setup::{NAME, builder, warm};
+use crate::live::support::{Cluster, Live, Proxy, eventually, live_tests};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const TTL: Duration = Duration::from_secs(600);

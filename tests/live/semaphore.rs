@@ -10,9 +10,11 @@ use redfence_proto::semaphore::{permit_name, queue_name};
 use redfence_proto::waitlist::scripts::LIST_PREFIX;
 use tokio::task::JoinHandle;
 
-use crate::clock::TestClock;
-use crate::setup::{LONG, NAME, Proxied, SOON, bootstrap, builder, diskless, locks, ms, reach_all, warm};
-use crate::support::{Cluster, Live, Proxy, Restart, eventually, live_tests};
+use crate::live::clock::TestClock;
+use crate::live::setup::{
+    LONG, NAME, Proxied, SOON, bootstrap, builder, diskless, locks, ms, reach_all, warm,
+};
+use crate::live::support::{Cluster, Live, Proxy, Restart, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
@@ -52,7 +54,8 @@ async fn waiters(nodes: &Cluster, permits: u32, count: u64) -> Vec<JoinHandle<Lo
     for ahead in 0..count {
         let request = locks(nodes).semaphore(NAME, permits).backoff(LONG * 2, LONG * 2);
         all.push(tokio::spawn(async move { request.timeout(LONG).acquire().await.expect("its turn") }));
-        let placed = |node: &_| crate::support::RedisServer::ask::<u64>(node, &["ZCARD", &list]) == ahead;
+        let placed =
+            |node: &_| crate::live::support::RedisServer::ask::<u64>(node, &["ZCARD", &list]) == ahead;
         eventually(SOON, || nodes.iter().all(|node| node.exists(&queue) && placed(node))).await;
     }
     all

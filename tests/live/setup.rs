@@ -7,8 +7,8 @@ use redfence::{DistributedLock, LockBuilder, LockGuard};
 use redfence_proto::scripts::{Keys, NODE_RECORD};
 use redfence_proto::waitlist::scripts::LIST_PREFIX;
 
-use crate::checker::signed;
-use crate::support::{Cluster, Options, Proxy, RedisServer, Stopwatch, eventually};
+use crate::live::checker::signed;
+use crate::live::support::{Cluster, Options, Proxy, RedisServer, Stopwatch, eventually};
 
 /// The resource of a test: every test has nodes of its own.
 pub(crate) const NAME: &str = "invoices/42";

@@ -10,13 +10,13 @@ use redfence::lock::{Inspection, LostReason, ReleaseOutcome};
 use redfence::{DistributedLock, NodeId};
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::checker::{signed, soak};
-use crate::clock::TestClock;
-use crate::setup::{
+use crate::live::checker::{signed, soak};
+use crate::live::clock::TestClock;
+use crate::live::setup::{
     LONG, NAME, Proxied, SOON, bootstrap, builder, diskless, field, locks, measured, ms, number,
     trust_restarts, warm,
 };
-use crate::support::{
+use crate::live::support::{
     Cluster, Condition, Flow, Live, Options, RedisServer, Restart, Stopwatch, eventually, live_tests,
 };
 

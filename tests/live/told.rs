@@ -3,9 +3,9 @@
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::lock::{LostReason, RunError};
 
-use crate::clock::TestClock;
-use crate::setup::{LONG, NAME, SOON, builder, locks, measured, ms, reach_all, warm};
-use crate::support::{Cluster, Live, Options, Restart, Stopwatch, eventually, live_tests};
+use crate::live::clock::TestClock;
+use crate::live::setup::{LONG, NAME, SOON, builder, locks, measured, ms, reach_all, warm};
+use crate::live::support::{Cluster, Live, Options, Restart, Stopwatch, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

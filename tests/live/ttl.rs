@@ -10,10 +10,10 @@ use redfence::lock::report::NodeAnswer;
 use redfence::lock::{LostReason, ReleaseOutcome, RunError};
 use redfence_proto::Timestamp;
 
-use crate::checker::{Life, library_panics, signed, soak};
-use crate::child;
-use crate::setup::{LONG, NAME, SOON, builder, diskless, keys_expired, locks, measured, ms, warm};
-use crate::support::{
+use crate::live::checker::{Life, library_panics, signed, soak};
+use crate::live::child;
+use crate::live::setup::{LONG, NAME, SOON, builder, diskless, keys_expired, locks, measured, ms, warm};
+use crate::live::support::{
     Cluster, Live, Options, RedisServer, Stopwatch, eventually, live_tests, require_own_clock,
 };
 

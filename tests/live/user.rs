@@ -6,8 +6,10 @@ use redfence::LockBuilder;
 use redfence::lock::Overview;
 use redfence::lock::error::AcquireError;
 
-use crate::setup::{LONG, NAME, SOON, builder, hold_everywhere, measured, ms, reach_all, subscribers, warm};
-use crate::support::{Cluster, Live, Options, RedisServer, Restart, eventually, live_tests};
+use crate::live::setup::{
+    LONG, NAME, SOON, builder, hold_everywhere, measured, ms, reach_all, subscribers, warm,
+};
+use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![current_thread: the_documented_user_may_do_what_the_lock_needs_and_nothing_else]

@@ -11,11 +11,11 @@ use redfence::lock::clock::{Entropy, SystemEntropy};
 use redfence::lock::error::AcquireError;
 use redfence_proto::Owner;
 
-use crate::setup::{
+use crate::live::setup::{
     LONG, NAME, Proxied, SOON, builder, diskless, hold_everywhere, listed, locks, measured, ms, subscribers,
     timed, timed_without_stalls, warm,
 };
-use crate::support::{Cluster, Live, Options, Stopwatch, eventually, live_tests};
+use crate::live::support::{Cluster, Live, Options, Stopwatch, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![

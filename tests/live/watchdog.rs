@@ -10,13 +10,13 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::{LostReason, ReleaseOutcome, RunError};
 use redfence::{DistributedLock, Lease, LockGuard};
 
-use crate::checker::{extends, library_panics, signed, soak};
-use crate::clock::TestClock;
-use crate::setup::{
+use crate::live::checker::{extends, library_panics, signed, soak};
+use crate::live::clock::TestClock;
+use crate::live::setup::{
     LONG, NAME, Proxied, SOON, bootstrap, builder, diskless, keys_expired, listed, locks, measured, ms,
     reach_all, timed_without_stalls, warm,
 };
-use crate::support::{Cluster, Live, Proxy, Restart, Stopwatch, eventually, live_tests, wait_until};
+use crate::live::support::{Cluster, Live, Proxy, Restart, Stopwatch, eventually, live_tests, wait_until};
 
 pub(crate) fn tests() -> Vec<Live> {
     let tests = live_tests![

@@ -8,7 +8,7 @@ use redfence::memory::recipes::{TaskQueue, get_or_fill};
 use redfence::memory::{Change, Fence, InProcessStore, SharedMemory, Store, Strategy, Written};
 use redfence::{AcquireError, LostReason};
 
-use crate::{SOON, cluster, cluster_for, locks, recorder};
+use crate::metrics::{SOON, cluster, cluster_for, locks, recorder};
 
 const SHORT: Duration = Duration::from_millis(150);
 

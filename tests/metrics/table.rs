@@ -5,7 +5,7 @@ use std::path::Path;
 
 use redfence::metrics::{ALL, Metric};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
 
 fn row(metric: &Metric) -> String {
     let code = |name: &&str| format!("`{name}`");

@@ -6,9 +6,11 @@ use redfence::credentials::Credentials;
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::{AcquireError, ConfigError, DistributedLock};
 
-use crate::database::{NAME, SOON, Session, acquire, builder, locks, needing_servers, release, token, url};
-use crate::fence::fence;
-use crate::support::{LOCKED_USER, Live, PgBouncer, PostgresServer, live_tests};
+use crate::postgres::database::{
+    NAME, SOON, Session, acquire, builder, locks, needing_servers, release, token, url,
+};
+use crate::postgres::fence::fence;
+use crate::postgres::support::{LOCKED_USER, Live, PgBouncer, PostgresServer, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![

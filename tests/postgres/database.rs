@@ -8,7 +8,7 @@ use redfence::{AcquireError, DistributedLock, LockBuilder, LockGuard};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
-use crate::support::{Live, PostgresServer, Stopwatch, require_pgbouncer};
+use crate::postgres::support::{Live, PostgresServer, Stopwatch, require_pgbouncer};
 
 pub(crate) const NAME: &str = "invoices";
 

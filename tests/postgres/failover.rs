@@ -7,11 +7,11 @@ use redfence::memory::{Change, PostgresStore, Read, Store, StoreError, Written};
 use redfence::{AcquireError, LockGuard, LostReason};
 use tokio::task::{JoinSet, block_in_place};
 
-use crate::database::{
+use crate::postgres::database::{
     ENTRIES, NAME, SOON, Session, TTL, acquire, locks, needing_servers, release, token, url, wait_for,
 };
-use crate::fence::{REJECTED, fence};
-use crate::support::{Live, PostgresServer, Proxy, Stopwatch, eventually, live_tests};
+use crate::postgres::fence::{REJECTED, fence};
+use crate::postgres::support::{Live, PostgresServer, Proxy, Stopwatch, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![
@@ -116,7 +116,7 @@ async fn a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion() {
     let guard = acquire(&holder).await;
     let waiting = wait_for(&other);
     // Until its client has the reply, a crash would make the waiter start again.
-    let admin = Session::open(&crate::database::url(primary.addr())).await;
+    let admin = Session::open(&crate::postgres::database::url(primary.addr())).await;
     admin.until("SELECT count(*) FROM pg_stat_activity WHERE query = 'LISTEN redfence_lock'", "1").await;
     let entries = "SELECT string_agg(owner, ' ' ORDER BY token) FROM redfence_lock.entry";
     let before = primary.sql(entries);

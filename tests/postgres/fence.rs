@@ -5,10 +5,10 @@ use std::time::Duration;
 use redfence::LockGuard;
 use redfence::lock::MAX_RESOURCE_BYTES;
 
-use crate::database::{
+use crate::postgres::database::{
     BLOCKED, NAME, SOON, Session, TTL, acquire, builder, locks, needing_servers, release, token, url,
 };
-use crate::support::{Live, PgBouncer, PostgresServer, live_tests};
+use crate::postgres::support::{Live, PgBouncer, PostgresServer, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![

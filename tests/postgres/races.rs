@@ -2,10 +2,10 @@
 
 use redfence::AcquireError;
 
-use crate::database::{
+use crate::postgres::database::{
     BLOCKED, ENTRIES, NAME, SOON, Session, acquire, locks, needing_servers, release, token, url, wait_for,
 };
-use crate::support::{Live, PostgresServer, Proxy, live_tests};
+use crate::postgres::support::{Live, PostgresServer, Proxy, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![
@@ -102,7 +102,7 @@ async fn an_entry_that_arrives_after_its_withdrawal_is_refused() {
 
     // A client loses its connection, and the server commits the entry afterwards.
     let proxy = Proxy::to(server.addr());
-    let cut_off = locks(&crate::database::url(proxy.addr()));
+    let cut_off = locks(&crate::postgres::database::url(proxy.addr()));
     admin.run("TRUNCATE redfence_lock.withdrawn").await;
     slow.run("BEGIN; SELECT FROM redfence_lock.counter FOR UPDATE").await;
     let cut = async {

@@ -3,10 +3,10 @@
 use redfence::DistributedLock;
 use tokio::task::JoinSet;
 
-use crate::database::{
+use crate::postgres::database::{
     ENTRIES, NAME, SOON, Session, acquire, locks, needing_servers, release, token, url, wait_for,
 };
-use crate::support::{Live, PgBouncer, PostgresServer, Stopwatch, live_tests};
+use crate::postgres::support::{Live, PgBouncer, PostgresServer, Stopwatch, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![

@@ -19,8 +19,8 @@ use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use redis_protocol::resp3::decode::complete::decode_bytes_mut as decode_answer;
 use redis_protocol::resp3::types::BytesFrame as AnswerFrame;
 
-use crate::decode::is_lock_request;
-use crate::support::Port;
+use crate::replay::decode::is_lock_request;
+use crate::replay::support::Port;
 
 /// The bound on what should be there at once.
 const SOON: Duration = Duration::from_secs(10);

@@ -10,10 +10,10 @@ use redfence_testing::trace::{
     Unit,
 };
 
-use crate::client::{NAME, Seen};
-use crate::decode::{answered, asked};
-use crate::guarded::{Access, Shared};
-use crate::support::{Cluster, RedisServer};
+use crate::replay::client::{NAME, Seen};
+use crate::replay::decode::{answered, asked};
+use crate::replay::guarded::{Access, Shared};
+use crate::replay::support::{Cluster, RedisServer};
 
 /// A request or an answer, by client and node.
 type Way = (usize, usize);

@@ -15,12 +15,12 @@ use redfence_proto::{Drift, FencingToken, Owner, Request};
 use redfence_testing::counterexample::{Action, Counterexample};
 use redfence_testing::trace::{Fence, Moment, Protocol, Trace, Unit};
 
-use crate::client::{Client, NAME, Seen, StoppingClock};
-use crate::decode::{answered, asked, reply, request};
-use crate::guarded::{Access, Shared};
-use crate::interceptor::Interceptor;
-use crate::record::{Recorder, StepReport};
-use crate::support::{Cluster, Options, RedisServer, Restart, Stopwatch, wait_until};
+use crate::replay::client::{Client, NAME, Seen, StoppingClock};
+use crate::replay::decode::{answered, asked, reply, request};
+use crate::replay::guarded::{Access, Shared};
+use crate::replay::interceptor::Interceptor;
+use crate::replay::record::{Recorder, StepReport};
+use crate::replay::support::{Cluster, Options, RedisServer, Restart, Stopwatch, wait_until};
 
 /// The bound on what should be so at once.
 const SOON: Duration = Duration::from_secs(10);
@@ -391,7 +391,8 @@ impl<'a> Replayer<'a> {
         let watch = Stopwatch::start();
         loop {
             let live = self.look();
-            let different = crate::compare::differences(&expected, &live, self.play.property, self.fenced);
+            let different =
+                crate::replay::compare::differences(&expected, &live, self.play.property, self.fenced);
             if different.is_empty() || watch.elapsed() > limit {
                 let shown = different.join("\n  ");
                 assert!(

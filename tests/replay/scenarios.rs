@@ -6,8 +6,8 @@ use redfence_proto::invariants::Violation;
 use redfence_testing::counterexample::{Action, Counterexample};
 use redfence_testing::trace::{Fence, Moment, SCHEMA, Trace};
 
-use crate::replayer::{Play, Shown, play};
-use crate::support::{Live, live_tests, require_own_clock};
+use crate::replay::replayer::{Play, Shown, play};
+use crate::replay::support::{Live, live_tests, require_own_clock};
 
 pub(crate) fn tests() -> Vec<Live> {
     let mut tests = live_tests![

@@ -14,7 +14,7 @@ use redfence::memory::{
 use redfence::simulate::EmbeddedCluster;
 use redfence::{AcquireError, DistributedLock, ReleaseOutcome};
 
-use crate::Result;
+use crate::upgrade::Result;
 
 const LONG: Duration = Duration::from_secs(600);
 const SECOND: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn path(self, file: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/upgrade/fixtures").join(self.release).join(file)
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade/fixtures").join(self.release).join(file)
     }
 
     /// The last token issued for the resource `value`. Every store has seen it.

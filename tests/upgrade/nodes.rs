@@ -5,7 +5,7 @@ use std::time::Duration;
 use redfence::{AcquireError, DistributedLock};
 use redfence_testing::RedisServer;
 
-use crate::{Fixture, Result};
+use crate::upgrade::{Fixture, Result};
 
 const LOGS: [&str; 3] = ["node-1.aof", "node-2.aof", "node-3.aof"];
 

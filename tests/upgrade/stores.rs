@@ -10,7 +10,7 @@ use redfence::memory::{
 use redfence::{BackendId, FencingToken};
 use redfence_testing::PostgresServer;
 
-use crate::{Fixture, Result};
+use crate::upgrade::{Fixture, Result};
 
 const LONG: Duration = Duration::from_secs(600);
 

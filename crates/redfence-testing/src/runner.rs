@@ -95,6 +95,12 @@ impl Live {
         self
     }
 
+    /// Prefixes the name with that of a suite, for programs that hold several.
+    pub fn in_suite(mut self, suite: &str) -> Self {
+        self.name = format!("{suite}::{}", self.name);
+        self
+    }
+
     /// Another time limit.
     pub fn within(mut self, limit: Duration) -> Self {
         self.limit = limit;
@@ -201,7 +207,8 @@ macro_rules! live_tests {
         )),+),*]
     };
 }
-/// `live::waiting` and `wakes` give `waiting::wakes`: the binary's own name is said by cargo.
+
+/// Names a test after its innermost module: `servers::live::waiting` and `wakes` give `waiting::wakes`.
 pub fn test_name(module: &str, test: &str) -> String {
-    module.split_once("::").map_or_else(|| test.to_owned(), |(_, module)| format!("{module}::{test}"))
+    module.rsplit_once("::").map_or_else(|| test.to_owned(), |(_, module)| format!("{module}::{test}"))
 }

@@ -38,8 +38,9 @@ mod user;
 mod waiting;
 mod watchdog;
 
-fn main() {
-    child::play();
+pub(crate) use child::play;
+
+pub(crate) fn tests() -> Vec<support::Live> {
     let subjects = [
         nodes::tests(),
         faults::tests(),
@@ -71,5 +72,5 @@ fn main() {
         credentials::tests(),
         recorded::tests(),
     ];
-    support::run_live(subjects.into_iter().flatten().collect());
+    subjects.into_iter().flatten().collect()
 }

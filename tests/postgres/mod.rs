@@ -9,7 +9,7 @@ mod fence;
 mod races;
 mod waiting;
 
-fn main() {
+pub(crate) fn tests() -> Vec<support::Live> {
     let subjects = [failover::tests(), access::tests(), fence::tests(), races::tests(), waiting::tests()];
-    support::run_live_at_once(subjects.into_iter().flatten().collect(), 3);
+    subjects.into_iter().flatten().collect()
 }

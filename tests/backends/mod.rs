@@ -21,8 +21,9 @@ mod semaphore;
 mod service;
 mod sessions;
 
-fn main() {
-    child::play();
+pub(crate) use child::play;
+
+pub(crate) fn tests() -> Vec<support::Live> {
     let subjects = [
         config::tests(),
         access::tests(),
@@ -40,5 +41,5 @@ fn main() {
         recorded::tests(),
         reference::tests(),
     ];
-    support::run_live_at_once(subjects.into_iter().flatten().collect(), 4);
+    subjects.into_iter().flatten().collect()
 }

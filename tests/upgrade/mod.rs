@@ -5,13 +5,13 @@ mod fixture;
 mod nodes;
 mod stores;
 
-use redfence_testing::{Live, require_postgres, run_live};
+use redfence_testing::{Live, require_postgres};
 
 use fixture::Fixture;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-fn main() {
+pub(crate) fn tests() -> Vec<Live> {
     let no_server = || Ok(());
     let mut tests = vec![
         Live::current_thread("aliases::locks", aliases::locks).needing(no_server),
@@ -30,5 +30,5 @@ fn main() {
             Live::current_thread(&name("restarted_nodes"), move || nodes::restarted(fixture)),
         ]);
     }
-    run_live(tests);
+    tests
 }

@@ -158,7 +158,7 @@ fn sources(root: &Path) -> Vec<(PathBuf, String)> {
     let is_code = |path: &Path| {
         let end = path.extension().and_then(|end| end.to_str());
         matches!(end, None | Some("rs" | "lua" | "txt" | "c" | "mjs" | "py" | "js" | "trycmd"))
-            && !path.ends_with("tests/rules.rs")
+            && !path.ends_with("tests/repository/rules.rs")
     };
     folders.iter().flat_map(|folder| files(&root.join(folder), &is_code)).collect()
 }

@@ -9,7 +9,7 @@ mod namespace;
 mod sentinel;
 mod setup;
 
-fn main() {
+pub(crate) fn tests() -> Vec<support::Live> {
     let subjects = [sentinel::tests(), cluster::tests(), namespace::tests(), managed::tests()];
-    support::run_live_at_once(subjects.into_iter().flatten().collect(), 3);
+    subjects.into_iter().flatten().collect()
 }

@@ -17,6 +17,4 @@ mod record;
 mod replayer;
 mod scenarios;
 
-fn main() {
-    support::run_live(scenarios::tests());
-}
+pub(crate) use scenarios::tests;

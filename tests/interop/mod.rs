@@ -11,17 +11,17 @@ use clients::Client;
 use redfence::node::{EmbeddedNode, NodeOptions};
 use support::{Cluster, Live, wait_until};
 
-fn main() {
-    let mut tests = self::tests(Client::RedlockPy, "redlock_py", || Client::RedlockPy.require());
-    tests.extend(self::tests(Client::NodeRedlock4, "node_redlock_4", || Client::NodeRedlock4.require()));
-    tests.extend(self::tests(Client::NodeRedlock5, "node_redlock_5", || Client::NodeRedlock5.require()));
+pub(crate) fn tests() -> Vec<Live> {
+    let mut tests = tests_of(Client::RedlockPy, "redlock_py", || Client::RedlockPy.require());
+    tests.extend(tests_of(Client::NodeRedlock4, "node_redlock_4", || Client::NodeRedlock4.require()));
+    tests.extend(tests_of(Client::NodeRedlock5, "node_redlock_5", || Client::NodeRedlock5.require()));
     tests.push(
         Live::multi_thread("all::never_two_inside", exclusion::never_two_inside).needing(Client::require_all),
     );
-    support::run_live(tests);
+    tests
 }
 
-fn tests(client: Client, name: &str, needs: fn() -> Result<(), String>) -> Vec<Live> {
+fn tests_of(client: Client, name: &str, needs: fn() -> Result<(), String>) -> Vec<Live> {
     let test = |what: &str| format!("{name}::{what}");
     let tests = [
         Live::sync(&test("locks_and_releases"), move || locks_and_releases(client)),

@@ -1,0 +1,5 @@
+//! The suites that run on embedded nodes and need no installed server.
+
+mod metrics;
+mod node;
+mod updates;

@@ -1,0 +1,5 @@
+//! Checks of the repository itself: links in the documents, rule coverage and layering.
+
+mod documents;
+mod rooms;
+mod rules;
