@@ -199,11 +199,8 @@ impl PostgresServer {
         let Some(postmaster) = process.as_ref().map(|process| process.id().to_string()) else { return };
         let send = |pid: &str| pid.parse().ok().and_then(Pid::from_raw).map(|pid| kill_process(pid, signal));
         send(&postmaster);
-        for entry in std::fs::read_dir("/proc").expect("a list of processes").flatten() {
-            let stat = std::fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
-            if stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(1)) == Some(&postmaster) {
-                send(&entry.file_name().to_string_lossy());
-            }
+        for child in children(&postmaster) {
+            send(&child);
         }
     }
 
@@ -339,6 +336,20 @@ impl Drop for PostgresServer {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+/// The process IDs of the children of `parent`. Only Linux lists them in `/proc`.
+fn children(parent: &str) -> Vec<String> {
+    if !cfg!(target_os = "linux") {
+        let found = Command::new("pgrep").args(["-P", parent]).output().expect("pgrep runs");
+        return String::from_utf8_lossy(&found.stdout).lines().map(str::to_owned).collect();
+    }
+    let is_child = |entry: &std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
+        stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(1)) == Some(parent)
+    };
+    let processes = std::fs::read_dir("/proc").expect("a list of processes").flatten();
+    processes.filter(is_child).map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
 pub(super) fn give(folder: &Path) {

@@ -8,7 +8,6 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use rustix::fs::{StatVfsMountFlags, statvfs};
 use tempfile::TempDir;
 
 use super::clock::OwnClock;
@@ -31,12 +30,21 @@ pub fn memory_folder() -> PathBuf {
 
 /// Where servers keep their data: in memory if 1 GiB is free there, because an fsync on a busy disk
 /// takes seconds. The library that shifts a server's clock is loaded from the same place.
+#[cfg(target_os = "linux")]
 pub(super) fn scratch_folder() -> PathBuf {
+    use rustix::fs::{StatVfsMountFlags, statvfs};
+
     let usable = statvfs(memory_folder()).is_ok_and(|mount| {
         mount.f_bavail.saturating_mul(mount.f_frsize) >= 1 << 30
             && !mount.f_flag.contains(StatVfsMountFlags::NOEXEC)
     });
     if usable { memory_folder() } else { std::env::temp_dir() }
+}
+
+/// Where servers keep their data. rustix has no `NOEXEC` flag on macOS or the BSDs.
+#[cfg(not(target_os = "linux"))]
+pub(super) fn scratch_folder() -> PathBuf {
+    std::env::temp_dir()
 }
 
 /// Whether a real Redis can be started here; else the reason, in words for the person who runs the
