@@ -207,7 +207,7 @@ impl TaskQueue {
     }
 }
 
-fn decode(value: &[u8]) -> Result<Record, FormError> {
+pub(super) fn decode(value: &[u8]) -> Result<Record, FormError> {
     let (mut record, payload): (Record, _) = unframed(value)?;
     record.payload = payload;
     Ok(record)

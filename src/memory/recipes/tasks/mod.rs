@@ -7,6 +7,7 @@
 //! protection: take the lock of what it writes to, or hand on the number.
 
 mod index;
+mod listing;
 mod migration;
 mod plan;
 mod record;
@@ -22,6 +23,7 @@ use super::json::FormError;
 use super::receipt::Receipt;
 use super::transaction;
 use crate::memory::{RESERVED, SharedMemory, StoreError, UpdateError};
+pub use listing::{OpenTask, OpenTasks};
 pub(super) use migration::Migrations;
 use plan::{Outcome, Request};
 use record::{Index, Step};

@@ -1,5 +1,6 @@
 //! Recipes on a store that counts requests and injects failures.
 
+mod listing;
 mod outcomes;
 mod queues;
 

@@ -12,6 +12,7 @@ mod manual;
 #[cfg(feature = "mcp")]
 mod mcp;
 mod memory;
+mod open_tasks;
 mod outcomes;
 mod portable;
 mod postgres;

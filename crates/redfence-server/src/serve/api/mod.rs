@@ -102,6 +102,7 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
         .routes(routes!(tasks::complete))
         .routes(routes!(tasks::extend))
         .routes(routes!(tasks::give_back))
+        .routes(routes!(tasks::open))
         .routes(routes!(tasks::dead))
         .routes(routes!(tasks::retry))
         .routes(routes!(tasks::purge))

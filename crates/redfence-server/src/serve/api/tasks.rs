@@ -1,7 +1,7 @@
 //! Tasks that are each done once: claimed for a time, completed under the number of the claim.
 
 use std::num::NonZeroU32;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -14,7 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::super::blob::Blob;
 use super::super::problem::{Problem, ProblemDocument};
 use super::recipes::{Mutation, Unconditional, key_reused};
-use super::{Shared, memory};
+use super::{Shared, memory, millis};
 use crate::service::client::{Client, Right};
 
 /// A task to add.
@@ -90,6 +90,32 @@ pub(super) struct Paging {
     limit: Option<usize>,
 }
 
+/// One page of open tasks, in the byte order of their names.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct OpenTasks {
+    tasks: Vec<OpenTask>,
+    /// Present if there may be more, even after an empty page: pass it as `after`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// A task that is waiting or claimed.
+#[derive(Debug, Serialize, ToSchema)]
+struct OpenTask {
+    task: String,
+    payload: Blob,
+    /// Number of times that the task was claimed.
+    claims: u32,
+    /// Whether the latest claim is still in force.
+    claimed: bool,
+    /// The holder of the latest claim, even an expired one. Absent if it was given back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    holder: Option<String>,
+    /// When the claim of `holder` expires or expired, in Unix milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    claimed_until_ms: Option<u64>,
+}
+
 /// One page of dead tasks, oldest first.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct DeadTasks {
@@ -144,6 +170,11 @@ pub(super) struct Purged {
 
 fn claim_of(task: String, number: u32) -> recipes::Claim {
     recipes::Claim { task, payload: Vec::new(), number }
+}
+
+fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
+    let limit @ 1..=1000 = limit.unwrap_or(100) else { return Err(Problem::invalid("limit: use 1 to 1000")) };
+    Ok(limit)
 }
 
 fn refused(error: TaskError) -> Problem {
@@ -265,6 +296,34 @@ pub(super) async fn give_back(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Lists the tasks that are waiting or claimed, without claiming them.
+///
+/// `after` is a task name. A page ends at 4 MiB of payloads, or after examining 10,000 tasks, including
+/// completed ones that were not purged.
+#[utoipa::path(get, path = "/v1/tasks/{queue}/open", tag = "tasks", operation_id = "list_open_tasks", params(("queue" = String, Path), Paging),
+    responses((status = 200, description = "One page", body = OpenTasks)))]
+pub(super) async fn open(
+    State(daemon): Shared,
+    client: Client,
+    Path(name): Path<String>,
+    _: Unconditional,
+    Query(Paging { after, limit }): Query<Paging>,
+) -> Result<Json<OpenTasks>, Problem> {
+    let queue = daemon.queue(&client, Right::Read, &name)?;
+    let page = queue.list_open(after.as_deref(), page_size(limit)?).await.map_err(refused)?;
+    let item = |open: recipes::OpenTask| OpenTask {
+        task: open.task,
+        payload: open.payload.into(),
+        claims: open.claims,
+        claimed: open.claimed,
+        holder: open.holder,
+        claimed_until_ms: open
+            .claimed_until
+            .map(|until| millis(until.duration_since(UNIX_EPOCH).unwrap_or_default())),
+    };
+    Ok(Json(OpenTasks { tasks: page.tasks.into_iter().map(item).collect(), next: page.next }))
+}
+
 /// Lists the tasks that have exhausted their attempts.
 #[utoipa::path(get, path = "/v1/tasks/{queue}/dead", tag = "tasks", operation_id = "list_dead_tasks", params(("queue" = String, Path), Paging),
     responses((status = 200, description = "One page", body = DeadTasks)))]
@@ -276,8 +335,7 @@ pub(super) async fn dead(
     Query(Paging { after, limit }): Query<Paging>,
 ) -> Result<Json<DeadTasks>, Problem> {
     let queue = daemon.queue(&client, Right::Read, &name)?;
-    let limit @ 1..=1000 = limit.unwrap_or(100) else { return Err(Problem::invalid("limit: use 1 to 1000")) };
-    let page = queue.dead_tasks(after.as_deref(), limit).await.map_err(refused)?;
+    let page = queue.dead_tasks(after.as_deref(), page_size(limit)?).await.map_err(refused)?;
     let item = |dead: recipes::DeadTask| DeadTask {
         task: dead.task,
         payload: dead.payload.into(),

@@ -1,0 +1,113 @@
+//! Lists the open tasks of a queue by name.
+//!
+//! The listing reads the records, not the indexes: a record keeps its key while its task is claimed
+//! and given back, so no task moves between pages.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::super::transaction::query;
+use super::index::decode;
+use super::record::{Index, Record};
+use super::{TaskError, TaskQueue};
+use crate::memory::batch::MAX_TIME;
+use crate::memory::{Entry, Query, StoreError};
+
+/// The most records that one page examines, including those of completed and dead tasks.
+const MAX_EXAMINED: usize = 10_000;
+
+/// The most records that one request to the store returns.
+const CHUNK: usize = 1000;
+
+/// The total size of the payloads on a page. The first task is returned whatever its size.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// A task that is waiting or claimed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct OpenTask {
+    /// The name of the task.
+    pub task: String,
+    /// The payload it was added with.
+    pub payload: Vec<u8>,
+    /// How often it was claimed, which is also the number of its latest claim.
+    pub claims: u32,
+    /// Whether the latest claim is still in force, by this machine's wall clock.
+    pub claimed: bool,
+    /// The holder of the latest claim, unless it was given back. The holder of an expired claim can
+    /// still complete the task until it is claimed again.
+    pub holder: Option<String>,
+    /// When the claim of `holder` expires or expired, at the latest in the year 2200.
+    pub claimed_until: Option<SystemTime>,
+}
+
+/// One page of open tasks, in the byte order of their names.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct OpenTasks {
+    /// The tasks on this page.
+    pub tasks: Vec<OpenTask>,
+    /// The name to continue after, if there may be more.
+    pub next: Option<String>,
+}
+
+impl TaskQueue {
+    /// Lists the tasks that are waiting or claimed and whose names sort after `after`: at most `limit`,
+    /// and fewer if their payloads exceed 4 MiB. It claims nothing and is not a snapshot.
+    ///
+    /// A call examines at most 10,000 tasks, including completed ones that were not purged, so a page
+    /// can be empty. Continue with [`OpenTasks::next`] until it is `None`.
+    ///
+    /// # Errors
+    /// [`TaskError::Memory`] if the store fails or `limit` is 0.
+    pub async fn list_open(&self, after: Option<&str>, limit: usize) -> Result<OpenTasks, TaskError> {
+        if limit == 0 {
+            return Err(StoreError::Invalid { problem: "limit: use at least 1".to_owned() }.into());
+        }
+        self.prepare().await?;
+        let mut listing = Query::prefix(self.record_key("")).max_bytes(PAGE_BYTES);
+        listing.after = after.map(|task| self.record_key(task));
+        listing.limit = limit.saturating_add(1).min(CHUNK);
+        let (mut page, mut examined, mut bytes) = (OpenTasks::default(), 0, 0);
+        loop {
+            let found = query(&self.memory, || self.memory.store().search(&listing)).await?;
+            for Entry { key, value, .. } in &found.entries {
+                let name = &key[listing.prefix.len()..];
+                if let Some(task) = self.open_task(name, value) {
+                    bytes += task.payload.len();
+                    if page.tasks.len() == limit || (bytes > PAGE_BYTES && !page.tasks.is_empty()) {
+                        return Ok(page);
+                    }
+                    page.tasks.push(task);
+                }
+                page.next = Some(name.to_owned());
+            }
+            examined += found.entries.len();
+            if !found.more {
+                return Ok(OpenTasks { next: None, ..page });
+            }
+            if examined >= MAX_EXAMINED {
+                return Ok(page);
+            }
+            listing.after = found.entries.last().map(|entry| entry.key.clone());
+            listing.limit = CHUNK.min(MAX_EXAMINED - examined);
+        }
+    }
+
+    fn open_task(&self, task: &str, value: &[u8]) -> Option<OpenTask> {
+        let skip = |error: &_| tracing::warn!(queue = self.name, task, ?error, "skipping an unreadable task");
+        let (record, now) = (decode(value).inspect_err(skip).ok()?, self.now());
+        if record.index == Index::Done || record.is_dead(now) {
+            return None;
+        }
+        let Record { payload, claims, holder, time, .. } = record;
+        let until = UNIX_EPOCH + Duration::from_micros(time.min(MAX_TIME.cast_unsigned()));
+        Some(OpenTask {
+            task: task.to_owned(),
+            payload,
+            claims,
+            claimed: holder.is_some() && time > now,
+            claimed_until: holder.is_some().then_some(until),
+            holder,
+        })
+    }
+}
