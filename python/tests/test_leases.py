@@ -122,16 +122,6 @@ def test_a_stuck_heartbeat_delays_no_other(flaky, proxy, key):
         done.set()
 
 
-def test_only_a_dropped_lease_of_an_ended_thread_is_abandoned(rf, key):
-    with ThreadPoolExecutor(1) as thread:
-        dropped = thread.submit(lambda: rf.acquire(key, ttl=300)._tenure).result()
-        kept = thread.submit(rf.acquire, f"{key}/kept", ttl=300).result()
-        assert not dropped.orphaned()
-    dropped.due = 0
-    renewed(kept)
-    assert eventually(dropped.ended) == "expired"
-
-
 def test_a_generator_abandoned_in_a_cycle_releases_its_lock(rf, key):
     def stream():
         with rf.lock(key, ttl=300) as lease:

@@ -162,11 +162,18 @@ class Heartbeats:
         self._next_scan = earliest
 
     def _send(self, tenure: Tenure) -> None:
-        if tenure.orphaned() and not tenure.ended():
+        if tenure.abandoned() and not tenure.ended():
             log.warning("the lease on %r was dropped without release() and is left to expire", tenure.resource)
             tenure.end("expired")
         if tenure.ended():
             return
+        if not tenure.warned and tenure.orphaned():
+            tenure.warned = True
+            log.warning(
+                "the lease on %r was dropped without release() and stays held; keep a reference to it, "
+                "or pass expire_if_dropped=True to let it expire",
+                tenure.resource,
+            )
         if tenure.in_generator:
             collector.get().request()
         # Leave time for another attempt if this connection has silently died.

@@ -31,6 +31,9 @@ class Tenure:
         self.due = now() + self.deadline.pause(failed=False)
         """When to send the next heartbeat."""
         self.renew = True
+        self.expire_if_dropped = False
+        self.warned = False
+        """Whether the log already says that the lease was dropped."""
         self.in_generator: bool | None = None
         """Whether the lease's `with` block is in a generator; `None` without a block."""
         self.reason: str | None = None
@@ -63,12 +66,23 @@ class Tenure:
         """Whether nothing refers to the lease, and the thread or task that acquired it has ended."""
         worker = self.worker()
         if self._lease() is not None:
-            # A block cannot continue on a closed event loop.
-            return self.in_generator is False and isinstance(worker, asyncio.Future) and _is_stranded(worker)
+            return False
         if isinstance(worker, threading.Thread):
             # Other threads can go on working under a lock that the main thread took for the process.
             return worker is not threading.main_thread() and not worker.is_alive()
         return not isinstance(worker, asyncio.Future) or worker.done() or _is_stranded(worker)
+
+    def abandoned(self) -> bool:
+        """Whether renewal must stop without a release.
+
+        That a lease is orphaned does not prove that its work has ended: a start-up task can take a lock for the
+        whole process. It does if the work is a `with` block in a generator, which is then gone too.
+        """
+        worker = self.worker()
+        if self.in_generator is False and isinstance(worker, asyncio.Future) and _is_stranded(worker):
+            # A block cannot continue on a closed event loop.
+            return True
+        return bool(self.expire_if_dropped or self.in_generator) and self.orphaned()
 
 
 def _is_stranded(task: asyncio.Future[Any]) -> bool:

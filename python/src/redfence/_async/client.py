@@ -118,12 +118,15 @@ class AsyncClient(Twins):
         note: str | None = None,
         max_hold: float | None = None,
         renew: bool = True,
+        expire_if_dropped: bool = False,
     ) -> AsyncLease:
         """A lock that is extended until you release it. Prefer `lock`.
 
-        Keep the result: a lease that nothing refers to is left to expire once its thread or task has ended.
+        It stays held after its thread or task has ended, even if nothing refers to it. With `expire_if_dropped`,
+        such a lease is left to expire instead.
         """
-        return await self.lock(resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew).acquire()
+        lock = self.lock(resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        return await lock.acquire(expire_if_dropped=expire_if_dropped)
 
     async def try_acquire(
         self,
@@ -133,9 +136,11 @@ class AsyncClient(Twins):
         note: str | None = None,
         max_hold: float | None = None,
         renew: bool = True,
+        expire_if_dropped: bool = False,
     ) -> AsyncLease | None:
         """Like `acquire`, but returns `None` at once if another client holds the lock."""
-        return await self.lock(resource, ttl=ttl, note=note, max_hold=max_hold, renew=renew).try_acquire()
+        lock = self.lock(resource, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        return await lock.try_acquire(expire_if_dropped=expire_if_dropped)
 
     async def locked(self, resource: str) -> bool:
         """Whether any client holds the lock. The answer can be outdated when it arrives."""

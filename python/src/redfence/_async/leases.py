@@ -92,8 +92,8 @@ class AsyncScope(ABC):
         self._blocks: OpenBlocks[tuple[AsyncLease, AsyncBlock]] = OpenBlocks()
 
     @abstractmethod
-    async def acquire(self) -> AsyncLease:
-        """Obtains the lease without a block."""
+    async def acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease:
+        """Obtains the lease without a block. See the client's `acquire` for `expire_if_dropped`."""
 
     async def __aenter__(self) -> AsyncLease:
         lease = await self.acquire()
@@ -136,14 +136,14 @@ class AsyncLock(AsyncScope):
         self._renew = renew
         self._terms = terms
 
-    async def acquire(self) -> AsyncLease:
-        """Acquires it."""
-        return await self._acquire(self._terms)
+    async def acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease:
+        """Acquires it. See the client's `acquire` for `expire_if_dropped`."""
+        return await self._acquire(self._terms, expire_if_dropped)
 
-    async def try_acquire(self) -> AsyncLease | None:
+    async def try_acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease | None:
         """Acquires it without waiting. Returns `None` if another client holds it."""
         try:
-            return await self._acquire({**self._terms, "wait": 0})
+            return await self._acquire({**self._terms, "wait": 0}, expire_if_dropped)
         except Busy:
             return None
 
@@ -157,7 +157,7 @@ class AsyncLock(AsyncScope):
         blocking, asynchronous = self._client.blocking, self._client.asynchronous
         return locking(function, blocking.lock(self._resource, **terms), asynchronous.lock(self._resource, **terms))
 
-    async def _acquire(self, terms: dict[str, Any]) -> AsyncLease:
+    async def _acquire(self, terms: dict[str, Any], expire_if_dropped: bool) -> AsyncLease:
         wanted = Wanted(self._resource, self._client.name, **terms)
         lease = None
         try:
@@ -167,6 +167,7 @@ class AsyncLock(AsyncScope):
             if lease is not None:
                 lease._abandon()
             raise
+        lease._tenure.expire_if_dropped = expire_if_dropped
         return lease
 
     async def _request(self, wanted: Wanted) -> AsyncLease:
@@ -227,11 +228,13 @@ class AsyncHandover(AsyncScope):
         resource, self._grant = read_ticket(ticket)
         super().__init__(client, resource)
 
-    async def acquire(self) -> AsyncLease:
+    async def acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease:
         """Continues the lease with the same fencing token. Raises `LeaseLost` if it has ended."""
         sent = now()
         answer = await self._client.transport.call_again("POST", f"{lease_path(self._grant['lease_id'])}/heartbeat")
-        return AsyncLease(self._client, self._resource, sent, {**self._grant, **answer.json()})
+        lease = AsyncLease(self._client, self._resource, sent, {**self._grant, **answer.json()})
+        lease._tenure.expire_if_dropped = expire_if_dropped
+        return lease
 
 
 class AsyncLocks:

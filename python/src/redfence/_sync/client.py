@@ -120,12 +120,15 @@ class Client(Twins):
         note: str | None = None,
         max_hold: float | None = None,
         renew: bool = True,
+        expire_if_dropped: bool = False,
     ) -> Lease:
         """A lock that is extended until you release it. Prefer `lock`.
 
-        Keep the result: a lease that nothing refers to is left to expire once its thread or task has ended.
+        It stays held after its thread or task has ended, even if nothing refers to it. With `expire_if_dropped`,
+        such a lease is left to expire instead.
         """
-        return self.lock(resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew).acquire()
+        lock = self.lock(resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        return lock.acquire(expire_if_dropped=expire_if_dropped)
 
     def try_acquire(
         self,
@@ -135,9 +138,11 @@ class Client(Twins):
         note: str | None = None,
         max_hold: float | None = None,
         renew: bool = True,
+        expire_if_dropped: bool = False,
     ) -> Lease | None:
         """Like `acquire`, but returns `None` at once if another client holds the lock."""
-        return self.lock(resource, ttl=ttl, note=note, max_hold=max_hold, renew=renew).try_acquire()
+        lock = self.lock(resource, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        return lock.try_acquire(expire_if_dropped=expire_if_dropped)
 
     def locked(self, resource: str) -> bool:
         """Whether any client holds the lock. The answer can be outdated when it arrives."""

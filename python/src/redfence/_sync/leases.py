@@ -94,8 +94,8 @@ class Scope(ABC):
         self._blocks: OpenBlocks[tuple[Lease, Block]] = OpenBlocks()
 
     @abstractmethod
-    def acquire(self) -> Lease:
-        """Obtains the lease without a block."""
+    def acquire(self, *, expire_if_dropped: bool = False) -> Lease:
+        """Obtains the lease without a block. See the client's `acquire` for `expire_if_dropped`."""
 
     def __enter__(self) -> Lease:
         lease = self.acquire()
@@ -138,14 +138,14 @@ class Lock(Scope):
         self._renew = renew
         self._terms = terms
 
-    def acquire(self) -> Lease:
-        """Acquires it."""
-        return self._acquire(self._terms)
+    def acquire(self, *, expire_if_dropped: bool = False) -> Lease:
+        """Acquires it. See the client's `acquire` for `expire_if_dropped`."""
+        return self._acquire(self._terms, expire_if_dropped)
 
-    def try_acquire(self) -> Lease | None:
+    def try_acquire(self, *, expire_if_dropped: bool = False) -> Lease | None:
         """Acquires it without waiting. Returns `None` if another client holds it."""
         try:
-            return self._acquire({**self._terms, "wait": 0})
+            return self._acquire({**self._terms, "wait": 0}, expire_if_dropped)
         except Busy:
             return None
 
@@ -159,7 +159,7 @@ class Lock(Scope):
         blocking, asynchronous = self._client.blocking, self._client.asynchronous
         return locking(function, blocking.lock(self._resource, **terms), asynchronous.lock(self._resource, **terms))
 
-    def _acquire(self, terms: dict[str, Any]) -> Lease:
+    def _acquire(self, terms: dict[str, Any], expire_if_dropped: bool) -> Lease:
         wanted = Wanted(self._resource, self._client.name, **terms)
         lease = None
         try:
@@ -169,6 +169,7 @@ class Lock(Scope):
             if lease is not None:
                 lease._abandon()
             raise
+        lease._tenure.expire_if_dropped = expire_if_dropped
         return lease
 
     def _request(self, wanted: Wanted) -> Lease:
@@ -229,11 +230,13 @@ class Handover(Scope):
         resource, self._grant = read_ticket(ticket)
         super().__init__(client, resource)
 
-    def acquire(self) -> Lease:
+    def acquire(self, *, expire_if_dropped: bool = False) -> Lease:
         """Continues the lease with the same fencing token. Raises `LeaseLost` if it has ended."""
         sent = now()
         answer = self._client.transport.call_again("POST", f"{lease_path(self._grant['lease_id'])}/heartbeat")
-        return Lease(self._client, self._resource, sent, {**self._grant, **answer.json()})
+        lease = Lease(self._client, self._resource, sent, {**self._grant, **answer.json()})
+        lease._tenure.expire_if_dropped = expire_if_dropped
+        return lease
 
 
 class Locks:
