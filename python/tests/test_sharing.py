@@ -5,6 +5,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -103,6 +104,44 @@ def test_namespaces_do_not_share_a_server(nodes, tmp_path, monkeypatch):
         monkeypatch.setenv("REDFENCE_NAMESPACE", "two:")
         with redfence.shared(**settings) as two:
             assert not two.locked("a") and two.memory.get("a") is None
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        lambda: redfence.local(use_environment=False),
+        lambda: redfence.local_async(use_environment=False).blocking,
+        lambda: redfence.Client(server=redfence.Server(use_environment=False)),
+    ],
+    ids=["local", "local_async", "Server"],
+)
+def test_a_server_can_ignore_the_environment(
+    rf: redfence.Client,
+    nodes: str,
+    key: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    start: Callable[[], redfence.Client],
+) -> None:
+    # A server that read either configuration file or the back end would not start.
+    config = tmp_path / "redfence/config.toml"
+    config.parent.mkdir()
+    config.write_text("not TOML")
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    variables = {"NODES": nodes, "STORE": f"sqlite:{tmp_path}/memory", "BACKEND": "wrong://", "CONFIG": config}
+    for name, value in {**variables, "URL": rf.url}.items():
+        monkeypatch.setenv(f"REDFENCE_{name}", str(value))
+    with rf.lock(key, ttl=300), start() as private, private.lock(key, ttl=300):
+        assert private.memory.write(key, 1) == 1
+    assert not (tmp_path / "memory").exists()
+
+
+def test_arguments_count_without_the_environment(
+    rf: redfence.Client, nodes: str, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("REDFENCE_NAMESPACE", "ignored:")
+    with rf.lock(key, ttl=300), redfence.local(nodes=nodes, store="in-process", use_environment=False) as other:
+        assert other.locked(key)
 
 
 def test_half_sharing_warns_and_names_the_fix(nodes, server, tmp_path, monkeypatch):

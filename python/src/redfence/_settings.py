@@ -21,23 +21,31 @@ class Settings:
     backend: str
     store: str
     restart_after_total_loss: bool
+    use_environment: bool = True
 
     @classmethod
-    def of(cls, nodes: Nodes | None, store: str | None, restart_after_total_loss: bool) -> Settings:
+    def of(
+        cls, nodes: Nodes | None, store: str | None, restart_after_total_loss: bool, use_environment: bool = True
+    ) -> Settings:
         """The arguments, with the environment as their default."""
+
+        def variable(name: str) -> str:
+            return os.environ.get(name, "").strip() if use_environment else ""
+
         given = [nodes or ""] if nodes is None or isinstance(nodes, str) else list(nodes)
         if not given or not all(isinstance(url, str) for url in given):
             raise Rejected('nodes must be a URL or a non-empty list of URLs, such as ["redis://HOST:6379"]')
         text = ",".join(given)
-        backend = "" if text else _variable("REDFENCE_BACKEND")
-        urls = tuple(url for url in re.split(r"[,\s]+", text or _variable("REDFENCE_NODES")) if url)
+        backend = "" if text else variable("REDFENCE_BACKEND")
+        urls = tuple(url for url in re.split(r"[,\s]+", text or variable("REDFENCE_NODES")) if url)
         database = backend if backend.startswith(("postgres://", "postgresql://")) else ""
-        return cls(urls, backend, store or _variable("REDFENCE_STORE") or database, restart_after_total_loss)
+        store = store or variable("REDFENCE_STORE") or database
+        return cls(urls, backend, store, restart_after_total_loss, use_environment)
 
     @property
     def namespace(self) -> str:
         """The server reads the same variable."""
-        return os.environ.get("REDFENCE_NAMESPACE", "")
+        return self._inherited().get("REDFENCE_NAMESPACE", "")
 
     @property
     def has_locks(self) -> bool:
@@ -54,7 +62,14 @@ class Settings:
     def environment(self) -> dict[str, str]:
         """The environment of `redfence serve`."""
         own = {"REDFENCE_NODES": ",".join(self.nodes), "REDFENCE_BACKEND": self.backend, "REDFENCE_STORE": self.store}
-        return {name: value for name, value in {**os.environ, **own}.items() if value or name not in own}
+        return {name: value for name, value in {**self._inherited(), **own}.items() if value or name not in own}
+
+    def _inherited(self) -> dict[str, str]:
+        if self.use_environment:
+            return dict(os.environ)
+        others = {name: value for name, value in os.environ.items() if not name.startswith("REDFENCE_")}
+        # Without this variable, the server would read the user's configuration file.
+        return {**others, "REDFENCE_CONFIG": os.devnull}
 
     def warn_if_half_shared(self, scope: str, alternative: str = "") -> None:
         """Warns if only the locks or only the memory reach beyond `scope`. Call it two frames below the user."""
@@ -71,7 +86,3 @@ class Settings:
         else:
             return
         warnings.warn(message, SharingWarning, stacklevel=4)
-
-
-def _variable(name: str) -> str:
-    return os.environ.get(name, "").strip()

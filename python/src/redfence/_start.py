@@ -48,32 +48,43 @@ def shared_async(
     return _shared(name, directory, nodes, store, restart_after_total_loss).asynchronous
 
 
-def local(*, nodes: Nodes | None = None, store: str | None = None, restart_after_total_loss: bool = False) -> Client:
+def local(
+    *,
+    nodes: Nodes | None = None,
+    store: str | None = None,
+    restart_after_total_loss: bool = False,
+    use_environment: bool = True,
+) -> Client:
     """A client with a server of its own, which ends with it: for notebooks, scripts and tests.
 
-    Locks and memory are private, unless `nodes` and `store` or their variables are set as for `shared`. To keep
-    them private regardless, pass `nodes="embedded:3"` and `store="in-process"`. `restart_after_total_loss` passes
-    `--restart-after-total-loss` to the server; see `redfence --help`.
+    Locks and memory are private, unless `nodes` and `store` or their variables are set as for `shared`. With
+    `use_environment=False` only the arguments count: the server reads no `REDFENCE_` variable and no configuration
+    file. `restart_after_total_loss` passes `--restart-after-total-loss` to the server; see `redfence --help`.
 
     Forked children can use the client for as long as the process that created it keeps it open.
     """
-    return Client(server=_private(nodes, store, restart_after_total_loss))
+    return Client(server=_private(nodes, store, restart_after_total_loss, use_environment))
 
 
 def local_async(
-    *, nodes: Nodes | None = None, store: str | None = None, restart_after_total_loss: bool = False
+    *,
+    nodes: Nodes | None = None,
+    store: str | None = None,
+    restart_after_total_loss: bool = False,
+    use_environment: bool = True,
 ) -> AsyncClient:
     """The same as `local`, for `await`."""
-    return AsyncClient(server=_private(nodes, store, restart_after_total_loss))
+    return AsyncClient(server=_private(nodes, store, restart_after_total_loss, use_environment))
 
 
-def _private(nodes: Nodes | None, store: str | None, restart: bool) -> Server:
-    settings = Settings.of(nodes, store, restart)
+def _private(nodes: Nodes | None, store: str | None, restart: bool, use_environment: bool) -> Server:
+    settings = Settings.of(nodes, store, restart, use_environment)
     settings.warn_if_half_shared("this process", ", or use redfence.shared() on one machine")
-    if os.environ.get("REDFENCE_URL") and not (settings.has_locks or settings.store):
+    if use_environment and os.environ.get("REDFENCE_URL") and not (settings.has_locks or settings.store):
         message = "local() starts a private server; to use the one in REDFENCE_URL, call redfence.shared()"
         warnings.warn(message, SharingWarning, stacklevel=3)
-    return Server(nodes=settings.nodes if nodes else None, store=store, restart_after_total_loss=restart)
+    nodes = settings.nodes if nodes else None
+    return Server(nodes=nodes, store=store, restart_after_total_loss=restart, use_environment=use_environment)
 
 
 def _shared(

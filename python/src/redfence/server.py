@@ -53,14 +53,15 @@ class Server:
         store: str | None = None,
         listen: str | None = None,
         restart_after_total_loss: bool = False,
+        use_environment: bool = True,
     ) -> None:
         """Starts it with these Redis nodes and this store; see `redfence serve --help`.
 
         Without nodes it starts three of its own, and nobody else shares its locks. It listens on a socket that only
-        this user can open, unless `listen` names another address. The defaults come from the environment,
-        as for `redfence.local`.
+        this user can open, unless `listen` names another address. The defaults come from the environment
+        unless `use_environment` is false, as for `redfence.local`.
         """
-        settings = Settings.of(nodes, store, restart_after_total_loss)
+        settings = Settings.of(nodes, store, restart_after_total_loss, use_environment)
         self._creator = this_process()
         self._folder = tempfile.mkdtemp(prefix="redfence-")
         private = "127.0.0.1:0" if sys.platform == "win32" else f"unix:{self._folder}/socket"
