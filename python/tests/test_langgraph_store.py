@@ -112,6 +112,18 @@ def test_the_newest_item_comes_first(store):
     eventually(lambda: store.put(DOCS, "b", {}) or keys(store.search(DOCS, limit=1)) == ["b"])
 
 
+def test_items_can_be_ordered_by_key(rf: redfence.Client, key: str) -> None:
+    store = RedfenceStore(rf, prefix=f"{key}/", index=INDEX, order="key")
+    for name in "caebfd":
+        store.put(DOCS, name, {"text": name, "wanted": name != "b"})
+    assert keys(store.search(DOCS)) == list("abcdef")
+    assert keys(store.search(DOCS, limit=2, offset=1)) == list("bc")
+    assert keys(store.search(DOCS, filter={"wanted": True}, limit=3, offset=1)) == list("cde")
+    assert keys(store.search(DOCS, query="e", limit=1)) == ["e"]
+    with pytest.raises(ValueError, match="order must be"):
+        RedfenceStore(rf, order="oldest")
+
+
 def test_items_expire(rf, key):
     store = RedfenceStore(rf, prefix=f"{key}/", ttl={"default_ttl": 0.001, "refresh_on_read": False})
     store.put(DOCS, "permanent", {}, ttl=None)

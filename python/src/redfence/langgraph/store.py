@@ -41,21 +41,32 @@ class RedfenceStore(BaseStore):
     `index` enables semantic search by cosine similarity, and `ttl` sets the default expiry in minutes. Both take
     LangGraph's usual options. Expired items disappear without a sweeper.
 
+    A search without a query returns the newest items first, or with `order="key"` orders them by namespace and key.
+
     `put` is last-write-wins, as in every store of LangGraph: what another has written since you read is lost. Use
     `update` where several agents change one item. A batch runs in order, and is not atomic.
     """
 
-    __slots__ = ("_client", "_index", "_prefix", "embeddings", "index_config", "ttl_config")
+    __slots__ = ("_client", "_index", "_order", "_prefix", "embeddings", "index_config", "ttl_config")
 
     supports_ttl = True
 
     def __init__(
-        self, client: Client, *, prefix: str = "store/", index: IndexConfig | None = None, ttl: TTLConfig | None = None
+        self,
+        client: Client,
+        *,
+        prefix: str = "store/",
+        index: IndexConfig | None = None,
+        ttl: TTLConfig | None = None,
+        order: Literal["newest", "key"] = "newest",
     ) -> None:
+        if order not in ("newest", "key"):
+            raise ValueError(f'order must be "newest" or "key", not {order!r}')
         if index and index.get("distance_type", "cosine") != "cosine":
             raise ValueError('RedfenceStore supports only the distance_type "cosine"')
         self._client = client
         self._prefix = prefix
+        self._order = order
         self._index = Index(index) if index else None
         self.embeddings = self._index.model if self._index else None
         self.index_config = index
@@ -172,7 +183,7 @@ class RedfenceStore(BaseStore):
             filter={"value": translate(op.filter, is_field)} if op.filter else None,
             limit=op.limit,
             offset=op.offset,
-            newest_first=not vectors,
+            newest_first=not vectors and self._order == "newest",
             include_unembedded=bool(vectors),
             refresh_ttl=op.refresh_ttl,
         )
