@@ -10,7 +10,7 @@ from graphs import approval, graph, thread, turn
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph.state import CompiledStateGraph
 from langgraph.types import Command, StateUpdate
-from support import LIMIT, collected, lose
+from support import LIMIT, collected, eventually, lose
 
 import redfence
 from redfence.langgraph import FencedSaver, exclusive
@@ -122,6 +122,27 @@ async def test_an_idle_stream_releases_its_lock(rf, key, method):
     assert await g.ainvoke(turn(2), thread(key)) == turn(1, 2)
     with pytest.raises(redfence.LeaseLost, match="idle="):
         await read(stream)
+
+
+@pytest.mark.parametrize("method", ["stream", "astream"])
+async def test_a_stream_without_an_idle_limit_outlasts_the_default(
+    rf: redfence.Client, key: str, method: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # This caps the idle limit of a blocking stream. An async one follows the event loop's clock.
+    monkeypatch.setattr("threading.TIMEOUT_MAX", 0.01)
+    (unlimited, kept), (default, lost) = recording(rf, idle=None, ttl=300), recording(rf)
+    paused = getattr(unlimited, method)(turn(1), thread(key))
+    closed = getattr(default, method)(turn(1), thread(f"{key}/default"))
+    await read(paused)
+    await read(closed)
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr(loop, "time", lambda time=loop.time: time() + 3600)
+    await asyncio.to_thread(eventually, lambda: not lost[0].held)
+    assert kept[0].held
+    assert ([chunk async for chunk in paused] if method == "astream" else list(paused)) == []
+    assert kept[0].lost_reason == "released"
+    with pytest.raises(redfence.LeaseLost, match="idle="):
+        await read(closed)
 
 
 @pytest.mark.parametrize("method", ["stream", "astream"])
