@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
@@ -142,3 +143,27 @@ def test_dead_tasks_are_listed_retried_and_purged(rf, key):
     assert tasks.purge(3600) == 0
     assert eventually(tasks.purge) == 1
     assert tasks.add("failing")
+
+
+@pytest.mark.anyio
+async def test_open_tasks_are_listed_in_pages(rf: redfence.Client, key: str) -> None:
+    tasks = rf.tasks(key)
+    assert list(tasks.list_open()) == []
+    tasks.add("a")
+    tasks.claim("worker").complete()
+    tasks.add("b", "text")
+    before = int(time.time())
+    tasks.claim("worker", 300)
+    after = time.time()
+    for name in ("d", "c & é"):
+        tasks.add(name, b"\xff")
+    listed = list(tasks.list_open(page_size=1))
+    assert [(each.task, each.payload, each.claims, each.claimed, each.holder) for each in listed] == [
+        ("b", b"text", 1, True, "worker"),
+        ("c & é", b"\xff", 0, False, None),
+        ("d", b"\xff", 0, False, None),
+    ]
+    assert before <= listed[0].claimed_until - 300 <= after and listed[1].claimed_until is None
+    assert [each.task async for each in rf.asynchronous.tasks(key).list_open(after="b")] == ["c & é", "d"]
+    with pytest.raises(redfence.Rejected, match="1 to 1000"):
+        list(tasks.list_open(page_size=0))

@@ -35,6 +35,22 @@ class DeadTask:
     attempts: int
 
 
+@dataclass(frozen=True)
+class OpenTask:
+    """A task that is waiting or claimed."""
+
+    task: str
+    payload: bytes
+    claims: int
+    """How often it was claimed."""
+    claimed: bool
+    """Whether the latest claim is still in force."""
+    holder: str | None
+    """The holder of the latest claim, even an expired one. `None` if there is none, or it was given back."""
+    claimed_until: float | None
+    """When the claim of `holder` expires or expired, in Unix seconds."""
+
+
 class AsyncBudget:
     """A budget of tokens, requests or money that no number of spenders exceeds.
 
@@ -143,6 +159,20 @@ class AsyncTasks:
         """How many tasks are waiting, or claimed and not completed."""
         return int((await self.transport.call_again("GET", path("tasks", self.name))).json()["open"])
 
+    async def list_open(self, *, after: str | None = None, page_size: int = 100) -> AsyncIterator[OpenTask]:
+        """The tasks that are waiting or claimed, in the order of their names. Pages are fetched as they are needed."""
+        params: dict[str, str | int] = {"limit": page_size}
+        if after is not None:
+            params["after"] = after
+        while True:
+            answer = await self.transport.call_again("GET", path("tasks", self.name, "open"), params=params)
+            page = answer.json()
+            for each in page["tasks"]:
+                yield _open_task(each)
+            if page.get("next") is None:
+                return
+            params["after"] = page["next"]
+
     async def claim(self, holder: str, lease: float = 60, *, idempotency_key: str | None = None) -> AsyncClaim | None:
         """Takes a task for this many seconds, if one is free."""
         body = {"holder": holder, "claim_ms": milliseconds("lease", lease)}
@@ -209,6 +239,18 @@ class AsyncClaim:
 
 async def _mutate(transport: AsyncTransport, target: str, body: Any, key: str | None, method: str = "POST") -> Response:
     return await transport.call_again(method, target, json=body, mutation=_outcomes.recipe(key))
+
+
+def _open_task(listed: dict[str, Any]) -> OpenTask:
+    until = listed.get("claimed_until_ms")
+    return OpenTask(
+        task=listed["task"],
+        payload=from_blob(listed["payload"]),
+        claims=listed["claims"],
+        claimed=listed["claimed"],
+        holder=listed.get("holder"),
+        claimed_until=None if until is None else until / 1000,
+    )
 
 
 def _account(answer: Response) -> Account:
