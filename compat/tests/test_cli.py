@@ -69,7 +69,7 @@ def test_new_flags_and_fields_pass(texts, results):
     check("cli-results", results.facts())
 
 
-def test_the_spellings_of_3f761c1_work_and_are_hidden(program, texts):
+def test_the_spellings_of_the_first_release_work_and_are_hidden(program, texts):
     assert "redfence readmit" not in texts
     assert "--wait" not in texts["redfence acquire"]
     with program.start("node", "--port=0", "--json") as node:

@@ -1,4 +1,4 @@
-//! Code that uses the names of 3f761c1 compiles, and each name has the effect of its replacement.
+//! Code that uses the names of 0.1.0 compiles, and each name has the effect of its replacement.
 
 #![expect(deprecated, reason = "the old names are under test")]
 

@@ -23,6 +23,11 @@
 //! no allocation but the output list: owner values, hints and the time come in as arguments. Time that runs backwards is
 //! the host's to prevent.
 //!
+//! **Stability.** Items that were public in release 0.3.0 stay compatible. Items added later, including
+//! new methods of existing types, are unstable: any release may change or remove them. The exception is
+//! a type or function that `redfence` re-exports in its documented API, which is as stable as the rest
+//! of that crate.
+//!
 //! This example acquires a lock on three in-memory nodes:
 //!
 //! ```
