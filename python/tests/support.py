@@ -2,7 +2,9 @@
 
 import math
 import time
+from urllib.parse import quote
 
+import redfence
 from redfence._collector import collector
 
 # Only bounds a test that would otherwise hang.
@@ -15,6 +17,12 @@ def eventually(condition):
         assert time.monotonic() < until, "the condition never became true"
         time.sleep(0.02)
     return result
+
+
+def waiters(client: redfence.Client | redfence.AsyncClient, resource: str) -> list[str]:
+    """The labels of those who wait for a lock at the server, in order."""
+    lock = client.blocking.transport.call("GET", f"/v1/locks/{quote(resource, '')}").json()
+    return [waiter["label"] for waiter in lock["waiters"]]
 
 
 def hasten(lease):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from support import LIMIT, eventually, lose, waiters
 
 import redfence
 
@@ -14,8 +15,9 @@ pytestmark = pytest.mark.anyio
 async def test_the_work_is_cancelled_when_the_lock_is_lost(arf: redfence.AsyncClient, key: str) -> None:
     reached = False
     with pytest.raises(redfence.LeaseLost):
-        async with arf.lock(key, max_hold=0.5):
-            await asyncio.sleep(30)
+        async with arf.lock(key, ttl=300) as lease:
+            await asyncio.to_thread(lose, lease)
+            await asyncio.sleep(LIMIT)
             reached = True
     assert not reached
     # The task goes on as if nothing had been cancelled.
@@ -28,7 +30,7 @@ async def test_a_cancellation_from_outside_releases_the_lock(arf: redfence.Async
     async def work() -> None:
         async with arf.lock(key, ttl=300):
             held.set()
-            await asyncio.sleep(30)
+            await asyncio.Future()
 
     task = asyncio.create_task(work())
     await held.wait()
@@ -40,9 +42,12 @@ async def test_a_cancellation_from_outside_releases_the_lock(arf: redfence.Async
 
 
 async def test_a_waiter_that_is_cancelled_gets_no_lock(arf: redfence.AsyncClient, key: str) -> None:
-    async with arf.lock(key):
-        with pytest.raises(asyncio.TimeoutError):
-            await asyncio.wait_for(arf.acquire(key, wait=None, ttl=300), 0.3)
+    async with arf.lock(key, ttl=300):
+        waiter = asyncio.create_task(arf.acquire(key, wait=None, ttl=300))
+        await asyncio.to_thread(eventually, lambda: waiters(arf, key))
+        waiter.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await waiter
     async with arf.lock(key):
         pass
 

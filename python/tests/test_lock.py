@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import socket
-import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support import LIMIT, eventually, lose, waiters
 
 import redfence
 from redfence._deadline import Deadline, now
@@ -31,26 +30,32 @@ def test_a_lock_is_held_by_one_and_released_at_the_end(rf: redfence.Client, key:
 
 def test_a_waiter_gets_it_when_it_is_released(rf: redfence.Client, key: str) -> None:
     first = rf.acquire(key, ttl=300)
-    begun = now()
-    threading.Timer(0.3, first.release).start()
-    with rf.lock(key, wait=None):
-        assert 0.2 < now() - begun < 60
+    with ThreadPoolExecutor(1) as thread:
+        waiter = thread.submit(rf.acquire, key, wait=None, ttl=300)
+        try:
+            eventually(lambda: waiters(rf, key))
+            assert not waiter.done()
+        finally:
+            first.release()
+        assert waiter.result(LIMIT).token > first.token
+    assert waiter.result().release() == "released"
 
 
 def test_it_is_extended_for_as_long_as_the_work_takes(rf: redfence.Client, key: str) -> None:
     with rf.lock(key, ttl=6) as lease:
-        time.sleep(6.1)
-        lease.check()
+        first_expiry = now() + 6
+        eventually(lambda: lease.check() or now() > first_expiry)
+        assert rf.locked(key)
 
 
 def test_a_loss_cannot_be_overlooked(rf: redfence.Client, key: str) -> None:
     with pytest.raises(redfence.LeaseLost) as lost, rf.lock(key, max_hold=0.5) as lease:
-        assert lease.lost(timeout=20) is not None
+        assert lease.lost(timeout=LIMIT) is not None
         assert lease.remaining == 0
     assert lost.value.reason in ("max_hold", "expired")
     # An error of the work itself says more.
-    with pytest.raises(ZeroDivisionError), rf.lock(key, max_hold=0.5) as lease:
-        lease.lost(timeout=20)
+    with pytest.raises(ZeroDivisionError), rf.lock(key, ttl=300) as lease:
+        lose(lease)
         raise ZeroDivisionError
 
 

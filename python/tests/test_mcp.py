@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -11,7 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import anyio
+import httpx
 import pytest
+from support import LIMIT, eventually
 
 import redfence
 from redfence._deadline import now
@@ -49,6 +52,7 @@ def over_http(nodes: str, tmp_path: Path) -> Iterator[Start]:
         async with Client(url(args)) as client:
             yield client
 
+    connected.metrics = lambda: httpx.get(url(()).replace("/mcp", "/metrics"), timeout=LIMIT, trust_env=False).text
     yield connected
     for server, _ in servers.values():
         server.terminate()
@@ -170,7 +174,7 @@ async def test_locks_end_with_their_client_or_their_time(start: Start, rf: redfe
         pass
     async with start("--max-hold", "1s") as client:
         held = await call(client, "lock_acquire", resource=key, purpose="forgotten", wait_s=30)
-        with rf.lock(key, wait=10):
+        with rf.lock(key, wait=LIMIT):
             pass
         # It is told once.
         assert (await refused(client, "lock_release", lock_id=held["lock_id"]))["code"] == "lock_lost"
@@ -184,9 +188,10 @@ async def test_the_locks_of_a_client_of_a_shared_server_end_with_it(
         assert (await refused(other, "lock_release", lock_id=held["lock_id"]))["code"] == "lock_lost"
         async with over_http() as third:
             await call(third, "lock_acquire", resource=f"{key}/third", purpose="forgotten")
-        # Its TTL is longer than this wait.
-        with rf.lock(f"{key}/third", wait=5):
+        with rf.lock(f"{key}/third", wait=LIMIT):
             pass
+        # It was released, and did not merely expire.
+        eventually(lambda: re.search(r'hold_duration_seconds_count\{.*end="released".*\} 1\n', over_http.metrics()))
         assert (await call(one, "lock_status", resource=key))["yours"] is True
 
 
@@ -229,8 +234,12 @@ async def test_a_server_that_stops_leaves_the_locks_of_models_to_their_time(
                 server.terminate()
                 server.wait()
         server.kill()
-        with rf.lock(key, wait=20):
-            assert now() - asked > 9, "the lock was freed before its TTL of 10 s"
+        try:
+            rf.acquire(key, wait=0).release()
+            left = 0.0
+        except redfence.Busy as busy:
+            left = busy.seconds_left
+        assert left <= 10 and now() + left > asked + 9, "the lock does not end with its TTL of 10 s"
 
 
 async def test_tasks_and_budgets(either: Start, key: str) -> None:
@@ -258,5 +267,5 @@ async def test_the_next_one_is_in_when_a_server_is_killed(nodes: str, rf: redfen
     assert b"lock_id" in server.stdout.readline()
     os.kill(server.pid, signal.SIGKILL)
     server.communicate()
-    with rf.lock(key, wait=20):
+    with rf.lock(key, wait=LIMIT):
         assert now() - asked > 1.9, "the lock was freed before its TTL"

@@ -3,11 +3,11 @@
 import asyncio
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import pytest
+from support import eventually, waiters
 
 import redfence
 from redfence import _grant
@@ -81,15 +81,6 @@ def test_a_wait_of_many_requests_keeps_its_place(rf, nodes, key, monkeypatch):
     requests, request = [], _grant.Wanted.request
     monkeypatch.setattr(_grant.Wanted, "request", lambda self, *args: requests.append(1) or request(self, *args))
 
-    def wait_for(condition):
-        until = time.monotonic() + 60
-        while not condition():
-            assert time.monotonic() < until
-            time.sleep(0.02)
-
-    def waiters():
-        return [waiter["label"] for waiter in rf.transport.call("GET", f"/v1/locks/{quote(key, '')}").json()["waiters"]]
-
     def take_turn():
         with rf.lock(key, wait=None, note="first") as lease:
             return lease.token
@@ -98,12 +89,12 @@ def test_a_wait_of_many_requests_keeps_its_place(rf, nodes, key, monkeypatch):
     with ThreadPoolExecutor() as pool:
         with rf.lock(key):
             first = pool.submit(take_turn)
-            wait_for(lambda: waiters() == ["test: first"])
+            eventually(lambda: waiters(rf, key) == ["test: first"])
             second = pool.submit(subprocess.check_output, command)
-            wait_for(lambda: len(waiters()) == 2)
+            eventually(lambda: len(waiters(rf, key)) == 2)
             sent = len(requests)
-            wait_for(lambda: len(requests) >= sent + 2)
-            assert waiters() == ["test: first", "second"]
+            eventually(lambda: len(requests) >= sent + 2)
+            assert waiters(rf, key) == ["test: first", "second"]
         assert first.result(60) < int(second.result(60))
 
 

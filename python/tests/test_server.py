@@ -29,9 +29,9 @@ def test_one_line_is_enough() -> None:
 
 HOLDER = """
 import sys, redfence
-with redfence.Client(sys.argv[1]).lock("tests/killed", ttl=2) as lease:
-    print(lease._tenure.deadline.until, flush=True)
-    sys.stdin.read()
+lease = redfence.Client(sys.argv[1]).acquire("tests/killed", ttl=2)
+print(lease._tenure.deadline.until, flush=True)
+sys.stdin.read()
 """
 
 
@@ -42,8 +42,12 @@ def test_the_next_one_is_in_when_a_holder_is_killed(rf: redfence.Client) -> None
     promised = float(holder.stdout.readline())
     holder.kill()
     holder.communicate()
+    try:
+        rf.acquire("tests/killed", wait=0).release()
+    except redfence.Busy as busy:
+        assert (busy.seconds_left or 0) <= 2, "the lock outlives its TTL"
     with rf.lock("tests/killed"):
-        assert promised < now() < promised + 15
+        assert promised < now()
 
 
 def test_other_machines_need_tls_and_a_token(tmp_path: Path) -> None:

@@ -159,13 +159,20 @@ def test_half_sharing_warns_and_names_the_fix(nodes, server, tmp_path, monkeypat
 
 
 INTERRUPTED = """
-import os, signal, threading, redfence
+import os, signal, sys, threading, redfence
+sys.path.append(sys.argv[1])
+from support import eventually, waiters
 signal.signal(signal.SIGINT, signal.default_int_handler)
+def interrupt():
+    try:
+        eventually(lambda: waiters(rf, "a"))
+    finally:
+        os.killpg(0, signal.SIGINT)
 with redfence.local() as rf:
     rf.memory.write("kept", 1)
     try:
         with rf.lock("a", ttl=300):
-            threading.Timer(0.1, os.killpg, [0, signal.SIGINT]).start()
+            threading.Thread(target=interrupt).start()
             rf.acquire("a", ttl=300, wait=None)
     except KeyboardInterrupt:
         with rf.lock("a"):
@@ -174,7 +181,8 @@ with redfence.local() as rf:
 
 
 def test_ctrl_c_frees_locks_and_spares_the_server():
-    assert subprocess.check_output([sys.executable, "-c", INTERRUPTED], start_new_session=True) == b"1\n"
+    command = [sys.executable, "-c", INTERRUPTED, Path(__file__).parent]
+    assert subprocess.check_output(command, start_new_session=True) == b"1\n"
 
 
 def test_a_postgres_back_end_is_the_default_store(monkeypatch):
