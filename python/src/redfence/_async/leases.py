@@ -98,6 +98,8 @@ class AsyncScope(ABC):
     async def __aenter__(self) -> AsyncLease:
         lease = await self.acquire()
         try:
+            # The response can arrive after the lease has expired.
+            lease.check()
             lease._tenure.in_generator = self._blocks.enter((lease, AsyncBlock(lease)))
         except BaseException:
             self._blocks.abort()
@@ -257,6 +259,8 @@ class AsyncLocks:
                 left = None if until is None else max(0.0, until - now())
                 lock = self._client.lock(resource, wait=left, **terms)
                 leases[resource] = await held.enter_async_context(lock)
+                for lease in leases.values():
+                    lease.check()
             self._blocks.enter(held.pop_all())
         return leases
 

@@ -107,7 +107,8 @@ class Client(Twins):
         """Several locks for one `with` block, taken one after the other in the order of their names.
 
         Not all at once: while it waits for the second, it keeps others from the first. But no two clients that take their
-        locks so wait for each other for ever. `wait` is for all of them together.
+        locks so wait for each other for ever. `wait` is for all of them together. If one is lost during the wait for
+        another, the rest are released and `LeaseLost` is raised before the block starts.
         """
         return Locks(self, resources, wait=wait, ttl=ttl, note=note)
 

@@ -100,6 +100,8 @@ class Scope(ABC):
     def __enter__(self) -> Lease:
         lease = self.acquire()
         try:
+            # The response can arrive after the lease has expired.
+            lease.check()
             lease._tenure.in_generator = self._blocks.enter((lease, Block(lease)))
         except BaseException:
             self._blocks.abort()
@@ -259,6 +261,8 @@ class Locks:
                 left = None if until is None else max(0.0, until - now())
                 lock = self._client.lock(resource, wait=left, **terms)
                 leases[resource] = held.enter_context(lock)
+                for lease in leases.values():
+                    lease.check()
             self._blocks.enter(held.pop_all())
         return leases
 
