@@ -1,12 +1,15 @@
 """Embeddings, filters, text and expiry."""
 
+import asyncio
 import json
 import math
+from typing import Any
 
 import pytest
 from support import eventually
 
 import redfence
+from redfence._sync.memory import Memory
 
 
 @pytest.fixture(scope="module")
@@ -79,3 +82,28 @@ def test_a_value_that_is_not_json_is_named_or_skipped(memory, key):
         memory.get(f"{key}/a")
     assert isinstance(error.value, json.JSONDecodeError)
     assert list(memory.search(prefix=key)) == memory.query(prefix=key, limit=1) == [memory.read(f"{key}/b")]
+
+
+@pytest.mark.parametrize("number", [math.nan, math.inf, -math.inf])
+def test_an_object_that_no_filter_could_find_is_refused(memory: Memory[Any], key: str, number: float) -> None:
+    value = {"user": 7, "scores": [{"last": number}]}
+    for write in (
+        lambda: memory.write(key, value),
+        lambda: memory.write(key, value, ttl=60),
+        lambda: memory.update(key, lambda _: value, lock=True),
+        lambda: memory.get_or_fill(key, lambda: value),
+        lambda: asyncio.run(memory._client.asynchronous.memory.write(key, value)),
+    ):
+        with pytest.raises(redfence.Rejected, match=f"contains {json.dumps(number)}.*None"):
+            write()
+    assert memory.read(key).version == 0
+    memory.update(key, lambda _: {"user": 7, "note": "NaN or Infinity", number: 1})
+    assert [item.key for item in memory.query(prefix=key, filter={"user": 7})] == [key]
+
+
+def test_numbers_outside_json_are_still_read_and_stored_outside_objects(memory: Memory[Any], key: str) -> None:
+    memory.raw.write(key, b'{"score": NaN}')
+    assert math.isnan(memory.get(key)["score"])
+    for value in (math.inf, [-math.inf]):
+        memory.write(key, value)
+        assert memory.get(key) == value

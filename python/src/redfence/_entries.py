@@ -1,10 +1,11 @@
-"""Encodes the embeddings and the expiry that accompany a value."""
+"""Encodes a value, and the embeddings and the expiry that accompany it."""
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Iterable
-from typing import Any, SupportsFloat
+from typing import Any, NoReturn, SupportsFloat
 
 from ._grant import milliseconds
 from .errors import Rejected
@@ -12,6 +13,25 @@ from .errors import Rejected
 Vector = Iterable[SupportsFloat]
 Embedding = Vector | Iterable[Vector]
 """One vector, or several. NumPy arrays are accepted."""
+
+
+def encoded(value: Any) -> bytes:
+    """A value as JSON.
+
+    Python writes NaN and infinity as words that JSON lacks, so every filter would miss an object that contains one.
+    Filters match only objects, so other values may contain them.
+    """
+    text = json.dumps(value)
+    if isinstance(value, dict) and ("NaN" in text or "Infinity" in text):
+        json.loads(text, parse_constant=_refuse)
+    return text.encode()
+
+
+def _refuse(constant: str) -> NoReturn:
+    raise Rejected(
+        f"the value contains {constant}, which is not JSON, so no filter could find it; "
+        "replace it with None or a string, or write bytes through memory.raw"
+    )
 
 
 def vector(numbers: Any) -> list[float]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from .. import _outcomes
 from .._blocks import current_worker
-from .._entries import Embedding, Vector, attributes, vector
+from .._entries import Embedding, Vector, attributes, encoded, vector
 from .._grant import Grant
 from ..errors import Conflict, LeaseLost, NotJSON, Rejected, Unavailable, Unknown, from_blob, to_blob
 from .settled import settled
@@ -345,4 +345,4 @@ class AsyncMemory(Generic[T]):
 
 def json_memory(client: AsyncClient) -> AsyncMemory[Any]:
     """Values as JSON."""
-    return AsyncMemory(client, json.loads, lambda value: json.dumps(value).encode())
+    return AsyncMemory(client, json.loads, encoded)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from .. import _outcomes
 from .._blocks import current_worker
-from .._entries import Embedding, Vector, attributes, vector
+from .._entries import Embedding, Vector, attributes, encoded, vector
 from .._grant import Grant
 from ..errors import Conflict, LeaseLost, NotJSON, Rejected, Unavailable, Unknown, from_blob, to_blob
 from .transport import Transport, path
@@ -346,4 +346,4 @@ class Memory(Generic[T]):
 
 def json_memory(client: Client) -> Memory[Any]:
     """Values as JSON."""
-    return Memory(client, json.loads, lambda value: json.dumps(value).encode())
+    return Memory(client, json.loads, encoded)
