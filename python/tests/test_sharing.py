@@ -158,6 +158,44 @@ def test_half_sharing_warns_and_names_the_fix(nodes, server, tmp_path, monkeypat
     assert redfence.shared_async().url == server.url
 
 
+def test_a_name_that_separates_nothing_warns_and_moves_no_data(
+    nodes: str, key: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("REDFENCE_NODES", nodes)
+    monkeypatch.setenv("REDFENCE_STORE", nodes.split(",")[0])
+    with redfence.shared() as unnamed, unnamed.lock(key, ttl=300):
+        unnamed.memory.write(key, "stored")
+        with pytest.warns(redfence.SharingWarning, match="set REDFENCE_NAMESPACE=chat: ") as warned:
+            chat = redfence.shared("chat")
+        with chat:
+            assert chat.locked(key) and chat.memory.get(key) == "stored"
+        assert warned[0].filename == __file__
+        monkeypatch.setenv("REDFENCE_NAMESPACE", "chat:")
+        with redfence.shared("chat") as chat:
+            assert not chat.locked(key) and chat.memory.get(key) is None
+        with pytest.raises(redfence.SharingWarning, match="REDFENCE_NAMESPACE=chat:billing: "):
+            redfence.shared_async("billing")
+
+
+@pytest.mark.parametrize(
+    ("variables", "remedy"),
+    [
+        ({"URL": "unix:unused"}, "its own server"),
+        ({"BACKEND": "postgres://127.0.0.1:1/app"}, "database"),
+        ({"NODES": "redis://127.0.0.1:1", "STORE": "postgres://127.0.0.1:1/app", "NAMESPACE": "chat:"}, "database"),
+    ],
+)
+def test_a_namespace_is_not_suggested_where_it_has_no_effect(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variables: dict[str, str], remedy: str
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name, value in variables.items():
+        monkeypatch.setenv(f"REDFENCE_{name}", value)
+    with pytest.raises(redfence.SharingWarning, match=remedy):
+        redfence.shared("chat")
+
+
 INTERRUPTED = """
 import os, signal, sys, threading, redfence
 sys.path.append(sys.argv[1])

@@ -86,3 +86,24 @@ class Settings:
         else:
             return
         warnings.warn(message, SharingWarning, stacklevel=4)
+
+    def warn_if_name_is_ignored(self, name: str) -> None:
+        """Warns if both locks and memory are outside the directory of `name`. Call it two frames below the user."""
+        if not (self.has_locks and self.store) or "".join(self.nodes).startswith("embedded:"):
+            return
+        # A namespace separates only what is in Redis.
+        if self.backend or self.store.startswith(("sqlite:", "postgres")):
+            warn_of_ignored_name(name, "give each application its own lock service and database")
+        elif name not in re.split(r"[^\w.-]+", self.namespace):
+            namespace = f"{self.namespace}{name}:"
+            warn_of_ignored_name(name, f"set REDFENCE_NAMESPACE={namespace} (existing locks and values do not move)")
+
+
+def warn_of_ignored_name(name: str, remedy: str, stacklevel: int = 5) -> None:
+    """Warns that `shared(name)` reaches the same locks as every other name."""
+    message = (
+        f"shared({name!r}) is not separate from other names, because the name only selects a local directory "
+        f"and these locks are elsewhere; to separate applications, {remedy}; "
+        "to keep using the present data without this warning, call shared() without a name"
+    )
+    warnings.warn(message, SharingWarning, stacklevel=stacklevel)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ._async.client import AsyncClient
 from ._deadline import now
-from ._settings import Nodes, Settings
+from ._settings import Nodes, Settings, warn_of_ignored_name
 from ._sync.client import Client
 from .errors import Rejected, SharingWarning, Unsupported
 from .server import Server
@@ -31,7 +31,8 @@ def shared(
     For several machines, pass `nodes` (one or more Redis URLs) and `store` (`redis://` or `postgres://`), or set
     REDFENCE_NODES or REDFENCE_BACKEND, and REDFENCE_STORE. A `postgres://` URL in REDFENCE_BACKEND is also the
     default store. If REDFENCE_URL is set and neither `directory`, `nodes` nor `store` is passed, that server is
-    used. In both cases `name` does not separate keys.
+    used. In both cases `name` separates neither keys nor locks, so passing one emits `SharingWarning`. On Redis,
+    a REDFENCE_NAMESPACE that contains the name, such as `NAME:`, separates them and ends the warning.
     """
     return _shared(name, directory, nodes, store, restart_after_total_loss)
 
@@ -93,6 +94,8 @@ def _shared(
     if not isinstance(name, str) or not re.fullmatch(r"\w[\w.-]*", name):
         raise Rejected("name must be a plain name such as my-app; pass a path as directory=, and URLs as nodes=")
     if os.environ.get("REDFENCE_URL") and directory is None and nodes is None and store is None:
+        if name != "default":
+            warn_of_ignored_name(name, "give each its own server in REDFENCE_URL", stacklevel=4)
         return Client()
     if os.name != "posix":
         raise Unsupported("shared() needs a Unix system; run redfence serve and set REDFENCE_URL")
@@ -101,6 +104,8 @@ def _shared(
     settings = Settings.of(nodes, store, restart)
     if not settings.store.startswith("sqlite:"):
         settings.warn_if_half_shared("this machine")
+    if name != "default":
+        settings.warn_if_name_is_ignored(name)
     # XDG_DATA_HOME is ignored: cron and a desktop session disagree about it, and would get separate locks.
     location = Path(directory or f"~/.local/share/redfence/{name}").expanduser().resolve()
     try:

@@ -143,7 +143,7 @@ class NotJSON(json.JSONDecodeError, RedfenceError):
 
 
 class SharingWarning(UserWarning):
-    """Other processes see only the locks or only the memory, so updates can be lost."""
+    """Other processes see only the locks or only the memory, so updates can be lost; or a name separates nothing."""
 
 
 _BY_CODE: dict[str, type[RedfenceError]] = {
