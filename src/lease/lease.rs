@@ -188,8 +188,11 @@ impl Lease {
 
     /// A token that is cancelled when the lock is lost. Pass it to the work that must stop then. It
     /// needs the runtime in the same way as [`lost`](Self::lost).
+    ///
+    /// Each call returns a new token. Cancelling it affects only its own clones and children, not the
+    /// lease or the tokens of other calls.
     pub fn cancellation_token(&self) -> CancellationToken {
-        self.state.stop.clone()
+        self.state.stop.child_token()
     }
 
     pub(crate) fn prolong(&self, valid_until: Timestamp) {
@@ -317,4 +320,29 @@ pub(crate) struct LeaseHandle {
     pub(crate) commands: mpsc::UnboundedSender<Box<Command>>,
     /// Where a release is noted until it has left, if later acquisitions heed it.
     pub(crate) releases: Option<Arc<Releases>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::super::clock::SystemClock;
+    use super::*;
+
+    #[tokio::test]
+    async fn cancelling_a_token_does_not_affect_the_lease() {
+        let clock = Arc::new(SystemClock::default());
+        let until = clock.now() + Duration::from_secs(3600);
+        let lease = Lease::new("r".to_owned(), Owner::from_bits(1), None, until, None, clock);
+        let earlier = lease.cancellation_token();
+        lease.cancellation_token().cancel();
+        drop(lease.cancellation_token().drop_guard());
+        // This comes first, because `lost` would never yield if the lease's own token were cancelled.
+        assert!(!earlier.is_cancelled() && !lease.cancellation_token().is_cancelled());
+        assert_eq!((lease.lost().now_or_never(), lease.is_held()), (None, true));
+
+        lease.lose(LostReason::Released);
+        assert!(earlier.is_cancelled() && lease.cancellation_token().is_cancelled());
+        assert_eq!(lease.lost().await, LostReason::Released);
+    }
 }
