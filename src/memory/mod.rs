@@ -56,6 +56,8 @@ mod store;
 #[cfg(feature = "memory")]
 mod tables;
 #[cfg(feature = "memory")]
+mod upgrade;
+#[cfg(feature = "memory")]
 mod url;
 
 pub use redfence_proto::memory::{BackendId, Fence, Guarded, Operation, REMEMBERED, Read, Written};

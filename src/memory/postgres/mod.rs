@@ -13,6 +13,7 @@ mod commit;
 mod encoding;
 mod fault;
 mod link;
+mod removed;
 mod schema;
 mod search;
 
@@ -96,6 +97,9 @@ impl PostgresStore {
             schema::prepare(&link, options).await?;
             let keys = link.query(Keys::QUERY, &[]).await?.first().and_then(|row| Keys::of(row).ok());
             link.keys = keys.ok_or_else(|| link.strange(Effect::None))?;
+            if !options.existing_only {
+                super::upgrade::log_recorded(link.store(), removed::record(&link).await);
+            }
             let store = Self { vectors: schema::enable_vectors(&link, options).await?, link: Arc::new(link) };
             log_warnings(store.name(), &store.findings().await?);
             Ok(store)

@@ -11,7 +11,7 @@ use super::fault::{Effect, told};
 use super::link::{Link, Params};
 use crate::memory::fault::Verdict;
 use crate::memory::key_range::upgrade_marker;
-use crate::memory::{StoreError, StoreOptions};
+use crate::memory::{StoreError, StoreOptions, upgrade};
 
 /// What makes the schema of one version into that of the next; the first makes it from nothing.
 const STEPS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
@@ -19,7 +19,7 @@ const STEPS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.s
 const KNOWN: i64 = STEPS.len() as i64;
 
 /// A migration rewrites every value, so the timeout of a request is too short for it.
-const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 
 const LOCK: &str = "pg_advisory_xact_lock(8242550271131771238)";
 const VERSION: &str = "SELECT schema_version FROM redfence_store";
@@ -52,14 +52,17 @@ pub(super) async fn prepare(link: &Link, options: &StoreOptions) -> Result<(), S
         _ => return Err(StoreError::Schema { store: store.to_owned(), found, known: KNOWN }),
     }
     let session = link.dedicated().await?;
-    match tokio::time::timeout(MIGRATION_TIMEOUT, migrate(&session.client, &link.begin())).await {
-        Ok(migrated) => migrated.map_err(|error| told(store, Effect::None, error)),
-        Err(elapsed) => Err(Verdict::Later.told(store, elapsed)),
-    }
+    let found = match tokio::time::timeout(MIGRATION_TIMEOUT, migrate(&session.client, &link.begin())).await {
+        Ok(migrated) => migrated.map_err(|error| told(store, Effect::None, error))?,
+        Err(elapsed) => return Err(Verdict::Later.told(store, elapsed)),
+    };
+    upgrade::log_migration(store, found, KNOWN);
+    Ok(())
 }
 
-/// One transaction. Other clients wait for it and then find nothing to do.
-async fn migrate(client: &Client, begin: &str) -> Result<(), Error> {
+/// One transaction. Other clients wait for it and then find nothing to do. Returns the version that
+/// it found.
+async fn migrate(client: &Client, begin: &str) -> Result<i64, Error> {
     client.batch_execute(&format!("{begin}; SELECT {LOCK}")).await?;
     let mut found = 0_i64;
     if let Some(row) = client.query_typed(STORE_SCHEMAS, &[]).await?.first() {
@@ -88,7 +91,7 @@ async fn migrate(client: &Client, begin: &str) -> Result<(), Error> {
             "INSERT INTO redfence_value (key, value, version) VALUES ($1, '1', 1) ON CONFLICT DO NOTHING";
         client.query_typed(mark, &[(&keys.encode(&upgrade_marker()), Type::TEXT)]).await?;
     }
-    client.batch_execute("COMMIT").await
+    client.batch_execute("COMMIT").await.map(|()| found)
 }
 
 async fn fill_search_columns(client: &Client) -> Result<(), Error> {

@@ -19,7 +19,9 @@ use super::link::{Effect, Link};
 use crate::backend::topology::Target;
 use crate::lease::Topology;
 use crate::memory::entry::now;
+use crate::memory::fault::Verdict;
 use crate::memory::key_range::upgrade_marker;
+use crate::memory::upgrade::{self, BEFORE_UPGRADE, COMPLETED_VERSION};
 use crate::memory::{BackendId, StoreError, StoreOptions, new_operation};
 use crate::proto::namespace::in_one_slot;
 
@@ -36,6 +38,11 @@ pub(super) static LIST: LazyLock<Script> = LazyLock::new(|| script(include_str!(
 
 fn script(body: &str) -> Script {
     Script::new(&[include_str!("scripts/prelude.lua"), body].concat())
+}
+
+/// The field of a value's hash that remembers [`BEFORE_UPGRADE`].
+fn removed_field() -> String {
+    format!("o:{:032x}", BEFORE_UPGRADE.0)
 }
 
 #[derive(Debug)]
@@ -71,8 +78,10 @@ impl Layout {
         };
         let link = Link::new(target, &prefix, options);
         let keys: Vec<_> = names.iter().map(|name| format!("{prefix}{name}")).collect();
+        let values = format!("{prefix}value:");
         let mut open = OPEN.key(&keys);
         open.arg(format!("{:032x}", new_operation().0)).arg(options.existing_only);
+        open.arg(format!("{values}{}", upgrade_marker())).arg(removed_field());
         let (mut answer, session) = link.invoke(Effect::None, Duration::ZERO, &open).await?;
         match answer.number().ok_or_else(|| link.strange(Effect::None))? {
             SCHEMA => {}
@@ -81,35 +90,70 @@ impl Layout {
         }
         let (id, writes) = (answer.text().unwrap_or_default(), AtomicU64::new(answer.number().unwrap_or(0)));
         link.replicated(&session, Effect::None, (!id.is_empty()).then_some(&keys[0])).await?;
-        let layout =
-            Self { link, keys, values: format!("{prefix}value:"), id, writes, failing: false.into() };
-        if answer.text().is_some() {
-            options.permit_migration(layout.link.store(), 1)?;
+        let layout = Self { link, keys, values, id, writes, failing: false.into() };
+        let (store, indexing, unrecorded) = (layout.link.store(), answer.text(), answer.text().is_some());
+        let upgrading = indexing.as_deref() == Some("upgrade");
+        if indexing.is_some() {
+            options.permit_migration(store, 1)?;
+            if upgrading {
+                // The script has locked out older clients, whether or not this one finishes the index.
+                upgrade::log_migration(store, 1, SCHEMA);
+            }
             layout.rebuild_index().await?;
+        }
+        if (upgrading || unrecorded) && !options.existing_only {
+            upgrade::log_recorded(store, layout.record_removed().await);
         }
         Ok(layout)
     }
 
     /// Idempotent: every client that opens the store runs it until one has finished.
     async fn rebuild_index(&self) -> Result<(), StoreError> {
-        let escape = |c| r"\*?[]".contains(c).then_some('\\').into_iter().chain([c]);
-        let pattern: String = self.values.chars().flat_map(escape).chain(['*']).collect();
-        let mut cursor = 0_u64;
-        loop {
-            let mut scan = redis::cmd("SCAN");
-            scan.arg(cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(CHUNK).arg("TYPE").arg("hash");
-            let ask =
-                |mut connection| async move { scan.query_async::<(u64, Vec<String>)>(&mut connection).await };
-            let (next, names) = self.link.ask(Effect::None, Duration::ZERO, ask).await?;
-            let keys: Vec<_> = names.iter().filter_map(|name| name.strip_prefix(&self.values)).collect();
+        let mut cursor = Some(0);
+        while let Some(keys) = self.scan(&mut cursor).await? {
+            let keys: Vec<_> = keys.iter().map(String::as_str).collect();
             for keys in keys.chunks(CHUNK) {
                 self.maintain(Effect::None, "index", keys).await?;
             }
-            if next == 0 {
-                return self.maintain(Effect::None, "finish_index", &[&upgrade_marker()]).await.map(drop);
-            }
-            cursor = next;
         }
+        self.maintain(Effect::None, "finish_index", &[&upgrade_marker()]).await.map(drop)
+    }
+
+    /// Records the keys that were removed before the upgrade, and returns their number; see [`upgrade`].
+    /// Idempotent, like [`rebuild_index`](Self::rebuild_index).
+    async fn record_removed(&self) -> Result<u64, StoreError> {
+        let (marker, field, version) = (upgrade_marker(), removed_field(), COMPLETED_VERSION.to_string());
+        let (session, mut cursor, mut total) = (self.link.session().await?, Some(0), 0);
+        while let Some(keys) = self.scan(&mut cursor).await? {
+            let keys: Vec<_> = keys.iter().map(String::as_str).filter(|key| key.contains('/')).collect();
+            for keys in keys.chunks(CHUNK) {
+                let arguments = [&[marker.as_str(), &field, &version], keys].concat();
+                match self.maintain(Effect::Change, "record_removed", &arguments).await?.number::<u64>() {
+                    Some(count) => total += count,
+                    None => return Ok(total),
+                }
+            }
+        }
+        // A cursor is valid only on the server that issued it, and a missed task could run again.
+        if !Arc::ptr_eq(&session, &self.link.session().await?) {
+            return Err(Verdict::Later.told(self.link.store(), "the connection ended during the scan"));
+        }
+        self.maintain(Effect::Change, "finish_removed", &[&marker, &field]).await?;
+        Ok(total)
+    }
+
+    /// Returns some of the store's keys, including removed ones, and advances the cursor. `None` is the end.
+    async fn scan(&self, cursor: &mut Option<u64>) -> Result<Option<Vec<String>>, StoreError> {
+        let Some(position) = *cursor else { return Ok(None) };
+        let escape = |c| r"\*?[]".contains(c).then_some('\\').into_iter().chain([c]);
+        let pattern: String = self.values.chars().flat_map(escape).chain(['*']).collect();
+        let mut scan = redis::cmd("SCAN");
+        scan.arg(position).arg("MATCH").arg(&pattern).arg("COUNT").arg(CHUNK).arg("TYPE").arg("hash");
+        let ask =
+            |mut connection| async move { scan.query_async::<(u64, Vec<String>)>(&mut connection).await };
+        let (next, names) = self.link.ask(Effect::None, Duration::ZERO, ask).await?;
+        *cursor = (next != 0).then_some(next);
+        Ok(Some(names.iter().filter_map(|name| name.strip_prefix(&self.values)).map(str::to_owned).collect()))
     }
 
     /// Starts a call with the arguments of the prelude.

@@ -9,6 +9,7 @@ mod embedding;
 mod extension;
 mod fault;
 mod files;
+mod removed;
 mod rows;
 mod schema;
 mod search;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use rusqlite::{Connection, Row, Transaction};
 
-use super::extension;
 use super::fault::{Fault, is_busy, why_not_opened};
 use super::thread::in_transaction;
+use super::{extension, removed};
 use crate::memory::key_range::upgrade_marker;
-use crate::memory::{StoreError, StoreOptions};
+use crate::memory::{StoreError, StoreOptions, upgrade};
 
 /// How long one access waits for others to be done with the file.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,10 +33,14 @@ pub(super) fn open(path: &Path, store: &str, options: &StoreOptions) -> Result<C
     if !is_in_a_file(&connection)? {
         return Err(no_file());
     }
-    match prepared(connection, store, options) {
-        Err(Fault::Before(error)) => Err(why_not_opened(path, store, error)),
-        prepared => prepared,
+    let mut connection = match prepared(connection, store, options) {
+        Err(Fault::Before(error)) => return Err(why_not_opened(path, store, error)),
+        prepared => prepared?,
+    };
+    if !options.existing_only {
+        upgrade::log_recorded(store, removed::record(&mut connection).map_err(|fault| fault.told(store)));
     }
+    Ok(connection)
 }
 
 fn is_in_a_file(connection: &Connection) -> rusqlite::Result<bool> {
@@ -87,11 +91,13 @@ fn create_or_migrate(connection: &mut Connection, store: &str, options: &StoreOp
     }
     options.permit_migration(store, found)?;
     write_ahead(connection, store)?;
-    in_transaction(connection, |transaction| {
+    let found = in_transaction(connection, |transaction| {
         // Somebody else may have been faster.
         let found = version(transaction, store)?;
-        migrate(transaction, found)
-    })
+        migrate(transaction, found).map(|()| found)
+    })?;
+    upgrade::log_migration(store, found, KNOWN);
+    Ok(())
 }
 
 fn migrate(transaction: &Transaction<'_>, found: i64) -> Result<(), Fault> {

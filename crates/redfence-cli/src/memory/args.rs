@@ -77,8 +77,21 @@ pub(super) enum Action {
     },
     /// Upgrade the store of an earlier release. This cannot be undone.
     ///
-    /// Earlier releases cannot use the store afterwards. Stop them and back up the database first.
+    /// Clients of 0.2.0 and earlier cannot use the store afterwards. Stop them and back up the database
+    /// first.
     Upgrade,
+    /// Move the tasks that 0.2.0 or an earlier release stored under QUEUE/ into that queue.
+    ///
+    /// Only task names with a slash need this: the key mail/failed/b may belong to the queue mail or to
+    /// mail/failed. If both exist, migrate mail/failed first. This cannot be undone.
+    MigrateQueue {
+        /// The queue that the tasks belong to.
+        #[arg(value_parser = unreserved)]
+        queue: String,
+        /// Only tasks whose names start with this [default: all].
+        #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+        task_prefix: String,
+    },
     /// Repair: correct task counts, and list and forget the tasks that the store has lost.
     ///
     /// Stop the producers first. Forgotten tasks can be added again.

@@ -6,10 +6,10 @@ mod print;
 
 use std::sync::Arc;
 
-use redfence::memory::recipes::repair_queues;
+use redfence::memory::recipes::{TaskError, TaskQueue, repair_queues};
 use redfence::memory::{
     BackendId, Committed, Expiry, Fetch, Put, Query, Read, SharedMemory, Store, StoreError, StoreOptions,
-    StoreUrl, new_operation,
+    StoreUrl, UpdateError, new_operation,
 };
 use serde_json::json;
 
@@ -52,6 +52,9 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
         Action::Export { file } => files::export(global, store, &prefix, &file).await,
         Action::Import { file } => files::import(global, &opened, &file).await,
         Action::Upgrade => print::result(global, "upgrade", json!({}), "the store has the current schema"),
+        Action::MigrateQueue { queue, task_prefix } => {
+            migrate_queue(global, &opened, &queue, &task_prefix).await
+        }
         Action::RepairQueues => {
             let lost = repair(&opened).await?;
             print::result(
@@ -84,13 +87,16 @@ async fn open(
     options: &StoreOptions,
     action: &Action,
 ) -> Result<Arc<dyn Store>, Failure> {
+    if matches!(action, Action::Upgrade) {
+        return Ok(url.open_with(prefix, options).await?);
+    }
     let (store, missing) = match url.open_with(prefix, &options.clone().existing_only()).await {
         Err(StoreError::NotCreated { store }) => (store, true),
         Err(StoreError::NotMigrated { store }) => (store, false),
         opened => return Ok(opened?),
     };
     let (problem, next) = match (action, missing) {
-        (Action::Upgrade, _) | (Action::Put(_) | Action::Import { .. }, true) => {
+        (Action::Put(_) | Action::Import { .. }, true) => {
             return Ok(url.open_with(prefix, options).await?);
         }
         (_, true) => ("the store does not exist", "check --store; put and import create a store"),
@@ -100,6 +106,30 @@ async fn open(
         ),
     };
     Err(Failure::new(Exit::Configuration, format!("{store}: {problem}")).next(next))
+}
+
+async fn migrate_queue(
+    global: &Global,
+    store: &Arc<dyn Store>,
+    name: &str,
+    prefix: &str,
+) -> Result<(), Failure> {
+    let queue = TaskQueue::new(SharedMemory::shared(Arc::clone(store)), name);
+    let failed = |error: TaskError| {
+        let exit = match &error {
+            TaskError::Memory(cause) => match **cause {
+                UpdateError::Store(StoreError::Key { .. }) => return Failure::new(Exit::Usage, error),
+                UpdateError::Store(ref cause) if !cause.is_retryable() => Exit::Configuration,
+                _ => Exit::OutcomeUnknown,
+            },
+            _ => Exit::Configuration,
+        };
+        Failure::new(exit, error).next("some tasks may have been migrated; repeat the command for the others")
+    };
+    let tasks =
+        output::patiently("migrating the tasks", queue.migrate_old_tasks(prefix)).await.map_err(failed)?;
+    let fields = json!({ "queue": name, "tasks": tasks });
+    print::result(global, "migrate-queue", fields, &format!("tasks migrated: {tasks}"))
 }
 
 /// Repairs all queues and returns the lost tasks.

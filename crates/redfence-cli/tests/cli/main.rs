@@ -16,6 +16,7 @@ mod joins;
 mod looking;
 mod manual;
 mod memory;
+mod migrations;
 mod nodes;
 mod operations;
 mod pipes;

@@ -1,70 +1,165 @@
-//! Moves the tasks of earlier releases, stored as JSON values at `QUEUE/TASK`, into the queue.
+//! Decides when the tasks of 0.2.0 and earlier move into a queue, and recognizes the completed ones.
 //!
-//! A queue is migrated when it is first used. The migration can be interrupted, and several
-//! processes can run it at once.
+//! The old key `mail/failed/b` is the task `b` of `mail/failed`, and equally the task `failed/b` of `mail`:
+//! either queue could claim it. A queue's first use therefore moves only the tasks without a slash in
+//! their names. The others are *ambiguous*. One of them moves when a call names it, or when a claim finds
+//! no other task, so every task that a worker could claim before remains claimable.
+//!
+//! A migration can be interrupted, and several processes can run it at once.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures_util::future::BoxFuture;
-use serde::Deserialize;
 
-use super::super::json::{FormError, parsed};
-use super::super::transaction::{Write, after_conflict, commit, has_transactions, query, read};
-use super::record::Record;
+use super::super::transaction::{Write, has_transactions, query, read};
 use super::{TaskError, TaskQueue};
-use crate::memory::{Entry, Query, RESERVED, StoreError, checked_key, is_reserved};
+use crate::memory::key_range::upgrade_marker;
+use crate::memory::upgrade::{BEFORE_UPGRADE, COMPLETED_VERSION};
+use crate::memory::{Committed, Entry, Put, Query, StoreError, checked_key, is_reserved};
 
-/// The most queue names that a process remembers as migrated.
+/// The most queues whose progress a process remembers.
 const MAX_REMEMBERED: usize = 10_000;
-
-/// An old task was added, claimed and completed in at least this many writes.
-const COMPLETED_VERSION: u64 = 3;
 
 #[derive(Default)]
 pub(in super::super) struct Migrations {
     upgraded: OnceLock<bool>,
-    finished: Mutex<HashSet<String>>,
+    /// Whether the store is known to have recorded the keys that were removed before its upgrade.
+    recorded: AtomicBool,
+    /// The queues that were used, with their ambiguous tasks if any may remain.
+    queues: Mutex<HashMap<String, Option<Ambiguous>>>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct OldTask {
-    payload: Vec<u8>,
-    claims: u32,
-    holder: Option<OldHolder>,
+#[derive(Clone, Default)]
+struct Ambiguous {
+    /// No task that this queue could take remains at or before this key.
+    after: Option<String>,
+    /// Whether the move of one of them was logged.
+    logged: bool,
 }
 
-#[derive(Deserialize)]
-struct OldHolder {
-    name: String,
-    until_unix_ms: u64,
+/// Counts moved tasks, and logs them even if the migration fails or is cancelled.
+struct Moved<'a> {
+    queue: &'a TaskQueue,
+    tasks: usize,
+}
+
+impl Drop for Moved<'_> {
+    fn drop(&mut self) {
+        if self.tasks > 0 {
+            tracing::warn!(
+                store = self.queue.memory.store().name(),
+                queue = self.queue.name,
+                tasks = self.tasks,
+                "migrated tasks from the format of 0.2.0 to that of 0.3.0; clients of 0.2.0 and earlier can \
+                 no longer use them"
+            );
+        }
+    }
 }
 
 impl TaskQueue {
-    /// Validates the queue's name and migrates its old tasks.
-    pub(super) fn prepare(&self) -> BoxFuture<'_, Result<(), TaskError>> {
+    /// Moves every task of 0.2.0 or earlier whose name starts with `prefix` into this queue, and returns
+    /// their number. Claims stay valid. A task whose name the queue already has stays where it is.
+    ///
+    /// Only task names with a slash need this. The old key `mail/failed/b` may belong to the queue `mail`
+    /// or to `mail/failed`, so `mail` neither counts nor lists that task until it is moved. Migrate
+    /// `mail/failed` first if both queues exist.
+    ///
+    /// # Errors
+    /// [`TaskError::Memory`] if the store fails. The call can be repeated.
+    pub async fn migrate_old_tasks(&self, prefix: &str) -> Result<usize, TaskError> {
+        self.check_name()?;
+        let (mut moved, mut listing) = (Moved { queue: self, tasks: 0 }, Query::prefix(self.old_key(prefix)));
+        while let Some(page) = self.next_page(&mut listing).await? {
+            self.move_page(&page, &mut moved).await?;
+        }
+        Ok(moved.tasks)
+    }
+
+    /// Validates the queue's name and migrates its old tasks. Returns whether ambiguous ones may remain.
+    pub(super) fn prepare(&self) -> BoxFuture<'_, Result<bool, TaskError>> {
         Box::pin(async move {
-            if is_reserved(checked_key(&self.old_key(""))?) {
-                return Err(StoreError::Invalid { problem: "this queue name is reserved".to_owned() }.into());
+            self.check_name()?;
+            if !self.may_hold_old_tasks().await? {
+                return Ok(false);
             }
-            if !self.may_hold_old_tasks().await? || self.finished().contains(&self.name) {
-                return Ok(());
+            if let Some(ambiguous) = self.queues().get(&self.name) {
+                return Ok(ambiguous.is_some());
             }
-            self.migrate().await?;
-            let mut finished = self.finished();
-            if finished.len() >= MAX_REMEMBERED {
-                finished.clear();
-            }
-            finished.insert(self.name.clone());
-            Ok(())
+            let ambiguous = self.migrate().await?;
+            self.remember(ambiguous.then(Ambiguous::default));
+            Ok(ambiguous)
         })
     }
 
-    /// An old completed task is only a tombstone, which cannot be listed and so is not migrated.
-    pub(super) async fn completed_before_upgrade(&self, task: &str) -> Result<bool, StoreError> {
-        Ok(self.may_hold_old_tasks().await?
-            && matches!(read(&self.memory, &self.old_key(task)).await?, (None, COMPLETED_VERSION..)))
+    /// Moves the ambiguous task of this name, if there is one, and returns whether it did.
+    pub(super) async fn adopt(&self, task: &str) -> Result<bool, TaskError> {
+        if !self.move_task(task).await? {
+            return Ok(false);
+        }
+        let log = |ambiguous: &mut Ambiguous| !std::mem::replace(&mut ambiguous.logged, true);
+        if self.queues().get_mut(&self.name).and_then(Option::as_mut).is_none_or(log) {
+            drop(Moved { queue: self, tasks: 1 });
+        }
+        Ok(true)
+    }
+
+    /// Moves the first ambiguous task that can be claimed now. Returns false if there is none.
+    pub(super) async fn adopt_next(&self) -> Result<bool, TaskError> {
+        let mut listing = Query::prefix(self.old_key(""));
+        listing.after = self.queues().get(&self.name).and_then(|known| known.as_ref()?.after.clone());
+        let mut passed_a_claim = false;
+        while let Some(page) = self.next_page(&mut listing).await? {
+            for Entry { key, value, .. } in &page {
+                let old = self.old_task(value);
+                let claimed = old.as_ref().is_some_and(|old| old.is_claimed(self.now()));
+                if old.is_some() && !claimed && self.adopt(self.task_at(key)).await? {
+                    return Ok(true);
+                }
+                passed_a_claim |= claimed;
+                if !passed_a_claim && let Some(Some(ambiguous)) = self.queues().get_mut(&self.name) {
+                    ambiguous.after = Some(key.clone());
+                }
+            }
+        }
+        if !passed_a_claim {
+            self.remember(None);
+        }
+        Ok(false)
+    }
+
+    /// Whether an old task of this name is in another queue now, or was completed. An old completed task is
+    /// only a removed key, which cannot be listed and so is not moved.
+    pub(super) async fn added_before_upgrade(&self, task: &str) -> Result<bool, TaskError> {
+        if !self.may_hold_old_tasks().await? {
+            return Ok(false);
+        }
+        let key = self.old_key(task);
+        let (value, version) = read(&self.memory, &key).await?;
+        if self.moved_elsewhere(&key, value.as_deref()).await? {
+            return Ok(true);
+        }
+        if version < COMPLETED_VERSION {
+            return Ok(false);
+        }
+        let recorded = &self.memory.recipes.migrations.recorded;
+        if !recorded.load(Ordering::Relaxed) {
+            if !has_transactions(&self.memory) || !self.is_recorded(&upgrade_marker()).await? {
+                // The time of the removal is unknown, and a completed task must not run again.
+                return Ok(value.is_none());
+            }
+            recorded.store(true, Ordering::Relaxed);
+        }
+        Ok(self.is_recorded(&key).await?)
+    }
+
+    /// A check changes nothing, and is reported as a replay if the key remembers its operation.
+    async fn is_recorded(&self, key: &str) -> Result<bool, StoreError> {
+        let check = [Put::check(key)];
+        let committed = query(&self.memory, || self.memory.store().commit(&check, BEFORE_UPGRADE)).await?;
+        Ok(matches!(committed, Committed::Applied { replayed: true, .. }))
     }
 
     /// The built-in stores leave a marker when they upgrade their schema. Other stores cannot tell.
@@ -73,83 +168,90 @@ impl TaskQueue {
         if let Some(&upgraded) = known.get() {
             return Ok(upgraded);
         }
-        let upgraded = !has_transactions(&self.memory)
-            || read(&self.memory, &format!("{RESERVED}upgraded")).await?.0.is_some();
+        let upgraded =
+            !has_transactions(&self.memory) || read(&self.memory, &upgrade_marker()).await?.0.is_some();
         Ok(*known.get_or_init(|| upgraded))
     }
 
-    async fn migrate(&self) -> Result<(), TaskError> {
+    /// Moves the tasks that are not ambiguous, and returns whether others remain.
+    async fn migrate(&self) -> Result<bool, TaskError> {
         let marker = format!("{}migrated", self.prefix);
         if read(&self.memory, &marker).await?.0.is_some() {
-            return Ok(());
+            return Ok(false);
         }
+        let (mut moved, mut ambiguous) = (Moved { queue: self, tasks: 0 }, 0_usize);
         let mut listing = Query::prefix(self.old_key(""));
-        loop {
-            let page = query(&self.memory, || self.memory.store().search(&listing)).await?;
-            let Some(last) = page.entries.last() else { break };
-            listing.after = Some(last.key.clone());
-            self.migrate_page(&page.entries).await?;
+        while let Some(mut page) = self.next_page(&mut listing).await? {
+            let is_ambiguous = |entry: &mut Entry| {
+                self.task_at(&entry.key).contains('/')
+                    && self.old_task(&entry.value).is_some_and(|old| old.moving_to.is_none())
+            };
+            ambiguous += page.extract_if(.., is_ambiguous).count();
+            self.move_page(&page, &mut moved).await?;
         }
-        if listing.after.is_some() {
+        drop(moved);
+        if ambiguous > 0 {
+            // No marker is written: a client of 0.3.0 would then miss these tasks, and add them again.
+            tracing::warn!(
+                store = self.memory.store().name(),
+                queue = self.name,
+                tasks = ambiguous,
+                "tasks of 0.2.0 with a slash in their names may belong to another queue; they are not counted, \
+                 and are migrated one by one when a claim finds no other task; to assign them, run \
+                 redfence memory migrate-queue"
+            );
+        } else if listing.after.is_some() {
             self.try_commit(&[Write::set(marker, Vec::new())]).await?;
         }
+        Ok(ambiguous > 0)
+    }
+
+    async fn next_page(&self, listing: &mut Query) -> Result<Option<Vec<Entry>>, StoreError> {
+        let page = query(&self.memory, || self.memory.store().search(listing)).await?;
+        let Some(last) = page.entries.last() else { return Ok(None) };
+        listing.after = Some(last.key.clone());
+        Ok(Some(page.entries))
+    }
+
+    async fn move_page(&self, entries: &[Entry], moved: &mut Moved<'_>) -> Result<(), TaskError> {
+        let (mut tasks, mut writes) = (Vec::new(), Vec::new());
+        for Entry { key, value, version, .. } in entries {
+            let Some(old) = self.old_task(value) else { continue };
+            tasks.push(self.task_at(key));
+            if has_transactions(&self.memory) {
+                writes.extend(self.convert(self.task_at(key), old, *version, 0)?);
+            }
+        }
+        if !writes.is_empty() && self.try_commit(&writes).await? {
+            moved.tasks += tasks.len();
+            return Ok(());
+        }
+        for task in tasks {
+            moved.tasks += usize::from(self.move_task(task).await?);
+        }
         Ok(())
     }
 
-    async fn migrate_page(&self, entries: &[Entry]) -> Result<(), TaskError> {
-        let name_start = self.old_key("").len();
-        if has_transactions(&self.memory) {
-            let mut writes = Vec::new();
-            for Entry { key, value, version, .. } in entries {
-                writes.extend(self.convert(&key[name_start..], value, *version, 0)?);
-            }
-            if self.try_commit(&writes).await? {
-                return Ok(());
-            }
-        }
-        for entry in entries {
-            self.migrate_task(&entry.key[name_start..]).await?;
-        }
-        Ok(())
-    }
-
-    async fn migrate_task(&self, task: &str) -> Result<(), TaskError> {
-        let mut conflicts = 0;
-        loop {
-            let (None, base) = self.load(task).await? else { return Ok(()) };
-            let (Some(value), version) = read(&self.memory, &self.old_key(task)).await? else {
-                return Ok(());
-            };
-            if self.try_commit(&self.convert(task, &value, version, base)?).await? {
-                return Ok(());
-            }
-            after_conflict(&self.memory, &mut conflicts).await.map_err(TaskError::memory)?;
+    fn check_name(&self) -> Result<(), StoreError> {
+        match is_reserved(checked_key(&self.old_key(""))?) {
+            true => Err(StoreError::Invalid { problem: "this queue name is reserved".to_owned() }),
+            false => Ok(()),
         }
     }
 
-    /// The writes that move one old task; none if the value is not a task.
-    fn convert(&self, task: &str, value: &[u8], version: u64, base: u64) -> Result<Vec<Write>, FormError> {
-        // serde would also accept the fields as an array.
-        let (Some(b'{'), Ok(old)) = (value.first(), parsed::<OldTask>(value)) else { return Ok(Vec::new()) };
-        let mut record = Record::new(old.payload, None, self.now());
-        record.claims = old.claims;
-        if let Some(OldHolder { name, until_unix_ms }) = old.holder {
-            (record.holder, record.time) = (Some(name), until_unix_ms.saturating_mul(1000));
+    fn task_at<'a>(&self, old_key: &'a str) -> &'a str {
+        &old_key[self.name.len() + 1..]
+    }
+
+    fn remember(&self, ambiguous: Option<Ambiguous>) {
+        let mut queues = self.queues();
+        if queues.len() >= MAX_REMEMBERED {
+            queues.clear();
         }
-        let mut writes = self.save(task, &mut record, base)?;
-        writes.push(Write::forget(self.old_key(task)).expecting(version));
-        Ok(writes)
+        queues.insert(self.name.clone(), ambiguous);
     }
 
-    async fn try_commit(&self, writes: &[Write]) -> Result<bool, TaskError> {
-        Ok(commit(&self.memory, writes).await.map_err(TaskError::memory)?.is_none())
-    }
-
-    fn old_key(&self, task: &str) -> String {
-        format!("{}/{task}", self.name)
-    }
-
-    fn finished(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.memory.recipes.migrations.finished.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queues(&self) -> MutexGuard<'_, HashMap<String, Option<Ambiguous>>> {
+        self.memory.recipes.migrations.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

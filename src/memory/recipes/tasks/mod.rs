@@ -9,6 +9,7 @@
 mod index;
 mod listing;
 mod migration;
+mod old;
 mod plan;
 mod record;
 mod repair;
@@ -318,10 +319,17 @@ impl TaskQueue {
             transaction::require_receipts(&self.memory)?;
             receipt = Some(Receipt::new(["tasks", &self.name], key, request, payload)?);
         }
-        self.prepare().await?;
+        let ambiguous = self.prepare().await?;
+        if ambiguous && let Some(task) = request.task().filter(|task| task.contains('/')) {
+            Box::pin(self.adopt(task)).await?;
+        }
         let mut conflicts = 0;
         loop {
             let mut plan = self.plan(request, payload, conflicts > 0).await?;
+            let idle = matches!(request, Request::Claim { .. }) && plan.outcome == Outcome::Unchanged;
+            if ambiguous && idle && Box::pin(self.adopt_next()).await? {
+                continue;
+            }
             if let Some(receipt) = &receipt {
                 plan.writes.insert(0, receipt.record(&plan.outcome, &plan.payload)?);
             }

@@ -30,6 +30,16 @@ pub(super) enum Request<'a> {
     Purge { index: Index, age: Duration },
 }
 
+impl Request<'_> {
+    /// The task that the request names.
+    pub(super) const fn task(&self) -> Option<&str> {
+        match *self {
+            Self::Add { task, .. } | Self::Step { task, .. } | Self::Retry { task } => Some(task),
+            Self::Claim { .. } | Self::Purge { .. } => None,
+        }
+    }
+}
+
 /// The result of a call. Receipts store this JSON.
 #[derive(PartialEq, Default, Serialize, Deserialize)]
 pub(super) enum Outcome {
@@ -89,7 +99,7 @@ impl TaskQueue {
             return Err(StoreError::TooLarge { bytes }.into());
         }
         let (existing, version) = self.load(task).await?;
-        if existing.is_some() || self.completed_before_upgrade(task).await? {
+        if existing.is_some() || self.added_before_upgrade(task).await? {
             return Ok(Plan::default());
         }
         let mut record = Record::new(payload.to_vec(), max_attempts, self.now());

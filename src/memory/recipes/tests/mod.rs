@@ -1,6 +1,7 @@
 //! Recipes on a store that counts requests and injects failures.
 
 mod listing;
+mod old_tasks;
 mod outcomes;
 mod queues;
 

@@ -64,4 +64,33 @@ function requests.finish_index(marker)
   return reply('ok')
 end
 
+local function lacks(marker, field)
+  local at = redis.call('HMGET', values .. marker, 'version', field)
+  return at[1] and not at[2]
+end
+
+-- Adds `field` to those keys that are removed and have at least this version, and returns their number.
+-- Returns null once the marker has the field, so that a slow client records no later removal.
+function requests.record_removed(marker, field, version, ...)
+  if not lacks(marker, field) then return reply('ok', false) end
+  local count = 0
+  for _, key in ipairs({...}) do
+    local entry = load(key)
+    if entry.version >= tonumber(version) and redis.call('HEXISTS', entry.name, 'value') == 0 then
+      redis.call('HSET', entry.name, field, '0')
+      count = count + 1
+    end
+  end
+  if count > 0 then count_write() end
+  return reply('ok', text(count))
+end
+
+function requests.finish_removed(marker, field)
+  if lacks(marker, field) then
+    redis.call('HSET', values .. marker, field, '0')
+    count_write()
+  end
+  return reply('ok')
+end
+
 return requests[ARGV[5]](unpack(ARGV, 6))

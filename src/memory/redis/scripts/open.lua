@@ -1,5 +1,7 @@
--- Creates or migrates the store. KEYS: as in prelude.lua. ARGV: an id for a new store, '1' to change nothing.
--- Returns the schema that was found, the id, the write counter, and whether the index must be rebuilt.
+-- Creates or migrates the store. KEYS: as in prelude.lua. ARGV: an id for a new store, '1' to change nothing,
+-- the full name of the upgrade marker, and the field that it has once the removed keys are recorded.
+-- Returns the schema that was found, the id, the write counter, why the index must be rebuilt, and whether
+-- the removed keys must be recorded.
 local record, index = KEYS[1], KEYS[2]
 local found = redis.call('HGET', record, 'schema') or '0'
 if tonumber(found) <= 2 and ARGV[2] ~= '1' then
@@ -22,4 +24,5 @@ if tonumber(found) <= 2 and ARGV[2] ~= '1' then
   end
 end
 local store = redis.call('HMGET', record, 'id', 'writes', 'indexing')
-return {found, store[1], store[2], store[3]}
+local marker = redis.call('HMGET', ARGV[3], 'version', ARGV[4])
+return {found, store[1], store[2], store[3], not marker[2] and marker[1]}

@@ -1,0 +1,61 @@
+//! Records the keys that were removed before the upgrade; see [`upgrade`](crate::memory::upgrade).
+
+use rusqlite::{Connection, params};
+
+use super::fault::Fault;
+use super::thread::in_transaction;
+use crate::memory::key_range::upgrade_marker;
+use crate::memory::upgrade::{BEFORE_UPGRADE, COMPLETED_VERSION, NEVER_PRUNED};
+
+const PENDING: &str = "SELECT EXISTS (SELECT 1 FROM entry WHERE key = ?1
+    AND NOT EXISTS (SELECT 1 FROM applied WHERE applied.entry = entry.id AND operation = ?2))";
+const RECORD_MARKER: &str =
+    "INSERT OR IGNORE INTO applied (entry, version, operation) SELECT id, ?1, ?2 FROM entry WHERE key = ?3";
+const RECORD_KEYS: &str = "INSERT OR IGNORE INTO applied (entry, version, operation)
+    SELECT id, ?1, ?2 FROM entry WHERE value IS NULL AND version >= ?3 AND instr(key, '/') > 0";
+
+/// Returns the number of keys. Writes nothing if they are recorded already or the file is read-only.
+pub(super) fn record(connection: &mut Connection) -> Result<u64, Fault> {
+    let (marker, operation) = (upgrade_marker(), BEFORE_UPGRADE.0.to_be_bytes());
+    let pending: bool = connection.query_row(PENDING, params![marker, operation], |row| row.get(0))?;
+    if !pending || connection.is_readonly("main")? {
+        return Ok(0);
+    }
+    in_transaction(connection, |transaction| {
+        // Another process may have been faster.
+        if transaction.execute(RECORD_MARKER, params![NEVER_PRUNED, operation, marker])? == 0 {
+            return Ok(0);
+        }
+        let least = COMPLETED_VERSION.cast_signed();
+        Ok(transaction.execute(RECORD_KEYS, params![NEVER_PRUNED, operation, least])? as u64)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::recipes::TaskQueue;
+    use crate::memory::{Change, SharedMemory, SqliteStore, StoreOptions};
+
+    /// The store has schema 2 and the marker, but no recorded keys, as the migration of 0.3.0 left it.
+    #[tokio::test]
+    async fn a_store_that_0_3_0_upgraded_keeps_its_completed_tasks() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("m");
+        drop(SqliteStore::open(&path).await.unwrap());
+        let rows = "INSERT INTO entry (key, value, version) VALUES (?1, x'31', 1), ('q/done', NULL, 3)";
+        Connection::open(&path).unwrap().execute(rows, [upgrade_marker()]).unwrap();
+        let open = async |options: StoreOptions| {
+            SharedMemory::new(SqliteStore::open_with(path.clone(), &options).await.unwrap())
+        };
+
+        let unrecorded = TaskQueue::new(open(StoreOptions::default().existing_only()).await, "q");
+        assert!(!unrecorded.add("done", b"").await.unwrap());
+        let memory = open(StoreOptions::default()).await;
+        for change in [Change::set(b"1"), Change::set(b"2"), Change::remove()] {
+            memory.store().write("q/x", change).await.unwrap();
+        }
+        assert!(!TaskQueue::new(memory, "q").add("done", b"").await.unwrap());
+        assert!(unrecorded.add("x", b"").await.unwrap());
+    }
+}

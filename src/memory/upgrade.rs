@@ -1,0 +1,52 @@
+//! What the built-in stores share when they open the data of 0.2.0 and earlier.
+//!
+//! In those releases, completing a task removed the value at `QUEUE/TASK`, and only the key's version
+//! kept the task from being added again. A later removal of an ordinary value looks the same. So, once,
+//! a store adds the operation [`BEFORE_UPGRADE`] to each removed key that may be such a task, and finally
+//! to the [upgrade marker](super::key_range::upgrade_marker).
+//!
+//! A remembered operation needs no new schema, so 0.3.0 can share the store. It outlasts later writes
+//! to the key, is dropped by `forget`, and is not exported.
+
+use super::{Operation, StoreError};
+
+/// An old task was added, claimed and completed in at least this many writes.
+pub(super) const COMPLETED_VERSION: u64 = 3;
+
+/// Remembered by the keys that were removed before the upgrade.
+pub(super) const BEFORE_UPGRADE: Operation = Operation(u128::from_be_bytes(*b"redfence:upgrade"));
+
+/// The version under which SQL stores keep [`BEFORE_UPGRADE`]. They prune operations by version.
+#[cfg(any(feature = "sqlite", feature = "postgres"))]
+pub(super) const NEVER_PRUNED: i64 = i64::MAX;
+
+/// Logs a change of schema. Version 0 is a store that did not exist.
+pub(super) fn log_migration(store: &str, from: i64, to: i64) {
+    if (1..to).contains(&from) {
+        tracing::warn!(
+            store,
+            "migrated the store from schema {from} to schema {to}; clients of 0.2.0 and earlier can no \
+             longer use it"
+        );
+    }
+}
+
+/// Logs how many removed keys were recorded. A failure leaves the store usable, for example by a
+/// read-only user: queues then treat every removed key as a completed task, as in 0.3.0.
+pub(super) fn log_recorded(store: &str, recorded: Result<u64, StoreError>) {
+    match recorded {
+        Ok(0) => {}
+        Ok(keys) => tracing::warn!(
+            store,
+            keys,
+            "recorded the removed keys that may be completed tasks of 0.2.0; the schema is unchanged, and \
+             clients of 0.3.0 can still use the store"
+        ),
+        Err(error) => tracing::warn!(
+            store,
+            error = error.with_causes(),
+            "cannot record the completed tasks of 0.2.0, so a deleted value at QUEUE/TASK can be mistaken \
+             for one; run redfence memory upgrade with the right to write"
+        ),
+    }
+}
