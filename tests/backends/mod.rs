@@ -14,6 +14,7 @@ mod holding;
 mod inputs;
 mod looking;
 mod metrics;
+mod passwords;
 mod queue;
 mod recorded;
 mod reference;
@@ -27,6 +28,7 @@ pub(crate) fn tests() -> Vec<support::Live> {
     let subjects = [
         config::tests(),
         access::tests(),
+        passwords::tests(),
         exclusion::tests(),
         queue::tests(),
         holding::tests(),
