@@ -53,7 +53,7 @@ impl Session {
             let key = self.scoped_key(idempotency_key.as_deref())?;
             let budget = self.service.budget_call(&self.client, Right::Spend, &name, key.as_deref())?;
             budget.reserve(amount).await.map_err(|error| match error {
-                BudgetError::Exceeded { .. } if !self.client.can(Right::Read, &name) => {
+                BudgetError::Exceeded { .. } if !self.client.can(Right::Results, &name) => {
                     Refusal::new("exceeded", "This amount exceeds the budget. Reserve less, or stop.")
                 }
                 error => refused(error),

@@ -11,12 +11,14 @@ use serde::Deserialize;
 pub(crate) enum Right {
     /// Acquire locks, and look at them.
     Lock,
-    /// Read memory, budgets and tasks.
+    /// Read memory, budgets and tasks. Implies `Results`.
     Read,
     /// Change memory, budgets and tasks. Implies `Spend`.
     Write,
     /// Reserve from a budget and settle, without changing its limit.
     Spend,
+    /// See the task that the client claims, and the totals of a budget that it changes.
+    Results,
     /// Break the locks of others.
     Admin,
 }
@@ -53,7 +55,11 @@ impl Client {
     /// Rejects what this client may not do with this name, or with all names that begin with it.
     pub(crate) fn may(&self, right: Right, name: &str) -> Result<(), Forbidden> {
         let Grant { prefix, rights } = &*self.grant.read().unwrap_or_else(PoisonError::into_inner);
-        let implied = right == Right::Spend && rights.contains(&Right::Write);
+        let implied = match right {
+            Right::Spend => rights.contains(&Right::Write),
+            Right::Results => rights.contains(&Right::Read),
+            _ => false,
+        };
         if !implied && !rights.contains(&right) {
             return Err(Forbidden(format!("{} lacks the right {right:?}", self.name)));
         }

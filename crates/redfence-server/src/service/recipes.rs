@@ -27,14 +27,14 @@ impl Service {
         Ok(idempotency_key.map(|key| queue.idempotent(scoped(client, key))).unwrap_or(queue))
     }
 
-    /// A claim returns a payload, so it also needs the right to read.
+    /// A claim returns a payload, so it also needs `Read` or `Results`. A refusal names `Read`.
     pub(crate) fn claim_call(
         &self,
         client: &Client,
         name: &str,
         idempotency_key: Option<&[u8]>,
     ) -> Result<TaskQueue, Forbidden> {
-        self.queue(client, Right::Read, name)?;
+        self.queue(client, Right::Results, name).or_else(|_| self.queue(client, Right::Read, name))?;
         self.queue_call(client, name, idempotency_key)
     }
 }

@@ -18,6 +18,7 @@ mod portable;
 mod postgres;
 mod recipes;
 mod reload;
+mod results;
 mod rights;
 
 use daemon::Daemon;

@@ -82,7 +82,7 @@ fn refused(error: BudgetError) -> Problem {
 /// Sets a budget's limit, creating the budget if necessary.
 #[utoipa::path(put, path = "/v1/budgets/{name}", tag = "budgets", operation_id = "open_budget", params(("name" = String, Path), Mutation),
     request_body = Limit, responses((status = 200, description = "The budget's totals", body = Account),
-    (status = 204, description = "Applied; the client lacks the right to read the totals")))]
+    (status = 204, description = "Applied; the client has neither the `read` nor the `results` right")))]
 pub(super) async fn open(
     State(daemon): Shared,
     client: Client,
@@ -117,7 +117,7 @@ impl From<Totals> for Account {
 }
 
 fn if_readable(totals: Totals, client: &Client, name: &str) -> Response {
-    match client.can(Right::Read, name) {
+    match client.can(Right::Results, name) {
         true => Json(Account::from(totals)).into_response(),
         false => StatusCode::NO_CONTENT.into_response(),
     }
@@ -138,7 +138,7 @@ pub(super) async fn reserve(
 ) -> Result<Json<Reserved>, Problem> {
     let budget = daemon.budget_call(&client, Right::Spend, &name, call.key())?;
     let reserved = budget.reserve(amount).await.map_err(|error| match error {
-        BudgetError::Exceeded { .. } if !client.can(Right::Read, &name) => {
+        BudgetError::Exceeded { .. } if !client.can(Right::Results, &name) => {
             Problem::new(StatusCode::CONFLICT, "exceeded", "this amount exceeds the budget")
         }
         error => refused(error),
@@ -150,7 +150,7 @@ pub(super) async fn reserve(
 #[utoipa::path(post, path = "/v1/budgets/{name}/settle", tag = "budgets", operation_id = "settle_budget", params(("name" = String, Path), Mutation),
     request_body = Spent, responses(
     (status = 200, description = "The budget's totals", body = Account),
-    (status = 204, description = "Applied; the client lacks the right to read the totals"),
+    (status = 204, description = "Applied; the client has neither the `read` nor the `results` right"),
     (status = 409, description = "`settled`: already settled; `above_reservation`: only the reserved amount was counted", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn settle(
@@ -171,7 +171,7 @@ pub(super) async fn settle(
 /// A client that crashed may have spent its reservation.
 #[utoipa::path(post, path = "/v1/budgets/{name}/settle-abandoned", tag = "budgets", operation_id = "settle_abandoned", params(("name" = String, Path), Mutation),
     request_body = Abandoned, responses((status = 200, description = "The budget's totals", body = Account),
-    (status = 204, description = "Applied; the client lacks the right to read the totals")))]
+    (status = 204, description = "Applied; the client has neither the `read` nor the `results` right")))]
 pub(super) async fn settle_abandoned(
     State(daemon): Shared,
     client: Client,
