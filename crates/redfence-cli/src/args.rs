@@ -277,7 +277,7 @@ pub(crate) struct JoinArgs {
 #[command(after_help = "Example:\n  redfence init --floor 120000")]
 pub(crate) struct InitArgs {
     /// Issue tokens above this number from now on, also on running nodes. New nodes default to the
-    /// time in microseconds.
+    /// time in microseconds; 0 gives them small tokens.
     #[arg(long, value_parser = clap::value_parser!(u64).range(..=MAX_NUMBER))]
     pub(crate) floor: Option<u64>,
     /// Do not wait for this node: you vouch that it is stopped, and not merely unreachable.

@@ -29,6 +29,7 @@ mod secrets;
 #[cfg(feature = "serve")]
 mod serve;
 mod servers;
+mod small_tokens;
 mod stalls;
 mod terminal;
 
