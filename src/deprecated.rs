@@ -1,4 +1,4 @@
-//! Names of release 3f761c1 that forward to their replacements; see `docs/upgrading.md`.
+//! Names of release 0.1.0 that forward to their replacements; see `docs/upgrading.md`.
 //!
 //! Each submodule is re-exported by the module that had these names.
 

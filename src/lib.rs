@@ -116,7 +116,7 @@ pub use lock::{
 };
 pub use redfence_proto::{Drift, FencingToken, NodeId, Owner, Quorum, Timestamp};
 
-/// The protocol: one name for it in every room. Public because release 3f761c1 had this path.
+/// The protocol: one name for it in every room. Public because release 0.1.0 had this path.
 #[doc(hidden)]
 pub use redfence_proto as proto;
 

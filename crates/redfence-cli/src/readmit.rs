@@ -1,4 +1,4 @@
-//! `redfence readmit`: the deprecated form of `redfence join`, with the JSON and exit codes of 3f761c1.
+//! `redfence readmit`: the deprecated form of `redfence join`, with the JSON and exit codes of 0.1.0.
 
 #![expect(deprecated, reason = "the old command reports the old outcomes")]
 
