@@ -284,7 +284,7 @@ fn the_tour_needs_no_server_and_reports_its_results() {
     for part in ["no lock", "classic Redlock", "fenced Redlock", "60 of 60", "what happened"] {
         assert!(ran.stdout.contains(part), "{part:?} is not in {}", ran.stdout);
     }
-    ran.reports("3 workers share one counter").reports("seed 7").reports("5 of 5");
+    ran.reports("3 workers share one counter").reports("seed 7").reports("6 of 6");
     let mut tour = command(&["tour", "--ops", "20", "--seed", "7", "--json"]);
     // On several threads, one worker may end before the next begins.
     tour.env("TOKIO_WORKER_THREADS", "1");
@@ -292,13 +292,15 @@ fn the_tour_needs_no_server_and_reports_its_results() {
     assert_fields(&tour, &["schema", "seed", "stops"]);
     let stops = tour["stops"].as_array().unwrap();
     let seen: Vec<_> = stops.iter().map(|stop| stop["summary"]["strategy"].as_str().unwrap()).collect();
-    assert_eq!(seen, ["none", "classic", "fenced", "classic", "fenced"]);
+    assert_eq!(seen, ["none", "classic", "fenced", "classic", "fenced", "fenced"]);
     assert!(stops[0]["summary"]["mean_lost"].as_f64().unwrap() > 0.0, "{tour}");
     assert_eq!(
         (&stops[2]["summary"]["mean_lost"], &stops[4]["summary"]["mean_lost"]),
         (&0.0.into(), &0.0.into())
     );
     assert_eq!(stops[4]["fault"], "pause");
+    assert_eq!(stops[5]["fault"], "partition-majority,node-restart");
+    assert_eq!(stops[5]["summary"]["mean_final"], 60.0);
 }
 
 #[test]
