@@ -1,10 +1,10 @@
-//! One kind of fault at a time, under fenced Redlock: the counter ends at exactly 3000.
+//! One kind of fault at a time, under fenced Redlock: the counter is exact at the end.
 
 use crate::strategy::Strategy;
 use fastrand::Rng;
 
-use crate::run::{Persistence, Plan, Run, ms};
-use crate::support::{Live, require_own_clock, wait_until};
+use crate::run::{OPERATIONS, Persistence, Plan, Run, ms};
+use crate::support::{Live, require_own_clock, soak, wait_until};
 use crate::{links, nodes, workers};
 
 /// What strikes, and how.
@@ -138,7 +138,21 @@ pub(crate) const FAULTS: [Fault; 33] = [
     fault("workers_killed_and_replaced", 6, Nothing, workers::killed, &[]),
 ];
 
+/// Partitions, pauses and restarts always run 3 x 1000 increments.
+const FULL_LENGTH: [&str; 6] = [
+    "a_minority_cut_off",
+    "a_majority_cut_off",
+    "one_worker_cut_off",
+    "workers_frozen",
+    "nodes_killed_and_restarted_with_data",
+    "nodes_without_persistence_killed",
+];
+
+/// Increments per worker under the other faults, which strike as often as in a full run.
+const SHORT_OPERATIONS: u64 = 400;
+
 pub(crate) fn tests() -> Vec<Live> {
+    assert!(FULL_LENGTH.iter().all(|name| FAULTS.iter().any(|fault| fault.name == *name)));
     let mut tests: Vec<_> = FAULTS.iter().map(|fault| test(fault, Strategy::Fenced)).collect();
     if std::env::var_os("REDFENCE_CHAOS_CLASSIC").is_some_and(|value| value == "1") {
         tests.extend(FAULTS.iter().map(|fault| test(fault, Strategy::Classic)));
@@ -177,7 +191,11 @@ impl Fault {
 
 fn under(fault: &Fault, strategy: Strategy) {
     let mut dice = Rng::with_seed(7);
-    let run = Run::start(fault.plan(strategy));
+    let mut plan = fault.plan(strategy);
+    if !FULL_LENGTH.contains(&fault.name) {
+        plan.operations = soak(SHORT_OPERATIONS, OPERATIONS);
+    }
+    let run = Run::start(plan);
     fault.strike_all(&run, &mut dice);
     let end = run.finish();
     for &(what, least) in fault.evidence {

@@ -19,7 +19,7 @@ pub(crate) fn tests() -> Vec<Live> {
         without_an_edit_nothing_is_found,
     ];
     // Some edits show in one sequence of thousands.
-    tests.into_iter().map(|test| test.within(Duration::from_secs(900))).collect()
+    tests.into_iter().map(|test| test.long().within(Duration::from_secs(900))).collect()
 }
 
 /// Sequences for each edit, at most.

@@ -13,12 +13,8 @@ use redfence::lock::report::NodeAnswer;
 use redfence_proto::invariants::{Acquisition, History, judge};
 use redfence_proto::{FencingToken, Owner, Timestamp};
 
+pub(crate) use crate::live::support::soak;
 use crate::live::support::{Cluster, Proxy, Seen, Stopwatch};
-
-/// The short form of a long test, or with `REDFENCE_SOAK=1` its full length.
-pub(crate) fn soak<T>(short: T, long: T) -> T {
-    if std::env::var_os("REDFENCE_SOAK").is_some_and(|value| value == "1") { long } else { short }
-}
 
 /// Who believed to hold the lock, and when, on one clock.
 #[derive(Debug)]

@@ -39,6 +39,7 @@ pub struct Live {
     needs: fn() -> Result<(), String>,
     possible: fn() -> Result<(), String>,
     limit: Duration,
+    long: bool,
     body: Box<dyn FnOnce() -> Result<(), String> + Send>,
 }
 
@@ -49,6 +50,7 @@ impl Live {
             needs: require_redis,
             possible: || Ok(()),
             limit: LIMIT,
+            long: false,
             body: Box::new(|| test().outcome()),
         }
     }
@@ -101,6 +103,12 @@ impl Live {
         self
     }
 
+    /// Leaves the test to `scripts/test long`, as `#[ignore]` does for an ordinary test.
+    pub fn long(mut self) -> Self {
+        self.long = true;
+        self
+    }
+
     /// Another time limit.
     pub fn within(mut self, limit: Duration) -> Self {
         self.limit = limit;
@@ -110,7 +118,7 @@ impl Live {
     /// nextest reads ignored tests from the listing. It would count a test that skips itself at run
     /// time as passed.
     fn into_trial(self, listing: bool) -> Trial {
-        let ignored = listing && matches!(self.skip_reason(), Ok(Some(_)));
+        let ignored = self.long || listing && matches!(self.skip_reason(), Ok(Some(_)));
         Trial::ignorable_test(self.name.clone(), move || self.run()).with_ignored_flag(ignored)
     }
 
@@ -166,6 +174,11 @@ fn run_on(
 /// Whether a missing server is a failure.
 pub fn live_required() -> bool {
     std::env::var_os("REDFENCE_REQUIRE_LIVE").is_some_and(|value| value == "1")
+}
+
+/// Returns `short`, or `long` with `REDFENCE_SOAK=1`.
+pub fn soak<T>(short: T, long: T) -> T {
+    if std::env::var_os("REDFENCE_SOAK").is_some_and(|value| value == "1") { long } else { short }
 }
 
 /// Runs the tests as `cargo test` would, with its arguments and its closing line, and ends the
