@@ -24,6 +24,7 @@ POLL_INTERVAL = 0.002
 
 _latest: PerProcess[WeakValueDictionary[str, Backlog]] = PerProcess(WeakValueDictionary)
 _inside_write: ContextVar[bool] = ContextVar("redfence_inside_write", default=False)
+_impatient: ContextVar[bool] = ContextVar("redfence_impatient", default=False)
 
 
 class Backlog:
@@ -72,10 +73,20 @@ class Backlog:
         return self._loop is not None and self._loop is _running_loop()
 
 
+@contextmanager
+def without_waiting() -> Iterator[None]:
+    """Reads in this block return what is saved, and wait for no backlog."""
+    token = _impatient.set(True)
+    try:
+        yield
+    finally:
+        _impatient.reset(token)
+
+
 def overlapping(key: str, since: float) -> Backlog | None:
     """The backlog of the last run to write `key`, if it has had any `since` this time."""
     backlog = _latest.get().get(key)
-    if backlog is None or _inside_write.get():
+    if backlog is None or _inside_write.get() or _impatient.get():
         return None
     return backlog if backlog.is_pending(since) or backlog._changed >= since else None
 

@@ -14,6 +14,7 @@ from langgraph.pregel.protocol import PregelProtocol
 from .. import Client
 from .._grant import Grant
 from . import _lease
+from ._premise import UPDATE, Premise
 from ._streams import Relay, closed_when_idle
 
 LEASE = _lease.LEASE
@@ -34,6 +35,10 @@ def exclusive(
     Every method that runs the graph or updates its state holds the lock `prefix` + `thread_id`, and raises `Busy`
     after waiting `wait` seconds for it. A run whose lock is lost raises `LeaseLost`; an async one is cancelled at once.
     A stream that is not read for `idle` seconds is closed, and raises `LeaseLost` if read again; `None` sets no limit.
+
+    A `Command` or `None` refers to the thread's state, so it raises `CheckpointConflict` if the thread moved on while it
+    waited. An answer by interrupt ID is accepted while that interrupt is open. A state update is refused only if a run
+    has paused the thread meanwhile.
 
     An exclusive subgraph shares the lock of its parent. Otherwise the lock is not reentrant.
     """
@@ -56,12 +61,12 @@ class ExclusiveGraph(Runnable[Any, Any]):
 
     def invoke(self, input: Any, config: RunnableConfig | None = None, **kwargs: Any) -> Any:
         """Runs the graph under the lock of its thread."""
-        with self._locked(config) as locked:
+        with self._locked(input, config) as locked:
             return self._graph.invoke(input, locked, **kwargs)
 
     async def ainvoke(self, input: Any, config: RunnableConfig | None = None, **kwargs: Any) -> Any:
         """As `invoke`."""
-        async with self._alocked(config) as locked:
+        async with self._alocked(input, config) as locked:
             return await self._graph.ainvoke(input, locked, **kwargs)
 
     def stream(self, input: Any, config: RunnableConfig | None = None, **kwargs: Any) -> Iterator[Any]:
@@ -69,7 +74,7 @@ class ExclusiveGraph(Runnable[Any, Any]):
 
         def run() -> Generator[Any, None, None]:
             # Closing the graph's stream flushes its writes, which must precede the release.
-            with self._locked(config) as locked, closing(self._graph.stream(input, locked, **kwargs)) as chunks:
+            with self._locked(input, config) as locked, closing(self._graph.stream(input, locked, **kwargs)) as chunks:
                 for chunk in chunks:
                     yield chunk
                     locked["configurable"][LEASE].check()
@@ -80,7 +85,7 @@ class ExclusiveGraph(Runnable[Any, Any]):
         """As `stream`."""
 
         async def run() -> AsyncGenerator[Any, None]:
-            async with self._alocked(config) as locked:
+            async with self._alocked(input, config) as locked:
                 async with aclosing(self._graph.astream(input, locked, **kwargs)) as chunks:
                     async for chunk in chunks:
                         yield chunk
@@ -153,29 +158,39 @@ class ExclusiveGraph(Runnable[Any, Any]):
         return source
 
     def _update(self, method: Any, config: RunnableConfig, /, *args: Any, **kwargs: Any) -> RunnableConfig:
-        with self._locked(config) as locked, _lease.updating(locked):
+        with self._locked(UPDATE, config) as locked, _lease.updating(locked):
             updated: RunnableConfig = method(locked, *args, **kwargs)
             return updated
 
     async def _aupdate(self, method: Any, config: RunnableConfig, /, *args: Any, **kwargs: Any) -> RunnableConfig:
-        async with self._alocked(config) as locked:
+        async with self._alocked(UPDATE, config) as locked:
             with _lease.updating(locked):
                 updated: RunnableConfig = await method(locked, *args, **kwargs)
                 return updated
 
     @contextmanager
-    def _locked(self, config: RunnableConfig | None) -> Iterator[RunnableConfig]:
+    def _locked(self, input: Any, config: RunnableConfig | None) -> Iterator[RunnableConfig]:
         thread, config = self._resolve(config)
         shared = self._parents_lease(thread, config)
+        premise = None if shared else Premise.of(self._graph, input, thread, config)
+        before = premise.read() if premise else None
         with nullcontext(shared) if shared else self._client.lock(self._prefix + thread, **self._terms) as lease:
+            if premise and before:
+                premise.check(before, premise.read())
+                lease.check()
             yield _lease.with_lease(config, thread, lease)
 
     @asynccontextmanager
-    async def _alocked(self, config: RunnableConfig | None) -> AsyncIterator[RunnableConfig]:
+    async def _alocked(self, input: Any, config: RunnableConfig | None) -> AsyncIterator[RunnableConfig]:
         thread, config = self._resolve(config)
         shared = self._parents_lease(thread, config)
         lock = nullcontext(shared) if shared else self._client.asynchronous.lock(self._prefix + thread, **self._terms)
+        premise = None if shared else Premise.of(self._graph, input, thread, config)
+        before = await premise.aread() if premise else None
         async with lock as lease:
+            if premise and before:
+                premise.check(before, await premise.aread())
+                lease.check()
             yield _lease.with_lease(config, thread, lease)
 
     def _resolve(self, config: RunnableConfig | None) -> tuple[str, RunnableConfig]:

@@ -30,7 +30,7 @@ from ._writer import FenceOnly, Tracked, Writer, attach, from_node, from_run, tr
 
 
 class CheckpointConflict(RedfenceError):
-    """Another run wrote to the thread after this one read it.
+    """Another run wrote to the thread after this one read it, or while its input waited for the lock.
 
     The steps that this run had already saved remain. Inspect the state before repeating its input.
     """
