@@ -5,8 +5,8 @@ use redfence::lock::LockBuilder;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::{NodeAnswer, NodeError};
 
-use crate::backends::service::{Kind, NAME, SOON, TTL, acquire, measured, ms, on_both, release};
-use crate::backends::support::{Certificates, EtcdCluster, Live, Stopwatch, ZooKeeperEnsemble};
+use crate::backends::service::{Kind, NAME, NEVER, SOON, TTL, acquire, measured, ms, on_both, release, soon};
+use crate::backends::support::{Certificates, EtcdCluster, Live, ZooKeeperEnsemble};
 
 pub(crate) fn tests() -> Vec<Live> {
     on_both![who_may_not_is_told_at_once_and_why, encryption_is_there_or_refused_and_never_left_out]
@@ -14,12 +14,9 @@ pub(crate) fn tests() -> Vec<Live> {
 
 /// What a lock on this back end says that nobody may have, although it would wait.
 async fn refusal(builder: LockBuilder, kind: Kind, what: &str) -> (AcquireError, NodeError) {
-    let locks = builder.ttl(TTL).node_timeout(SOON).build().expect("a lock");
-    let watch = Stopwatch::start();
-    let error = locks.acquire_timeout(NAME, SOON * 3).await.map(drop).expect_err("nobody may");
-    let took = watch.elapsed();
-    measured(what, kind, "told", (took, error.to_string()));
-    assert!(took < SOON / 2, "{what}: only after {took:?}: {error}");
+    let locks = builder.ttl(TTL).node_timeout(NEVER).build().expect("a lock");
+    let error = soon(locks.acquire(NAME)).await.map(drop).expect_err("nobody may");
+    measured(what, kind, "told", error.to_string());
     assert!(matches!(error, AcquireError::Unusable { .. }) && !error.is_retryable(), "{what}: {error}");
     let said = error.report().expect("a report").iter().find_map(|report| match &report.answer {
         NodeAnswer::Failed(error) => Some(error.clone()),

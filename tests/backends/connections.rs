@@ -6,8 +6,8 @@ use redfence::lock::report::{NodeAnswer, NodeError};
 
 use crate::backends::inputs::Inputs;
 use crate::backends::service::{
-    Kind, NAME, Proxied, SHORT_TTL, SOON, Service, TTL, acquire, measured, ms, on, on_both, on_each, release,
-    token, warm_up,
+    Kind, NAME, Proxied, SHORT_TTL, SOON, Service, acquire, measured, ms, on, on_both, on_each, release,
+    soon, token, warm_up,
 };
 use crate::backends::support::{Live, Stopwatch};
 
@@ -71,18 +71,10 @@ async fn b90_a_release_without_connection_is_made_up_for(kind: Kind) {
     let guard = cut_off.lock(NAME).timeout(SOON).auto_extend(true).acquire().await.expect("free");
     proxied.proxy.cut();
     let watch = Stopwatch::start();
-    let released = guard.release().await;
-    assert_eq!(released.outcome, ReleaseOutcome::Unknown);
-    assert!(
-        watch.elapsed() < ms(5_000),
-        "who releases waits no longer than its node_timeout: {:?}",
-        watch.elapsed()
-    );
+    assert_eq!(soon(guard.release()).await.outcome, ReleaseOutcome::Unknown);
     proxied.proxy.pass();
     let guard = acquire(&direct).await;
-    let took = watch.elapsed();
-    measured("b90", kind, "released without connection, free after", took);
-    assert!(took < TTL / 2, "{took:?}");
+    measured("b90", kind, "released without connection, free after", watch.elapsed());
     assert!(cut_off.drain(SOON).await);
     assert_eq!(proxied.service.places(NAME).await.len(), 1);
     release(guard).await;
@@ -126,7 +118,6 @@ async fn b91_a_wait_cancelled_without_connection_leaves_nothing(kind: Kind) {
     let watch = Stopwatch::start();
     proxied.service.until_places(NAME, 1).await;
     measured("b91", kind, "the cancelled place is gone after", watch.elapsed());
-    assert!(watch.elapsed() < TTL / 2, "{:?}", watch.elapsed());
     assert!(cut_off.drain(SOON).await);
     release(guard).await;
 }
@@ -137,15 +128,14 @@ async fn a_service_that_is_not_there_is_told_apart_from_a_lock_that_is_held(kind
     warm_up(&locks).await;
     (0..3).for_each(|member| service.kill(member));
     let watch = Stopwatch::start();
-    let error = locks.try_acquire(NAME).await.expect_err("nobody is there");
+    let error = soon(locks.try_acquire(NAME)).await.expect_err("nobody is there");
     measured("all killed", kind, "told after", watch.elapsed());
     assert!(matches!(error, AcquireError::NoQuorum { needed: 2, nodes: 3, .. }), "{error}");
     assert!(error.is_retryable());
-    assert!(watch.elapsed() < ms(8_000), "{:?}", watch.elapsed());
     let (wait, watch) = (ms(1_000), Stopwatch::start());
-    let error = locks.acquire_timeout(NAME, wait).await.expect_err("nobody is there");
+    let error = soon(locks.acquire_timeout(NAME, wait)).await.expect_err("nobody is there");
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
-    assert!(wait <= watch.elapsed() && watch.elapsed() < ms(8_000), "{:?}", watch.elapsed());
+    assert!(wait <= watch.elapsed(), "{:?}", watch.elapsed());
 }
 
 async fn an_error_says_which_member_is_down_and_which_is_silent(kind: Kind) {

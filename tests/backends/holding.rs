@@ -2,14 +2,14 @@
 
 use futures_util::FutureExt;
 use redfence::lock::clock::{Clock, SystemClock};
-use redfence::lock::error::{ConfigError, ExtendError};
+use redfence::lock::error::{AcquireError, ConfigError, ExtendError};
 use redfence::lock::{LostReason, ReleaseOutcome};
 use redfence_proto::queue::{Fault, Input};
 
 use crate::backends::inputs::Inputs;
 use crate::backends::service::{
-    Kind, NAME, SHORT_TTL, SOON, Service, WATCHED, acquire, measured, ms, on, on_both, on_each, release,
-    token,
+    Kind, NAME, SHORT_TTL, SOON, Service, acquire, by_a_watch, measured, ms, on, on_both, on_each, release,
+    soon, token,
 };
 use crate::backends::support::{Live, MAX_SESSION, Stopwatch, eventually};
 
@@ -54,12 +54,12 @@ async fn an_extension_keeps_the_token_and_never_shortens(kind: Kind) {
     let ttl = ms(4_000);
     let guard = locks.lock(NAME).ttl(ttl).timeout(SOON).acquire().await.expect("free");
     let first = token(&guard);
-    for _ in 0..6 {
-        tokio::time::sleep(ms(900)).await;
-        let before = guard.valid_until();
-        let left = guard.extend(ttl).await.expect("held");
-        assert!(guard.valid_until() > before);
-        assert!(left > ttl / 3, "{left:?}");
+    let watch = Stopwatch::start();
+    while watch.elapsed() < ttl * 4 / 3 {
+        tokio::time::sleep(ms(200)).await;
+        let (before, asked) = (guard.valid_until(), SystemClock::default().now());
+        guard.extend(ttl).await.expect("held");
+        assert!(guard.valid_until() > before.max(asked + ttl / 2), "{guard:?}");
         assert_eq!(token(&guard), first);
     }
     let longer = guard.extend(ttl * 3).await;
@@ -88,8 +88,7 @@ async fn automatic_extension_outlives_the_ttl_until_the_longest_hold(kind: Kind)
         );
         tokio::time::sleep(ms(200)).await;
     }
-    let reason = tokio::time::timeout(ms(500), guard.lost()).await.expect("the longest hold has ended");
-    assert_eq!(reason, LostReason::MaxHold);
+    assert_eq!(guard.lost().now_or_never(), Some(LostReason::MaxHold));
     // Others get in although the guard is still there.
     release(acquire(&other).await).await;
     inputs.until(|input| matches!(input, Input::Left(Ok(_) | Err(Fault::Gone)))).await;
@@ -124,17 +123,16 @@ async fn without_extension_the_lock_ends_with_its_ttl(kind: Kind) {
 async fn a_kept_lock_stays_after_its_guard_and_ends_with_its_ttl(kind: Kind) {
     let service = Service::start(kind, 1);
     let (locks, other) = (service.locks(), service.locks());
-    let ttl = SHORT_TTL;
-    let watch = Stopwatch::start();
-    let guard = locks.lock(NAME).ttl(ttl).timeout(SOON).acquire().await.expect("free");
-    let lease = guard.keep();
+    let lasting = locks.acquire_timeout("lasting", SOON).await.expect("free").keep();
     assert!(locks.drain(SOON).await, "nothing is left to do");
-    assert!(lease.is_held());
-    assert!(other.try_acquire(NAME).await.is_err());
-    release(acquire(&other).await).await;
-    let freed = watch.elapsed();
-    assert!(!lease.is_held());
-    assert!(freed > ttl / 2 && freed < ttl * 3, "{freed:?}");
+    assert!(lasting.is_held());
+    assert!(matches!(other.try_acquire("lasting").await, Err(AcquireError::Contended { .. })));
+
+    let (ttl, watch) = (SHORT_TTL, Stopwatch::start());
+    let lease = locks.lock(NAME).ttl(ttl).timeout(SOON).acquire().await.expect("free").keep();
+    let next = acquire(&other).await;
+    assert!(!lease.is_held() && watch.elapsed() > ttl / 2, "{:?}", watch.elapsed());
+    release(next).await;
 }
 
 async fn what_the_service_grants_counts_and_not_what_was_asked(kind: Kind) {
@@ -157,14 +155,13 @@ async fn what_the_service_grants_counts_and_not_what_was_asked(kind: Kind) {
 async fn a_place_removed_by_hand_is_a_loss_at_once(kind: Kind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
-    let guard = locks.lock(NAME).timeout(SOON).auto_extend(true).acquire().await.expect("free");
-    // Nobody is told of holds that end at once.
-    tokio::time::sleep(ms(500)).await;
-    let watch = Stopwatch::start();
-    service.remove(&service.places(NAME).await[0]).await;
-    let reason = tokio::time::timeout(SOON, guard.lost()).await.expect("a loss");
-    measured("removed by hand", kind, "told after", watch.elapsed());
-    assert_eq!(reason, LostReason::QuorumGone);
-    assert!(watch.elapsed() < WATCHED, "only polling found out: {:?}", watch.elapsed());
-    assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
+    by_a_watch(async || {
+        let guard = locks.lock(NAME).timeout(SOON).auto_extend(true).acquire().await.expect("free");
+        // Nobody is told of holds that end at once.
+        tokio::time::sleep(ms(500)).await;
+        service.remove(&service.places(NAME).await[0]).await;
+        assert_eq!(soon(guard.lost()).await, LostReason::QuorumGone);
+        assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
+    })
+    .await;
 }

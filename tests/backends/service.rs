@@ -10,6 +10,7 @@ use crate::backends::support::{
     EtcdCluster, PgBouncer, PostgresServer, Proxy, Stopwatch, Traffic, ZooKeeperEnsemble, require_etcd,
     require_pgbouncer, require_postgres, require_zookeeper, wait_until,
 };
+pub(crate) use crate::live::setup::{NEVER, soon};
 
 /// The resource of a test: every test has a service of its own. Nothing in it needs encoding.
 pub(crate) const NAME: &str = "invoices";
@@ -23,8 +24,17 @@ pub(crate) const TTL: Duration = Duration::from_secs(60);
 /// For a lease that must stay alive at first and expire later.
 pub(crate) const SHORT_TTL: Duration = Duration::from_secs(4);
 
-/// The bound on what a watch reports. Polling would take 5 s.
-pub(crate) const WATCHED: Duration = Duration::from_secs(4);
+/// Runs `scenario` until it ends once within 4 s. The first poll comes after 5 s, so only a watch can do
+/// that. A stall costs a repetition.
+pub(crate) async fn by_a_watch(scenario: impl AsyncFn()) {
+    let mut times = Vec::new();
+    while times.last().is_none_or(|took| *took >= Duration::from_secs(4)) {
+        assert!(times.len() < 10, "only polling found out: {times:?}");
+        let watch = Stopwatch::start();
+        scenario().await;
+        times.push(watch.elapsed());
+    }
+}
 
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

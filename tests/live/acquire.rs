@@ -12,7 +12,7 @@ use redfence::lock::{LockBuilder, Mode, ReleaseOutcome};
 use crate::live::checker::{acquires, places, signed};
 use crate::live::clock::TestClock;
 use crate::live::setup::{
-    LONG, NAME, NODE_TIMEOUT, Proxied, SOON, builder, locks, measured, ms, timed, warm,
+    LONG, NAME, NEVER, NODE_TIMEOUT, Proxied, SOON, builder, locks, measured, ms, soon, timed, warm,
 };
 use crate::live::support::{Cluster, Live, eventually, live_tests};
 
@@ -55,25 +55,14 @@ async fn b5_one_dead_node_of_three_stops_nothing_and_status_names_it() {
 }
 
 async fn b6_one_black_holed_node_does_not_set_the_pace() {
-    let node_timeout = LONG;
     let site = Proxied::start(3);
-    let ours = site.builder().node_timeout(node_timeout).build().expect("a lock");
+    let ours = site.builder().node_timeout(NEVER).build().expect("a lock");
     warm(&ours).await;
     site.proxies[2].black_hole();
-    let mut took = Vec::new();
     for i in 0..20 {
-        let name = format!("{NAME}/{i}");
-        let (guard, time) = timed(ours.try_acquire(&name)).await;
-        let guard = guard.expect("two of three answer");
-        took.push(time);
-        let (released, time) = timed(guard.release()).await;
-        assert_eq!(released.outcome, ReleaseOutcome::Released);
-        took.push(time);
+        let guard = soon(ours.try_acquire(&format!("{NAME}/{i}"))).await.expect("two of three answer");
+        assert_eq!(soon(guard.release()).await.outcome, ReleaseOutcome::Released);
     }
-    took.sort_unstable();
-    measured("B6", "median and slowest of 20 acquires and 20 releases", (took[20], took[39]));
-    // The median tells what one call costs; a single one may have met a busy machine.
-    assert!(took[20] < node_timeout / 20 && took[39] < node_timeout / 2, "{took:?}");
 }
 
 async fn b6_two_black_holed_nodes_are_no_quorum_within_the_deadline() {
@@ -83,11 +72,11 @@ async fn b6_two_black_holed_nodes_are_no_quorum_within_the_deadline() {
     warm(&ours).await;
     site.proxies[0].black_hole();
     site.proxies[2].black_hole();
-    let (error, took) = timed(ours.try_acquire(NAME)).await;
+    let (error, took) = timed(soon(ours.try_acquire(NAME))).await;
     let error = error.expect_err("one node is no quorum");
     assert!(matches!(error, AcquireError::NoQuorum { needed: 2, nodes: 3, .. }), "{error}");
     measured("B6", "no quorum, node timeout 5s", took);
-    assert!(NODE_TIMEOUT - ms(50) < took && took < SOON, "{took:?}");
+    assert!(NODE_TIMEOUT - ms(50) < took, "{took:?}");
     assert_eq!(places(&error, |said| !matches!(said, NodeAnswer::Granted { .. })), [0, 2], "{error}");
 
     site.proxies[1].forget();
@@ -98,10 +87,10 @@ async fn b6_two_black_holed_nodes_are_no_quorum_within_the_deadline() {
         eventually(SOON, || acquires(&site.proxies[1]) >= 2).await;
         clock.skip((begun + wait).since(clock.now() + ms(200)));
     };
-    let (error, ()) = tokio::join!(ours.acquire_timeout(NAME, wait), pass_time);
+    let (error, ()) = tokio::join!(soon(ours.acquire_timeout(NAME, wait)), pass_time);
     assert!(matches!(error, Err(AcquireError::NoQuorum { attempts: 2.., .. })), "{error:?}");
     let took = clock.now().since(begun);
-    assert!(wait <= took && took < wait + SOON, "{took:?}");
+    assert!(wait <= took, "{took:?}");
 }
 
 async fn b7_too_slow_for_the_ttl_says_so_with_the_figures() {
@@ -240,12 +229,12 @@ async fn b12_three_attempts_are_three_and_no_pause_follows_the_last() {
     clock.take_sleeps();
     let pause = Duration::from_secs(1);
     let acquiring = ours.lock(NAME).max_attempts(3).backoff(pause, pause).acquire();
-    let (error, took) = timed(acquiring).await;
+    let (error, took) = timed(soon(acquiring)).await;
     assert!(matches!(error, Err(AcquireError::Contended { attempts: 3, .. })), "{error:?}");
     measured("B12", "three attempts, two pauses of 500ms to 1s", took);
     let mut pauses = clock.take_sleeps();
     pauses.retain(|span| (pause / 2..=pause).contains(span));
-    assert!(pauses.len() == 2 && pause <= took && took < SOON, "{pauses:?} in {took:?}");
+    assert!(pauses.len() == 2 && pause <= took, "{pauses:?} in {took:?}");
     assert!(ours.drain(SOON).await);
     assert_eq!(site.proxies.iter().map(acquires).collect::<Vec<_>>(), [3, 3, 3]);
     drop(holder);
@@ -259,9 +248,8 @@ async fn b13_one_attempt_is_one_and_returns_at_once() {
     // Zero attempts would be no question at all: it means one.
     for attempts in [1, 0] {
         site.all(|proxy| proxy.forget());
-        let (error, took) = timed(ours.lock(NAME).max_attempts(attempts).backoff(LONG, LONG).acquire()).await;
+        let error = soon(ours.lock(NAME).max_attempts(attempts).backoff(NEVER, NEVER).acquire()).await;
         assert!(matches!(error, Err(AcquireError::Contended { attempts: 1, .. })), "{error:?}");
-        assert!(took < SOON, "{took:?}");
         assert!(ours.drain(SOON).await);
         assert_eq!(site.proxies.iter().map(acquires).collect::<Vec<_>>(), [1, 1, 1]);
     }

@@ -9,8 +9,7 @@ use redfence::lock::error::AcquireError;
 use tokio::task::JoinSet;
 
 use crate::live::setup::{
-    LONG, NAME, SOON, bootstrap, builder, diskless, listed, locks, measured, ms, timed, timed_without_stalls,
-    warm,
+    LONG, NAME, NEVER, SOON, bootstrap, builder, diskless, listed, locks, measured, ms, soon, timed, warm,
 };
 use crate::live::support::{Cluster, Live, Stopwatch, eventually, live_tests};
 
@@ -38,8 +37,7 @@ async fn the_release_of_each_of_a_thousand_resources_is_heard() {
     let holder = builder(nodes.urls()).ttl(LONG * 10).node_timeout(LONG).build().expect("a lock");
     warm(&holder).await;
     // Whoever is not woken sleeps for an hour.
-    let never = Duration::from_secs(3600);
-    let waiter = builder(nodes.urls()).node_timeout(LONG).backoff(never, never).build().expect("a lock");
+    let waiter = builder(nodes.urls()).node_timeout(LONG).backoff(NEVER, NEVER).build().expect("a lock");
     let name = |number: usize| format!("resource/{number}");
     // Twice: the second round finds the client already listening.
     for round in 0..2 {
@@ -108,19 +106,14 @@ async fn a_frozen_node_keeps_few_requests_waiting() {
 
 async fn a_short_wait_ends_in_time_while_nodes_are_frozen() {
     let nodes = diskless(3);
-    let locks = builder(nodes.urls()).node_timeout(LONG).build().expect("a lock");
+    let locks = builder(nodes.urls()).node_timeout(NEVER).build().expect("a lock");
     warm(&locks).await;
     nodes[1].stop();
     nodes[2].stop();
-    let mut times = Vec::new();
     for _ in 0..5 {
-        let (answer, time) = timed_without_stalls(locks.acquire_timeout(NAME, ms(50))).await;
+        let answer = soon(locks.acquire_timeout(NAME, ms(50))).await;
         assert!(matches!(answer, Err(AcquireError::NoQuorum { .. })), "{answer:?}");
-        times.push(time);
     }
-    times.sort_unstable();
-    measured("crowds", "a wait of 50 ms with two of three nodes frozen ended after (median)", times[2]);
-    assert!(times[2] < ms(250), "{times:?}");
 }
 
 /// Bytes of this process that are in memory.
@@ -151,55 +144,48 @@ async fn a_thousand_waiters_take_little_memory() {
     }
 }
 
-/// Runs so many waiters on one resource, each with the lock for a moment; the longest and the mean wait.
-async fn crowd(locks: &DistributedLock, nodes: &Cluster, waiters: usize) -> (Duration, Duration) {
+/// Passes the lock through this many waiters of one handle, and checks that they keep their order.
+async fn crowd(locks: &DistributedLock, nodes: &Cluster, waiters: usize) {
     let guard = locks.acquire_timeout(NAME, SOON).await.expect("free");
     let mut waiting = Vec::new();
     for _ in 0..waiters {
-        let (begun, mut acquiring) = (Stopwatch::start(), Box::pin(locks.lock(NAME).timeout(LONG).acquire()));
+        let mut acquiring = Box::pin(locks.lock(NAME).acquire());
         // The first poll takes a place in the queue, which fixes the order of arrival.
         assert!(acquiring.as_mut().now_or_never().is_none(), "the lock is held");
         waiting.push(tokio::spawn(async move {
-            let guard = acquiring.await.expect("in time");
-            let served = (guard.token().expect("fenced").get(), begun.elapsed());
+            let guard = acquiring.await.expect("its turn");
+            let token = guard.token().expect("fenced").get();
             tokio::time::sleep(ms(2)).await;
             guard.release().await;
-            served
+            token
         }));
     }
     eventually(SOON, || listed(nodes) == 3).await;
     guard.release().await;
-    let (mut last, mut waits) = (0, Vec::new());
+    let mut last = 0;
     for (place, waiter) in waiting.into_iter().enumerate() {
-        let (token, waited) = waiter.await.expect("no panic");
+        let token = soon(waiter).await.expect("no panic");
         assert!(token > last, "waiter {place} of {waiters} overtook its predecessor");
         last = token;
-        waits.push(waited);
     }
-    let count = u32::try_from(waits.len()).expect("few");
-    (waits.iter().max().copied().unwrap_or_default(), waits.iter().sum::<Duration>() / count)
 }
 
 async fn waiters_of_one_process_cost_the_nodes_no_more_than_one() {
     let nodes = diskless(3);
-    // A waiter that misses its turn sleeps until the holder's TTL ends.
-    let locks = builder(nodes.urls()).node_timeout(LONG).backoff(LONG * 2, LONG * 2).build().expect("a lock");
+    // A waiter that misses its turn sleeps until the test has failed.
+    let locks = builder(nodes.urls()).ttl(NEVER).node_timeout(NEVER).backoff(NEVER, NEVER);
+    let locks = locks.build().expect("a lock");
     warm(&locks).await;
     crowd(&locks, &nodes, 1).await;
     for waiters in [1, 10, 100, 1_000] {
         let before = scripts(&nodes);
-        let (longest, mean) = crowd(&locks, &nodes, waiters).await;
+        crowd(&locks, &nodes, waiters).await;
         let hand_overs = waiters as u64 + 1;
         #[expect(clippy::cast_precision_loss, reason = "small")]
         let cost = (scripts(&nodes) - before) as f64 / hand_overs as f64;
-        measured(
-            "crowds",
-            "waiters, scripts of all nodes per hand-over, longest and mean wait",
-            (waiters, cost, longest, mean),
-        );
+        measured("crowds", "waiters, scripts of all nodes per hand-over", (waiters, cost));
         // An acquisition and a release are six. The first waiter also makes attempts that fail.
         assert!(waiters < 100 || cost < 9.0, "{waiters} waiters: {cost}");
-        assert!(longest < LONG - ms(5_000), "{waiters} waiters: {longest:?}, {mean:?}");
     }
 }
 

@@ -1,13 +1,12 @@
 //! Connections in the field: forgotten by a firewall, used from a second runtime, opened to servers that
 //! come up one after the other, or to a balancer.
 
-use std::time::Duration;
-
 use redfence::lock::report::NodeError;
 
+use crate::live::checker::soak;
 use crate::live::clock::TestClock;
 use crate::live::setup::{
-    LONG, NAME, Proxied, SOON, builder, hold_everywhere, measured, ms, timed, timed_without_stalls, warm,
+    LONG, NAME, Proxied, SOON, builder, hold_everywhere, measured, ms, soon, timed, warm,
 };
 use crate::live::support::{Cluster, Live, Proxy, Restart, live_tests};
 
@@ -29,7 +28,7 @@ async fn connections_that_died_while_idle_cost_no_acquisition() {
     let locks = cluster.builder().node_timeout(ms(7_000)).clock(clock.clone()).build().expect("a lock");
     warm(&locks).await;
     let mut times = Vec::new();
-    for _ in 0..3 {
+    for _ in 0..soak(1, 3) {
         clock.skip(ms(1_200));
         cluster.all(Proxy::abandon);
         let (guard, time) = timed(locks.try_acquire(NAME)).await;
@@ -66,10 +65,7 @@ async fn the_lock_works_soon_after_the_last_new_node_is_up() {
         tokio::time::sleep(ms(700)).await;
         node.restart(Restart::Empty);
     }
-    let (guard, time) = timed_without_stalls(waiting).await;
-    guard.expect("no panic").expect("all nodes are up").release().await;
-    measured("links", "from the last of three new nodes to the waiting client's lock", time);
-    assert!(time < Duration::from_secs(5), "{time:?}");
+    soon(waiting).await.expect("no panic").expect("all nodes are up").release().await;
 }
 
 /// Every address leads to one of two servers, as a balancer would have it.

@@ -30,7 +30,7 @@ mod recovery;
 mod release;
 mod restoration;
 mod semaphore;
-mod setup;
+pub(crate) mod setup;
 mod tokens;
 mod told;
 mod ttl;

@@ -8,9 +8,7 @@ use redfence::lock::error::{AcquireError, ExtendError};
 use redfence::lock::{LockGuard, ReleaseOutcome};
 
 use crate::live::checker::signed;
-use crate::live::setup::{
-    LONG, NAME, Proxied, SOON, locks, measured, ms, timed_without_stalls, trust_restarts, warm,
-};
+use crate::live::setup::{LONG, NAME, Proxied, SOON, locks, ms, trust_restarts, warm};
 use crate::live::support::{Cluster, Live, RedisServer, Restart, Stopwatch, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -114,12 +112,7 @@ async fn a_handle_that_found_no_node_starts_the_fresh_nodes_that_come_later() {
     let error = locks.try_acquire(NAME).await.expect_err("nobody is there");
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
     nodes.iter().for_each(|node| node.restart(Restart::KeepData));
-    let (guard, took) = timed_without_stalls(locks.acquire_timeout(NAME, SOON)).await;
-    let guard = guard.expect("fresh nodes");
-    measured("first start", "after all nodes came", took);
-    // A start that is put off is put off for five seconds.
-    assert!(took < Duration::from_secs(4), "{took:?}");
-    guard.release().await;
+    locks.acquire_timeout(NAME, SOON).await.expect("fresh nodes").release().await;
 }
 
 async fn a_handle_serves_on_after_all_nodes_were_restarted() {

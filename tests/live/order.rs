@@ -1,7 +1,6 @@
 //! Clients that share nothing are served in order of arrival (`R17`).
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use redfence::lock::error::AcquireError;
 use redfence::lock::{Mode, Overview};
@@ -11,7 +10,7 @@ use redfence_proto::waitlist::scripts::{LIST_PREFIX, TURN_PREFIX};
 use tokio::task::JoinSet;
 
 use crate::live::setup::{
-    LONG, NAME, Proxied, SOON, builder, diskless, listed, locks, ms, subscribers, warm,
+    LONG, NAME, NEVER, Proxied, SOON, builder, diskless, listed, locks, ms, subscribers, warm,
 };
 use crate::live::support::{Cluster, Live, Options, RedisServer, eventually, live_tests};
 
@@ -33,9 +32,6 @@ pub(crate) fn tests() -> Vec<Live> {
             inspection_names_the_live_waiters_in_order
     ]
 }
-
-/// Polling never helps a client with this backoff.
-const NEVER: Duration = Duration::from_secs(3600);
 
 fn key(prefix: &str) -> String {
     format!("{prefix}{NAME}")
@@ -61,7 +57,7 @@ impl<'a> Queue<'a> {
         let (number, served, before) = (self.entered, Arc::clone(&self.served), listed(self.nodes));
         self.entered += 1;
         let waiter = self.tasks.spawn(async move {
-            let guard = request.timeout(LONG).acquire().await.expect("its turn");
+            let guard = request.timeout(NEVER).acquire().await.expect("its turn");
             served.lock().expect("no panic").push(number);
             guard.release().await;
         });
@@ -80,7 +76,9 @@ impl<'a> Queue<'a> {
     }
 
     async fn served(&self, count: usize) -> Vec<usize> {
-        eventually(SOON, || self.served.lock().expect("no panic").len() >= count).await;
+        for next in 1..=count {
+            eventually(SOON, || self.served.lock().expect("no panic").len() >= next).await;
+        }
         self.served.lock().expect("no panic").clone()
     }
 }

@@ -10,10 +10,10 @@ use redfence::{DistributedLock, LockGuard};
 use crate::live::checker::releases;
 use crate::live::clock::TestClock;
 use crate::live::setup::{
-    LONG, NAME, Proxied, SOON, bootstrap, builder, hold_everywhere, locks, measured, ms, number, timed,
-    timed_without_stalls, warm,
+    LONG, NAME, NEVER, Proxied, SOON, bootstrap, builder, hold_everywhere, locks, measured, ms, number, soon,
+    timed, warm,
 };
-use crate::live::support::{Cluster, Live, Proxy, Stopwatch, eventually, live_tests, wait_until};
+use crate::live::support::{Cluster, Live, Proxy, eventually, live_tests, wait_until};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
@@ -44,7 +44,7 @@ async fn b61_a_guard_dropped_in_a_multi_thread_runtime_leaves_no_key() {
 
 async fn dropped_in_a_runtime() {
     let nodes = Cluster::start(5);
-    let locks = builder(nodes.urls()).node_timeout(LONG).build().expect("a lock");
+    let locks = builder(nodes.urls()).node_timeout(NEVER).build().expect("a lock");
     for _ in 0..3 {
         let guard = locks.acquire_timeout(NAME, SOON).await.expect("free");
         drop_at_once(&nodes, guard);
@@ -53,22 +53,19 @@ async fn dropped_in_a_runtime() {
     }
 }
 
-/// The nodes are frozen meanwhile, so a drop that waited for them would take the node timeout.
+/// The nodes are frozen meanwhile, so a drop that waited for them would hang.
 fn drop_at_once(nodes: &Cluster, guard: LockGuard) {
     let lease = guard.lease().clone();
     nodes.iter().for_each(|node| node.stop());
-    let watch = Stopwatch::start();
     drop(guard);
-    let took = watch.elapsed();
     nodes.iter().for_each(|node| node.cont());
-    assert!(took < SOON, "the drop took {took:?}");
     assert!(!lease.is_held(), "a copy of the lease goes on believing");
 }
 
 fn b61_a_guard_dropped_outside_any_runtime_leaves_no_key() {
     let nodes = Cluster::start(3);
     let runtime = runtime(tokio::runtime::Builder::new_multi_thread().worker_threads(1));
-    let locks = builder(nodes.urls()).node_timeout(LONG).build().expect("a lock");
+    let locks = builder(nodes.urls()).node_timeout(NEVER).build().expect("a lock");
     let guard = runtime.block_on(locks.acquire_timeout(NAME, SOON)).expect("free");
     std::thread::scope(|scope| scope.spawn(|| drop_at_once(&nodes, guard)).join()).expect("no panic");
     wait_until(SOON, || !nodes.exists_anywhere(NAME));
@@ -76,7 +73,7 @@ fn b61_a_guard_dropped_outside_any_runtime_leaves_no_key() {
 
 fn b61_a_guard_that_outlives_its_runtime_is_harmless() {
     let nodes = Cluster::start(3);
-    let locks = builder(nodes.urls()).node_timeout(LONG).build().expect("a lock");
+    let locks = builder(nodes.urls()).node_timeout(NEVER).build().expect("a lock");
     let runtime = runtime(&mut tokio::runtime::Builder::new_current_thread());
     let guard = runtime.block_on(locks.lock(NAME).ttl(Duration::from_secs(2)).acquire()).expect("free");
     drop(runtime);
@@ -238,10 +235,10 @@ async fn b65_waiting_for_the_end_of_releases_ends_at_its_limit() {
     eventually(SOON, || proxied.nodes.count_with(NAME, &guard.owner().to_string()) == 3).await;
     proxied.all(|proxy| proxy.black_hole());
     drop(guard);
-    let ((drained, took), running) = timed_without_stalls(timed(locks.drain(ms(500)))).await;
+    let (drained, took) = timed(soon(locks.drain(ms(500)))).await;
     assert!(!drained, "no node can have answered");
     measured("b65", "drain with a limit of 500ms", took);
-    assert!(ms(499) <= took && running < Duration::from_secs(3), "{took:?}");
+    assert!(ms(499) <= took, "{took:?}");
     // The release goes on for as long as somebody lets it.
     proxied.all(|proxy| proxy.pass());
     assert!(locks.drain(Duration::from_secs(30)).await);

@@ -12,8 +12,8 @@ use redfence_proto::scripts::NODE_RECORD;
 use crate::live::checker::signed;
 use crate::live::clock::TestClock;
 use crate::live::setup::{
-    LONG, NAME, Proxied, SOON, bootstrap, builder, hold_everywhere, keys_expired, locks, measured, ms, timed,
-    warm,
+    LONG, NAME, NEVER, Proxied, SOON, bootstrap, builder, hold_everywhere, keys_expired, locks, measured, ms,
+    soon, timed, warm,
 };
 use crate::live::support::{Cluster, Live, Proxy, RedisServer, eventually, live_tests};
 
@@ -107,15 +107,13 @@ async fn b48_every_acquisition_signs_with_an_owner_of_its_own() {
 
 async fn b49_releasing_an_expired_lock_answers_at_once() {
     let nodes = Cluster::start(3);
-    let locks = builder(nodes.urls()).node_timeout(LONG).build().expect("a lock");
+    let locks = builder(nodes.urls()).node_timeout(NEVER).build().expect("a lock");
     warm(&locks).await;
     let guard = locks.lock(NAME).ttl(ms(200)).acquire().await.expect("free");
     guard.lost().await;
     keys_expired(&locks, &nodes).await;
-    let (released, took) = timed(guard.release()).await;
+    let released = soon(guard.release()).await;
     assert_eq!(released.outcome, ReleaseOutcome::NotHeld, "{}", released.report);
-    measured("b49", "release of an expired lock", took);
-    assert!(took < SOON, "{took:?}");
     let (drained, took) = timed(locks.drain(SOON)).await;
     assert!(drained, "it went on releasing what is not held for {took:?}");
 }
@@ -217,10 +215,7 @@ async fn b55_the_error_of_the_work_comes_soon_and_unchanged_though_no_node_answe
             site.all(silence);
             Err::<(), _>("exit 7")
         };
-        let (outcome, took) = timed(ours.run_timeout(NAME, SOON, work)).await;
-        measured("B55", "from the failure to its report, without a node", took);
-        assert_eq!(outcome, Ok(Err("exit 7")));
-        assert!(took < SOON, "{took:?}");
+        assert_eq!(soon(ours.run_timeout(NAME, SOON, work)).await, Ok(Err("exit 7")));
     }
 }
 

@@ -1,5 +1,6 @@
 //! What most live tests begin with.
 
+use std::panic::Location;
 use std::time::Duration;
 
 use redfence::lock::FirstStart;
@@ -19,6 +20,9 @@ pub(crate) const LONG: Duration = Duration::from_secs(60);
 /// The bound on everything that should happen at once. It is below [`LONG`] and the default rejoin
 /// wait, so that neither an expiry nor a rejoin can satisfy a condition by accident.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
+
+/// A timeout or pause that outlasts the test. A test that ends has not waited for it.
+pub(crate) const NEVER: Duration = Duration::from_secs(3600);
 
 /// The node timeout of [`builder`]. It outlasts a stall of three seconds.
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -163,15 +167,9 @@ pub(crate) async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
     (done, watch.elapsed())
 }
 
-/// As [`timed`], less the time for which this thread was stalled. Use it for upper bounds.
-pub(crate) async fn timed_without_stalls<T>(work: impl Future<Output = T>) -> (T, Duration) {
-    const TICK: Duration = ms(10);
-    let (mut work, mut total) = (std::pin::pin!(work), Duration::ZERO);
-    loop {
-        let (done, took) = timed(tokio::time::timeout(TICK, &mut work)).await;
-        total += took.min(TICK * 2);
-        if let Ok(done) = done {
-            return (done, total);
-        }
-    }
+/// Fails if `work` hangs. The deadlines themselves are checked in virtual time, in `tests/sim/deadlines.rs`.
+#[track_caller]
+pub(crate) fn soon<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
+    let caller = Location::caller();
+    async move { tokio::time::timeout(SOON, work).await.unwrap_or_else(|_| panic!("{caller} hangs")) }
 }

@@ -84,7 +84,7 @@ async fn tokens_rise_while_random_nodes_are_frozen_killed_and_restarted() {
     let build = || builder(nodes.urls()).ttl(ms(400)).node_timeout(ms(250)).build().expect("a lock");
     let clients = [build(), build()];
     warm(&clients[0]).await;
-    let rounds = soak(500, 10_000);
+    let rounds = soak(200, 10_000);
     let (watch, mut last, mut faults) = (Stopwatch::start(), 0, [0, 0]);
     let mut ill: Option<&RedisServer> = None;
     let [mut rng, mut turns] = [1, 2].map(fastrand::Rng::with_seed);

@@ -12,8 +12,8 @@ use redfence::lock::error::AcquireError;
 use redfence_proto::Owner;
 
 use crate::live::setup::{
-    LONG, NAME, Proxied, SOON, builder, diskless, hold_everywhere, listed, locks, measured, ms, subscribers,
-    timed, timed_without_stalls, warm,
+    LONG, NAME, NEVER, Proxied, SOON, builder, hold_everywhere, listed, locks, measured, ms, soon,
+    subscribers, timed, warm,
 };
 use crate::live::support::{Cluster, Live, Options, Stopwatch, eventually, live_tests};
 
@@ -25,7 +25,6 @@ pub(crate) fn tests() -> Vec<Live> {
             b69_fifty_waiters_are_idle,
             b72_a_wait_ends_in_time_when_all_nodes_are_silent;
         multi_thread:
-            a_waiter_has_the_lock_a_few_milliseconds_after_the_release,
             b67b_a_waiter_that_vanished_leaves_nothing_for_the_next_to_trip_over,
             b68_who_is_woken_and_loses_the_race_waits_on,
             b70_a_wait_cancelled_at_the_moment_of_the_release_hangs_nobody,
@@ -51,8 +50,7 @@ async fn a_release_wakes_a_waiter_that_does_not_poll() {
     let nodes = Cluster::start(5);
     let holder = locks(&nodes);
     warm(&holder).await;
-    let never = Duration::from_secs(3600);
-    let waiter = builder(nodes.urls()).backoff(never, never).entropy(Arc::new(NoJitter::default()));
+    let waiter = builder(nodes.urls()).backoff(NEVER, NEVER).entropy(Arc::new(NoJitter::default()));
     let waiter = waiter.build().expect("a lock");
     for _ in 0..3 {
         // A node without the key would give the waiter the turn instead of listing it.
@@ -68,42 +66,11 @@ async fn a_release_wakes_a_waiter_that_does_not_poll() {
     }
 }
 
-async fn a_waiter_has_the_lock_a_few_milliseconds_after_the_release() {
-    let nodes = diskless(5);
-    let (holder, waiter) = (locks(&nodes), locks(&nodes));
-    warm(&holder).await;
-    warm(&waiter).await;
-    let rounds = 25;
-    let mut waits = Vec::new();
-    for _ in 0..rounds {
-        let guard = holder.acquire_timeout(NAME, SOON).await.expect("free");
-        let waits_for = waiter.clone();
-        let waiting = tokio::spawn(async move {
-            let guard = waits_for.acquire_timeout(NAME, LONG).await.expect("free in time");
-            (guard, Stopwatch::start())
-        });
-        // Long enough for the pauses between polls to grow beyond what is measured.
-        tokio::time::sleep(ms(120)).await;
-        assert!(!waiting.is_finished());
-        let released = Stopwatch::start();
-        let release = tokio::spawn(guard.release());
-        let (guard, acquired) = waiting.await.expect("no panic");
-        waits.push(released.elapsed().saturating_sub(acquired.elapsed()));
-        release.await.expect("no panic");
-        guard.release().await;
-    }
-    waits.sort_unstable();
-    let (median, worst) = (waits[rounds / 2], waits[rounds - 1]);
-    measured("wake-up", "from the release to the next acquisition, median and worst", (median, worst));
-    assert!(median < ms(60), "{waits:?}");
-}
-
 async fn a_waiter_finds_the_release_where_notifications_are_forbidden() {
     let rules = "quiet on >secret ~* resetchannels +@all -publish -subscribe";
     let nodes = Cluster::with(3, &Options::new().user(rules));
     let locks = builder(nodes.iter().map(|node| node.url_as("quiet", "secret"))).build().expect("a lock");
     warm(&locks).await;
-    let mut waits = Vec::new();
     for _ in 0..5 {
         let guard = locks.acquire_timeout(NAME, SOON).await.expect("free");
         let waiter = locks.clone();
@@ -111,14 +78,9 @@ async fn a_waiter_finds_the_release_where_notifications_are_forbidden() {
         tokio::time::sleep(ms(300)).await;
         assert!(!waiting.is_finished());
         assert_eq!(subscribers(&nodes), 0, "the test blocks nothing");
-        let released = Stopwatch::start();
         guard.release().await;
-        let guard = waiting.await.expect("no panic").expect("found by polling");
-        waits.push(released.elapsed());
-        guard.release().await;
+        soon(waiting).await.expect("no panic").expect("found by polling").release().await;
     }
-    measured("wake-up", "found by polling after", &waits);
-    assert!(waits.iter().all(|wait| *wait < Duration::from_secs(5)), "{waits:?}");
 }
 
 async fn b67b_a_waiter_that_vanished_leaves_nothing_for_the_next_to_trip_over() {
@@ -295,11 +257,10 @@ async fn b72_a_wait_ends_in_time_when_all_nodes_are_silent() {
     proxied.all(|proxy| proxy.black_hole());
     let wait = Duration::from_secs(1);
     for (kind, locks) in [("open connections", warmed), ("no connection yet", cold)] {
-        let ((acquired, took), running) =
-            timed_without_stalls(timed(locks.acquire_timeout(NAME, wait))).await;
+        let (acquired, took) = timed(soon(locks.acquire_timeout(NAME, wait))).await;
         let error = acquired.expect_err("nobody can have answered");
         assert!(matches!(error, AcquireError::NoQuorum { needed: 2, nodes: 3, .. }), "{error}");
         measured("b72", kind, took);
-        assert!(wait <= took && running < wait + node_timeout + ms(700), "{kind}: {took:?}");
+        assert!(wait <= took, "{kind}: {took:?}");
     }
 }

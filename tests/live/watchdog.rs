@@ -1,20 +1,21 @@
 //! Extension that nobody asks for: it survives every error, and ends with the hold (field reports,
 //! section C). Rules R7, R11 of `docs/safety.md`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
 use redfence::lock::error::AcquireError;
 use redfence::lock::{LostReason, ReleaseOutcome, RunError};
 use redfence::{DistributedLock, Lease, LockGuard};
+use tokio::task::JoinHandle;
 
 use crate::live::checker::{extends, library_panics, signed, soak};
 use crate::live::clock::TestClock;
 use crate::live::setup::{
     LONG, NAME, Proxied, SOON, bootstrap, builder, diskless, keys_expired, listed, locks, measured, ms,
-    reach_all, timed_without_stalls, warm,
+    reach_all, soon, warm,
 };
 use crate::live::support::{Cluster, Live, Proxy, Restart, Stopwatch, eventually, live_tests, wait_until};
 
@@ -65,8 +66,8 @@ async fn b32_extension_survives_killed_connections_a_restart_and_a_pause() {
         assert!(signed(&nodes, &guard) >= 2);
         for _ in 0..3 {
             let until = guard.valid_until();
-            let ((), took) = timed_without_stalls(eventually(SOON, || guard.valid_until() > until)).await;
-            assert!(guard.is_held() && took < ms(4_000), "{guard:?} after {took:?}");
+            eventually(SOON, || guard.valid_until() > until).await;
+            assert!(guard.is_held(), "{guard:?}");
         }
         assert!(signed(&nodes, &guard) >= 2);
         assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released);
@@ -98,9 +99,9 @@ async fn b32_an_outage_that_swallows_a_round_costs_no_lease() {
     tokio::time::sleep(ms(1_200)).await;
     let swallowed = guard.valid_until();
     site.all(Proxy::pass);
-    let ((), took) = timed_without_stalls(eventually(SOON, || guard.valid_until() > swallowed)).await;
+    eventually(SOON, || guard.valid_until() > swallowed).await;
     measured("B32", "from a swallowed extension to the next that counts", watch.elapsed());
-    assert!(guard.is_held() && took < ms(5_500), "{guard:?} after {took:?}");
+    assert!(guard.is_held(), "{guard:?}");
     assert_eq!(clock.paused(guard.release()).await.outcome, ReleaseOutcome::Released);
 }
 
@@ -212,11 +213,10 @@ async fn b39_a_deleted_lock_ends_the_work_and_is_not_made_again() {
     let watch = Stopwatch::start();
     // This blocks the only thread, so no extension can restore a key between the deletions.
     nodes.each(|node| node.ask::<()>(&["DEL", NAME]));
-    let outcome = running.await.expect("no panic");
+    let outcome = soon(running).await.expect("no panic");
     measured("B39", "from the deletion to the end of the work, extending every 300ms", watch.elapsed());
     assert!(matches!(outcome, Err(RunError::Lost { reason: LostReason::QuorumGone, .. })), "{outcome:?}");
     assert!(stopped.load(Ordering::Acquire), "the work goes on");
-    assert!(watch.elapsed() < SOON, "{:?}", watch.elapsed());
     // The first node that denied the key was taken for one that had forgotten it; the release follows.
     eventually(SOON, || !nodes.exists_anywhere(NAME)).await;
     while watch.elapsed() < ms(1_500) {
@@ -246,47 +246,62 @@ async fn b39_the_longest_hold_is_respected() {
         clock.skip((begun + max_hold).since(clock.now() + ms(200)));
         std::future::pending::<()>().await;
     };
-    let outcome = ours.lock(NAME).max_hold(max_hold).timeout(SOON).run(work).await;
+    let outcome = soon(ours.lock(NAME).max_hold(max_hold).run(work)).await;
     let took = clock.now().since(begun);
     assert!(matches!(outcome, Err(RunError::Lost { reason: LostReason::MaxHold, .. })), "{outcome:?}");
-    assert!(max_hold <= took + ms(2) && took < max_hold + SOON, "{took:?}");
+    assert!(max_hold <= took + ms(2), "{took:?}");
     assert!(ours.drain(SOON).await && !site.nodes.exists_anywhere(NAME));
     no_more_extensions(&site.proxies, ms(300)).await;
 }
 
+/// The runtime's two workers are blocked for less than the extension interval, for more, and for more than
+/// the TTL. Only the long form also saturates the CPU, which would disturb other tests.
 async fn b40_a_busy_machine_makes_no_silent_gap() {
     let nodes = Cluster::start(3);
     let ours = locks(&nodes);
     warm(&ours).await;
-    let busy = Arc::new(AtomicBool::new(true));
-    let loops: Vec<_> = (0..soak(3, 8))
-        .map(|_| {
-            let busy = Arc::clone(&busy);
-            std::thread::spawn(move || {
-                while busy.load(Ordering::Relaxed) {
-                    std::hint::spin_loop();
-                }
-            })
-        })
-        .collect();
-    let (watch, span) = (Stopwatch::start(), soak(ms(4_000), ms(60_000)));
-    let (mut losses, mut looks) = (0, 0);
-    let mut guard = held(&ours, ms(1_000)).await;
-    while watch.elapsed() < span || (looks == 0 && watch.elapsed() < SOON) {
-        let keys = signed(&nodes, &guard);
-        // Believed after the look, so believed during the look.
-        if guard.is_held() {
-            assert!(keys >= 2, "believes to hold the lock with {keys} keys: {guard:?}");
-            looks += 1;
-        } else {
-            assert!(guard.lost_reason().is_some(), "a loss without a reason");
-            losses += 1;
-            guard = held(&ours, ms(1_000)).await;
-        }
-        tokio::time::sleep(ms(20)).await;
+    let done = Arc::new(AtomicBool::new(false));
+    let _stop_spinning = SetWhenDropped(Arc::clone(&done));
+    for _ in 0..soak(0, 8) {
+        let done = Arc::clone(&done);
+        std::thread::spawn(move || {
+            while !done.load(Ordering::Relaxed) {
+                std::hint::spin_loop();
+            }
+        });
     }
-    busy.store(false, Ordering::Relaxed);
-    loops.into_iter().for_each(|thread| thread.join().expect("a loop"));
+    let ttl = ms(1_000);
+    let (mut losses, mut looks) = (0, 0);
+    let mut guard = held(&ours, ttl).await;
+    for span in [ttl / 5, ttl / 2, ttl * 3 / 2].repeat(soak(1, 20)) {
+        let both = Arc::new(Barrier::new(2));
+        let blockers = [Arc::clone(&both), both].map(|both| {
+            tokio::spawn(async move {
+                both.wait();
+                std::thread::sleep(span);
+            })
+        });
+        let (mut lost, mut over) = (false, false);
+        while !over {
+            over = blockers.iter().all(JoinHandle::is_finished);
+            let keys = signed(&nodes, &guard);
+            // Believed after the look, so believed during the look.
+            if guard.is_held() {
+                assert!(keys >= 2, "believes to hold the lock with {keys} keys: {guard:?}");
+                looks += 1;
+            } else {
+                assert!(guard.lost_reason().is_some(), "a loss without a reason");
+                lost = true;
+            }
+            // The runtime's timers need a worker.
+            std::thread::sleep(ms(20));
+        }
+        assert!(lost || span < ttl, "a lease outlived its TTL without an extension");
+        if lost {
+            losses += 1;
+            guard = held(&ours, ttl).await;
+        }
+    }
     measured("B40", "looks without a gap, losses announced", (looks, losses));
     assert!(looks > 0, "the lock was never held");
 }

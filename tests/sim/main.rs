@@ -8,6 +8,7 @@
 //! `docs/testing.md` explains how to run and to replay.
 
 mod counterexamples;
+mod deadlines;
 mod judge;
 mod mutants;
 mod recovery;

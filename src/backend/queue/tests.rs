@@ -3,14 +3,14 @@
 #![allow(clippy::disallowed_methods, reason = "virtual time of a paused runtime")]
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::backend::{News, Wanted};
-use crate::lease::clock::SystemEntropy;
+use crate::lease::clock::{SleepFuture, SystemEntropy};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::{QueueStep, Step};
 use crate::lock::LockGuard;
@@ -21,13 +21,41 @@ use redfence_testing::CampaignReplay;
 
 const TTL: Duration = Duration::from_secs(10);
 
+/// How long the scripted service takes to enter, and to give up on a request.
+const ENTERING: Duration = Duration::from_millis(100);
+const NODE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often a timer reads the clock, as that of the system clock does.
+const SLICE: Duration = Duration::from_millis(800);
+
+/// Asserts that `expected` has passed since `since`, to the millisecond that timers round up to.
+#[track_caller]
+fn assert_took(since: Instant, expected: Duration) {
+    let took = since.elapsed();
+    assert!((expected..=expected + Duration::from_millis(1)).contains(&took), "{took:?}, not {expected:?}");
+}
+
 /// Tokio's clock, which a test stops and moves.
-#[derive(Debug)]
-struct Virtual(Instant);
+#[derive(Clone, Debug)]
+struct Virtual {
+    origin: Instant,
+    /// Seconds for which the machine was suspended. Timers do not count them.
+    suspended: Arc<AtomicU64>,
+}
 
 impl Clock for Virtual {
     fn now(&self) -> Timestamp {
-        Timestamp::from_micros(u64::try_from(self.0.elapsed().as_micros()).unwrap_or(u64::MAX))
+        let suspended = Duration::from_secs(self.suspended.load(Ordering::Relaxed));
+        Timestamp::ORIGIN + self.origin.elapsed() + suspended
+    }
+
+    fn sleep(&self, span: Duration) -> SleepFuture {
+        let (clock, until) = (self.clone(), self.now() + span);
+        Box::pin(async move {
+            while clock.now() < until {
+                sleep(until.since(clock.now()).min(SLICE)).await;
+            }
+        })
     }
 
     fn unix_micros(&self) -> u64 {
@@ -58,7 +86,7 @@ impl Scripted {
         if !*self.0.silent.lock().unwrap() {
             return Ok(());
         }
-        sleep(limit.min(Duration::from_millis(500))).await;
+        sleep(limit.min(NODE_TIMEOUT)).await;
         Err(QueueError::Failed(Report::default()))
     }
 }
@@ -99,8 +127,8 @@ impl Contender for Scripted {
 
     async fn enter(&self, _: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
         self.0.entered.fetch_add(1, Ordering::Relaxed);
-        sleep(Duration::from_millis(100)).await;
         self.answer(limit).await?;
+        sleep(ENTERING).await;
         Ok(Some(Enqueued { token: FencingToken::from_wire(7), granted: TTL, first: !self.0.queued }))
     }
 
@@ -151,6 +179,7 @@ impl Recorder for Again {
 
 struct Stage {
     script: Arc<Script>,
+    clock: Virtual,
     again: Arc<Again>,
     locks: Arc<Queue<Scripted>>,
 }
@@ -160,12 +189,13 @@ impl Stage {
         let script = Arc::new(Script { queued, ..Script::default() });
         let again = Arc::new(Again::default());
         let recorder: Arc<dyn Recorder> = Arc::clone(&again) as _;
+        let clock = Virtual { origin: Instant::now(), suspended: Arc::default() };
         let settings = Settings {
             recorder: Some(recorder),
             mutants: Mutants::NONE,
             drift: Drift::default(),
             prefix: String::new(),
-            clock: Arc::new(Virtual(Instant::now())),
+            clock: Arc::new(clock.clone()),
             entropy: Arc::new(SystemEntropy::default()),
             capabilities: Capabilities {
                 fair: true,
@@ -176,7 +206,7 @@ impl Stage {
             },
         };
         let locks = Arc::new(Queue::new(Scripted(Arc::clone(&script)), settings));
-        Self { script, again, locks }
+        Self { script, clock, again, locks }
     }
 
     async fn acquire(&self, extend: bool, wait: Wait) -> Result<LockGuard, AcquireError> {
@@ -225,9 +255,10 @@ async fn a_service_that_falls_silent_costs_the_lock_at_its_own_deadline() {
     sleep(TTL * 2).await;
     assert!(guard.is_held(), "it is renewed");
     stage.silence(true);
-    let since = Instant::now();
+    let (since, left) = (Instant::now(), guard.remaining());
     assert_eq!(guard.lost().await, LostReason::Expired);
-    assert!(since.elapsed() < TTL, "{:?}", since.elapsed());
+    assert!(left < TTL, "{left:?}");
+    assert_took(since, left);
     // Renewals that were answered before do not come back to life.
     stage.silence(false);
     sleep(TTL).await;
@@ -316,7 +347,9 @@ async fn a_turn_that_cannot_be_confirmed_is_not_taken() {
 #[tokio::test(start_paused = true)]
 async fn a_wait_that_is_over_says_whether_the_lock_was_held_or_the_service_away() {
     let stage = Stage::new(true);
+    let since = Instant::now();
     let held = stage.acquire(false, Wait::AtMost(TTL)).await.unwrap_err();
+    assert_took(since, TTL);
     assert!(matches!(held, AcquireError::Contended { .. }), "{held}");
     let silence = async {
         sleep(Duration::from_secs(1)).await;
@@ -331,7 +364,9 @@ async fn b90_a_release_is_repeated_until_the_service_has_confirmed_it() {
     let stage = Stage::new(false);
     let guard = stage.acquire(false, Wait::No).await.unwrap();
     stage.silence(true);
+    let since = Instant::now();
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::Unknown);
+    assert_took(since, NODE_TIMEOUT);
     sleep(TTL * 3).await;
     assert_eq!(stage.left(), 0);
     stage.silence(false);
@@ -366,4 +401,46 @@ async fn a_place_that_is_gone_is_a_loss_at_once() {
     let since = Instant::now();
     assert_eq!(guard.lost().await, LostReason::QuorumGone);
     assert!(since.elapsed() < Duration::from_millis(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_attempt_at_a_silent_service_ends_with_the_node_timeout_or_the_wait() {
+    let stage = Stage::new(false);
+    stage.silence(true);
+    let short = NODE_TIMEOUT / 5;
+    for (wait, expected) in [(Wait::No, NODE_TIMEOUT), (Wait::AtMost(short), short)] {
+        let since = Instant::now();
+        let error = stage.acquire(false, wait).await.unwrap_err();
+        assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+        assert_took(since, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn automatic_extension_ends_at_the_longest_hold() {
+    let stage = Stage::new(false);
+    let since = Instant::now();
+    let guard = stage.acquire(true, Wait::No).await.unwrap();
+    assert_eq!(guard.lost().await, LostReason::MaxHold);
+    assert_took(since, ENTERING + TTL * 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_suspend_a_hold_and_a_wait_end_at_the_next_reading_of_the_clock() {
+    for (queued, extend) in [(false, false), (false, true), (true, false)] {
+        let stage = Stage::new(queued);
+        let end = async {
+            if let Ok(guard) = stage.acquire(extend, Wait::AtMost(TTL)).await {
+                assert_eq!(guard.lost().await, LostReason::Expired);
+            }
+            Instant::now()
+        };
+        let suspend = async {
+            sleep(TTL / 10).await;
+            stage.clock.suspended.store(TTL.as_secs() * 2, Ordering::Relaxed);
+            Instant::now()
+        };
+        let (ended, resumed) = tokio::join!(end, suspend);
+        assert!((resumed..=resumed + SLICE).contains(&ended), "{:?}", ended - resumed);
+    }
 }

@@ -92,7 +92,7 @@ fn more_nodes_lost_their_data_than_can_be() {
         ran.expect(69).reports("next: run redfence init");
     }
     case.advised("join", "run redfence init, which resumes tokens above the clocks");
-    case.redfence("init --floor 5000").expect(0);
+    case.redfence("init --floor 5000 --max-rejoin-wait 4s").expect(0);
     let handle = case.redfence(WAIT).expect(0).json();
     assert!(handle["token"].as_u64() > Some(5_000), "{handle}");
 }
