@@ -6,14 +6,14 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 # Seconds after which a process is considered hung.
 TIMEOUT = 300
 
-# Keeps a stalled machine from looking like a failed node. Released binaries lack this option.
+# Keeps a stalled machine from looking like a failed node.
 PATIENT = "--node-timeout=10s"
 
 
@@ -23,10 +23,11 @@ class Program:
 
     binary: Path
     folder: Path
+    environment: dict[str, str] = field(default_factory=dict)
 
     @contextmanager
     def start(self, *args: str, stdout: int = subprocess.PIPE) -> Iterator[subprocess.Popen[str]]:
-        env = {"PATH": os.environ["PATH"], "HOME": str(self.folder)}
+        env = {"PATH": os.environ["PATH"], "HOME": str(self.folder), **self.environment}
         with subprocess.Popen(
             [self.binary, *args], cwd=self.folder, env=env, text=True, stdin=subprocess.PIPE, stdout=stdout
         ) as process:

@@ -10,11 +10,31 @@ use redfence_testing::RedisServer;
 #[derive(Clone, Copy)]
 pub(crate) struct Fixture {
     pub(crate) release: &'static str,
+    commit: &'static str,
 }
 
 impl Fixture {
+    /// One for each row of the manual's table of releases, oldest first.
+    pub(crate) fn all() -> Vec<Self> {
+        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/upgrading.md");
+        let manual = std::fs::read_to_string(manual).expect("docs/upgrading.md").leak();
+        let rows = manual.lines().skip_while(|line| *line != "| Release | Commit |").skip(2);
+        let fixture = |row: &'static str| {
+            let (release, commit) = row.strip_prefix("| ")?.strip_suffix("` |")?.split_once(" | `")?;
+            Some(Self { release, commit })
+        };
+        let all: Vec<_> =
+            rows.take_while(|row| !row.is_empty()).map(|row| fixture(row).expect(row)).collect();
+        assert!(!all.is_empty(), "docs/upgrading.md has no table of releases");
+        all
+    }
+
+    pub(crate) fn has_schema_1(self) -> bool {
+        matches!(self.release, "0.1.0" | "0.2.0")
+    }
+
     pub(crate) fn path(self, file: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade/fixtures").join(self.release).join(file)
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade/fixtures").join(self.commit).join(file)
     }
 
     /// The last token issued for the resource `value`. Every store has seen it.

@@ -12,7 +12,7 @@ use redfence_testing::PostgresServer;
 
 use crate::upgrade::{Fixture, Result};
 
-const LONG: Duration = Duration::from_secs(600);
+pub(crate) const LONG: Duration = Duration::from_secs(600);
 
 pub(crate) async fn sqlite(fixture: Fixture) -> Result {
     let folder = tempfile::tempdir()?;
@@ -64,7 +64,7 @@ pub(crate) async fn redis(fixture: Fixture) -> Result {
     continue_work(fixture, "redis", SharedMemory::new(store)).await
 }
 
-async fn continue_work(fixture: Fixture, store: &str, memory: SharedMemory) -> Result {
+pub(crate) async fn continue_work(fixture: Fixture, store: &str, memory: SharedMemory) -> Result {
     values(memory.store().as_ref(), fixture.token()).await?;
     budget(&Budget::new(memory.clone(), "budget"), &Reservation::known(fixture.reservation(store), 30))
         .await?;
@@ -92,7 +92,7 @@ async fn values(store: &dyn Store, seen: FencingToken) -> Result {
     Ok(())
 }
 
-async fn budget(budget: &Budget, open: &Reservation) -> Result {
+pub(crate) async fn budget(budget: &Budget, open: &Reservation) -> Result {
     let refused = budget.reserve(64).await;
     assert!(matches!(refused, Err(BudgetError::Exceeded { available: 63, limit: 100, .. })), "{refused:?}");
     budget.settle(open, 20).await?;
@@ -102,7 +102,7 @@ async fn budget(budget: &Budget, open: &Reservation) -> Result {
     Ok(())
 }
 
-async fn tasks(queue: &TaskQueue) -> Result {
+pub(crate) async fn tasks(queue: &TaskQueue) -> Result {
     assert!(!queue.add("done", b"again").await?);
     assert_eq!(queue.open_tasks().await?, 3);
     let claim = |task: &str, number| Claim { task: task.to_owned(), payload: task.into(), number };

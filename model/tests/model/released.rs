@@ -1,7 +1,7 @@
 //! Traces and names from earlier releases keep working.
 //!
-//! The files in `testdata/3f761c1` and `testdata/efecec4` were written by those releases. Never
-//! regenerate them.
+//! Each folder in `testdata` is named after the commit of the release that wrote its files; see
+//! `docs/upgrading.md`. Never regenerate them.
 
 use redfence_model::trace::{MarkKind, Trace};
 use redfence_model::world::Action;
@@ -9,9 +9,13 @@ use serde_json::{Value, json};
 
 use crate::cli::{explore, text};
 
+fn path(name: &str) -> String {
+    format!("{}/tests/testdata/{name}.json", env!("CARGO_MANIFEST_DIR"))
+}
+
 /// Reads a fixture, after checking that `explore draw` accepts it.
 fn open(name: &str) -> Trace {
-    let file = format!("{}/tests/testdata/{name}.json", env!("CARGO_MANIFEST_DIR"));
+    let file = path(name);
     let output = explore(&["draw", &file]);
     assert!(text(&output.stdout).contains("violated from step"), "{}", text(&output.stderr));
     serde_json::from_str(&std::fs::read_to_string(file).expect("a fixture")).expect("a trace")
@@ -19,12 +23,37 @@ fn open(name: &str) -> Trace {
 
 #[test]
 fn a_trace_of_each_release_opens() {
-    for release in ["3f761c1", "efecec4"] {
+    for release in ["3f761c1", "efecec4", "7857852"] {
         let trace = open(&format!("{release}/s12-plain-delete-release-safety"));
         assert_eq!(trace.mutant.as_deref(), Some("plain-delete"), "{release}");
         let last = trace.steps.last().expect("a step");
         assert_eq!(last.after.violated, ["release-safety"], "{release}");
         assert!(last.marks.iter().any(|mark| mark.kind == MarkKind::Violation), "{release}");
+    }
+}
+
+/// Asserts that `current` has everything that `released` has. Objects may gain fields.
+fn assert_kept(released: &Value, current: &Value, at: &str) {
+    match (released, current) {
+        (Value::Object(fields), _) => {
+            for (name, field) in fields {
+                assert_kept(field, &current[name], &format!("{at}.{name}"));
+            }
+        }
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
+            for (index, (old, new)) in old.iter().zip(new).enumerate() {
+                assert_kept(old, new, &format!("{at}[{index}]"));
+            }
+        }
+        _ => assert_eq!(released, current, "{at}"),
+    }
+}
+
+#[test]
+fn a_trace_of_0_3_0_loses_no_field() {
+    for name in ["7857852/s10-pause-after-check-no-lost-update", "7857852/s12-plain-delete-release-safety"] {
+        let released = serde_json::from_slice(&std::fs::read(path(name)).expect("a fixture")).expect("JSON");
+        assert_kept(&released, &serde_json::to_value(open(name)).expect("JSON"), name);
     }
 }
 

@@ -1,0 +1,193 @@
+//! Stores with schema 2 open without a migration, with everything that this schema added. So does an export.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use redfence::FencingToken;
+use redfence::memory::recipes::{Budget, BudgetError, Claim, Reservation, TaskQueue};
+use redfence::memory::{
+    BackendId, Change, Committed, Entry, Fence, Fetch, Filter, Idempotency, KeyedWrite, Put, Query, Read,
+    SharedMemory, SqliteStore, Store, StoreOptions, StoreUrl, Written, dump, new_operation,
+};
+use redfence_testing::PostgresServer;
+use serde_json::{Value, json};
+
+use crate::upgrade::stores::{self, LONG};
+use crate::upgrade::{Fixture, Result};
+
+pub(crate) async fn sqlite(fixture: Fixture) -> Result {
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("store.sqlite");
+    std::fs::copy(fixture.path("store.sqlite"), &path)?;
+    let store = open(StoreUrl::Sqlite(path)).await?;
+    vector_search(store.as_ref()).await?;
+    continue_work(fixture, "sqlite", store).await
+}
+
+pub(crate) async fn postgres(fixture: Fixture) -> Result {
+    let server = PostgresServer::start();
+    continue_work(fixture, "postgres", restore(fixture, &server, "store.sql").await?).await
+}
+
+pub(crate) async fn pgvector(fixture: Fixture) -> Result {
+    let server = PostgresServer::start_with_pgvector();
+    let store = restore(fixture, &server, "store-pgvector.sql").await?;
+    vector_search(store.as_ref()).await?;
+    continue_work(fixture, "pgvector", store).await
+}
+
+pub(crate) async fn redis(fixture: Fixture) -> Result {
+    let server = fixture.redis("store.aof");
+    continue_work(fixture, "redis", open(StoreUrl::Redis(server.url())).await?).await
+}
+
+/// The export was taken from the SQLite store.
+pub(crate) async fn export(fixture: Fixture) -> Result {
+    let released = std::fs::read_to_string(fixture.path("export.jsonl"))?;
+    let memory = SharedMemory::new(SqliteStore::open_in_memory().await?);
+    let store = memory.store().as_ref();
+    dump::import(store, released.as_bytes(), drop).await?;
+
+    let mut again = Vec::new();
+    dump::export(store, "", &mut again, drop).await?;
+    let lines =
+        |text: &str| text.lines().map(serde_json::from_str).collect::<serde_json::Result<Vec<Value>>>();
+    assert_eq!(lines(str::from_utf8(&again)?)?, lines(&released)?);
+
+    let binary = Read::Value { value: b"\0\xff second".to_vec(), version: 2 };
+    assert_eq!(store.read("value", None).await?, binary);
+    vector_search(store).await?;
+    metadata(store).await?;
+    dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
+    repeated_calls(&memory).await?;
+    let reservation = Reservation::known(fixture.reservation("sqlite"), 30);
+    stores::budget(&Budget::new(memory.clone(), "budget"), &reservation).await?;
+    stores::tasks(&TaskQueue::new(memory, "jobs")).await
+}
+
+async fn restore(fixture: Fixture, server: &PostgresServer, file: &str) -> Result<Arc<dyn Store>> {
+    let url = PostgresServer::url_at(server.addr(), "postgres");
+    let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+    client.batch_execute(&std::fs::read_to_string(fixture.path(file))?).await?;
+    open(StoreUrl::Postgres(url)).await
+}
+
+/// Fails if the store would have to be created or migrated.
+async fn open(url: StoreUrl) -> Result<Arc<dyn Store>> {
+    Ok(url.open_with("app:", &StoreOptions::default().timeout(LONG).existing_only()).await?)
+}
+
+async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> Result {
+    let keys = ["budget", "dated", "east", "metered", "north", "once", "renewable", "shared", "value"];
+    assert_eq!(store.keys("", None, 100).await?, keys);
+    assert_eq!(store.read("lapsed", None).await?, Read::Missing { version: 2 });
+    assert_eq!(store.purge_expired(10).await?, 1);
+    metadata(store.as_ref()).await?;
+    lock_marks(store.as_ref()).await?;
+    repeated_write(store.as_ref()).await?;
+    let memory = SharedMemory::shared(store);
+    dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
+    repeated_calls(&memory).await?;
+    stores::continue_work(fixture, name, memory).await
+}
+
+async fn entry(store: &dyn Store, key: &str) -> Result<Entry> {
+    match store.fetch(key, Fetch::default().with_embeddings()).await? {
+        Read::Value { value, .. } => Ok(value),
+        other => Err(format!("{key}: {other:?}").into()),
+    }
+}
+
+async fn vector_search(store: &dyn Store) -> Result {
+    for (near, expected) in [([1.0, 0.1], ["east", "north"]), ([-1.0, -0.1], ["north", "east"])] {
+        let page = store.search(&Query::prefix("").near(near.to_vec())).await?;
+        assert_eq!(page.entries.iter().take(2).map(|entry| &entry.key).collect::<Vec<_>>(), expected);
+    }
+    Ok(())
+}
+
+async fn metadata(store: &dyn Store) -> Result {
+    let north = entry(store, "north").await?;
+    assert_eq!(north.embeddings, [[0.0, 1.0], [-0.5, 0.25]]);
+    assert!(north.created_at.is_some() && north.updated_at == north.created_at, "{north:?}");
+    assert_eq!((north.expires_at, north.ttl), (None, None));
+
+    let dated = entry(store, "dated").await?;
+    let year_2150 = UNIX_EPOCH + Duration::from_secs(5_680_281_600);
+    assert_eq!((&dated.value[..], dated.expires_at, dated.ttl), (&b"two\nlines"[..], Some(year_2150), None));
+
+    let renewable = entry(store, "renewable").await?;
+    let century = Duration::from_hours(100 * 365 * 24);
+    assert_eq!(renewable.ttl, Some(century));
+    let lifetime =
+        renewable.expires_at.ok_or("no expiry")?.duration_since(renewable.updated_at.ok_or("no time")?)?;
+    // An export rounds the deadline up to a millisecond.
+    assert_eq!(lifetime.as_millis(), century.as_millis());
+
+    let found = store.search(&Query::prefix("").filter(Filter::parse(&json!({"n": 1}))?)).await?;
+    assert_eq!(found.entries.iter().map(|entry| &entry.key).collect::<Vec<_>>(), ["renewable"]);
+    Ok(())
+}
+
+/// Lock `a` wrote `shared` with token 10, and then lock `b` with token 5.
+async fn lock_marks(store: &dyn Store) -> Result {
+    let write = async |lock, token| {
+        let fence = Fence::new(BackendId::new("redlock"), FencingToken::from_wire(token)).for_lock(lock);
+        store.write("shared", Change::set(b"new").under(&fence)).await
+    };
+    let fenced = |seen| Written::Fenced { seen: FencingToken::from_wire(seen) };
+    assert_eq!(write("a", 9).await?, fenced(10));
+    assert_eq!(write("b", 4).await?, fenced(5));
+    let overtaken = write("a", 10).await?;
+    assert!(matches!(overtaken, Written::Fenced { .. }), "{overtaken:?}");
+    assert_eq!(write("b", 5).await?, Written::Applied { version: 3 });
+
+    let yielding = store.commit(&[Put::set("reserved", b"new").yielding()], new_operation()).await?;
+    assert_eq!(yielding, Committed::Reserved { index: 0 });
+    Ok(())
+}
+
+async fn repeated_write(store: &dyn Store) -> Result {
+    // The key itself also remembers the write. Without it, only the idempotency record does.
+    store.forget("once").await?;
+    let write =
+        async |request| Idempotency::new("write-1", request).commit(store, Put::set("once", b"once")).await;
+    assert_eq!(write("request").await?, KeyedWrite::Applied { version: 1 });
+    assert_eq!(write("another request").await?, KeyedWrite::Reused);
+    assert_eq!(store.read("once", None).await?, Read::Missing { version: 0 });
+    Ok(())
+}
+
+async fn repeated_calls(memory: &SharedMemory) -> Result {
+    let budget = Budget::new(memory.clone(), "metered");
+    let reservation = budget.idempotent("reserve-1").reserve(4).await?;
+    let reused = budget.idempotent("reserve-1").reserve(5).await;
+    assert!(matches!(reused, Err(BudgetError::KeyReused)), "{reused:?}");
+    budget.settle(&reservation, 3).await?;
+    let account = budget.account().await?;
+    assert_eq!((account.spent, account.reserved()), (3, 0));
+
+    let queue = TaskQueue::new(memory.clone(), "keyed");
+    let claim = queue.idempotent("claim-1").claim("old worker", Duration::from_hours(100 * 365 * 24)).await?;
+    assert_eq!(claim, Some(Claim { task: "task".to_owned(), payload: b"payload".to_vec(), number: 1 }));
+    Ok(())
+}
+
+async fn dead_tasks(queue: &TaskQueue) -> Result {
+    let dead = async || -> Result<Vec<_>> {
+        let tasks = queue.dead_tasks(None, 10).await?.tasks;
+        Ok(tasks.into_iter().map(|dead| (dead.task, dead.payload, dead.attempts)).collect())
+    };
+    let task = |name: &str, attempts| (name.to_owned(), name.as_bytes().to_vec(), attempts);
+    assert_eq!(dead().await?, [task("dead", 1)]);
+
+    let last_attempt = queue.claim("new worker", LONG).await?.ok_or("no task")?;
+    queue.give_back(&last_attempt).await?;
+    assert_eq!(dead().await?, [task("dead", 1), task("failing", 2)]);
+
+    assert!(queue.retry("dead").await?);
+    let retried = queue.claim("new worker", LONG).await?.ok_or("no task")?;
+    assert_eq!((retried.task.as_str(), retried.number), ("dead", 2));
+    Ok(())
+}
