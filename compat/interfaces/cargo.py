@@ -15,9 +15,14 @@ RUSTDOC = Path(__file__).with_name("rustdoc-json")
 TEST_BUILD = "--workspace --exclude redfence-proto-mutants --features etcd,zookeeper"
 
 
+def test_build() -> list[str]:
+    """Cargo's arguments that select the packages and features of the test build."""
+    return os.environ.get("REDFENCE_CARGO_ARGS", TEST_BUILD).split()
+
+
 def rustdoc(checkout: Path, selection: Sequence[str] = ()) -> list[Any]:
-    """The rustdoc JSON of redfence and redfence-proto."""
-    selection = selection or os.environ.get("REDFENCE_CARGO_ARGS", TEST_BUILD).split()
+    """The rustdoc JSON of the published libraries."""
+    selection = selection or test_build()
     with tempfile.TemporaryDirectory() as out:
         env = {**os.environ, "RUSTDOC": str(RUSTDOC), "RUSTDOC_JSON_OUT": out}
         subprocess.run(["cargo", "test", "--doc", *selection], cwd=checkout, env=env, check=True)

@@ -24,6 +24,27 @@ EXPERIMENTS = {
     "agents": "agents --agents 2 --documents 4 --think 0s --no-kill --no-freeze",
 }
 
+# These run in order on one store.
+MEMORY = {
+    "list, no store": "list",
+    "put": "put a text --embedding [0.6,0.8] --ttl 1h",
+    "put, binary": "put b --file binary",
+    "put, other version": "put a text --if-version 7",
+    "get": "get a",
+    "get, binary": "get b",
+    "get, missing": "get c",
+    "list": "list",
+    "search": "search text --vector [1,0]",
+    "export": "export dump.jsonl",
+    "import": "import dump.jsonl",
+    "import, invalid": "import invalid.jsonl",
+    "upgrade": "upgrade",
+    "repair-queues": "repair-queues",
+    "forget": "forget a",
+    "change-backend": "change-backend redlock etcd",
+    "reset-tokens": "reset-tokens",
+}
+
 
 @dataclass
 class Results:
@@ -55,7 +76,7 @@ def observe(program: Program, *options: str) -> Results:
         started = [next_document(stack.enter_context(program.start("node", "--port=0", "--json"))) for _ in range(3)]
         results.documents["node"] = started[0]
         nodes = ",".join(node["url"] for node in started)
-        for scenario in (_locks, _commands, _failures, _agents):
+        for scenario in (_locks, _commands, _semaphores, _failures, _agents, _memory):
             scenario(results, nodes)
         for run in [pool.submit(results.run, name, "embedded:3", line) for name, line in EXPERIMENTS.items()]:
             run.result()
@@ -65,6 +86,7 @@ def observe(program: Program, *options: str) -> Results:
 def _locks(results: Results, nodes: str) -> None:
     results.run("init", nodes, "init")
     results.run("join", nodes, "join")
+    results.run("ready", nodes, "ready --all")
     results.run("config", nodes, "config")
     results.run("doctor", nodes, "doctor --ttl 1h --watch 0s")
     # The doctor's verdict depends on the latencies that it measures.
@@ -92,8 +114,7 @@ def _commands(results: Results, nodes: str) -> None:
     results.run("run, not executable", nodes, "run d -- /dev/null")
     results.run("run, not found", nodes, "run e -- ./missing")
     _, environment = results.program.run(*results.arguments(nodes, "run f -- env"))
-    variables = (line.partition("=")[0] for line in environment.splitlines() if line.startswith("REDFENCE_"))
-    results.documents["run, environment"] = dict.fromkeys(variables)
+    results.documents["run, environment"] = _variables(environment)
     for stop in (signal.SIGINT, signal.SIGTERM):
         with results.program.start(*results.arguments(nodes, f"run {stop.name} -- cat")) as run:
             print("{}", file=run.stdin, flush=True)
@@ -104,6 +125,23 @@ def _commands(results: Results, nodes: str) -> None:
             results.exits[f"run, {stop.name}"] = 128 - status if status < 0 else status
 
 
+def _semaphores(results: Results, nodes: str) -> None:
+    results.run("run, permit", nodes, "run s --permits 2 -- sh -c 'cat $REDFENCE_STATE_FILE'")
+    _, environment = results.program.run(*results.arguments(nodes, "run t --permits 2 -- env"))
+    results.documents["run, permit environment"] = _variables(environment)
+    with results.program.start(*results.arguments(nodes, "run u --permits 1 --ttl 1h -- cat")) as holder:
+        print("{}", file=holder.stdin, flush=True)
+        next_document(holder)
+        results.run("status, semaphore", nodes, "status u --permits 1")
+        results.run("status, other permits", nodes, "status u --permits 2")
+        results.run("run, no permit", nodes, "run u --permits 1 --nowait -- true")
+        holder.communicate()
+
+
+def _variables(environment: str) -> dict[str, None]:
+    return dict.fromkeys(line.partition("=")[0] for line in environment.splitlines() if line.startswith("REDFENCE_"))
+
+
 def _failures(results: Results, nodes: str) -> None:
     results.run("unknown flag", nodes, "status a --no-such-flag")
     results.run("two nodes", nodes.partition(",")[2], "status a")
@@ -111,6 +149,8 @@ def _failures(results: Results, nodes: str) -> None:
         refusing.bind(("127.0.0.1", 0))
         down = f"redis://127.0.0.1:{refusing.getsockname()[1]}"
         results.run("status, node down", down, "status a --allow-weak-quorum")
+        results.run("ready, node down", down, "ready --allow-weak-quorum")
+        results.run("memory, store down", nodes, f"memory list --store {down}")
         results.run("list, node down", down, "list --allow-weak-quorum")
         results.run("doctor, node down", down, "doctor --watch 0s --allow-weak-quorum")
         results.run("acquire, node down", down, "acquire a --nowait --allow-weak-quorum")
@@ -127,3 +167,12 @@ def _agents(results: Results, nodes: str) -> None:
     results.run("agents check, unfinished", nodes, f"agents check {store}")
     results.run("agents work", nodes, f"agents work --name a --think 0s --ttl 1m {store}")
     results.run("agents check", nodes, f"agents check {store}")
+
+
+def _memory(results: Results, nodes: str) -> None:
+    (results.program.folder / "binary").write_bytes(b"\xff")
+    (results.program.folder / "invalid.jsonl").write_text("{}")
+    for name, command in MEMORY.items():
+        results.run(f"memory {name}", nodes, f"memory {command} --store sqlite:memory.sqlite")
+    results.run("doctor, store", nodes, "doctor --store sqlite:memory.sqlite --ttl 1h --watch 0s")
+    del results.exits["doctor, store"]

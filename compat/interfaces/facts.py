@@ -40,7 +40,9 @@ def baseline(name: str) -> set[str]:
 
 
 def save(name: str, facts: Iterable[str]) -> None:
-    (BASELINES / f"{name}.txt").write_text("\n".join(sorted(set(facts))) + "\n", encoding="utf-8")
+    """Adds facts to a baseline, which keeps those of earlier releases."""
+    lines = sorted(baseline(name) | set(facts))
+    (BASELINES / f"{name}.txt").write_text("\n".join(lines) + "\n", encoding="utf-8")
 
 
 def check(name: str, current: Iterable[str]) -> None:

@@ -53,10 +53,10 @@ class _Client:
             raise RuntimeError(f"{method} {params} failed: {reply['error']}")
         return reply["result"]
 
-    def call(self, tool: str, **arguments: Any) -> Any:
+    def call(self, tool: str, variant: str = "", /, **arguments: Any) -> Any:
         result = self.request("tools/call", name=tool, arguments=arguments)
         content = result["structuredContent"]
-        self.results[f"{tool} {'error' if result.get('isError') else 'result'}"] = content
+        self.results[f"{tool}{variant} {'error' if result.get('isError') else 'result'}"] = content
         return content
 
     def _send(self, **message: Any) -> None:
@@ -81,6 +81,9 @@ def _call_every_tool(client: _Client) -> None:
     client.call("memory_update", key="k", value="conflict", expected_version=0)
     client.call("memory_read", key="k")
     client.call("memory_search", text="text")
+    client.call("memory_update", " embedded", key="e", value="{}", expected_version=0, embedding=[1, 0], ttl_s=3600)
+    client.call("memory_read", " embedded", key="e")
+    client.call("memory_search", " by vector", vector=[1, 0])
     claim = client.call("task_claim", queue="q", claim_s=300)
     client.call("task_complete", queue="q", task="t", number=claim["number"] + 1)
     client.call("task_complete", queue="q", task="t", number=claim["number"])

@@ -1,6 +1,6 @@
 """The public Rust API, from rustdoc JSON (written against format version 57).
 
-Items are named by a public path, so moving one between private modules, or between the two crates,
+Items are named by a public path, so moving one between private modules, or between the crates,
 changes no fact.
 
 Not covered: values of constants, `Send` on futures, which feature enables an item, and the `mutants` build.
@@ -20,15 +20,34 @@ Key = tuple[str, int]
 
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 
+# The paths of redfence-proto, whose items are unstable if they were added after release 0.3.0.
+PROTOCOL = ("redfence_proto::", "redfence::proto::")
+
+# The version that releases up to 0.3.0 report.
+EARLY_VERSION = "0.1.0"
+
 
 def facts(crates: list[Any], released: Set[str] = frozenset()) -> Iterator[str]:
     """An item with several paths is described under the one that `released` uses."""
     exports = _Exports(crates, released)
     for key, paths in exports.paths.items():
-        name = exports.name(*key)
-        yield from (f"{path} is {name}" for path in paths - {name})
-        describer = _Describer(partial(exports.item, key[0]), Syntax(partial(exports.name, key[0])))
-        yield from describer.describe(name, exports.item(*key))
+        yield from _facts_of(exports, key, paths)
+
+
+def stable_facts(crates: list[Any], released: Set[str]) -> Iterator[str]:
+    """The facts that a release adds to the baseline. After 0.3.0, these omit the paths of redfence-proto."""
+    exports = _Exports(crates, released)
+    early = all(crate["crate_version"] == EARLY_VERSION for crate in crates)
+    for key, paths in exports.paths.items():
+        if stable := {path for path in paths if early or not path.startswith(PROTOCOL)}:
+            yield from _facts_of(exports, key, stable)
+
+
+def _facts_of(exports: "_Exports", key: Key, paths: set[str]) -> Iterator[str]:
+    name = exports.name(*key)
+    yield from (f"{path} is {name}" for path in paths - {name})
+    describer = _Describer(partial(exports.item, key[0]), Syntax(partial(exports.name, key[0])))
+    yield from describer.describe(name, exports.item(*key))
 
 
 class _Exports:
@@ -53,10 +72,13 @@ class _Exports:
     def name(self, crate: str, id_: int) -> str:
         key = self._resolve(crate, id_)
         if key and key in self.paths:
-            return min(self.paths[key], key=lambda path: (path not in self.released, len(path), path))
+            return min(self.paths[key], key=self._preference)
         # Other crates may reorganize their private modules.
         origin, *_, last = self.crates[crate]["paths"][str(id_)]["path"]
         return str(last) if origin in ("core", "alloc", "std") else f"{origin}::{last}"
+
+    def _preference(self, path: str) -> tuple[bool, bool, int, str]:
+        return path not in self.released, path.startswith(PROTOCOL), len(path), path
 
     def _resolve(self, crate: str, id_: int) -> Key | None:
         entry = self.crates[crate]["paths"].get(str(id_))
