@@ -56,6 +56,8 @@ enum Table {
     Counter,
     /// Processes that wait for one lock: order, shares, scripts per turn.
     Waiters,
+    /// Hand-overs, timeouts and extensions on each back end, beside timers and undisturbed calls.
+    Latency,
     /// The release script beside native commands. REDFENCE_REDIS_SERVER chooses the server.
     Releases,
     /// Up to 10 000 locks that are held and extended by themselves: memory, processor time.
@@ -98,6 +100,9 @@ fn main() {
     }
     if wanted(Table::Waiters) {
         tables::waiters::make(args.rounds);
+    }
+    if wanted(Table::Latency) {
+        tables::latency::make(args.rounds);
     }
     if wanted(Table::Releases) {
         tables::releases::make(args.rounds);

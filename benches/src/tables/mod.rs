@@ -7,6 +7,7 @@ pub(crate) mod counter;
 pub(crate) mod disk;
 pub(crate) mod growth;
 pub(crate) mod held;
+pub(crate) mod latency;
 pub(crate) mod pairs;
 pub(crate) mod peers;
 pub(crate) mod plot;
