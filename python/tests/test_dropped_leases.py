@@ -39,7 +39,7 @@ def next_heartbeat(rf: redfence.Client, tenure: Tenure) -> str:
     """Returns `extended`, or why the lease has ended."""
     gc.collect()
     before = tenure.deadline.until
-    eventually(lambda: tenure.due != math.inf)
+    eventually(lambda: tenure.ended() or tenure.due != math.inf)
     tenure.due = 0
     rf.transport.heartbeats.get().watch(tenure)
     eventually(lambda: tenure.ended() or tenure.deadline.until > before)
@@ -90,6 +90,7 @@ def test_a_block_on_a_closed_event_loop_expires(rf: redfence.Client, key: str) -
             await asyncio.Future()
 
     task = loop.create_task(work())
+    task._log_destroy_pending = False
     tenure = loop.run_until_complete(entered)
     assert next_heartbeat(rf, tenure) == "extended"
     loop.close()

@@ -97,7 +97,7 @@ def test_an_object_that_no_filter_could_find_is_refused(memory: Memory[Any], key
         with pytest.raises(redfence.Rejected, match=f"contains {json.dumps(number)}.*None"):
             write()
     assert memory.read(key).version == 0
-    memory.update(key, lambda _: {"user": 7, "note": "NaN or Infinity", number: 1})
+    memory.write(key, {"user": 7, "note": "NaN or Infinity", number: 1})
     assert [item.key for item in memory.query(prefix=key, filter={"user": 7})] == [key]
 
 
