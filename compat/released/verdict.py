@@ -1,0 +1,63 @@
+"""Compares results with the recorded exceptions."""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import tomllib
+
+from .results import Result, SetupError
+
+EXCEPTIONS = Path(__file__).with_name("exceptions.toml")
+
+
+@dataclass(frozen=True)
+class ExpectedFailure:
+    reason: str
+    # Text that the failure must contain, so that the entry does not excuse a different one.
+    output: str
+
+    def explains(self, result: Result) -> bool:
+        return result.status == "failed" and self.output in result.output
+
+
+@dataclass
+class Verdict:
+    passed: list[str] = field(default_factory=list)
+    # The details of each failure, and the reason for each skip.
+    failed: dict[str, str] = field(default_factory=dict)
+    skipped: dict[str, str] = field(default_factory=dict)
+
+
+def exceptions(suites: tuple[str, ...], file: Path = EXCEPTIONS) -> dict[str, dict[str, ExpectedFailure]]:
+    """The expected failures, by suite and test."""
+    listed: dict[str, dict[str, ExpectedFailure]] = {suite: {} for suite in suites}
+    for suite, tests in tomllib.loads(file.read_text(encoding="utf-8")).items():
+        if suite not in suites:
+            raise SetupError(f"{file}: unknown suite {suite!r}; use {' or '.join(suites)}")
+        for test, entry in tests.items():
+            if set(entry) != {"reason", "output"} or not all(text.strip() for text in entry.values()):
+                raise SetupError(f"{file}: {test} needs a reason and an output, and nothing else")
+            listed[suite][test] = ExpectedFailure(**entry)
+    return listed
+
+
+def judge(results: dict[str, Result], expected: dict[str, ExpectedFailure]) -> Verdict:
+    """An expected failure counts as skipped. An entry that no longer applies is a failure."""
+    verdict = Verdict()
+    for test in sorted(expected.keys() - results.keys()):
+        verdict.failed[test] = f"{EXCEPTIONS.name} lists this test, but the release does not have it"
+    for test, result in sorted(results.items()):
+        entry = expected.get(test)
+        if result.status == "skipped":
+            verdict.skipped[test] = result.output
+        elif entry is None and result.status == "passed":
+            verdict.passed.append(test)
+        elif entry is None:
+            verdict.failed[test] = result.output
+        elif entry.explains(result):
+            verdict.skipped[test] = f"expected failure: {entry.reason}"
+        elif result.status == "passed":
+            verdict.failed[test] = f"this test passes; remove it from {EXCEPTIONS.name}"
+        else:
+            verdict.failed[test] = f"{result.output}\n{EXCEPTIONS.name} expects a failure with {entry.output!r}"
+    return verdict
