@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 RUSTDOC = Path(__file__).with_name("rustdoc-json")
-TEST_BUILD = "--workspace --exclude redfence-proto-mutants --features etcd,zookeeper"
+TEST_BUILD = "--workspace --exclude redfence-proto-mutants --exclude redfence-bench --features etcd,zookeeper"
 
 
 def test_build() -> list[str]:

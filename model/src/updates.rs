@@ -23,7 +23,7 @@ pub struct UpdateModel {
     pub mutant: Option<Mutant>,
 }
 
-/// Wrong rules. The update loop of release efecec4 has the first two.
+/// Wrong rules. The update loop of release 0.2.0 has the first two.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
     /// Any refusal of a resent write counts as proof that it was not applied.

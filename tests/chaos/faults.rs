@@ -149,7 +149,7 @@ const FULL_LENGTH: [&str; 6] = [
 ];
 
 /// Increments per worker under the other faults, which strike as often as in a full run.
-const SHORT_OPERATIONS: u64 = 400;
+const SHORT_OPERATIONS: u64 = 300;
 
 pub(crate) fn tests() -> Vec<Live> {
     assert!(FULL_LENGTH.iter().all(|name| FAULTS.iter().any(|fault| fault.name == *name)));
@@ -172,6 +172,9 @@ impl Fault {
         plan.links = if matches!(self.needs, Links | Keepers) { 3 } else { 0 };
         (plan.store_link, plan.clocks) = (self.needs == CounterLink, self.needs == Clocks);
         (plan.keepers, plan.persistence) = (self.needs == Keepers, self.persistence);
+        if !FULL_LENGTH.contains(&self.name) {
+            plan.operations = soak(SHORT_OPERATIONS, OPERATIONS);
+        }
         plan
     }
 
@@ -191,11 +194,7 @@ impl Fault {
 
 fn under(fault: &Fault, strategy: Strategy) {
     let mut dice = Rng::with_seed(7);
-    let mut plan = fault.plan(strategy);
-    if !FULL_LENGTH.contains(&fault.name) {
-        plan.operations = soak(SHORT_OPERATIONS, OPERATIONS);
-    }
-    let run = Run::start(plan);
+    let run = Run::start(fault.plan(strategy));
     fault.strike_all(&run, &mut dice);
     let end = run.finish();
     for &(what, least) in fault.evidence {

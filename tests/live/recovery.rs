@@ -143,7 +143,7 @@ async fn a_release_reaches_a_copy() {
     assert!(locks.drain(SOON).await && !nodes.exists_anywhere(NAME));
 }
 
-/// Owner values as release efecec4 draws them: version 4 UUIDs.
+/// Owner values as release 0.2.0 draws them: version 4 UUIDs.
 #[derive(Debug, Default)]
 struct Unmarked(SystemEntropy);
 

@@ -1,5 +1,5 @@
 //! Mutants of the protocol, which sweeps must find. Builds with the feature `mutants` have them;
-//! `scripts/test` makes one.
+//! `scripts/test long mutants` makes one.
 
 use redfence_proto::mutant::Mutants;
 
@@ -19,7 +19,7 @@ fn find(mutant: &str, most: u64) -> Option<(u64, String)> {
 }
 
 #[test]
-#[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; scripts/test makes one that has")]
+#[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
 fn a_sweep_finds_mutants() {
     for mutant in QUICK {
         let found = find(mutant, 60);

@@ -32,7 +32,9 @@ pub use reference::ReferenceNode;
 #[cfg(feature = "servers")]
 pub use replay::CampaignReplay;
 #[cfg(feature = "servers")]
-pub use runner::{Live, TestOutcome, conclude_live, live_required, run_live, run_live_at_once, soak, test_name};
+pub use runner::{
+    Live, TestOutcome, conclude_live, live_required, run_live, run_live_at_once, soak, test_name,
+};
 #[cfg(feature = "servers")]
 pub use servers::*;
 #[cfg(feature = "servers")]

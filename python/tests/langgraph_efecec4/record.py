@@ -1,4 +1,4 @@
-"""Records the SQL dumps in this directory, with the client and the binary of release efecec4.
+"""Records the SQL dumps in this directory, with the client and the binary of release 0.2.0.
 
 PYTHONPATH=RELEASE/python/src:python/tests REDFENCE_BIN=RELEASE/target/release/redfence python record.py
 """

@@ -142,10 +142,7 @@ mod mutants {
 
     /// Amnesia with a node that votes although it is empty.
     #[test]
-    #[cfg_attr(
-        not(feature = "mutants"),
-        ignore = "this build has no mutants; scripts/test makes one that has"
-    )]
+    #[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
     fn an_empty_node_that_votes_repeats_a_token() {
         replay("fact6-empty-node-votes", "token-order", mutated("empty-votes")).assert_same(true);
     }
@@ -154,10 +151,7 @@ mod mutants {
     /// at the node after the refusal, which nobody waits for any more, has arrived at the client:
     /// the driver sends nothing to a node that owes it an answer.
     #[test]
-    #[cfg_attr(
-        not(feature = "mutants"),
-        ignore = "this build has no mutants; scripts/test makes one that has"
-    )]
+    #[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
     fn a_plain_delete_ends_a_foreign_key() {
         replay("s12-plain-delete", "release-safety", mutated("plain-delete")).assert_same(true);
     }

@@ -1,4 +1,4 @@
-//! Names used by release 3f761c1, which are still accepted as input.
+//! Names used by release 0.1.0, which are still accepted as input.
 
 use serde::{Deserialize, Deserializer};
 

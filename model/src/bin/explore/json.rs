@@ -149,7 +149,7 @@ fn kind(kind: Kind) -> &'static str {
 fn assumed(scenario: &Scenario) -> BTreeMap<&'static str, String> {
     let mut assumed: BTreeMap<_, _> = assumptions(&scenario.settings).into_iter().collect();
     if let Some(joiners) = assumed.get("joiners").cloned() {
-        // The field's name in release 3f761c1.
+        // The field's name in release 0.1.0.
         assumed.insert("operators", joiners);
     }
     assumed
