@@ -28,6 +28,7 @@ from pathlib import Path
 
 from ._deadline import now
 from ._fork import in_forked_child
+from ._server_log import log_migrations
 from ._settings import Settings
 from .errors import Rejected, Unavailable
 from .server import binary
@@ -114,6 +115,8 @@ class SharedServer:
             if now() > until:
                 raise Unavailable(f"redfence serve did not start in time; see {self._directory / 'server.log'}")
             time.sleep(0.01)
+        if launched:
+            log_migrations(self._read("server.log"))
         if self._read("settings") != self._identity:
             raise Rejected(
                 f"the server in {self._directory} runs with other nodes or another store; "

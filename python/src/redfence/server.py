@@ -12,6 +12,7 @@ import tempfile
 from pathlib import Path
 
 from ._fork import in_forked_child, this_process
+from ._server_log import log_migrations
 from ._settings import Nodes, Settings
 from .errors import RedfenceError
 
@@ -91,6 +92,7 @@ class Server:
             said = messages.read_text(errors="replace").strip()
             self.stop()
             raise RedfenceError(f"redfence serve did not start: {said}")
+        log_migrations(messages.read_text(errors="replace"))
 
     def stop(self) -> None:
         """Stops it. Locks that are still held end with their TTL. In a forked child the server is left running."""
