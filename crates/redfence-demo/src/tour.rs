@@ -161,7 +161,7 @@ impl StopReport {
         let sentence = match self.lost() {
             0 if unprotected => "Nothing was lost this time, but only by luck.",
             _ if unprotected => {
-                "Two workers read the same number and both write the next one: one update is lost."
+                "Whenever two workers read the same number and both write the next one, an update is lost."
             }
             0 if self.fault.is_none() => "One worker at a time: no update is lost.",
             0 if !self.pauses() => return self.survived(),
