@@ -53,7 +53,8 @@ class CliSuite:
                     command, cwd=self.folder, env=self.env, stdin=stdin, stdout=log, stderr=log, timeout=TIMEOUT
                 )
             except subprocess.TimeoutExpired:
-                return Result("failed", f"still running after {TIMEOUT} s")
+                log.seek(0)
+                return Result("failed", f"still running after {TIMEOUT} s\n{log.read()}")
             log.seek(0)
             return parse(ran.returncode, log.read())
 
