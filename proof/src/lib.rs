@@ -1,11 +1,12 @@
-//! The order of tokens, proved for any number of nodes and clients.
+//! Token order and mutual exclusion, proved for any number of nodes and clients.
 //!
-//! `rules/version-2.rules` describes the protocol for readers: the invariant, the steps, and wrong
-//! rules. This program turns it into questions in SMT-LIB 2, the language of provers
-//! ([`obligation`]), and the tests put them to two provers. `docs/proof.md` explains the invariant.
+//! The files in `rules/` specify the protocol: its steps, an invariant, and wrong variants. This
+//! crate translates them to SMT-LIB 2 ([`obligation`]), and the tests run two solvers on the result.
+//! `docs/proof.md` explains the invariants.
 
 pub mod obligation;
 pub mod prover;
 pub mod rules;
+mod schedule;
 pub mod term;
 pub mod world;

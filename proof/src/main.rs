@@ -28,11 +28,14 @@ fn main() -> ExitCode {
 fn write(folder: &Path, edit: Option<&str>) -> Result<(), String> {
     let mut known = edit.is_none();
     for (name, rules) in Rules::all()? {
-        let rules = match edit {
-            None => rules,
+        let (rules, schedules) = match edit {
+            None => (rules.clone(), rules.examples),
             Some(edit) => match rules.edits.iter().find(|one| one.name == edit) {
                 None => continue,
-                Some(edit) => rules.with(edit)?,
+                Some(edit) => {
+                    let violation = edit.violation.clone().map(|schedule| (edit.name.clone(), schedule));
+                    (rules.with(edit)?, Vec::from_iter(violation))
+                }
             },
         };
         known = true;
@@ -43,6 +46,12 @@ fn write(folder: &Path, edit: Option<&str>) -> Result<(), String> {
         let possible = rules.possibilities()?;
         println!("{} possible-* in {}: each must be sat", possible.len(), folder.display());
         all.extend(possible);
+        if !schedules.is_empty() {
+            println!("{} schedule-* in {}: each must be sat", schedules.len(), folder.display());
+        }
+        for (name, schedule) in &schedules {
+            all.push(rules.execution(name, schedule)?);
+        }
         for obligation in all {
             let file = folder.join(obligation.file_name());
             std::fs::write(&file, obligation.text).map_err(|error| format!("{}: {error}", file.display()))?;

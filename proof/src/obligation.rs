@@ -145,7 +145,7 @@ impl Writer<'_> {
     fn base(&self) -> Result<String, String> {
         let rules = self.rules;
         let mut text = String::from("(set-logic ALL)\n");
-        for sort in rules.sorts.iter().filter(|sort| sort.name != "Int") {
+        for sort in rules.sorts.iter().filter(|sort| !matches!(sort.name.as_str(), "Int" | "Real")) {
             text += &format!("(declare-sort {} 0)\n", sort.name);
         }
         for symbol in rules.fixed.iter().chain(&rules.state) {
@@ -233,17 +233,13 @@ impl Writer<'_> {
     }
 
     fn binder(&self, variables: &[String]) -> Result<String, String> {
-        let bind = |variable: &String| {
-            let sort = self.rules.sorts.iter().find(|sort| sort.variables.contains(variable));
-            let sort = sort.ok_or_else(|| format!("`{variable}` ranges over no sort"))?;
-            Ok(format!("({variable} {})", sort.name))
-        };
+        let bind = |variable: &String| Ok(format!("({variable} {})", self.rules.sort_of(variable)?));
         let bound: Result<String, String> = variables.iter().map(bind).collect();
         Ok(format!("({})", bound?))
     }
 }
 
-fn flatten<'t>(effect: &'t Term, into: &mut Vec<&'t Term>) {
+pub(crate) fn flatten<'t>(effect: &'t Term, into: &mut Vec<&'t Term>) {
     match effect.call() {
         Some(("both", effects)) => effects.iter().for_each(|effect| flatten(effect, into)),
         _ if effect.word() == Some("nothing") => {}

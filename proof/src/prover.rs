@@ -51,9 +51,18 @@ impl Prover {
         Ok(line.trim_start_matches("This is ").split(" - ").next().unwrap_or_default().to_owned())
     }
 
-    /// Asks about the formula in a file, for so many seconds at most. An error of the prover is an
-    /// error.
-    pub fn ask(self, file: &Path, seconds: u32) -> Result<Verdict, String> {
+    /// How many questions one process should answer. Starting z3 costs as much as a proof, whereas
+    /// cvc5 is slower after a `(reset)` than in a new process.
+    pub const fn batch(self) -> usize {
+        match self {
+            Self::Z3 => 64,
+            Self::Cvc5 => 1,
+        }
+    }
+
+    /// Asks the `count` questions in a file, for so many seconds in total. An error of the prover is
+    /// an error.
+    pub fn ask(self, file: &Path, count: usize, seconds: u32) -> Result<Vec<Verdict>, String> {
         let mut command = Command::new(self.program());
         match self {
             Self::Z3 => command.arg(format!("-T:{seconds}")),
@@ -62,13 +71,18 @@ impl Prover {
         let output = command.arg(file).stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&output.stdout);
         let said = String::from_utf8_lossy(&output.stderr);
-        match text.lines().next().unwrap_or_default() {
+        let failure = || format!("{self} on {}: {text}{said}", file.display());
+        let verdict = |line| match line {
             "unsat" => Ok(Verdict::Unsat),
             "sat" => Ok(Verdict::Sat),
             "unknown" | "timeout" => Ok(Verdict::Unknown),
-            "" if said.contains("interrupted") => Ok(Verdict::Unknown),
-            _ => Err(format!("{self} on {}: {text}{said}", file.display())),
+            _ => Err(failure()),
+        };
+        let mut verdicts = text.lines().map(verdict).collect::<Result<Vec<_>, _>>()?;
+        if text.contains("timeout") || said.contains("interrupted") {
+            verdicts.resize(count, Verdict::Unknown);
         }
+        if verdicts.len() == count { Ok(verdicts) } else { Err(failure()) }
     }
 }
 

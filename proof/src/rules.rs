@@ -16,11 +16,19 @@
 //! | `(possible name "words" formula)` | a state that the invariant must allow |
 //! | `(wrong name "words" (in place old new) ..)` | an edit that must break the proof; `(action ..)` adds a step |
 //! | `(harmless ..)` | an edit that must not |
+//! | `(loses step conjunct)` in a wrong edit | the obligation that the edit falsifies |
+//! | `(violates goal step ..)` in a wrong edit | a schedule that violates the goal with the edit |
+//! | `(example name "words" formula step ..)` | a schedule that can end in a state with this property |
+//! | `(cast (Node x y) ..)` | the constants of each sort in schedules; a schedule may begin with its own |
+//! | `(setting formula ..)` | what schedules assume of the first state |
+//! | `(during action formula)` | an additional guard in schedules |
+//! | `(phrase (name X ..) step ..)` | an abbreviation of steps |
 //!
 //! `(all (n a) formula)` and `(some (n) formula)` are the quantifiers. The effects of a step are
 //! `(set (name N) value)` for one point, `(becomes (name n e) value)` for all of them, and
 //! `nothing` and `(both effect effect)`. Their values are of the state before. A guard
-//! `(after formula)` is of the state after.
+//! `(after formula)` is of the state after. `Int` and `Real` are the solver's sorts, and a parameter
+//! can be a function.
 
 use crate::term::Term;
 
@@ -78,7 +86,27 @@ pub struct Edit {
     pub words: String,
     /// Whether the proof must fail with it.
     pub breaks: bool,
+    /// The part and the subject of the obligation that it falsifies, if it names one.
+    pub loses: Option<(String, String)>,
+    /// A schedule that violates a goal with it.
+    pub violation: Option<Schedule>,
     changes: Vec<Change>,
+}
+
+/// A sequence of steps from the first state, and a property of the last.
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    pub(crate) cast: Vec<Sort>,
+    pub(crate) steps: Vec<Term>,
+    pub(crate) outcome: Term,
+}
+
+/// An abbreviation of steps.
+#[derive(Clone, Debug)]
+pub(crate) struct Phrase {
+    pub(crate) name: String,
+    pub(crate) variables: Vec<String>,
+    pub(crate) steps: Vec<Term>,
 }
 
 #[derive(Clone, Debug)]
@@ -107,12 +135,23 @@ pub struct Rules {
     pub possible: Vec<Claim>,
     /// Changes of the rules, wrong ones and harmless ones.
     pub edits: Vec<Edit>,
+    /// Schedules that must be possible, by their names.
+    pub examples: Vec<(String, Schedule)>,
+    pub(crate) cast: Vec<Sort>,
+    pub(crate) setting: Vec<Term>,
+    pub(crate) during: Vec<(String, Term)>,
+    pub(crate) phrases: Vec<Phrase>,
 }
 
 impl Rules {
-    /// The rules of the shipped code.
+    /// The rules of the shipped code that concern tokens.
     pub fn version_2() -> Result<Self, String> {
         Self::parse(include_str!("../rules/version-2.rules"))
+    }
+
+    /// The rules of the shipped code that concern mutual exclusion.
+    pub fn exclusion() -> Result<Self, String> {
+        Self::parse(include_str!("../rules/exclusion.rules"))
     }
 
     /// A guarded resource that compares tokens.
@@ -122,7 +161,11 @@ impl Rules {
 
     /// All descriptions, by their names.
     pub fn all() -> Result<Vec<(&'static str, Self)>, String> {
-        Ok(vec![("version-2", Self::version_2()?), ("fence", Self::fence()?)])
+        Ok(vec![
+            ("version-2", Self::version_2()?),
+            ("exclusion", Self::exclusion()?),
+            ("fence", Self::fence()?),
+        ])
     }
 
     /// Reads a description.
@@ -151,8 +194,18 @@ impl Rules {
             ("goal", rest) => self.goals.push(claim(rest)?),
             ("possible", rest) => self.possible.push(claim(rest)?),
             ("action", rest) => self.actions.push(action(rest)?),
-            ("wrong", rest) => self.edits.push(edit(rest, true)?),
-            ("harmless", rest) => self.edits.push(edit(rest, false)?),
+            ("wrong", rest) => self.edits.push(edit(rest, true, &self.goals)?),
+            ("harmless", rest) => self.edits.push(edit(rest, false, &self.goals)?),
+            ("example", [name, Term::Text(_), outcome, steps @ ..]) => {
+                self.examples.push((word(name)?, schedule(outcome.clone(), steps)?));
+            }
+            ("cast", sorts) => self.cast = each(sorts, sort)?,
+            ("setting", formulas) => self.setting = formulas.to_vec(),
+            ("during", [action, formula]) => self.during.push((word(action)?, formula.clone())),
+            ("phrase", [head, steps @ ..]) => {
+                let Sort { name, variables } = sort(head)?;
+                self.phrases.push(Phrase { name, variables, steps: steps.to_vec() });
+            }
             _ => return None,
         }
         Some(())
@@ -175,6 +228,12 @@ impl Rules {
             }
         }
         Ok(rules)
+    }
+
+    /// The sort over which a variable ranges.
+    pub(crate) fn sort_of(&self, variable: &str) -> Result<&str, String> {
+        let sort = self.sorts.iter().find(|sort| sort.variables.iter().any(|one| one == variable));
+        sort.map(|sort| sort.name.as_str()).ok_or_else(|| format!("`{variable}` ranges over no sort"))
     }
 
     /// The terms of an axiom, a definition or an action.
@@ -232,9 +291,29 @@ fn action(terms: &[Term]) -> Option<Action> {
     })
 }
 
-fn edit(terms: &[Term], breaks: bool) -> Option<Edit> {
-    let [name, Term::Text(words), changes @ ..] = terms else { return None };
-    Some(Edit { name: word(name)?, words: words.clone(), breaks, changes: each(changes, change)? })
+fn edit(terms: &[Term], breaks: bool, goals: &[Claim]) -> Option<Edit> {
+    let [name, Term::Text(words), entries @ ..] = terms else { return None };
+    let (mut changes, mut loses, mut violation) = (Vec::new(), None, None);
+    for entry in entries {
+        match entry.call()? {
+            ("loses", [part, about]) => loses = Some((word(part)?, word(about)?)),
+            ("violates", [goal, steps @ ..]) => {
+                let goal = goals.iter().find(|one| goal.word() == Some(&one.name))?;
+                let outcome = Term::List(vec![Term::Word("not".into()), goal.formula.clone()]);
+                violation = Some(schedule(outcome, steps)?);
+            }
+            _ => changes.push(change(entry)?),
+        }
+    }
+    Some(Edit { name: word(name)?, words: words.clone(), breaks, loses, violation, changes })
+}
+
+fn schedule(outcome: Term, terms: &[Term]) -> Option<Schedule> {
+    let (cast, steps) = match terms.first()?.call()? {
+        ("cast", sorts) => (each(sorts, sort)?, &terms[1..]),
+        _ => (Vec::new(), terms),
+    };
+    Some(Schedule { cast, steps: steps.to_vec(), outcome })
 }
 
 fn change(term: &Term) -> Option<Change> {

@@ -4,6 +4,8 @@
 //! Where z3 or cvc5 is missing the tests that need it are ignored, with the reason; with
 //! `REDFENCE_REQUIRE_LIVE=1` they fail then. At the end stands how many obligations each prover has
 //! proved, and in which time. The files of the obligations stay in `target/tmp/proof`.
+//!
+//! For the exclusion proof, cvc5 and the wrong variants run only with `--ignored`.
 
 mod questions;
 mod report;
@@ -19,10 +21,12 @@ fn main() {
     let mut trials = Vec::new();
     for (name, rules) in Rules::all().expect("the rules are readable") {
         let version: &'static Version = Box::leak(Box::new(Version::new(name, rules)));
+        let is_long = name == "exclusion";
         for prover in Prover::ALL {
             for part in version.parts() {
                 let test = format!("{name}::{prover}::{part}");
-                trials.push(trial(test, prover, move || version.proves(prover, part)));
+                let proves = trial(test, prover, move || version.proves(prover, part));
+                trials.push(proves.with_ignored_flag(is_long && prover == Prover::Cvc5));
             }
         }
         for possibility in &version.possible {
@@ -32,7 +36,12 @@ fn main() {
         for edit in &version.rules.edits {
             let kind = if edit.breaks { "wrong" } else { "harmless" };
             let test = format!("{name}::{kind}::{}", edit.name);
-            trials.push(trial(test, Prover::Z3, move || version.edited(edit)));
+            trials.push(trial(test, Prover::Z3, move || version.edited(edit)).with_ignored_flag(is_long));
+            if let Some(schedule) = &edit.violation {
+                let test = format!("{name}::violation::{}", edit.name);
+                let violated = trial(test, Prover::Z3, move || version.violated(edit, schedule));
+                trials.push(violated.with_ignored_flag(is_long));
+            }
         }
     }
     let conclusion = libtest_mimic::run(&arguments, trials);

@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use redfence_proof::obligation::Obligation;
 use redfence_proof::prover::{Prover, Verdict};
-use redfence_proof::rules::{Edit, Rules};
+use redfence_proof::rules::{Edit, Rules, Schedule};
 
 use crate::report;
 
-/// Each takes a fraction of a second; a prover that needs longer has lost its way.
+/// A batch takes about a second; a prover that needs longer has lost its way.
 const SECONDS: u32 = 30;
 
 pub(crate) struct Version {
@@ -22,7 +22,9 @@ pub(crate) struct Version {
 impl Version {
     pub(crate) fn new(name: &'static str, rules: Rules) -> Self {
         let obligations = rules.obligations().expect("the rules can be written");
-        let possible = rules.possibilities().expect("the rules can be written");
+        let mut possible = rules.possibilities().expect("the rules can be written");
+        let examples = rules.examples.iter().map(|(name, schedule)| rules.execution(name, schedule));
+        possible.extend(examples.map(|example| example.expect("the schedule can be written")));
         Self { name, rules, obligations, possible }
     }
 
@@ -35,13 +37,8 @@ impl Version {
 
     /// One step keeps every conjunct.
     pub(crate) fn proves(&self, prover: Prover, part: &str) -> Result<(), String> {
-        let mut open = Vec::new();
-        for obligation in self.obligations.iter().filter(|one| one.part == part) {
-            match self.ask(prover, "rules", obligation)? {
-                Verdict::Unsat => {}
-                verdict => open.push(format!("{} is {verdict}", obligation.file_name())),
-            }
-        }
+        let obligations: Vec<_> = self.obligations.iter().filter(|one| one.part == part).collect();
+        let open = self.unproved(prover, "rules", &obligations)?;
         if open.is_empty() { Ok(()) } else { Err(format!("{prover}: {}", open.join(", "))) }
     }
 
@@ -60,16 +57,17 @@ impl Version {
         let changed: Vec<_> = edited.iter().filter(|one| !self.obligations.contains(one)).collect();
         if !edit.breaks {
             for prover in Prover::ALL.into_iter().filter(|prover| prover.version().is_ok()) {
-                for obligation in &changed {
-                    if self.ask(prover, &edit.name, obligation)? != Verdict::Unsat {
-                        return Err(format!("{prover}: {} is not proved", obligation.file_name()));
-                    }
+                if let Some(open) = self.unproved(prover, &edit.name, &changed)?.first() {
+                    return Err(format!("{prover}: {open}"));
                 }
             }
             return Ok(());
         }
         let mut unknown = Vec::new();
-        for obligation in changed {
+        let is_named = |one: &&Obligation| {
+            edit.loses.as_ref().is_none_or(|(part, about)| one.part == *part && one.about == *about)
+        };
+        for obligation in changed.into_iter().filter(is_named) {
             match self.ask(Prover::Z3, &edit.name, obligation)? {
                 Verdict::Sat => {
                     report::refuted(self.name, &edit.name, obligation);
@@ -86,16 +84,42 @@ impl Version {
         ))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "how long a prover takes is no part of a run that replays")]
+    /// The schedule violates its theorem with the wrong rule, and does not with the correct one.
+    pub(crate) fn violated(&self, edit: &Edit, schedule: &Schedule) -> Result<(), String> {
+        let wrong = self.rules.with(edit)?.execution("wrong", schedule)?;
+        let correct = self.rules.execution("correct", schedule)?;
+        match self.ask_all(Prover::Z3, &edit.name, &[&wrong, &correct])?[..] {
+            [Verdict::Sat, Verdict::Unsat] => Ok(()),
+            ref verdicts => Err(format!("with and without the wrong rule, the schedule is {verdicts:?}")),
+        }
+    }
+
+    fn unproved(&self, prover: Prover, about: &str, all: &[&Obligation]) -> Result<Vec<String>, String> {
+        let mut open = Vec::new();
+        for batch in all.chunks(prover.batch()) {
+            let verdicts = batch.iter().zip(self.ask_all(prover, about, batch)?);
+            let unproved = verdicts.filter(|(_, verdict)| *verdict != Verdict::Unsat);
+            open.extend(unproved.map(|(one, verdict)| format!("{} is {verdict}", one.file_name())));
+        }
+        Ok(open)
+    }
+
     fn ask(&self, prover: Prover, about: &str, obligation: &Obligation) -> Result<Verdict, String> {
+        Ok(self.ask_all(prover, about, &[obligation])?[0])
+    }
+
+    /// Asks one process. The file is named after the first obligation.
+    #[expect(clippy::disallowed_methods, reason = "how long a prover takes is no part of a run that replays")]
+    fn ask_all(&self, prover: Prover, about: &str, batch: &[&Obligation]) -> Result<Vec<Verdict>, String> {
         let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("proof").join(self.name).join(about);
         std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
         // Each prover has its own copy: the two are asked at the same time.
-        let file = folder.join(format!("{prover}-{}", obligation.file_name()));
-        std::fs::write(&file, &obligation.text).map_err(|error| error.to_string())?;
+        let file = folder.join(format!("{prover}-{}", batch[0].file_name()));
+        let texts: Vec<_> = batch.iter().map(|one| one.text.as_str()).collect();
+        std::fs::write(&file, texts.join("(reset)\n")).map_err(|error| error.to_string())?;
         let start = Instant::now();
-        let verdict = prover.ask(&file, SECONDS)?;
-        report::asked(self.name, prover, about, obligation, verdict, start.elapsed());
-        Ok(verdict)
+        let verdicts = prover.ask(&file, batch.len(), SECONDS)?;
+        report::asked(self.name, prover, about, batch[0], &verdicts, start.elapsed());
+        Ok(verdicts)
     }
 }

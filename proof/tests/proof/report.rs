@@ -12,7 +12,7 @@ struct Asked {
     prover: Prover,
     about: String,
     obligation: String,
-    verdict: Verdict,
+    verdicts: Vec<Verdict>,
     took: Duration,
 }
 
@@ -24,12 +24,13 @@ pub(crate) fn asked(
     prover: Prover,
     about: &str,
     obligation: &Obligation,
-    verdict: Verdict,
+    verdicts: &[Verdict],
     took: Duration,
 ) {
     let about = if matches!(about, "rules" | "possible") { about } else { "edits" };
-    let obligation = format!("{}-{}", obligation.part, obligation.about);
-    let asked = Asked { version, prover, about: about.into(), obligation, verdict, took };
+    let subject = if verdicts.len() == 1 { &obligation.about } else { "*" };
+    let obligation = format!("{}-{subject}", obligation.part);
+    let asked = Asked { version, prover, about: about.into(), obligation, verdicts: verdicts.to_vec(), took };
     ASKED.lock().unwrap_or_else(PoisonError::into_inner).push(asked);
 }
 
@@ -50,14 +51,15 @@ pub(crate) fn print() {
     }
     println!("{}: obligations, verdicts, seconds of the prover:", versions.join(", "));
     for ((version, about, prover), asked) in rows {
-        let count = |verdict| asked.iter().filter(|one| one.verdict == verdict).count();
+        let verdicts = || asked.iter().flat_map(|one| &one.verdicts);
+        let count = |verdict| verdicts().filter(|one| **one == verdict).count();
         let seconds: f64 = asked.iter().map(|one| one.took.as_secs_f64()).sum();
         let slowest =
             asked.iter().max_by_key(|one| one.took).map(|one| (&one.obligation, one.took.as_secs_f64()));
         let (name, longest) = slowest.map_or((String::new(), 0.0), |(name, took)| (name.clone(), took));
         println!(
             "  {version} {about:<8} {prover:<4} {:>4}: {:>3} unsat {:>3} sat {} unknown {seconds:>6.1} s, the slowest {longest:.2} s ({name})",
-            asked.len(),
+            verdicts().count(),
             count(Verdict::Unsat),
             count(Verdict::Sat),
             count(Verdict::Unknown),
