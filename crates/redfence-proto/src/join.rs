@@ -19,6 +19,9 @@
 //! epochs one fails. Whatever is in doubt stops a run. One that stopped half-way harms no token, and
 //! the next run joins what it left apart.
 //!
+//! Inside a [`Rejoin`](crate::rejoin::Rejoin), which is how it ships, a run does not wait: the forgotten
+//! locks are copied between the raise and the admission.
+//!
 //! A run that finds the claim of another gives way for a while: that is for progress alone.
 
 use core::hash::{Hash, Hasher};
@@ -162,6 +165,8 @@ pub struct Join<const MAX: usize = MAX_NODES> {
     yielded: (Duration, u64),
     /// It has looked once more before it takes anybody's epoch.
     sure: bool,
+    /// False where the forgotten locks are copied to the claimed nodes instead.
+    waits: bool,
 }
 
 /// What matters of a node.
@@ -223,9 +228,15 @@ impl<const MAX: usize> Join<MAX> {
             trusts_restarts: plan.trust_restarts,
             yielded: (Duration::ZERO, 0),
             sure: false,
+            waits: true,
         };
         let step = join.ask(Phase::Looking, quorum.all());
         (join, step)
+    }
+
+    /// A join that waits for no lock, because its caller copies them before the admissions.
+    pub(crate) fn copying(quorum: Quorum, plan: Plan) -> Self {
+        Self { waits: false, ..Self::new(quorum, plan).0 }
     }
 
     /// What to ask this node in answer to [`Step::Ask`].
@@ -376,12 +387,12 @@ impl<const MAX: usize> Join<MAX> {
         self.those(|seen| seen.epoch.is_none() && seen.joining == Some(self.plan.epoch))
     }
 
-    fn raised(&self) -> NodeSet {
+    pub(crate) fn raised(&self) -> NodeSet {
         self.those(|seen| seen.epoch == Some(self.plan.epoch))
     }
 
     /// Whether no quorum votes, so that all nodes begin anew.
-    fn is_first_start(&self) -> bool {
+    pub(crate) fn is_first_start(&self) -> bool {
         self.claimed == self.quorum.all()
     }
 
@@ -475,7 +486,9 @@ impl<const MAX: usize> Join<MAX> {
     /// Nodes that are new have forgotten no lock, and the others must be a quorum to have held one.
     fn waits_for_locks(&self) -> bool {
         let new = self.with(Numbers::NoneTold).len();
-        !self.with(Numbers::Known).is_empty() && self.quorum.is_reached_by(self.quorum.nodes() - new)
+        self.waits
+            && !self.with(Numbers::Known).is_empty()
+            && self.quorum.is_reached_by(self.quorum.nodes() - new)
     }
 
     /// For how long a node may have forgotten a lock.
@@ -581,7 +594,7 @@ impl<const MAX: usize> Join<MAX> {
             let (epoch, floor) = (self.plan.epoch, self.high);
             return self.done(JoinOutcome::Joined { admitted: NodeSet::EMPTY, epoch, floor });
         }
-        if self.longest > self.waited {
+        if self.waits && self.longest > self.waited {
             // Somebody has used a longer TTL since: its locks may be forgotten, too.
             self.waited = self.longest;
             let until = now + self.forgotten_for();

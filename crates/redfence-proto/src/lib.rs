@@ -9,14 +9,14 @@
 //!
 //! One [`session::Session`] is one attempt's life on one resource: ask every node, count, confirm
 //! if need be, hold for a while, extend, release, and clear up after answers that come late.
-//! [`join::Join`] brings nodes to a vote that are new, that restarted, or that lost their data.
-//! [`recovery::Recovery`] runs a join once the leases that such a node forgot are safe.
+//! [`rejoin::Rejoin`] gives a vote to nodes that are new, that restarted, or that lost their data. It
+//! copies the held leases to them, and uses a [`join::Join`] for epochs and token counters.
 //! [`queue::Campaign`] is the counterpart of a session where a server keeps a queue
 //! (PostgreSQL, etcd, ZooKeeper). Hosts run them unchanged: the model checker, the simulation and the live
 //! drivers (`src/backend/redlock/driver.rs`, `src/backend/queue/driver.rs`).
 //!
 //! **The rule for hosts.** After `handle`, do every `Output` in order, then ask `poll_timeout` for
-//! the next wake-up. Requests to one node are delivered in the order given, each after the one
+//! the next wake-up. [`Session::operation`] says what a node executes for a request. Requests to one node are delivered in the order given, each after the one
 //! before has been answered or given up.
 //!
 //! **What is absent here.** No IO, no clock, no randomness, and in a session no resource name and
@@ -34,7 +34,8 @@
 //! use std::time::Duration;
 //!
 //! use redfence_proto::mutant::Mutants;
-//! use redfence_proto::node::{NodeState, execute};
+//! use redfence_proto::node::{NodeState, perform};
+//! use redfence_proto::rejoin::node::Node;
 //! use redfence_proto::retry::Backoff;
 //! use redfence_proto::session::{Config, Event, Mode};
 //! use redfence_proto::{Drift, Input, Output, Owner, Quorum, Session, Timestamp, Ttl};
@@ -51,7 +52,7 @@
 //!     release_rounds: 12,
 //!     mutants: Mutants::NONE,
 //! };
-//! let mut nodes: [NodeState; 3] = [NodeState::member(1, 0); 3];
+//! let mut nodes = vec![Node::new(NodeState::member(1, 0)); 3];
 //! let now = Timestamp::from_millis(0);
 //!
 //! // The host generates the owner value and executes the session's requests.
@@ -62,8 +63,10 @@
 //!     for output in std::mem::take(&mut outputs) {
 //!         match output {
 //!             Output::Send { to, round, request } => {
+//!                 let operation = session.operation(&config, round, request);
 //!                 for node in to.iter() {
-//!                     let reply = execute(&mut nodes[node.index()], request).expect("nothing is damaged");
+//!                     let reply = perform(&mut nodes[node.index()], operation, config.mutants);
+//!                     let reply = reply.expect("nothing is damaged");
 //!                     session.handle(&config, now, Input::Reply { node, round, reply }, &mut outputs);
 //!                 }
 //!             }
@@ -75,17 +78,34 @@
 //! assert_eq!(token.expect("all nodes are free").get(), 1);
 //! ```
 
+mod deprecated;
 pub mod diagnosis;
 mod display;
 pub mod invariants;
 pub mod join;
+pub mod lua;
+mod mark;
 pub mod memory;
 pub mod message;
 pub mod mutant;
 pub mod namespace;
 pub mod node;
+pub mod operation;
 pub mod queue;
+#[cfg_attr(
+    not(test),
+    deprecated(since = "0.4.0", note = "admits two holders in rare schedules; use `rejoin`")
+)]
+#[allow(deprecated)]
+#[path = "deprecated/recovery/mod.rs"]
 pub mod recovery;
+pub mod rejoin;
+#[cfg_attr(
+    not(test),
+    deprecated(since = "0.4.0", note = "admits two holders in rare schedules; use `Session::renew`")
+)]
+#[allow(deprecated)]
+#[path = "deprecated/renewal.rs"]
 pub mod renewal;
 pub mod replication;
 pub mod retry;
@@ -103,6 +123,7 @@ pub mod waitlist;
 pub use diagnosis::{Diagnosis, Refusals};
 pub use join::Join;
 pub use message::{FencingToken, Owner, Reply, Request, Stand};
+pub use operation::Operation;
 pub use session::{Event, Input, Output, Round, Session};
 pub use symmetry::ByNode;
 pub use tally::{NodeId, NodeSet, Quorum, Verdict};

@@ -239,6 +239,40 @@ mod list {
             RestoreUnanswered "restore-unanswered";
             /// A restored key is not released where the reply was lost.
             RestoreForgotten "restore-forgotten";
+            /// A node without a vote executes an extension, and its reply counts in any epoch.
+            ExtensionWithoutVote "extension-without-vote";
+            /// Replies to a holder's extension count together whatever their epochs.
+            ExtensionIgnoresEpoch "extension-ignores-epoch";
+            /// The same for an extension or a check by owner value.
+            RenewalIgnoresEpoch "renewal-ignores-epoch";
+            /// A break succeeds with tombstones from different epochs.
+            BreakIgnoresEpoch "break-ignores-epoch";
+            /// Extensions and grants do not look for a tombstone.
+            TombstoneIgnored "tombstone-ignored";
+            /// A rejoin copies the leases before it raises the other nodes.
+            CopyBeforeRaise "copy-before-raise";
+            /// A rejoin copies no lease.
+            NoCopy "no-copy";
+            /// A rejoin drops a lease that one other node lacks.
+            OneAbsenceRefutes "one-absence-refutes";
+            /// A bootstrap drops a lease that enough nodes lack, although they may have lost it.
+            BootstrapPrunesByCount "bootstrap-prunes-by-count";
+            /// Where two owners may hold the lock, a rejoin copies one of them.
+            ConflictPicksOne "conflict-picks-one";
+            /// A rejoin reads only the first page of the index.
+            FirstPageOnly "first-page-only";
+            /// A node returns a page although it has restarted since it was raised or claimed.
+            PageWithoutVote "page-without-vote";
+            /// A node applies copies and deletions although the run's claim is gone.
+            WriteWithoutClaim "write-without-claim";
+            /// A rejoin copies no tombstone.
+            TombstoneNotCopied "tombstone-not-copied";
+            /// A bootstrap sets no quarantine.
+            NoQuarantine "no-quarantine";
+            /// A rejoin does not copy the quarantine.
+            QuarantineNotCopied "quarantine-not-copied";
+            /// A node that was replaced is raised like any other voter.
+            ReplacedNodeRaised "replaced-node-raised";
         }
         /// Mutants of queued acquisitions.
         QUEUE {

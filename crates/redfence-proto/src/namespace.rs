@@ -103,7 +103,8 @@ pub fn in_one_slot(prefix: &str, tag: &str) -> Result<String, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::waitlist::scripts::{ACQUIRE, ACQUIRE_CLASSIC, RELEASE, SHOW, WAIT};
+    use crate::lua::Script;
+    use crate::waitlist::scripts::{SHOW, WAIT};
 
     #[test]
     fn r20_a_key_is_a_lock_of_at_most_one_namespace() {
@@ -134,9 +135,10 @@ mod tests {
     #[test]
     fn no_script_names_a_key_outside_the_namespace() {
         let namespace = Namespace::new("app:", false).unwrap();
-        for script in [ACQUIRE, ACQUIRE_CLASSIC, RELEASE, SHOW, WAIT] {
+        for script in Script::ALL.map(Script::text).into_iter().chain([SHOW, WAIT]) {
             let text = namespace.script(script);
-            assert!(text.contains("'app:redfence:turn:'") && !text.contains("'redfence:"), "{text}");
+            assert_eq!(text.matches("'app:redfence:").count(), script.matches("'redfence:").count());
+            assert!(!text.contains("'redfence:") && !text.contains("\"redfence:"), "{text}");
         }
     }
 }

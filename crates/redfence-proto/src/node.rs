@@ -1,6 +1,7 @@
 //! The reference of one Redis node: what each request does there, exactly.
 //!
-//! [`execute`] is the Lua scripts of `scripts/` said once more in Rust. It runs on anything that
+//! [`perform`] is the scripts of [`lua`](crate::lua) in Rust, and [`execute`] is the part of it that
+//! concerns only the lock key and the node record. It runs on anything that
 //! can hold a lock key and a node record ([`Store`]): the model's few bytes ([`NodeState`]) and the
 //! embedded node's whole keyspace. `tests/conformance` holds it to a real Redis, answer by answer.
 //!
@@ -10,6 +11,10 @@
 //!
 //! This room never reads a clock: a key's life is counted down, or expired, by the host that owns the
 //! store.
+
+mod entries;
+
+pub use entries::{Entries, perform};
 
 use super::message::{HIGH_LEAD, MAX_HINT_LEAD, MAX_NUMBER, Owner, Record, Reply, Request, Stand, Terms};
 use super::mutant::{Mutants, mutated};

@@ -1,6 +1,7 @@
-//! What is said to a node: key names and Lua scripts, as text.
-//!
-//! `proto::node` says the same in Rust; `tests/conformance` holds the two together.
+//! The names of a lock's keys on a node. The scripts are in [`lua`](crate::lua).
+
+#[allow(deprecated)]
+pub use crate::deprecated::{AMEND, CLOCK_BOUND, PEEK, RECOVERY, RESTORE, STOPWATCH, Script};
 
 /// The keys of one resource, and the channel that tells of its release. With the node record they
 /// are all that is ever touched on a node (`R14`).
@@ -18,30 +19,7 @@ pub struct Keys {
 /// The node record: one hash per node, no TTL.
 pub const NODE_RECORD: &str = "redfence:node";
 
-/// Times the wait of a node that has no vote. The hash tag keeps it in the node record's slot.
-pub const STOPWATCH: &str = "redfence:recovery:{redfence:node}";
-
-/// The script behind [`recovery::Command`](crate::recovery::Command). Its header lists the arguments.
-pub const RECOVERY: &str = include_str!("scripts/recovery.lua");
-
-/// Raises the token floor of a voting node, or declares its restarts safe.
-pub const AMEND: &str = include_str!("scripts/amend.lua");
-
-/// [`Script::Acquire`] for a portable lease that one node has lost; see [`renewal`](crate::renewal).
-pub const RESTORE: &str = concat!(include_str!("scripts/restore.lua"), include_str!("scripts/acquire.lua"));
-
-/// The handshake of [`Script::Join`] with its writes left out, for read-only commands.
-pub const PEEK: &str = concat!(
-    "local call = redis.call\n",
-    "local redis = {pcall = redis.pcall, error_reply = redis.error_reply,\n",
-    "  call = function(name, ...) if name == 'HMGET' then return call(name, ...) end end}\n",
-    include_str!("scripts/join.lua"),
-);
-
-/// Precedes [`Script::Acquire`], and keeps its tokens above the server's clock in microseconds.
-pub const CLOCK_BOUND: &str = include_str!("scripts/clock.lua");
-
-/// Precedes [`Script::Join`], [`PEEK`] or [`RECOVERY`] where scripts may not call `INFO`, and answers that call
+/// Precedes a script that begins with the handshake where scripts may not call `INFO`, and answers that call
 /// with what the client has read. `None` if it has read neither ID.
 pub fn info_prelude(run_id: Option<&str>, replication_id: Option<&str>, is_replica: bool) -> Option<String> {
     // The scripts match letters and digits, and nothing else may reach their text.
@@ -120,41 +98,6 @@ impl core::fmt::Display for Slot {
     /// The field of the node record that holds its number: `n12739`.
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         write!(f, "n{}", self.0)
-    }
-}
-
-/// One of our scripts.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Script {
-    /// KEYS lock, record; ARGV owner, TTL, slot, hint.
-    Acquire,
-    /// KEYS lock, record; ARGV owner, number, slot.
-    Confirm,
-    /// KEYS lock; ARGV owner, TTL.
-    Extend,
-    /// KEYS lock; ARGV owner, channel, the largest number that the owner has heard of.
-    Release,
-    /// KEYS lock, record; ARGV slot.
-    Inspect,
-    /// KEYS record; ARGV longest TTL, then a step of a join and its arguments, or nothing.
-    Join,
-}
-
-impl Script {
-    /// All of them.
-    pub const ALL: [Self; 6] =
-        [Self::Acquire, Self::Confirm, Self::Extend, Self::Release, Self::Inspect, Self::Join];
-
-    /// The Lua text.
-    pub const fn text(self) -> &'static str {
-        match self {
-            Self::Acquire => include_str!("scripts/acquire.lua"),
-            Self::Confirm => include_str!("scripts/confirm.lua"),
-            Self::Extend => include_str!("scripts/extend.lua"),
-            Self::Release => include_str!("scripts/release.lua"),
-            Self::Inspect => include_str!("scripts/inspect.lua"),
-            Self::Join => include_str!("scripts/join.lua"),
-        }
     }
 }
 

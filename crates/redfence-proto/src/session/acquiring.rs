@@ -7,8 +7,8 @@
 
 use core::hash::{Hash, Hasher};
 
-use super::{AcquireFailure, Config, Facts, Mode};
-use crate::message::{FencingToken, Reply, Stand};
+use super::{AcquireFailure, Config, Facts};
+use crate::message::{Reply, Stand};
 use crate::mutant::mutated;
 use crate::symmetry::ByNode;
 use crate::tally::{NodeId, NodeSet, Verdict};
@@ -29,7 +29,7 @@ pub(super) struct AcquirePhase<const MAX: usize> {
 pub(super) enum Decision {
     Wait,
     Confirm(u64),
-    Won(Option<FencingToken>, Timestamp),
+    Won(Stand, Timestamp),
     Lost(AcquireFailure),
 }
 
@@ -80,8 +80,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             if now >= until && !mutated!(config.mutants, NoElapsedCheck) {
                 return Decision::Lost(AcquireFailure::ValidityExhausted);
             }
-            let token = (config.mode == Mode::Fenced).then_some(FencingToken::from_wire(stand.number));
-            return Decision::Won(token, until);
+            return Decision::Won(stand, until);
         }
         let granted = self.last.iter().flatten().count();
         if quorum.verdict(granted, self.refused.len()) == Verdict::Lost {

@@ -2,20 +2,23 @@
 //!
 //! Loss (`R7`) is decided by the clock alone: `now >= valid_until`, on every wake and every answer,
 //! whether or not any node speaks. An extension (`R11`) that fails changes nothing: what was
-//! promised before still holds, and the next one may succeed. Only "not mine" from so many nodes
-//! that no quorum can be mine is proof, and ends the lock at once. Where fewer deny it, the key is
-//! set again: such a node has forgotten it.
+//! promised before still holds, and the next one may succeed. Only denials from so many voters that no
+//! quorum can have the key are proof, and so is one tombstone. Either ends the lock at once.
 
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
+use super::extension::{Extension, Purpose};
 use super::{Config, Event, Facts, Mode, Output, Round};
-use crate::message::{FencingToken, Reply, Request};
+use crate::message::{FencingToken, Reply, Stand};
 use crate::mutant::mutated;
 use crate::symmetry::ByNode;
-use crate::tally::{NodeId, NodeSet, Verdict};
+use crate::tally::NodeId;
 use crate::time::Timestamp;
 use crate::validity::Ttl;
+
+/// How often a new holder asks for the keys that its acquisition did not get.
+const REPAIRS: u32 = 3;
 
 /// Extension without being asked.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -69,77 +72,68 @@ pub enum LostReason {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct HeldPhase {
-    token: Option<FencingToken>,
+pub(super) struct HeldPhase<const MAX: usize> {
+    /// The token, and the epoch in which it was won.
+    stand: Stand,
+    mode: Mode,
     valid_until: Timestamp,
     /// The end of the longest hold.
     cap: Option<Timestamp>,
     /// When to begin an extension without being asked.
     next: Option<Timestamp>,
-    extension: Extension,
-}
-
-/// The latest extension; number 0 is the acquisition itself.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Extension {
-    round: u32,
-    start: Timestamp,
-    ttl: Ttl,
+    repairs: u32,
+    /// The latest extension.
+    extension: Option<Extension<MAX>>,
     /// Somebody waits for its outcome.
     open: bool,
-    extended: NodeSet,
-    not_mine: NodeSet,
-    failed: NodeSet,
 }
 
-impl Extension {
-    /// Whether the lock stands, even if every node denies it that has not confirmed it or failed.
-    fn stands(&self, config: &Config) -> bool {
-        let sure = self.extended.union(self.failed);
-        !config.quorum.is_blocked_by(config.quorum.all().without(sure).len())
-    }
-}
-
-impl HeldPhase {
-    pub(super) fn new(facts: &Facts, config: &Config, token: Option<FencingToken>, until: Timestamp) -> Self {
+impl<const MAX: usize> HeldPhase<MAX> {
+    pub(super) fn new(facts: &Facts, config: &Config, stand: Stand, until: Timestamp) -> Self {
         let cap = config.extend.map(|auto| facts.start + auto.max_hold);
-        let extension = Extension {
-            round: 0,
-            start: facts.start,
-            ttl: config.ttl,
-            open: false,
-            extended: NodeSet::EMPTY,
-            not_mine: NodeSet::EMPTY,
-            failed: NodeSet::EMPTY,
-        };
-        let next = config.next_extension(facts.start);
-        Self { token, valid_until: until, cap, next, extension }
+        let (mode, next) = (config.mode, config.next_extension(facts.start));
+        Self { stand, mode, valid_until: until, cap, next, repairs: 0, extension: None, open: false }
     }
 
     pub(super) fn token(&self) -> Option<FencingToken> {
-        self.token
+        (self.mode == Mode::Fenced).then_some(FencingToken::from_wire(self.stand.number))
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.stand.epoch
     }
 
     pub(super) fn valid_until(&self) -> Timestamp {
         self.valid_until
     }
 
-    pub(super) fn open_round(&self) -> Option<u32> {
-        self.extension.open.then_some(self.extension.round)
+    fn open_extension(&self) -> Option<&Extension<MAX>> {
+        self.extension.as_ref().filter(|_| self.open)
     }
 
-    pub(super) fn next_wake(&self, config: &Config) -> Timestamp {
-        let own = if self.extension.open {
-            Some(self.extension.start + config.node_timeout)
-        } else {
-            self.next_auto()
+    pub(super) fn open_round(&self) -> Option<u32> {
+        self.open_extension().map(|extension| extension.round)
+    }
+
+    pub(super) fn next_wake(&self, facts: &Facts, config: &Config) -> Timestamp {
+        let own = match self.open_extension() {
+            Some(extension) => Some(extension.start + config.node_timeout),
+            None => self.next_auto(),
         };
-        own.map_or(self.valid_until, |at| at.min(self.valid_until))
+        [own, self.next_repair(facts, config)].into_iter().flatten().fold(self.valid_until, Ord::min)
     }
 
     /// An extension that could not move the end of validity is not begun.
     fn next_auto(&self) -> Option<Timestamp> {
         self.next.filter(|_| self.cap.is_none_or(|cap| self.valid_until < cap))
+    }
+
+    /// A lease that was won without some node would not survive the failure of another. From the first
+    /// extension on, the extensions find such nodes.
+    fn next_repair(&self, facts: &Facts, config: &Config) -> Option<Timestamp> {
+        let lacking = self.mode == Mode::Fenced && facts.signed != config.quorum.all();
+        let due = lacking && self.extension.is_none() && self.repairs < REPAIRS;
+        due.then(|| facts.start + config.settling_time() * (1 << self.repairs))
     }
 
     /// Asks every node for `ttl` from now.
@@ -154,164 +148,91 @@ impl HeldPhase {
         if let Some(round) = self.open_round() {
             out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::Superseded }));
         }
-        let round = self.extension.round.saturating_add(1);
-        self.extension = Extension {
-            round,
-            start: now,
-            ttl,
-            open: true,
-            extended: NodeSet::EMPTY,
-            not_mine: NodeSet::EMPTY,
-            failed: NodeSet::EMPTY,
-        };
-        self.next = config.next_extension(now);
+        let round = self.extension.as_ref().map_or(1, |extension| extension.round.saturating_add(1));
+        self.extension = Some(Extension::begin(facts, config, (round, Purpose::Hold), now, ttl, out));
+        (self.open, self.next) = (true, config.next_extension(now));
         if mutated!(config.mutants, CapMoves) {
             self.cap = config.extend.map(|auto| now + auto.max_hold);
         }
-        // Also where no answer comes: the key may live that long, and a release has to reckon with
-        // it.
-        if !mutated!(config.mutants, LongerLifeForgotten) {
-            facts.longest = facts.longest.max(ttl);
-        }
-        let request = Request::Extend { owner: facts.owner, ttl };
-        out.push(Output::Send { to: config.quorum.all(), round: Round::Extend(round), request });
     }
 
-    /// Counts one answer to an extension, or to setting the key again as part of it.
-    #[allow(clippy::too_many_arguments, reason = "an answer, and what it is counted with")]
+    /// Counts one answer to an extension.
     pub(super) fn count(
         &mut self,
         facts: &mut Facts,
         config: &Config,
         now: Timestamp,
-        node: NodeId,
-        round: Round,
-        reply: Reply,
+        (node, round, reply): (NodeId, Round, Reply),
         out: &mut Vec<Output>,
     ) {
-        let (Round::Extend(number) | Round::Restore(number)) = round else { return };
+        let (Round::Extend(number), Some(extension)) = (round, &mut self.extension) else { return };
         // An older extension was given up or superseded, and its outcome reported. After the end of
         // validity nothing revives a lock.
         let ended = now >= self.valid_until && !mutated!(config.mutants, RestoreExpired);
-        let latest = number == self.extension.round || mutated!(config.mutants, RoundsMixed);
-        if !latest || ended {
+        let latest = number == extension.round || mutated!(config.mutants, RoundsMixed);
+        if !latest || ended || facts.tombstone.is_some() {
             return;
         }
-        let hasty = mutated!(config.mutants, RestoreUnanswered) && reply == Reply::NotMine;
-        let stands = self.extension.stands(config);
-        let extension = &mut self.extension;
-        let (lives, new) = match (round, reply) {
-            (Round::Restore(_), Reply::Mine(_)) => {
-                extension.not_mine.remove(node);
-                (true, extension.extended.insert(node))
-            }
-            // It has denied the key already, and has not set it.
-            (Round::Restore(_), _) => (false, false),
-            (_, Reply::Extended) => (true, extension.extended.insert(node)),
-            (_, Reply::NotMine) if hasty => (true, extension.extended.insert(node)),
-            (_, Reply::NotMine) => (false, extension.not_mine.insert(node)),
-            _ => (false, extension.failed.insert(node)),
-        };
-        // The keys that are to be set again: as soon as no proof of loss can come any more, those that
-        // were denied before, and then each that is.
-        let forgotten = match (stands, extension.stands(config)) {
-            _ if hasty => NodeSet::only(node),
-            (false, true) => extension.not_mine,
-            (true, _) if reply == Reply::NotMine && new => NodeSet::only(node),
-            _ => NodeSet::EMPTY,
-        };
-        let needed = config.quorum.needed() - usize::from(mutated!(config.mutants, ExtendMinority));
-        // `==`, not `>=`: the answer that completes the quorum, and no later one, reports the
-        // success.
-        if lives && new && extension.extended.len() == needed {
+        if let Some(until) = extension.count(config, now, node, reply) {
             // Also when it comes late: the keys do live that long. A shorter TTL takes nothing
             // back: hence the larger end.
-            let start = if mutated!(config.mutants, ExtendFromAnswer) { now } else { extension.start };
-            let until = config.valid_until(start, extension.ttl);
-            extension.open = false;
-            self.valid_until = capped(self.valid_until.max(until), self.cap);
+            (self.open, self.valid_until) = (false, capped(self.valid_until.max(until), self.cap));
             out.push(Output::Event(Event::Extended { round: number, valid_until: self.valid_until }));
-            self.restore(facts, config, forgotten, out);
-            return;
         }
-        let against = extension.not_mine.union(extension.failed).len();
-        let hopeless =
-            extension.open && config.quorum.verdict(extension.extended.len(), against) == Verdict::Lost;
-        // With the proof of loss the extension has not just failed: it ends with the lock, and says
-        // so.
-        if self.lost(config, now).is_some() {
-            return;
-        }
-        self.restore(facts, config, forgotten, out);
-        if hopeless {
+        extension.restore(facts, config, out);
+        // With the proof of loss the extension has not just failed: it ends with the lock, and says so.
+        if extension.is_hopeless(config) && self.lost(facts, config, now).is_none() {
             self.give_up(config, now, out);
         }
     }
 
-    /// Sets the key again at nodes that have forgotten it: nobody's key is touched, and a lock that
-    /// is held for long survives restarts of all nodes, one after the other.
-    ///
-    /// Where a quorum may still deny the key, that has to be heard first: somebody has taken the lock
-    /// away, and it must stay free.
-    fn restore(&mut self, facts: &mut Facts, config: &Config, nodes: NodeSet, out: &mut Vec<Output>) {
-        // Where the first grant is in doubt, the key may have been late and not forgotten.
-        let nodes = nodes.without(facts.unanswered);
-        if config.mode == Mode::Classic || nodes.is_empty() {
-            return;
-        }
-        // An answer that is lost leaves a key behind, as after an acquisition.
-        if !mutated!(config.mutants, RestoreForgotten) {
-            facts.unanswered = facts.unanswered.union(nodes);
-        }
-        let request = Request::Acquire { owner: facts.owner, ttl: self.extension.ttl, hint: 0 };
-        let round = Round::Restore(self.extension.round);
-        out.push(Output::Send { to: nodes, round, request });
-    }
-
     /// Why the lock is lost, if it is.
-    pub(super) fn lost(&self, config: &Config, now: Timestamp) -> Option<LostReason> {
+    pub(super) fn lost(&self, facts: &Facts, config: &Config, now: Timestamp) -> Option<LostReason> {
         if now >= self.valid_until {
             let capped = self.cap == Some(self.valid_until);
             return Some(if capped { LostReason::MaxHold } else { LostReason::Expired });
         }
-        // Silent nodes may still have the key. Only answers that deny it are proof.
-        let proof = config.quorum.verdict(0, self.extension.not_mine.len()) == Verdict::Lost;
-        proof.then_some(LostReason::QuorumGone)
+        let refuted = self.extension.as_ref().is_some_and(|extension| extension.is_refuted(config));
+        (refuted || facts.tombstone.is_some()).then_some(LostReason::QuorumGone)
     }
 
-    /// Ends an extension that has waited long enough; begins the next one when it is due.
+    /// Ends an extension that has waited long enough; begins the next one, or a repair, when it is due.
     pub(super) fn wake(&mut self, facts: &mut Facts, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
-        if self.extension.open && now >= self.extension.start + config.node_timeout {
+        if self.open_extension().is_some_and(|extension| now >= extension.start + config.node_timeout) {
             self.give_up(config, now, out);
-            // Who has been silent for so long proves nothing.
-            self.restore(facts, config, self.extension.not_mine, out);
         }
-        if !self.extension.open && self.next_auto().is_some_and(|at| now >= at) {
+        if !self.open && self.next_auto().is_some_and(|at| now >= at) {
             self.extend(facts, config, now, config.ttl, out);
+        }
+        let before = self.repairs;
+        while self.next_repair(facts, config).is_some_and(|at| now >= at) {
+            self.repairs += 1;
+        }
+        if self.repairs > before {
+            // These keys end with those of the acquisition.
+            let left = (facts.start + config.ttl.as_duration()).since(now).as_millis();
+            let ttl = u64::try_from(left).ok().and_then(Ttl::from_millis).unwrap_or(Ttl::MIN);
+            facts.restore(config, config.quorum.all().without(facts.signed), 0, ttl, out);
         }
     }
 
     /// No quorum this time. Tries again sooner than after a success.
     fn give_up(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
-        self.extension.open = false;
+        let Some(round) = self.open_round() else { return };
         let sooner = |auto: super::AutoExtend| now + (auto.interval / 4).max(Duration::from_millis(1));
-        self.next = config.extend.map(sooner);
-        let reason = ExtendFailure::NoQuorum;
-        out.push(Output::Event(Event::NotExtended { round: self.extension.round, reason }));
+        (self.open, self.next) = (false, config.extend.map(sooner));
+        out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }));
     }
 }
 
-impl ByNode for HeldPhase {
+impl<const MAX: usize> ByNode for HeldPhase<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        (self.token, self.valid_until, self.cap, self.next).hash(state);
-        let Extension { round, start, ttl, open, .. } = self.extension;
-        (round, start, ttl, open).hash(state);
+        (self.stand, self.valid_until, self.cap, self.next, self.repairs, self.open).hash(state);
+        self.extension.iter().for_each(|extension| extension.hash_shared(state));
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        let Extension { extended, not_mine, failed, .. } = &self.extension;
-        let sets = [extended, not_mine, failed];
-        state.write_u8(sets.iter().fold(1, |bits, set| bits << 1 | u8::from(set.contains(node))));
+        self.extension.iter().for_each(|extension| extension.hash_node(node, state));
     }
 }
 

@@ -11,28 +11,38 @@
 //!                                             Done
 //! ```
 //!
-//! The rooms: `acquiring` decides who wins, `held` for how long, `releasing` when nothing is left
-//! behind.
+//! `acquiring` decides who wins, `held` for how long, and `releasing` when nothing is left behind.
+//!
+//! A process that knows only the owner value runs a short session with the same `extension` and `releasing`
+//! rules: [`Session::renew`], [`Session::check`] or [`Session::end`].
 
 mod acquiring;
+mod extension;
+mod facts;
 mod held;
 mod releasing;
+mod renewing;
+mod votes;
 
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
-use super::message::{FencingToken, Owner, Reply, Request, Stand};
+use super::message::{FencingToken, Owner, Reply, Request};
 use super::mutant::{Mutants, mutated};
+use super::operation::{Ending, Operation, Tombstone};
 use super::retry::Backoff;
 use super::symmetry::ByNode;
 use super::tally::{MAX_NODES, NodeId, NodeSet, Quorum};
 use super::time::Timestamp;
 use super::validity::{Drift, Ttl, valid_until};
 use acquiring::AcquirePhase;
+use extension::{Extension, Purpose};
+use facts::Facts;
 use held::HeldPhase;
 pub use held::{AutoExtend, ExtendFailure, LostReason};
 pub use releasing::ReleaseOutcome;
 use releasing::ReleasePhase;
+use renewing::RenewPhase;
 
 /// Which protocol a session speaks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -77,6 +87,11 @@ impl Config {
         valid_until(start, ttl, drift)
     }
 
+    /// How long after its start an acquisition has heard every node that works.
+    fn settling_time(&self) -> Duration {
+        self.node_timeout.min(Duration::from_secs(1))
+    }
+
     /// When the extension after one of this time begins.
     fn next_extension(&self, before: Timestamp) -> Option<Timestamp> {
         let interval = self.extend?.interval;
@@ -96,7 +111,7 @@ pub enum Round {
     Confirm,
     /// The n-th extension.
     Extend(u32),
-    /// Set the key again at a node that has forgotten it, as part of the n-th extension.
+    /// Set the key at a node that lacks it, after the n-th extension, or for 0 after the acquisition.
     Restore(u32),
     /// Delete the key.
     Release,
@@ -196,28 +211,13 @@ pub struct Session<const MAX: usize = MAX_NODES> {
     phase: Phase<MAX>,
 }
 
-/// What the answers have told so far, whatever the phase.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Facts {
-    owner: Owner,
-    /// When the attempt began.
-    start: Timestamp,
-    /// Largest number any node has told: the next attempt's hint.
-    best: u64,
-    /// Nodes that have said that a key of ours is or was there.
-    signed: NodeSet,
-    /// Nodes whose grant has no definite answer: it may still be done there.
-    unanswered: NodeSet,
-    /// The longest life asked for any key.
-    longest: Ttl,
-}
-
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Phase<const MAX: usize> {
     Acquiring(AcquirePhase<MAX>),
-    Held(HeldPhase),
+    Held(HeldPhase<MAX>),
+    Renewing(RenewPhase<MAX>),
     Lost(LostReason),
-    Releasing(ReleasePhase),
+    Releasing(ReleasePhase<MAX>),
     Done,
 }
 
@@ -235,9 +235,58 @@ impl<const MAX: usize> Session<MAX> {
         };
         let all = config.quorum.all();
         out.push(Output::Send { to: all, round: Round::Grant, request });
-        let longest = config.ttl;
-        let facts = Facts { owner, start: now, best: 0, signed: NodeSet::EMPTY, unanswered: all, longest };
-        Self { facts, phase: Phase::Acquiring(AcquirePhase::default()) }
+        Self { facts: Facts::new(config, owner, now, all), phase: Phase::Acquiring(AcquirePhase::default()) }
+    }
+
+    /// Extends another session's lease to the configured TTL, and restores its missing keys. Reports
+    /// [`Event::Extended`] or [`Event::NotExtended`]. If it meets a tombstone, it completes that release.
+    ///
+    /// It sets no timer for the round: the host must answer every request.
+    pub fn renew(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
+        Self::by_owner(config, owner, (Purpose::Renew, config.ttl), now, out)
+    }
+
+    /// Like [`renew`](Self::renew), but only reads for how long the lease is valid. Fenced mode only.
+    pub fn check(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
+        Self::by_owner(config, owner, (Purpose::Check, Ttl::MIN), now, out)
+    }
+
+    fn by_owner(
+        config: &Config,
+        owner: Owner,
+        (purpose, ttl): (Purpose, Ttl),
+        now: Timestamp,
+        out: &mut Vec<Output>,
+    ) -> Self {
+        assert!(config.quorum.nodes() <= MAX, "a session of {MAX} nodes");
+        let mut facts = Facts::new(config, owner, now, NodeSet::EMPTY);
+        let extension = Extension::begin(&mut facts, config, (1, purpose), now, ttl, out);
+        Self { facts, phase: Phase::Renewing(RenewPhase::new(extension)) }
+    }
+
+    /// Releases or breaks another session's lease, whose TTL is the configured one as far as it is known.
+    /// Reports [`Event::Released`].
+    ///
+    /// # Panics
+    /// If the quorum has more than `MAX` nodes.
+    pub fn end(config: &Config, owner: Owner, ending: Ending, now: Timestamp, out: &mut Vec<Output>) -> Self {
+        assert!(config.quorum.nodes() <= MAX, "a session of {MAX} nodes");
+        let mut session = Self { facts: Facts::new(config, owner, now, NodeSet::EMPTY), phase: Phase::Done };
+        session.facts.bury(ending);
+        session.release_by_owner(config, now, true, out);
+        session
+    }
+
+    /// What a node executes for a request. Call it for each [`Output::Send`] before the next input.
+    pub fn operation(&self, config: &Config, round: Round, request: Request) -> Operation {
+        match (round, request, self.facts.tombstone) {
+            (Round::Restore(_), Request::Acquire { owner, ttl, .. }, _) => Operation::Restore { owner, ttl },
+            (_, Request::Extend { owner, ttl }, _) if config.mode == Mode::Fenced => {
+                Operation::Renew { owner, ttl }
+            }
+            (_, Request::Release { owner }, Some(tombstone)) => Operation::End { owner, tombstone },
+            _ => Operation::Request(request),
+        }
     }
 
     /// Takes one input; what follows from it is appended to `out`.
@@ -250,7 +299,7 @@ impl<const MAX: usize> Session<MAX> {
         // In every phase: a key that was set must be deleted in the end, and the largest number
         // serves the next attempt.
         if let Input::Reply { node, round, reply } = input {
-            self.facts.note(node, round, reply);
+            self.facts.note(config, node, round, reply);
         }
         match (&mut self.phase, input) {
             (
@@ -264,11 +313,8 @@ impl<const MAX: usize> Session<MAX> {
             (Phase::Acquiring(_), Input::Release) => {
                 self.fail(config, now, AcquireFailure::GivenUp, out);
             }
-            (
-                Phase::Held(held),
-                Input::Reply { node, round: round @ (Round::Extend(_) | Round::Restore(_)), reply },
-            ) => {
-                held.count(&mut self.facts, config, now, node, round, reply, out);
+            (Phase::Held(held), Input::Reply { node, round: round @ Round::Extend(_), reply }) => {
+                held.count(&mut self.facts, config, now, (node, round, reply), out);
                 self.expire(config, now, out);
             }
             // Also a late grant or confirm: it changes nothing, but the clock is looked at whenever
@@ -281,6 +327,16 @@ impl<const MAX: usize> Session<MAX> {
                 self.expire(config, now, out);
             }
             (Phase::Held(_) | Phase::Lost(_), Input::Release) => self.release(config, now, true, out),
+            (Phase::Renewing(renewing), Input::Reply { node, round, reply }) => {
+                let heard = renewing.count(&mut self.facts, config, now, (node, round, reply), out);
+                if self.facts.tombstone.is_some() && renewing.extends() {
+                    // Failing extensions would keep a minority's keys alive beyond the tombstones.
+                    self.release_by_owner(config, now, false, out);
+                } else if heard || self.facts.tombstone.is_some() {
+                    self.phase = Phase::Done;
+                }
+            }
+            (Phase::Renewing(_), Input::Wake | Input::Extend { .. } | Input::Release) => {}
             (Phase::Releasing(releasing), Input::Reply { node, round, reply }) => {
                 releasing.count(&self.facts, node, round, reply, out);
                 self.settle(config, now, out);
@@ -296,17 +352,20 @@ impl<const MAX: usize> Session<MAX> {
             (Phase::Lost(_) | Phase::Done, Input::Wake) => {}
             (Phase::Releasing(_) | Phase::Done, Input::Release) => {}
         }
-        debug_assert!(mutated!(config.mutants) || self.check(config), "inconsistent session: {self:?}");
+        debug_assert!(
+            mutated!(config.mutants) || self.is_consistent(config),
+            "inconsistent session: {self:?}"
+        );
     }
 
     /// When to call `handle` with [`Input::Wake`] at the latest.
     pub fn poll_timeout(&self, config: &Config) -> Option<Timestamp> {
         match &self.phase {
             Phase::Acquiring(_) => Some(acquiring::deadline(&self.facts, config)),
-            Phase::Held(held) => Some(held.next_wake(config)),
-            Phase::Releasing(releasing) => Some(releasing.next_wake(&self.facts, config)),
+            Phase::Held(held) => Some(held.next_wake(&self.facts, config)),
+            Phase::Releasing(releasing) => releasing.next_wake(&self.facts, config),
             // A lost lock waits for its holder: nothing more happens by itself.
-            Phase::Lost(_) | Phase::Done => None,
+            Phase::Renewing(_) | Phase::Lost(_) | Phase::Done => None,
         }
     }
 
@@ -354,9 +413,9 @@ impl<const MAX: usize> Session<MAX> {
                 let request = Request::Confirm { owner: self.facts.owner, number };
                 out.push(Output::Send { to: config.quorum.all(), round: Round::Confirm, request });
             }
-            acquiring::Decision::Won(token, valid_until) => {
-                let held = HeldPhase::new(&self.facts, config, token, valid_until);
-                let valid_until = held.valid_until();
+            acquiring::Decision::Won(stand, valid_until) => {
+                let held = HeldPhase::new(&self.facts, config, stand, valid_until);
+                let token = held.token();
                 self.phase = Phase::Held(held);
                 out.push(Output::Event(Event::Acquired { token, valid_until }));
             }
@@ -375,7 +434,7 @@ impl<const MAX: usize> Session<MAX> {
         let Phase::Held(held) = &mut self.phase else { return };
         // Loss is decided before anything else: an extension must not begin, or succeed, after the
         // end of validity.
-        let Some(reason) = held.lost(config, now) else {
+        let Some(reason) = held.lost(&self.facts, config, now) else {
             held.wake(&mut self.facts, config, now, out);
             return;
         };
@@ -393,11 +452,10 @@ impl<const MAX: usize> Session<MAX> {
         {
             out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::Released }));
         }
-        // Also to nodes that were silent: their grant may still be done, or may have been done unheard.
-        // Not to those that have said no: nothing of ours is there.
+        self.choose_tombstone(config);
         let there = match mutated!(config.mutants, ReleaseOnlySigned) {
             true => self.facts.signed,
-            false => self.facts.at_risk(),
+            false => self.may_have_key(config, now),
         };
         // A holder has keys: somebody who waits for the outcome does not wait for nothing.
         if there.is_empty() && !report {
@@ -409,17 +467,51 @@ impl<const MAX: usize> Session<MAX> {
         self.phase = Phase::Releasing(ReleasePhase::new(&self.facts, config, now, there, report));
     }
 
+    /// Also nodes that were silent, whose grant may still be done, and nodes to which a rejoin may have
+    /// copied the key. Not those that have just said that the key is another's.
+    fn may_have_key(&self, config: &Config, now: Timestamp) -> NodeSet {
+        let facts = &self.facts;
+        match config.mode == Mode::Fenced && !facts.signed.is_empty() {
+            true if now >= facts.start + config.settling_time() => config.quorum.all(),
+            true => facts.at_risk().union(facts.away),
+            false => facts.at_risk(),
+        }
+    }
+
+    /// Most releases need no tombstone, because they reach every key.
+    fn choose_tombstone(&mut self, config: &Config) {
+        let facts = &mut self.facts;
+        if !facts.doubted.is_empty() {
+            facts.bury(Ending::Released);
+        }
+        // The release is not repeated at a node that was away, although a rejoin may have given it the key.
+        if let Phase::Held(held) = &self.phase
+            && config.mode == Mode::Fenced
+            && !facts.away.without(facts.signed).is_empty()
+        {
+            let (ending, ttl, unless) = (Ending::Released, facts.longest, Some(held.epoch()));
+            facts.tombstone.get_or_insert(Tombstone { ending, ttl, unless });
+        }
+    }
+
+    fn release_by_owner(&mut self, config: &Config, now: Timestamp, report: bool, out: &mut Vec<Output>) {
+        let (to, request) = (config.quorum.all(), Request::Release { owner: self.facts.owner });
+        self.facts.unanswered = to;
+        out.push(Output::Send { to, round: Round::Release, request });
+        self.phase = Phase::Releasing(ReleasePhase::by_owner(&self.facts, config, now, report));
+    }
+
     fn settle(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         let Phase::Releasing(releasing) = &mut self.phase else { return };
-        if releasing.settle(&self.facts, config, now, out) {
+        if releasing.settle(&mut self.facts, config, now, out) {
             self.phase = Phase::Done;
         }
     }
 
     /// The relations that hold in every state.
-    fn check(&self, config: &Config) -> bool {
+    fn is_consistent(&self, config: &Config) -> bool {
         let all = config.quorum.all();
-        let known_nodes = self.facts.signed.union(self.facts.unanswered).without(all).is_empty();
+        let known_nodes = self.facts.at_risk().without(all).is_empty();
         let held = match &self.phase {
             Phase::Held(held) => {
                 self.facts.signed.len() >= config.quorum.needed()
@@ -431,38 +523,14 @@ impl<const MAX: usize> Session<MAX> {
     }
 }
 
-impl Facts {
-    /// Notes what an answer tells whatever the phase.
-    fn note(&mut self, node: NodeId, round: Round, reply: Reply) {
-        if let Reply::Mine(Stand { number, .. }) | Reply::Taken { number } = reply {
-            self.best = self.best.max(number);
-        }
-        let granted = matches!(reply, Reply::Mine(_) | Reply::Extended | Reply::Released);
-        if granted {
-            self.signed.insert(node);
-        }
-        // Another answer to a later request says nothing about the grant: it may arrive yet, by an
-        // older connection.
-        let is_grant = matches!(round, Round::Grant | Round::Restore(_));
-        if granted || (is_grant && reply != Reply::Unknown) {
-            self.unanswered.remove(node);
-        }
-    }
-
-    /// Nodes where a key of ours may be, now or later.
-    fn at_risk(&self) -> NodeSet {
-        self.signed.union(self.unanswered)
-    }
-}
-
 impl<const MAX: usize> ByNode for Session<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        let Facts { owner: _, start, best, signed: _, unanswered: _, longest } = self.facts;
-        (start, best, longest).hash(state);
+        self.facts.hash_shared(state);
         core::mem::discriminant(&self.phase).hash(state);
         match &self.phase {
             Phase::Acquiring(acquiring) => acquiring.hash_shared(state),
             Phase::Held(held) => held.hash_shared(state),
+            Phase::Renewing(renewing) => renewing.hash_shared(state),
             Phase::Lost(reason) => reason.hash(state),
             Phase::Releasing(releasing) => releasing.hash_shared(state),
             Phase::Done => {}
@@ -470,11 +538,11 @@ impl<const MAX: usize> ByNode for Session<MAX> {
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        let Facts { signed, unanswered, .. } = &self.facts;
-        state.write_u8(u8::from(signed.contains(node)) | u8::from(unanswered.contains(node)) << 1);
+        self.facts.hash_node(node, state);
         match &self.phase {
             Phase::Acquiring(acquiring) => acquiring.hash_node(node, state),
             Phase::Held(held) => held.hash_node(node, state),
+            Phase::Renewing(renewing) => renewing.hash_node(node, state),
             Phase::Releasing(releasing) => releasing.hash_node(node, state),
             Phase::Lost(_) | Phase::Done => {}
         }

@@ -5,12 +5,18 @@
 //! is *unknown* may do it after the release (an old connection's bytes can be read late), so there
 //! "not mine" is not the last word: the release is repeated until the node has said so again after a
 //! number of rounds.
+//!
+//! A key that a release misses can be copied to a quorum by later rejoins. So once a node fails to
+//! answer, the release leaves tombstones at all nodes. A release by owner value and a break always do, and
+//! succeed only when a quorum of one epoch has one (`R21`).
 
 use core::hash::{Hash, Hasher};
 
-use super::{Config, Event, Facts, Output, Round};
-use crate::message::{Reply, Request};
+use super::votes::Votes;
+use super::{Config, Event, Facts, Mode, Output, Round};
+use crate::message::{Reply, Request, Stand};
 use crate::mutant::mutated;
+use crate::operation::Ending;
 use crate::symmetry::ByNode;
 use crate::tally::{NodeId, NodeSet, Verdict};
 use crate::time::Timestamp;
@@ -32,7 +38,7 @@ pub enum ReleaseOutcome {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct ReleasePhase {
+pub(super) struct ReleasePhase<const MAX: usize> {
     /// Somebody waits for the outcome.
     report: bool,
     /// When to say [`ReleaseOutcome::Unknown`].
@@ -55,9 +61,17 @@ pub(super) struct ReleasePhase {
     late: NodeSet,
     /// Nodes that have said "not mine" again and again.
     certain: NodeSet,
+    /// Nodes whose latest release failed.
+    missed: NodeSet,
+    /// Nodes that are yet to be asked for a tombstone.
+    owed: NodeSet,
+    /// Nodes that have written one, with their epochs.
+    tombstones: Votes<MAX>,
+    /// It is by owner value: only tombstones keep the lease's holder from going on.
+    by_owner: bool,
 }
 
-impl ReleasePhase {
+impl<const MAX: usize> ReleasePhase<MAX> {
     pub(super) fn new(facts: &Facts, config: &Config, now: Timestamp, asked: NodeSet, report: bool) -> Self {
         Self {
             report,
@@ -72,7 +86,16 @@ impl ReleasePhase {
             unsure: NodeSet::EMPTY,
             late: NodeSet::EMPTY,
             certain: NodeSet::EMPTY,
+            missed: NodeSet::EMPTY,
+            owed: NodeSet::EMPTY,
+            tombstones: Votes::NONE,
+            by_owner: false,
         }
+    }
+
+    /// A release of a lease that another session, or none, attends.
+    pub(super) fn by_owner(facts: &Facts, config: &Config, now: Timestamp, report: bool) -> Self {
+        Self { by_owner: true, ..Self::new(facts, config, now, config.quorum.all(), report) }
     }
 
     /// Counts one answer: to the release, or a grant that comes after the verdict.
@@ -85,13 +108,24 @@ impl ReleasePhase {
         out: &mut Vec<Output>,
     ) {
         if round != Round::Release {
-            if matches!(reply, Reply::Mine(_)) {
+            if matches!(reply, Reply::Mine(_)) && !matches!(round, Round::Extend(_)) {
                 self.straggler(facts, node, out);
             }
             return;
         }
         self.asked.remove(node);
-        let late = self.late.remove(node);
+        self.missed.remove(node);
+        let mut late = self.late.remove(node);
+        let reply = match reply {
+            Reply::Mine(Stand { number: life, epoch }) => {
+                // No grant can follow a tombstone.
+                late = false;
+                self.owed.remove(node);
+                self.tombstones.note(node, Stand { number: 0, epoch });
+                if life > 0 { Reply::Released } else { Reply::NotMine }
+            }
+            reply => reply,
+        };
         match reply {
             Reply::Released => {
                 self.released.insert(node);
@@ -111,8 +145,11 @@ impl ReleasePhase {
             }
             Reply::Unknown => {
                 self.unsure.insert(node);
+                self.missed.insert(node);
             }
-            _ => {}
+            _ => {
+                self.missed.insert(node);
+            }
         }
     }
 
@@ -132,16 +169,18 @@ impl ReleasePhase {
     /// left to do.
     pub(super) fn settle(
         &mut self,
-        facts: &Facts,
+        facts: &mut Facts,
         config: &Config,
         now: Timestamp,
         out: &mut Vec<Output>,
     ) -> bool {
         let open = self.unsettled(facts, config);
+        self.leave_tombstones(facts, config, now, open, out);
         let spent = self.asked.is_empty() && !self.may_repeat(config);
         if self.report {
             // While somebody waits for the outcome, nodes that hold no key of ours are heard too.
-            let heard = open.is_empty() && self.asked.is_empty();
+            let heard =
+                self.asked.is_empty() && (open.is_empty() || self.by_owner && !self.awaits_rejoin(config));
             let outcome = match self.verdict(config) {
                 Verdict::Won => Some(ReleaseOutcome::Released),
                 Verdict::Lost => Some(ReleaseOutcome::NotHeld),
@@ -153,8 +192,10 @@ impl ReleasePhase {
                 out.push(Output::Event(Event::Released(outcome)));
             }
         }
-        // After the horizon every key has ended by itself: there is nothing left to delete.
-        if !self.report && (open.is_empty() || spent || now >= self.horizon) {
+        // After the horizon every key has ended by itself: there is nothing left to delete. Only
+        // the holder knows the TTL.
+        let over = now >= self.horizon && !self.by_owner;
+        if !self.report && (open.is_empty() || spent || over) {
             return true;
         }
         // A node that still owes an answer is not asked again: requests to one node are done in
@@ -170,42 +211,100 @@ impl ReleasePhase {
         false
     }
 
+    /// Asks every other node for a tombstone, once a node that may have the key has failed or is overdue.
+    fn leave_tombstones(
+        &mut self,
+        facts: &mut Facts,
+        config: &Config,
+        now: Timestamp,
+        open: NodeSet,
+        out: &mut Vec<Output>,
+    ) {
+        let missed = if now >= self.report_by { self.missed.union(self.asked) } else { self.missed };
+        if Self::may_bury(facts, config) && !open.intersection(missed).is_empty() {
+            facts.bury(Ending::Released);
+            self.owed = config.quorum.all().without(missed).without(self.tombstones.those(|_| true));
+        }
+        let to = self.owed.without(self.asked);
+        if !to.is_empty() {
+            (self.owed, self.asked) = (self.owed.without(to), self.asked.union(to));
+            let request = Request::Release { owner: facts.owner };
+            out.push(Output::Send { to, round: Round::Release, request });
+        }
+    }
+
+    fn may_bury(facts: &Facts, config: &Config) -> bool {
+        config.mode == Mode::Fenced && !facts.is_buried()
+    }
+
+    /// The voters of one epoch that have the most tombstones.
+    fn sealed(&self, config: &Config) -> NodeSet {
+        let ignored = mutated!(config.mutants, BreakIgnoresEpoch);
+        self.tombstones.largest(|one, other| other != 0 && (one == other || ignored))
+    }
+
+    /// Whether no later round of this owner can win, where that is required.
+    fn is_final(&self, config: &Config) -> bool {
+        !self.by_owner
+            || config.mode == Mode::Classic
+            || config.quorum.is_reached_by(self.sealed(config).len())
+    }
+
+    /// Whether enough nodes have a tombstone, but not in one epoch.
+    fn awaits_rejoin(&self, config: &Config) -> bool {
+        !self.is_final(config) && config.quorum.is_reached_by(self.tombstones.those(|_| true).len())
+    }
+
     fn may_repeat(&self, config: &Config) -> bool {
         self.rounds < config.release_rounds
     }
 
     fn verdict(&self, config: &Config) -> Verdict {
-        config.quorum.verdict(self.released.len(), self.absent.len())
+        match config.quorum.verdict(self.released.len(), self.absent.len()) {
+            Verdict::Won if !self.is_final(config) => Verdict::Pending,
+            verdict => verdict,
+        }
     }
 
     /// Nodes that may still hold our key.
     fn unsettled(&self, facts: &Facts, config: &Config) -> NodeSet {
-        // Where the grant is unknown, "not mine" may be older than the key.
+        if !self.is_final(config) {
+            return config.quorum.all();
+        }
+        // Where the grant is unknown, "not mine" may be older than the key. Classic grants ignore tombstones.
+        let refusing = self.tombstones.those(|_| config.mode == Mode::Fenced);
         let doubtful = match mutated!(config.mutants, AbsentSettles) {
             true => NodeSet::EMPTY,
-            false => facts.unanswered.without(self.certain),
+            false => facts.in_doubt().without(self.certain).without(refusing),
         };
         let said = self.released.union(self.absent).without(doubtful);
         facts.at_risk().without(said)
     }
 
-    pub(super) fn next_wake(&self, facts: &Facts, config: &Config) -> Timestamp {
-        let again = self.may_repeat(config) && !self.unsettled(facts, config).without(self.asked).is_empty();
-        let end = if self.report { self.report_by } else { self.horizon };
-        if again { end.min(self.next) } else { end }
+    pub(super) fn next_wake(&self, facts: &Facts, config: &Config) -> Option<Timestamp> {
+        let open = self.unsettled(facts, config);
+        let again = self.may_repeat(config) && !open.without(self.asked).is_empty();
+        let awaited = open.intersection(self.asked);
+        let overdue = Self::may_bury(facts, config) && !awaited.is_empty();
+        let end = match (self.report, overdue) {
+            (true, _) => self.report_by,
+            (false, true) => self.report_by.min(self.horizon),
+            (false, false) if self.by_owner => return again.then_some(self.next),
+            (false, false) => self.horizon,
+        };
+        Some(if again { end.min(self.next) } else { end })
     }
 }
 
-impl ByNode for ReleasePhase {
+impl<const MAX: usize> ByNode for ReleasePhase<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        (self.report, self.report_by, self.horizon, self.rounds, self.next).hash(state);
+        (self.report, self.report_by, self.horizon, self.rounds, self.next, self.by_owner).hash(state);
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        let sets = [&self.asked, &self.released, &self.absent, &self.unsure, &self.late];
-        state.write_u8(sets.iter().fold(1, |bits, set| bits << 1 | u8::from(set.contains(node))));
-        if self.certain.contains(node) {
-            state.write_u8(1);
-        }
+        let Self { asked, released, absent, unsure, late, certain, missed, owed, .. } = *self;
+        let sets = [asked, released, absent, unsure, late, certain, missed, owed];
+        state.write_u8(sets.iter().fold(0, |bits, set| bits << 1 | u8::from(set.contains(node))));
+        self.tombstones.of(node).hash(state);
     }
 }

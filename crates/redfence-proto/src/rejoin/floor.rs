@@ -1,13 +1,12 @@
 //! Where tokens resume when no quorum is known to have kept its latest counters.
 
-use super::message::Probe;
-use crate::message::{HIGH_LEAD, MAX_NUMBER};
+use crate::message::{HIGH_LEAD, MAX_NUMBER, Record};
 
 /// Counters that are ahead of the clocks skip at most this many tokens, for those that an old dump lacks.
 const SKIP: u64 = 1 << 24;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct Floor {
+pub(crate) struct Floor {
     /// The latest wall clock of this client or any node, in microseconds.
     clock: u64,
     /// The largest counter of any node.
@@ -17,7 +16,7 @@ pub(super) struct Floor {
 }
 
 impl Floor {
-    pub(super) fn observe(&mut self, clock: u64, token: u64) {
+    pub(crate) fn observe(&mut self, clock: u64, token: u64) {
         // A clock that is centuries ahead must not exhaust the tokens.
         if clock < MAX_NUMBER {
             self.clock = self.clock.max(clock);
@@ -25,18 +24,22 @@ impl Floor {
         self.token = self.token.max(token);
     }
 
-    pub(super) fn note(&mut self, probe: &Probe) {
-        self.observe(probe.stamp.map_or(0, |stamp| stamp.time), 0);
-        self.high = self.high.max(probe.record.high.unwrap_or(0));
+    pub(crate) fn note(&mut self, record: Record, clock: u64) {
+        self.observe(clock, 0);
+        self.high = self.high.max(record.high.unwrap_or(0));
+    }
+
+    pub(crate) const fn has_clock(self) -> bool {
+        self.clock > 0
     }
 
     /// How far the counters are ahead of every clock.
-    pub(super) const fn lead(self) -> u64 {
+    pub(crate) const fn lead(self) -> u64 {
         self.high.saturating_sub(self.clock + HIGH_LEAD + 1)
     }
 
     /// `exact`: on nodes without counters, only the operator's floor applies.
-    pub(super) fn value(self, exact: bool) -> u64 {
+    pub(crate) fn value(self, exact: bool) -> u64 {
         if exact && self.high == 0 {
             return 0;
         }

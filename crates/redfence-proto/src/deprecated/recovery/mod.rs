@@ -1,4 +1,4 @@
-//! Bounded recovery (`R15`): deciding when a node that may have lost data can safely rejoin.
+//! The recovery of release 0.3.0: deciding when a node that may have lost data can safely rejoin.
 //!
 //! A [`Join`] keeps tokens in order and needs no clock. [`Recovery`] adds what mutual exclusion needs:
 //!
@@ -17,9 +17,7 @@
 //! To the join, a node that is not cleared is one that does not respond, and its own waits end at
 //! once. The proof of token order allows both.
 
-mod floor;
 mod holder;
-mod mark;
 mod message;
 pub mod node;
 mod survey;
@@ -29,18 +27,14 @@ use core::time::Duration;
 
 pub use holder::{Effect, Holder};
 pub use message::{Command, Key, Probe, Response, Stamp};
-pub use survey::{Availability, Survey};
+pub use survey::Survey;
+
+pub use crate::rejoin::{Availability, DEFAULT_CAP, POLL};
 
 use crate::join::{JoinOutcome, Plan, Step};
+use crate::rejoin::floor::Floor;
 use crate::{Join, NodeId, NodeSet, Quorum, Reply, Request, Timestamp, Ttl};
-use floor::Floor;
 use transfer::{Progress, Scope, Transfer};
-
-/// The default for [`Settings::cap`].
-pub const DEFAULT_CAP: Ttl = Ttl::from_millis(30_000).expect("within the bounds of a TTL");
-
-/// The longest time between two probes.
-pub const POLL: Duration = Duration::from_millis(500);
 
 /// The time between two scans while there are leases that cannot be copied.
 const RESCAN: Duration = Duration::from_secs(5);
@@ -155,7 +149,7 @@ impl Recovery {
             Phase::Joining(join, clearance) => {
                 let reply = match response {
                     Response::Probed(probe) if clearance.shows(&self.survey, node, &probe) => {
-                        self.floor.note(&probe);
+                        self.floor.note(probe.record, probe.stamp.map_or(0, |stamp| stamp.time));
                         join.raise_floor(self.floor.value(self.survey.settings.exact_floor));
                         Reply::Record(probe.record)
                     }

@@ -2,22 +2,10 @@
 
 use core::time::Duration;
 
-use super::Settings;
 use super::message::{Probe, Stamp};
+use super::{Availability, Settings};
 use crate::join::{JoinOutcome, Plan, Step};
 use crate::{Join, NodeId, NodeSet, Reply, Request, Timestamp, Ttl};
-
-/// Whether the nodes can grant locks, and if not, what that depends on.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
-pub enum Availability {
-    /// A quorum votes in one epoch.
-    Ready,
-    /// Any client can restore the quorum after this long.
-    Recovering(Duration),
-    /// Waiting does not help: a join would end like this.
-    Blocked(JoinOutcome),
-}
 
 /// The result of probing every node once.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

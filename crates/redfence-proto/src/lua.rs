@@ -1,0 +1,135 @@
+//! The Lua scripts that a node runs, for node record 3. The header of each file lists its arguments.
+//!
+//! [`perform`](crate::node::perform) and [`rejoin::node`](crate::rejoin::node) say the same in Rust, and
+//! `tests/conformance` compares them with Redis. The scripts name some keys themselves, so send them through
+//! [`Namespace::script`](crate::namespace::Namespace::script).
+
+/// A sorted set of the keys of all leases and tombstones. Hash tags keep these keys in the node record's slot.
+pub const INDEX: &str = "redfence:index:{redfence:node}";
+
+/// Followed by an owner value, names its tombstone.
+pub const TOMBSTONE_PREFIX: &str = "redfence:ended:{redfence:node}:";
+
+/// While this key exists, the node grants no new lock.
+pub const QUARANTINE: &str = "redfence:quarantine:{redfence:node}";
+
+/// Outlives every lease and tombstone that could not be indexed.
+pub const UNLISTED: &str = "redfence:unlisted:{redfence:node}";
+
+/// Precedes [`Script::Acquire`], and keeps its tokens above the server's clock in microseconds.
+pub const CLOCK_BOUND: &str = include_str!("lua/clock.lua");
+
+// These two include their text twice, so that a call without waiters creates no closure.
+const ACQUIRE: &str = concat!(
+    "local redis, KEYS, ARGV, tonumber = redis, KEYS, ARGV, tonumber\n",
+    "if ARGV[5] or redis.pcall('GET', 'redfence:turn:' .. KEYS[1]) then\n",
+    "local function grant()\n",
+    include_str!("lua/acquire.lua"),
+    "end\n",
+    include_str!("lua/waitlist/keys.lua"),
+    include_str!("lua/waitlist/gate.lua"),
+    "end\n",
+    include_str!("lua/acquire.lua"),
+);
+
+macro_rules! release {
+    () => {
+        concat!(
+            "if redis.pcall('PTTL', 'redfence:waiters:' .. KEYS[1]) ~= -2 then\n",
+            "local function release()\n",
+            include_str!("lua/release.lua"),
+            "end\n",
+            "if release() == 0 then return 0 end\n",
+            include_str!("lua/waitlist/keys.lua"),
+            include_str!("lua/waitlist/call.lua"),
+            "pcall(call, false, ARGV[3] or '')\n",
+            "return 1\n",
+            "end\n",
+            include_str!("lua/release.lua"),
+        )
+    };
+}
+
+/// One of the scripts.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Script {
+    /// A grant or a restoration, refused during another waiter's turn. A fifth argument is the caller's
+    /// entry in the wait list, or [`UNORDERED`](crate::waitlist::scripts::UNORDERED).
+    Acquire,
+    /// A classic grant for a waiter. KEYS lock; ARGV owner, TTL, two unused arguments, entry.
+    AcquireClassic,
+    /// Raises a counter for the key's owner.
+    Confirm,
+    /// A classic extension.
+    Extend,
+    /// A fenced extension or check.
+    Renew,
+    /// A release, which then calls the first waiter.
+    Release,
+    /// A release that leaves a tombstone.
+    End,
+    /// Reads a lock.
+    Inspect,
+    /// The handshake, and the steps of a join.
+    Join,
+    /// Reads or writes a page of a rejoin.
+    Copy,
+    /// Removes expired names from the index.
+    Sweep,
+    /// Converts the leases of release 0.3.0.
+    Convert,
+    /// Raises the token floor of a voting node, or declares its restarts safe.
+    Amend,
+}
+
+impl Script {
+    /// All of them.
+    pub const ALL: [Self; 13] = [
+        Self::Acquire,
+        Self::AcquireClassic,
+        Self::Confirm,
+        Self::Extend,
+        Self::Renew,
+        Self::Release,
+        Self::End,
+        Self::Inspect,
+        Self::Join,
+        Self::Copy,
+        Self::Sweep,
+        Self::Convert,
+        Self::Amend,
+    ];
+
+    /// The Lua text.
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Acquire => ACQUIRE,
+            Self::AcquireClassic => concat!(
+                "local function grant() return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) end\n",
+                include_str!("lua/waitlist/keys.lua"),
+                include_str!("lua/waitlist/gate.lua"),
+            ),
+            Self::Confirm => include_str!("lua/confirm.lua"),
+            Self::Extend => include_str!("lua/extend.lua"),
+            Self::Renew => concat!(include_str!("lua/entries.lua"), include_str!("lua/renew.lua")),
+            Self::Release => concat!("local redis, KEYS, ARGV = redis, KEYS, ARGV\n", release!()),
+            Self::End => concat!(
+                "local function release()\n",
+                release!(),
+                "end\n",
+                include_str!("lua/entries.lua"),
+                include_str!("lua/end.lua"),
+            ),
+            Self::Inspect => include_str!("lua/inspect.lua"),
+            Self::Join => concat!(include_str!("lua/handshake.lua"), include_str!("lua/join.lua")),
+            Self::Copy => concat!(
+                include_str!("lua/handshake.lua"),
+                include_str!("lua/entries.lua"),
+                include_str!("lua/copy.lua"),
+            ),
+            Self::Sweep => concat!(include_str!("lua/entries.lua"), include_str!("lua/sweep.lua")),
+            Self::Convert => concat!(include_str!("lua/entries.lua"), include_str!("lua/convert.lua")),
+            Self::Amend => include_str!("lua/amend.lua"),
+        }
+    }
+}

@@ -1,0 +1,64 @@
+-- Follows the handshake. Reads or writes one page of entries for the rejoin of an epoch. Further ARGV is one of:
+--   read EPOCH COUNT AFTER        answers {ms of quarantine, the last name or nil at the end, {{key, value, ms left}, ..}}
+--   write EPOCH QUARANTINE KEY VALUE LIFE ..     a life of 0 deletes; answers 1
+-- Answers nil unless the node votes in that epoch (only to read) or is claimed for it.
+local step, epoch = ARGV[2], ARGV[3]
+local claimed = not record.vote and record.claim == epoch
+if not (claimed or step == 'read' and record.vote == epoch) then return false end
+if claimed then set('progress', string.format('%.0f', (tonumber(record.progress) or 0) + 1)) end
+
+local function is_entry(name, value, left)
+  return left >= 0 and (is_owner(value) or type(value) == 'string' and string.sub(name, 1, #ENDED) == ENDED)
+end
+
+if step == 'write' then
+  if ARGV[4] ~= '0' then prolong(QUARANTINE, tonumber(ARGV[4])) end
+  for at = 5, #ARGV, 3 do
+    local name, value, life = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2])
+    local held, left = redis.pcall('GET', name), redis.call('PTTL', name)
+    if left ~= -2 and not is_entry(name, held, left) then
+      if life > 0 then return redis.error_reply('OCCUPIED the key ' .. name .. ' is a held lock, but has other data here') end
+    elseif life == 0 then
+      redis.call('DEL', name)
+      redis.pcall('ZREM', INDEX, name)
+    elseif held ~= value or left < life then
+      redis.call('SET', name, value, 'PX', ARGV[at + 2])
+      list(name, life)
+    else
+      list(name, left)
+    end
+  end
+  return 1
+end
+
+if record.scan then return false end                                   -- the index lacks the leases of older clients
+local count, after, first = tonumber(ARGV[4]), ARGV[5], 0
+if after ~= '' then
+  first = redis.call('ZRANK', INDEX, after)
+  if first then
+    first = first + 1
+  else                                                                 -- the name is gone: find the place that it had
+    redis.call('ZREM', INDEX, after)
+    redis.call('ZADD', INDEX, '0', after)
+    first = redis.call('ZRANK', INDEX, after)
+    redis.call('ZREM', INDEX, after)
+  end
+end
+-- Entries that cannot be listed or read are reported as a quarantine, which the admitted node then waits out.
+local quarantine = math.max(redis.call('PTTL', QUARANTINE), redis.call('PTTL', UNLISTED), -1) + 1
+local function unreadable() quarantine = math.max(quarantine, tonumber(record.ttl) or 0) end
+local names = redis.call('PTTL', INDEX) == -2 and {} or redis.pcall('ZRANGE', INDEX, first, first + count - 1)
+if names.err then unreadable() end
+local entries = {}
+for _, name in ipairs(names) do
+  local left = redis.pcall('PTTL', name)
+  if type(left) ~= 'number' then
+    unreadable()
+  elseif left == -2 then
+    redis.pcall('ZREM', INDEX, name)
+  else
+    local value = redis.pcall('GET', name)
+    if is_entry(name, value, left) then entries[#entries + 1] = {name, value, left + 1} end
+  end
+end
+return {quarantine, names[count] or false, entries}

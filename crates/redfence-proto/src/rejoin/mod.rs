@@ -1,0 +1,331 @@
+//! Giving a vote to nodes that are new, that restarted, or that lost their data (`R10`, `R15`).
+//!
+//! ```text
+//! probe -> claim -> probe again -> raise a quorum into a new epoch -> copy its entries -> admit
+//! ```
+//!
+//! Every round counts only voters of one epoch. A round that counted the lost data therefore either reached
+//! the other nodes before their raise, and is copied, or meets the new epoch and fails. Nothing waits for a
+//! TTL, and no step depends on a clock.
+//!
+//! Where no quorum votes, a *bootstrap* claims all nodes and gives each the entries of all. Leases that
+//! every node lost cannot be copied, so it also sets a *quarantine*, during which only new locks are refused.
+//!
+//! [`Join`] decides the claims, raises and admissions, `transfer` what is copied, and `roster` which servers
+//! belong to the cluster. Any number of runs may be under way at once, and abandoning one is safe.
+
+pub(crate) mod floor;
+mod message;
+pub mod node;
+mod roster;
+mod survey;
+mod transfer;
+
+use core::time::Duration;
+
+pub use message::{Command, Entry, Kind, Page, Probe, Response};
+pub use roster::{Seat, Seating};
+pub use survey::{Availability, Survey};
+
+use crate::join::{JoinOutcome, Plan, Step};
+use crate::mutant::mutated;
+use crate::tally::MAX_NODES;
+use crate::{Join, NodeId, NodeSet, Quorum, Reply, Request, Timestamp, Ttl};
+use floor::Floor;
+use transfer::Transfer;
+
+/// The default for the longest quarantine.
+pub const DEFAULT_CAP: Ttl = Ttl::from_millis(30_000).expect("within the bounds of a TTL");
+
+/// The longest time between two probes.
+pub const POLL: Duration = Duration::from_millis(500);
+
+/// Pauses and round trips without any progress, after which another run counts as dead.
+const PATIENCE: u32 = 4;
+
+/// The parameters of a run.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Settings {
+    /// The size of the cluster.
+    pub quorum: Quorum,
+    /// The join. With a `courtesy` of zero, the run gives way to no other.
+    pub plan: Plan,
+    /// The longest quarantine.
+    pub cap: Ttl,
+    /// The longest TTL that this client knows these nodes to have granted, in milliseconds.
+    pub remembered: u64,
+    /// New nodes start at the plan's floor, not at the time.
+    pub exact_floor: bool,
+    /// A digest of each node's address. If it is empty, membership is not tracked.
+    pub places: Vec<u64>,
+    /// The epoch of this client's previous run, to whose claims it need not give way.
+    pub previous: u64,
+    /// Voters that have just refused a raise. They alone are no reason for another.
+    pub stragglers: NodeSet,
+}
+
+impl Settings {
+    /// The quarantine of a bootstrap, in milliseconds.
+    fn quarantine(&self, longest: u64) -> u64 {
+        // A cluster that has granted nothing records the smallest TTL.
+        let is_used = longest > Ttl::MIN.as_millis() && !mutated!(self.plan.mutants, NoQuarantine);
+        if is_used { longest.min(self.cap.as_millis()) } else { 0 }
+    }
+}
+
+/// One run, on up to `MAX` nodes. Repeat it with a new epoch until it ends with [`JoinOutcome::NotNeeded`],
+/// which it does once all nodes that respond vote together and have left any quarantine.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Rejoin<const MAX: usize = MAX_NODES> {
+    /// The latest complete probe.
+    survey: Survey,
+    phase: Phase,
+    /// `None` until a probe shows that there is something to do.
+    join: Option<Join<MAX>>,
+    asked: NodeSet,
+    floor: Floor,
+    /// A digest of the other runs at work, and since when it is unchanged.
+    rivals: Option<(u64, Timestamp)>,
+    /// The quarantine of the admitted nodes, once the copy is complete.
+    copied: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+enum Phase {
+    Probing {
+        probes: Vec<Option<Probe>>,
+        nodes: NodeSet,
+        start: Timestamp,
+        round_trip: Option<Duration>,
+    },
+    Waiting(Timestamp),
+    /// Voters without a seat give up their vote.
+    Displacing,
+    /// A claim, raise or admission.
+    Joining,
+    /// The join's request for these nodes is held back.
+    Transferring(Box<Transfer>, NodeSet),
+    Done,
+}
+
+impl<const MAX: usize> Rejoin<MAX> {
+    /// Begins by probing every node.
+    pub fn new(settings: Settings, now: Timestamp) -> (Self, Step) {
+        let all = settings.quorum.all();
+        let survey = Survey::new(settings, vec![None; all.len()]);
+        let floor = Floor::default();
+        let mut rejoin =
+            Self { survey, phase: Phase::Done, join: None, asked: all, floor, rivals: None, copied: None };
+        let step = rejoin.probe(now, all);
+        (rejoin, step)
+    }
+
+    /// What to send to this node for [`Step::Ask`].
+    pub fn command(&self, node: NodeId) -> Command {
+        let seen = self.survey.probes[node.index()].as_ref().and_then(|probe| probe.record.epoch);
+        match (&self.phase, &self.join) {
+            (Phase::Displacing, _) => {
+                Command::Join { request: Request::Forget { from: seen.unwrap_or(0) }, seating: None }
+            }
+            (Phase::Joining, Some(join)) => {
+                let request = join.request(node);
+                let seats = matches!(request, Request::Raise { .. } | Request::Admit { .. });
+                Command::Join { request, seating: self.survey.roster.seating(node).filter(|_| seats) }
+            }
+            (Phase::Transferring(transfer, _), _) => match (transfer.command(node), seen) {
+                (Command::Read { after, .. }, Some(epoch))
+                    if mutated!(self.plan().mutants, CopyBeforeRaise) =>
+                {
+                    Command::Read { epoch, after }
+                }
+                (command, _) => command,
+            },
+            _ => Command::Probe,
+        }
+    }
+
+    /// Supplies the wall clock in microseconds, and the largest token that this client has seen. Call it
+    /// before each [`handle`](Self::handle): a bootstrap starts above the latest values. Without it, a
+    /// bootstrap starts above the nodes' counters and the plan's floor.
+    pub fn observe(&mut self, unix_micros: u64, token: u64) {
+        self.floor.observe(unix_micros, token);
+    }
+
+    /// Takes one node's response. Pass exactly one for each command, and drop any that comes later.
+    pub fn handle(&mut self, now: Timestamp, node: NodeId, response: Response) -> Option<Step> {
+        if !self.asked.remove(node) {
+            return None;
+        }
+        let complete = self.asked.is_empty();
+        match (&mut self.phase, response) {
+            (Phase::Probing { probes, nodes, start, round_trip }, response) => {
+                if let Response::Probed(probe) = response {
+                    round_trip.get_or_insert(now.since(*start));
+                    probes[node.index()] = Some(probe);
+                }
+                let (probes, nodes, round_trip) =
+                    complete.then(|| (core::mem::take(probes), *nodes, round_trip.unwrap_or_default()))?;
+                self.survey = Survey::new(self.survey.settings.clone(), probes);
+                self.probed(now, nodes, round_trip)
+            }
+            (Phase::Displacing, _) => {
+                let at = self.survey.roster.displaced;
+                complete.then(|| self.done(JoinOutcome::Stopped { at }))
+            }
+            (Phase::Joining, response) => {
+                let reply = if let Response::Probed(probe) = response {
+                    Reply::Record(probe.record)
+                } else {
+                    Reply::Unknown
+                };
+                self.tell(now, [(node, reply)])
+            }
+            (Phase::Transferring(transfer, _), response) => {
+                transfer.note(node, response);
+                if complete { self.transfer(now) } else { None }
+            }
+            (Phase::Waiting(_) | Phase::Done, _) => None,
+        }
+    }
+
+    /// The time that a [`Step::Wait`] named has come.
+    pub fn wake(&mut self, now: Timestamp) -> Option<Step> {
+        match self.phase {
+            Phase::Waiting(until) if now < until => Some(Step::Wait(until)),
+            Phase::Waiting(_) => Some(self.probe(now, self.survey.settings.quorum.all())),
+            _ => None,
+        }
+    }
+
+    /// The latest complete probe of the nodes.
+    pub const fn survey(&self) -> &Survey {
+        &self.survey
+    }
+
+    /// The quarantine that it gave to the nodes that it admitted.
+    pub fn quarantine(&self) -> Duration {
+        Duration::from_millis(self.copied.unwrap_or(0))
+    }
+
+    /// Whether the nodes' counters are ahead of every clock. After a bootstrap from old data, tokens can
+    /// then repeat.
+    pub const fn is_ahead_of_clocks(&self) -> bool {
+        self.floor.lead() > 0
+    }
+
+    const fn plan(&self) -> &Plan {
+        &self.survey.settings.plan
+    }
+
+    fn probed(&mut self, now: Timestamp, nodes: NodeSet, round_trip: Duration) -> Option<Step> {
+        if self.join.is_none() {
+            if let Some(step) = self.hold_back(now, round_trip) {
+                return Some(step);
+            }
+            self.join = Some(self.survey.join());
+        }
+        if self.floor.has_clock() {
+            self.survey.probes.iter().flatten().for_each(|probe| self.floor.note(probe.record, probe.time));
+            self.join.as_mut()?.raise_floor(self.floor.value(self.survey.settings.exact_floor));
+        }
+        let replies: Vec<_> = nodes.iter().map(|node| (node, self.survey.reply(node))).collect();
+        self.tell(now, replies)
+    }
+
+    /// The step to take if the join should not begin now.
+    fn hold_back(&mut self, now: Timestamp, round_trip: Duration) -> Option<Step> {
+        let (survey, courtesy) = (&self.survey, self.plan().courtesy);
+        let displaced = survey.roster.displaced;
+        if !displaced.is_empty() {
+            self.phase = Phase::Displacing;
+            return Some(self.ask(displaced));
+        }
+        let excused = survey.settings.stragglers.intersection(survey.voters());
+        if survey.is_united() && survey.strays().without(excused).is_empty() {
+            let quarantine = survey.responded().iter().filter_map(|node| survey.remaining(node)).min();
+            return match quarantine {
+                Some(left) => Some(self.wait(now + left.min(POLL))),
+                None if survey.needs_rejoin() => Some(self.done(JoinOutcome::NotNeeded)),
+                // The join still refuses nodes of another cluster.
+                None => None,
+            };
+        }
+        let rivals = survey.rivals().filter(|_| !courtesy.is_zero())?;
+        let (_, since) =
+            *self.rivals.insert(self.rivals.filter(|(known, _)| *known == rivals).unwrap_or((rivals, now)));
+        // Without a claim, the voters are apart as during any raise: one more look shows whether that lasts.
+        let patience = if rivals == 0 { courtesy } else { (courtesy + round_trip) * PATIENCE };
+        (now.since(since) < patience).then(|| self.wait(now + courtesy))
+    }
+
+    /// Passes replies to the join, and carries out its next step.
+    fn tell(&mut self, now: Timestamp, replies: impl IntoIterator<Item = (NodeId, Reply)>) -> Option<Step> {
+        let join = self.join.as_mut()?;
+        let nodes = match replies.into_iter().find_map(|(node, reply)| join.handle(now, node, reply))? {
+            Step::Ask(nodes) => nodes,
+            Step::Done(outcome) => return Some(self.done(outcome)),
+            Step::Wait(_) => unreachable!("a join that copies, and gives way to nobody, never waits"),
+        };
+        let Settings { quorum, plan, .. } = self.survey.settings;
+        let early = mutated!(plan.mutants, CopyBeforeRaise) && self.copied.is_none();
+        let (epoch, ends, quarantine) = match join.request(NodeId::new(0)) {
+            Request::Greet { .. } => return Some(self.probe(now, nodes)),
+            Request::Admit { epoch, terms, .. } if join.is_first_start() => {
+                (epoch, (nodes, nodes), self.survey.settings.quarantine(terms.longest))
+            }
+            Request::Admit { epoch, .. } if self.copied.is_none() => (epoch, (join.raised(), nodes), 0),
+            Request::Raise { epoch, .. } if early && self.survey.responded() != nodes => {
+                (epoch, (nodes, self.survey.responded().without(nodes)), 0)
+            }
+            _ => {
+                self.phase = Phase::Joining;
+                return Some(self.ask(nodes));
+            }
+        };
+        self.phase = Phase::Transferring(
+            Box::new(Transfer::new(quorum, epoch, ends, quarantine, plan.mutants)),
+            nodes,
+        );
+        self.transfer(now)
+    }
+
+    /// Continues the copy. Afterwards, only the targets that completed it are admitted.
+    fn transfer(&mut self, now: Timestamp) -> Option<Step> {
+        let Phase::Transferring(transfer, held) = &mut self.phase else { return None };
+        let next = transfer.advance();
+        if !next.is_empty() {
+            return Some(self.ask(next));
+        }
+        let (held, ready) = (*held, transfer.targets);
+        self.copied = Some(transfer.quarantine);
+        if ready.is_empty() {
+            return Some(self.done(JoinOutcome::Stopped { at: held }));
+        }
+        let failed =
+            if mutated!(self.plan().mutants, CopyBeforeRaise) { NodeSet::EMPTY } else { held.without(ready) };
+        self.phase = Phase::Joining;
+        self.tell(now, failed.iter().map(|node| (node, Reply::Unknown)))
+            .or_else(|| Some(self.ask(held.without(failed))))
+    }
+
+    fn probe(&mut self, now: Timestamp, nodes: NodeSet) -> Step {
+        let probes = vec![None; self.survey.probes.len()];
+        self.phase = Phase::Probing { probes, nodes, start: now, round_trip: None };
+        self.ask(nodes)
+    }
+
+    fn ask(&mut self, nodes: NodeSet) -> Step {
+        self.asked = nodes;
+        Step::Ask(nodes)
+    }
+
+    fn wait(&mut self, until: Timestamp) -> Step {
+        (self.phase, self.asked) = (Phase::Waiting(until), NodeSet::EMPTY);
+        Step::Wait(until)
+    }
+
+    fn done(&mut self, outcome: JoinOutcome) -> Step {
+        (self.phase, self.asked) = (Phase::Done, NodeSet::EMPTY);
+        Step::Done(outcome)
+    }
+}

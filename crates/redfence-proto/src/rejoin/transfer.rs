@@ -1,0 +1,255 @@
+//! Copying leases, tombstones and the quarantine to the nodes that are about to be admitted (`R15`).
+//!
+//! ```text
+//! read -> read again -> write -> read a third time -> correct
+//! ```
+//!
+//! A *witness* is a source whose whole index has been read. Its value for a lease is the shortest life that
+//! any read showed, or 0 if one lacked the lease. Every quorum that includes the target also includes one of
+//! any N - quorum + 1 witnesses, so the target needs the lease for as long as the value of that rank. In a
+//! bootstrap any node may have lost data, so every node needs the largest value.
+//!
+//! One read is enough for safety. The second keeps short holds from being copied, and the third removes
+//! copies of leases that were released meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::message::{Command, Entry, Kind, Response};
+use crate::mutant::{Mutants, mutated};
+use crate::operation::Ending;
+use crate::{NodeId, NodeSet, Owner, Quorum};
+
+/// Entries in one write: a few milliseconds of a node's time.
+const BATCH: usize = 500;
+
+/// The owner and remaining life of each lock key at one node.
+type Leases = BTreeMap<String, (Owner, u64)>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Stage {
+    FirstRead,
+    SecondRead,
+    Write,
+    ThirdRead,
+    Correct,
+}
+
+/// One node's part in the current stage.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+enum Task {
+    Read { after: Option<String>, found: Leases },
+    Write(Vec<Entry>),
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Transfer {
+    quorum: Quorum,
+    epoch: u64,
+    mutants: Mutants,
+    is_bootstrap: bool,
+    stage: Stage,
+    /// A node that fails leaves these two sets.
+    sources: NodeSet,
+    pub(super) targets: NodeSet,
+    /// The nodes that have not finished the stage.
+    tasks: BTreeMap<NodeId, Task>,
+    witnesses: BTreeMap<NodeId, Leases>,
+    /// What each target had at the latest read.
+    present: BTreeMap<NodeId, Leases>,
+    /// Every tombstone seen anywhere. Dropping its owner's key is a late delivery of that release.
+    tombstones: BTreeMap<Owner, (u64, Ending)>,
+    /// The longest of any source, because it can stand for leases that only that source knew.
+    pub(super) quarantine: u64,
+}
+
+impl Transfer {
+    /// Begins the first read. In a bootstrap, the targets are the sources.
+    pub(super) fn new(
+        quorum: Quorum,
+        epoch: u64,
+        (sources, targets): (NodeSet, NodeSet),
+        quarantine: u64,
+        mutants: Mutants,
+    ) -> Self {
+        let mut transfer = Self {
+            quorum,
+            epoch,
+            mutants,
+            is_bootstrap: sources == targets,
+            stage: Stage::FirstRead,
+            sources,
+            targets,
+            tasks: BTreeMap::new(),
+            witnesses: BTreeMap::new(),
+            present: BTreeMap::new(),
+            tombstones: BTreeMap::new(),
+            quarantine,
+        };
+        // A single node keeps what it has.
+        if quorum.nodes() == 1 {
+            transfer.write(Stage::Write)
+        } else {
+            transfer.read(Stage::FirstRead)
+        }
+        transfer
+    }
+
+    /// The nodes to ask next, which are none at the end. It moves on to the next stage where one is complete.
+    pub(super) fn advance(&mut self) -> NodeSet {
+        while self.tasks.is_empty() {
+            let has_leases = self.witnesses.values().any(|leases| !leases.is_empty());
+            match self.stage {
+                Stage::FirstRead if self.witnesses.len() < self.witnesses_needed() => {
+                    self.targets = NodeSet::EMPTY
+                }
+                Stage::FirstRead if has_leases => self.read(Stage::SecondRead),
+                Stage::FirstRead | Stage::SecondRead => self.write(Stage::Write),
+                Stage::Write if has_leases => self.read(Stage::ThirdRead),
+                Stage::ThirdRead => self.write(Stage::Correct),
+                Stage::Write | Stage::Correct => return NodeSet::EMPTY,
+            }
+            if self.targets.is_empty() {
+                return NodeSet::EMPTY;
+            }
+        }
+        // A target that has finished the stage still shows other runs that this one is at work.
+        self.tasks.keys().copied().collect::<NodeSet>().union(self.targets)
+    }
+
+    pub(super) fn command(&self, node: NodeId) -> Command {
+        let (epoch, quarantine) = (self.epoch, self.quarantine);
+        match self.tasks.get(&node) {
+            Some(Task::Read { after, .. }) => Command::Read { epoch, after: after.clone() },
+            Some(Task::Write(entries)) => Command::Write {
+                epoch,
+                quarantine,
+                entries: entries[entries.len().saturating_sub(BATCH)..].to_vec(),
+            },
+            None => Command::Write { epoch, quarantine: 0, entries: Vec::new() },
+        }
+    }
+
+    pub(super) fn note(&mut self, node: NodeId, response: Response) {
+        match (self.tasks.remove(&node), response) {
+            (Some(Task::Read { mut found, .. }), Response::Page(page)) => {
+                let counts = self.is_bootstrap || !mutated!(self.mutants, QuarantineNotCopied);
+                if self.stage == Stage::FirstRead && self.sources.contains(node) && counts {
+                    self.quarantine = self.quarantine.max(page.quarantine);
+                }
+                for Entry { kind, owner, life } in page.entries {
+                    match kind {
+                        Kind::Lease(name) => drop(found.insert(name, (owner, life))),
+                        Kind::Tombstone(_) if mutated!(self.mutants, TombstoneNotCopied) => {}
+                        Kind::Tombstone(ending) => {
+                            let known = self.tombstones.entry(owner).or_insert((life, ending));
+                            known.0 = known.0.max(life);
+                        }
+                    }
+                }
+                match page.next.filter(|_| !mutated!(self.mutants, FirstPageOnly)) {
+                    after @ Some(_) => drop(self.tasks.insert(node, Task::Read { after, found })),
+                    None => self.completed(node, found),
+                }
+            }
+            (Some(Task::Write(mut entries)), Response::Written) => {
+                entries.truncate(entries.len().saturating_sub(BATCH));
+                if !entries.is_empty() {
+                    self.tasks.insert(node, Task::Write(entries));
+                }
+            }
+            (None, Response::Written) => {}
+            _ => {
+                self.sources.remove(node);
+                self.targets.remove(node);
+            }
+        }
+    }
+
+    /// A node's whole index has been read once more.
+    fn completed(&mut self, node: NodeId, found: Leases) {
+        if self.targets.contains(node) {
+            self.present.insert(node, found.clone());
+        }
+        if !self.sources.contains(node) {
+            return;
+        }
+        let least = self.witnesses.entry(node).or_insert_with(|| found.clone());
+        least.retain(|name, (owner, life)| match found.get(name) {
+            Some(&(later, left)) if covers(*owner, later) || covers(later, *owner) => {
+                (*owner, *life) = (if later == Owner::CONFLICT { *owner } else { later }, left.min(*life));
+                true
+            }
+            _ => false,
+        });
+    }
+
+    fn witnesses_needed(&self) -> usize {
+        if self.is_bootstrap { self.quorum.nodes() } else { self.quorum.spare() + 1 }
+    }
+
+    fn read(&mut self, stage: Stage) {
+        let task = |node| (node, Task::Read { after: None, found: Leases::new() });
+        (self.stage, self.tasks) = (stage, self.sources.union(self.targets).iter().map(task).collect());
+    }
+
+    fn write(&mut self, stage: Stage) {
+        let names: BTreeSet<_> = self.witnesses.values().flat_map(Leases::keys).collect();
+        let needed: BTreeMap<_, _> =
+            names.into_iter().filter_map(|name| Some((name, self.need(name)?))).collect();
+        let lease = |name: &String, (owner, life)| Entry { kind: Kind::Lease(name.clone()), owner, life };
+        let is_first = stage == Stage::Write;
+        let mut tasks = BTreeMap::new();
+        for node in self.targets.iter() {
+            let mut entries = Vec::new();
+            for (name, &(owner, _)) in self.present.get(&node).into_iter().flatten() {
+                match needed.get(name) {
+                    None => entries.push(lease(name, (owner, 0))),
+                    Some(&need) if need.0 != owner && !is_first => entries.push(lease(name, need)),
+                    Some(_) => {}
+                }
+            }
+            if is_first {
+                entries.extend(needed.iter().map(|(name, need)| lease(name, *need)));
+                let tombstone =
+                    |(&owner, &(life, ending))| Entry { kind: Kind::Tombstone(ending), owner, life };
+                entries.extend(self.tombstones.iter().map(tombstone));
+            }
+            if !entries.is_empty() || (is_first && self.quarantine > 0) {
+                tasks.insert(node, Task::Write(entries));
+            }
+        }
+        (self.stage, self.tasks) = (stage, tasks);
+    }
+
+    /// The key that a target needs for this lock, if any.
+    fn need(&self, name: &str) -> Option<(Owner, u64)> {
+        let rank = match self.is_bootstrap {
+            _ if mutated!(self.mutants, NoCopy) => return None,
+            true if mutated!(self.mutants, BootstrapPrunesByCount) => self.quorum.spare() + 1,
+            false if mutated!(self.mutants, OneAbsenceRefutes) => 1,
+            _ => self.witnesses_needed(),
+        };
+        let values: Vec<_> = self.witnesses.values().map(|leases| leases.get(name).copied()).collect();
+        let life_of = |owner| {
+            let life = |value: &Option<(Owner, u64)>| {
+                value.filter(|(key, _)| covers(*key, owner)).map_or(0, |key| key.1)
+            };
+            let mut lives: Vec<_> = values.iter().map(life).collect();
+            lives.sort_unstable();
+            lives[rank - 1]
+        };
+        let owners: BTreeSet<_> = values.iter().flatten().map(|(owner, _)| *owner).collect();
+        // The tombstone of a broken conflict says nothing about other conflicts.
+        let alive = owners
+            .into_iter()
+            .filter(|owner| *owner == Owner::CONFLICT || !self.tombstones.contains_key(owner));
+        alive.map(|owner| (owner, life_of(owner))).filter(|(_, life)| *life > 0).reduce(|one, other| {
+            if mutated!(self.mutants, ConflictPicksOne) { one } else { (Owner::CONFLICT, one.1.max(other.1)) }
+        })
+    }
+}
+
+/// Whether a key with this value may stand for the owner's lease.
+fn covers(value: Owner, owner: Owner) -> bool {
+    value == owner || value == Owner::CONFLICT
+}

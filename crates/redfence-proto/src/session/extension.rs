@@ -1,0 +1,163 @@
+//! One round that extends or checks a lease (`R11`), for its holder or for anybody who knows its owner value.
+//!
+//! It wins when a quorum of one epoch has the key. Only then are missing keys set again, so that a lease
+//! which was taken away stays free.
+
+use core::hash::{Hash, Hasher};
+use core::time::Duration;
+
+use super::votes::Votes;
+use super::{Config, Facts, Output, Round};
+use crate::message::{Reply, Request, Stand};
+use crate::mutant::mutated;
+use crate::symmetry::ByNode;
+use crate::tally::{NodeId, NodeSet};
+use crate::time::Timestamp;
+use crate::validity::Ttl;
+
+/// Who runs a round, and for what.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) enum Purpose {
+    /// The holder extends its lease.
+    Hold,
+    /// Somebody extends it by its owner value.
+    Renew,
+    /// Somebody asks how long it is valid, and changes nothing.
+    Check,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Extension<const MAX: usize> {
+    pub(super) round: u32,
+    pub(super) start: Timestamp,
+    ttl: Ttl,
+    pub(super) purpose: Purpose,
+    /// For a check, the numbers are the keys' remaining lives.
+    votes: Votes<MAX>,
+    /// Voters that do not have the key.
+    denied: NodeSet,
+    /// Of these, the ones where it can be set again, and has not been asked for yet.
+    absent: NodeSet,
+    /// Nodes that failed or have no vote.
+    failed: NodeSet,
+    won: bool,
+}
+
+impl<const MAX: usize> Extension<MAX> {
+    /// Asks every node for `ttl` from now.
+    pub(super) fn begin(
+        facts: &mut Facts,
+        config: &Config,
+        (round, purpose): (u32, Purpose),
+        now: Timestamp,
+        ttl: Ttl,
+        out: &mut Vec<Output>,
+    ) -> Self {
+        // Also where no answer comes: the key may live that long, and a release has to reckon with it.
+        if !mutated!(config.mutants, LongerLifeForgotten) {
+            facts.longest = facts.longest.max(ttl);
+        }
+        let request = Request::Extend { owner: facts.owner, ttl };
+        out.push(Output::Send { to: config.quorum.all(), round: Round::Extend(round), request });
+        let none = NodeSet::EMPTY;
+        let votes = Votes::NONE;
+        Self { round, start: now, ttl, purpose, votes, denied: none, absent: none, failed: none, won: false }
+    }
+
+    /// Counts one reply. Returns the end of validity if this reply wins the round.
+    pub(super) fn count(
+        &mut self,
+        config: &Config,
+        now: Timestamp,
+        node: NodeId,
+        reply: Reply,
+    ) -> Option<Timestamp> {
+        let is_check = self.purpose == Purpose::Check;
+        match reply {
+            // A key within the drift margin of its expiry belongs to a lease that has ended (`R7`).
+            Reply::Mine(stand) if is_check && validity(config, stand.number).is_zero() => {
+                self.denied.insert(node);
+            }
+            Reply::Mine(stand) if is_check => self.votes.note(node, stand),
+            Reply::Mine(stand) => self.votes.note(node, Stand { number: 0, ..stand }),
+            Reply::Extended => self.votes.note(node, Stand::CLASSIC),
+            Reply::NotMine if mutated!(config.mutants, RestoreUnanswered) => {
+                self.votes.note(node, Stand::CLASSIC);
+                self.absent.insert(node);
+            }
+            Reply::NotMine => {
+                if self.denied.insert(node) && !is_check {
+                    self.absent.insert(node);
+                }
+            }
+            Reply::Taken { .. } | Reply::Released => {
+                self.denied.insert(node);
+            }
+            Reply::Empty | Reply::Record(_) | Reply::Refused | Reply::Unknown => {
+                self.failed.insert(node);
+            }
+        }
+        let agreed = self.agreed(config);
+        let needed = config.quorum.needed() - usize::from(mutated!(config.mutants, ExtendMinority));
+        if self.won || agreed.len() < needed {
+            return None;
+        }
+        self.won = true;
+        let start = if mutated!(config.mutants, ExtendFromAnswer) { now } else { self.start };
+        let shortest = agreed.iter().filter_map(|node| self.votes.of(node)).map(|stand| stand.number).min();
+        Some(match is_check {
+            true => start + validity(config, shortest.unwrap_or(0)),
+            false => config.valid_until(start, self.ttl),
+        })
+    }
+
+    fn agreed(&self, config: &Config) -> NodeSet {
+        let ignored = match self.purpose {
+            Purpose::Hold => mutated!(config.mutants, ExtensionIgnoresEpoch),
+            Purpose::Renew | Purpose::Check => mutated!(config.mutants, RenewalIgnoresEpoch),
+        };
+        let lax =
+            mutated!(config.mutants, ExtensionWithoutVote) || mutated!(config.mutants, RestoreUnanswered);
+        self.votes.largest(|one, other| one == other || ignored || (lax && other == 0))
+    }
+
+    /// Nodes that have not replied.
+    pub(super) fn outstanding(&self, config: &Config) -> NodeSet {
+        config.quorum.all().without(self.votes.those(|_| true)).without(self.denied).without(self.failed)
+    }
+
+    /// Whether no further reply can win the round.
+    pub(super) fn is_hopeless(&self, config: &Config) -> bool {
+        !self.won && !config.quorum.is_reached_by(self.agreed(config).len() + self.outstanding(config).len())
+    }
+
+    /// Whether so many voters deny the key that no quorum has it. Silence proves nothing.
+    pub(super) fn is_refuted(&self, config: &Config) -> bool {
+        config.quorum.is_blocked_by(self.denied.len())
+    }
+
+    /// Sets the key again where it was found absent, once the round has won.
+    pub(super) fn restore(&mut self, facts: &mut Facts, config: &Config, out: &mut Vec<Output>) {
+        if self.won {
+            facts.restore(config, core::mem::take(&mut self.absent), self.round, self.ttl, out);
+        }
+    }
+}
+
+/// What a key with this many milliseconds left promises.
+fn validity(config: &Config, life: u64) -> Duration {
+    let longest = Ttl::from_millis(life).unwrap_or(Ttl::MAX).max(config.ttl);
+    Duration::from_millis(life).saturating_sub(config.drift.margin(longest))
+}
+
+impl<const MAX: usize> ByNode for Extension<MAX> {
+    fn hash_shared<H: Hasher>(&self, state: &mut H) {
+        (self.round, self.start, self.ttl, self.purpose, self.won).hash(state);
+    }
+
+    fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
+        self.votes.of(node).hash(state);
+        let sets = [self.denied, self.absent, self.failed];
+        state.write_u8(sets.iter().fold(1, |bits, set| bits << 1 | u8::from(set.contains(node))));
+    }
+}

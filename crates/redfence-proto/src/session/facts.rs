@@ -1,0 +1,137 @@
+//! What a session knows in every phase: where keys of its owner may be.
+
+use core::hash::{Hash, Hasher};
+
+use super::{Config, Mode, Output, Round};
+use crate::message::{Owner, Reply, Request, Stand};
+use crate::mutant::mutated;
+use crate::operation::{Ending, Tombstone};
+use crate::symmetry::ByNode;
+use crate::tally::{NodeId, NodeSet};
+use crate::time::Timestamp;
+use crate::validity::Ttl;
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Facts {
+    pub(super) owner: Owner,
+    /// When the attempt began.
+    pub(super) start: Timestamp,
+    /// Largest number any node has told: the next attempt's hint.
+    pub(super) best: u64,
+    /// Nodes that have said that a key of ours is or was there.
+    pub(super) signed: NodeSet,
+    /// Nodes whose grant has no definite answer: it may still be done there.
+    pub(super) unanswered: NodeSet,
+    /// Nodes that were sent a restoration while a grant was unanswered. No reply settles both.
+    pub(super) doubted: NodeSet,
+    /// Nodes that were down or had no vote at the grant. A rejoin may copy the key to them.
+    pub(super) away: NodeSet,
+    /// The longest life asked for any key.
+    pub(super) longest: Ttl,
+    /// What a release leaves at the nodes.
+    pub(super) tombstone: Option<Tombstone>,
+}
+
+impl Facts {
+    pub(super) const fn new(config: &Config, owner: Owner, start: Timestamp, unanswered: NodeSet) -> Self {
+        let (none, longest) = (NodeSet::EMPTY, config.ttl);
+        Self {
+            owner,
+            start,
+            best: 0,
+            signed: none,
+            unanswered,
+            doubted: none,
+            away: none,
+            longest,
+            tombstone: None,
+        }
+    }
+
+    /// Notes what an answer tells whatever the phase.
+    pub(super) fn note(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
+        let is_grant = matches!(round, Round::Grant | Round::Restore(_));
+        if let Reply::Mine(Stand { number, .. }) | Reply::Taken { number } = reply
+            && (is_grant || round == Round::Confirm)
+        {
+            self.best = self.best.max(number);
+        }
+        let granted = match (round, reply) {
+            (Round::Release, Reply::Mine(Stand { number: life, .. })) => life > 0,
+            (Round::Extend(_), Reply::Released) | (Round::Grant | Round::Restore(_), Reply::NotMine) => {
+                // The node has a tombstone, so the lease is unprotected from now on.
+                if config.mode == Mode::Fenced {
+                    self.bury(Ending::Broken);
+                }
+                false
+            }
+            (_, reply) => matches!(reply, Reply::Mine(_) | Reply::Extended | Reply::Released),
+        };
+        if granted {
+            self.signed.insert(node);
+        }
+        if round == Round::Grant
+            && config.mode == Mode::Fenced
+            && matches!(reply, Reply::Empty | Reply::Refused)
+        {
+            self.away.insert(node);
+        }
+        // Another answer to a later request says nothing about the grant: it may arrive yet, by an
+        // older connection.
+        if granted || (is_grant && reply != Reply::Unknown) {
+            self.unanswered.remove(node);
+        }
+    }
+
+    /// From now on every release leaves a tombstone.
+    pub(super) fn bury(&mut self, ending: Ending) {
+        let ending = self.tombstone.map_or(ending, |tombstone| tombstone.ending);
+        self.tombstone = Some(Tombstone { ending, ttl: self.longest, unless: None });
+    }
+
+    pub(super) fn is_buried(&self) -> bool {
+        self.tombstone.is_some_and(|tombstone| tombstone.unless.is_none())
+    }
+
+    /// Nodes where a grant may still arrive.
+    pub(super) fn in_doubt(&self) -> NodeSet {
+        self.unanswered.union(self.doubted)
+    }
+
+    /// Nodes where a key of ours may be, now or later.
+    pub(super) fn at_risk(&self) -> NodeSet {
+        self.signed.union(self.in_doubt())
+    }
+
+    /// Sets the key of a valid lease at nodes that lack it. Nobody else's key is touched.
+    pub(super) fn restore(
+        &mut self,
+        config: &Config,
+        nodes: NodeSet,
+        round: u32,
+        ttl: Ttl,
+        out: &mut Vec<Output>,
+    ) {
+        if config.mode == Mode::Classic || nodes.is_empty() {
+            return;
+        }
+        // An answer that is lost leaves a key behind, as after an acquisition.
+        if !mutated!(config.mutants, RestoreForgotten) {
+            self.doubted = self.doubted.union(self.unanswered.intersection(nodes));
+            self.unanswered = self.unanswered.union(nodes);
+        }
+        let request = Request::Acquire { owner: self.owner, ttl, hint: 0 };
+        out.push(Output::Send { to: nodes, round: Round::Restore(round), request });
+    }
+}
+
+impl ByNode for Facts {
+    fn hash_shared<H: Hasher>(&self, state: &mut H) {
+        (self.start, self.best, self.longest, self.tombstone).hash(state);
+    }
+
+    fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
+        let sets = [self.signed, self.unanswered, self.doubted, self.away];
+        state.write_u8(sets.iter().fold(0, |bits, set| bits << 1 | u8::from(set.contains(node))));
+    }
+}
