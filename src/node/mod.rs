@@ -1,8 +1,8 @@
 //! The embedded node: one Redis node inside this process.
 //!
 //! It answers the Redis protocol (RESP2 and RESP3) on any byte stream, for this library and for
-//! other languages' Redlock clients. Our own scripts are not run as Lua: they are done by
-//! [`proto::node::execute`](crate::proto::node::execute), the code that the model checks, on the
+//! other languages' Redlock clients. The lock's frequent scripts are not run as Lua: they are done by
+//! [`proto::node::perform`](crate::proto::node::perform), the code that the model checks, on the
 //! keys of this node; all other scripts run in a Lua of Redis' dialect (see the module `lua` for
 //! how far that goes). `tests/conformance` holds its answers to those of a real Redis.
 //!

@@ -37,6 +37,10 @@ fn run(call: &mut Call<'_>, digest: &str, text: &Bytes, count: usize) -> Result<
     if let Some(outcome) = lock_scripts::run(call.state, digest, keys, argv) {
         return outcome;
     }
+    if let Some(text) = lock_scripts::mutated(call.state.space.mutants, digest) {
+        let (digest, text) = (&sha1_smol::Sha1::from(&text).digest().to_string(), text.as_bytes());
+        return lua::run(call.state, call.session, &Job { digest, text, keys, argv });
+    }
     lua::run(call.state, call.session, &Job { digest, text, keys, argv })
 }
 

@@ -44,7 +44,7 @@ pub(super) const TABLE: &[Command] = &[
     row("type", 2, keys::type_of, &[Lock, Store], "say what else a key holds that is no lock"),
     row("pttl", 2, keys::pttl, &[Lock, Scripts], "see how long a lock is still held"),
     row("scan", -2, keys::scan, &[Lock, Store], "list the locks of a node"),
-    row("strlen", 2, strings::strlen, &[Lock], "tell a lock from other data"),
+    row("strlen", 2, strings::strlen, &[Lock, Scripts], "tell a lock from other data"),
     row("pexpire", -3, keys::pexpire, &[Scripts], "extend a lock"),
     row("pexpireat", -3, keys::pexpireat, &[Log], "extend a lock again"),
     row("keys", 2, keys::keys, &[Tests], "list what a node holds"),
@@ -65,8 +65,8 @@ pub(super) const TABLE: &[Command] = &[
         "list a waiter, index a key (whole scores only)",
     ),
     row("zrem", -3, sorted_sets::zrem, &[Scripts, Store, Log], "remove a waiter, or a key from an index"),
-    row("zrange", -4, sorted_sets::zrange, &[Scripts], "read a wait list"),
-    row("zrank", 3, sorted_sets::zrank, &[Scripts], "find a waiter's position"),
+    row("zrange", -4, sorted_sets::zrange, &[Scripts], "read a wait list or the index of leases"),
+    row("zrank", 3, sorted_sets::zrank, &[Scripts], "find a position in either"),
     row("zrangebylex", -4, sorted_sets::zrangebylex, &[Store], "list a page of keys"),
     row("zlexcount", 4, sorted_sets::zlexcount, &[Store], "count keys"),
     row("publish", 3, pubsub::publish, &[Scripts], "announce a release"),
@@ -90,7 +90,7 @@ pub(super) const TABLE: &[Command] = &[
     row("quit", -1, connection::quit, &[Tests], "end a connection")
         .flags(NO_SCRIPT | NO_AUTH | SUBSCRIBED | AT_ONCE),
     row("info", -1, server::info, &[Scripts, Clients, Tests], "tell the lives of a node apart"),
-    row("time", 1, server::time, &[Lock, Store], "measure how far the clock of a node is off"),
+    row("time", 1, server::time, &[Lock, Scripts, Store], "measure how far the clock of a node is off"),
 ];
 
 #[cfg(test)]
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
     use crate::node::keyspace::Keyspace;
-    use crate::proto::scripts::Script;
+    use crate::proto::lua::Script;
     use crate::proto::waitlist::scripts::{SHOW, WAIT};
 
     /// The scripts of the store. Text only: this room imports no other.
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn the_scripts_of_the_lock_call_what_the_table_says() {
-        let scripts = Script::ALL.map(Script::with_wait_list).into_iter().chain([WAIT, SHOW]);
+        let scripts = Script::ALL.map(Script::text).into_iter().chain([WAIT, SHOW]);
         let called: BTreeSet<_> = scripts.flat_map(called).collect();
         assert_eq!(called, needed_by(Scripts));
     }

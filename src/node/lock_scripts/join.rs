@@ -1,0 +1,83 @@
+//! The handshake and the steps of a join, on a node record of the current version.
+
+use bytes::Bytes;
+
+use super::resource::{CHECKED, Resource, TRUSTED, whole};
+use crate::node::reply::{Fault, Reply};
+use crate::node::state::State;
+use crate::proto::lua::QUARANTINE;
+use crate::proto::message::{MAX_NUMBER, Request, Terms};
+use crate::proto::node::Store;
+use crate::proto::operation::Operation;
+use crate::proto::validity::Ttl;
+
+/// Runs the script, unless the call is unusual or a conversion is under way.
+pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<Result<Reply, Fault>> {
+    let step = if step.is_empty() { None } else { Some(parse(step)?) };
+    let now = i64::try_from(state.space.now().checked_mul(1_000)?).ok()?;
+    let quarantine = state.space.left(QUARANTINE.as_bytes());
+    let process = format!("{}.", state.identity.run_id);
+    let mut node = Resource::new(state, b"", Some(record), b"")?;
+    if node.field(b"scan").is_some() {
+        return None;
+    }
+
+    let voted = node.record().ok()?.epoch.is_some();
+    let is_same_process = node.field(b"incarnation").is_some_and(|old| old.starts_with(process.as_bytes()));
+    node.perform(Operation::Request(Request::Greet { longest: Ttl::MIN })).ok()?;
+    if node.field(b"version").is_some() {
+        node.sign_life();
+    }
+    let before = node.record().ok()?.epoch;
+    let events = match (voted && before.is_none(), is_same_process) {
+        (false, _) => "",
+        (true, true) => "replication",
+        (true, false) => "restart",
+    };
+
+    if let Some((request, seating)) = step {
+        node.perform(Operation::Request(request)).ok()?;
+        let has_moved = node.record().ok()?.epoch != before;
+        let seats = has_moved || matches!(request, Request::Raise { from, .. } if before == Some(from));
+        if seats && !seating.is_empty() {
+            node.put(b"seating", seating);
+        }
+        if has_moved && before.is_none() && quarantine != -2 {
+            node.put(b"quarantine", b"1");
+        }
+    }
+
+    let field = |name: &str| Reply::bulk_or_null(node.field(name.as_bytes()));
+    let mut reply = Vec::from(["vote", "claim", "high", "cluster", "nodes", "ttl", "restarts"].map(field));
+    reply.push(Reply::bulk(&node.incarnation));
+    reply.extend(["seating", "progress", "scan"].map(field));
+    let time = if node.field(b"vote").is_some() { 0 } else { now };
+    reply.extend([Reply::Int(quarantine.saturating_add(1).max(0)), Reply::Int(time), Reply::bulk(events)]);
+    Some(Ok(Reply::Array(reply)))
+}
+
+/// A step as this library writes it, and the seating that it records.
+fn parse(step: &[Bytes]) -> Option<(Request, &[u8])> {
+    let number = |text: &Bytes| whole(text).filter(|number| *number <= MAX_NUMBER);
+    let (name, rest) = step.split_first()?;
+    Some(match (&name[..], rest) {
+        (b"claim", [epoch]) => (Request::Claim { epoch: number(epoch)? }, &[][..]),
+        (b"begin", [epoch]) => (Request::Begin { epoch: number(epoch)? }, &[][..]),
+        (b"forget", [from]) => (Request::Forget { from: number(from)? }, &[][..]),
+        (b"raise", [from, epoch, seating]) => {
+            (Request::Raise { from: number(from)?, epoch: number(epoch)? }, &seating[..])
+        }
+        (b"admit", [epoch, floor, cluster, nodes, longest, restarts, seating])
+            if restarts == TRUSTED || restarts == CHECKED =>
+        {
+            let terms = Terms {
+                cluster: number(cluster)?,
+                nodes: u8::try_from(number(nodes)?).ok()?,
+                longest: number(longest)?,
+                trusts_restarts: restarts == TRUSTED,
+            };
+            (Request::Admit { epoch: number(epoch)?, floor: number(floor)?, terms }, &seating[..])
+        }
+        _ => return None,
+    })
+}

@@ -1,0 +1,182 @@
+//! The lock's frequent scripts, executed by the reference of one node instead of by Lua.
+//!
+//! A client that sends the text or the digest of one of them gets [`perform`](crate::proto::node::perform)
+//! on this node's keys, which is the code that the model checks. A call that the reference cannot express
+//! (an owner that is no 128-bit number, a TTL of zero, a missing argument) and a node record in any other
+//! format are left to the Lua text, so that the answer is that of Redis in every case. So are the other
+//! scripts, and those of older releases.
+
+mod join;
+mod resource;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use super::reply::{Fault, Reply};
+use super::state::State;
+use super::wait_list::WaitList;
+use crate::proto::lua::Script;
+use crate::proto::message::{self, Owner, Request};
+use crate::proto::mutant::Mutants;
+use crate::proto::operation::{Ending, Operation, Tombstone};
+use crate::proto::validity::Ttl;
+use crate::proto::waitlist;
+use crate::proto::waitlist::scripts::{UNORDERED, WAIT};
+use resource::{Resource, whole};
+
+/// `None` leaves the call to Lua, and has changed nothing.
+type Outcome = Option<Result<Reply, Fault>>;
+
+#[derive(Clone, Copy)]
+enum Known {
+    Lock(Script),
+    Wait,
+}
+
+static BY_DIGEST: LazyLock<HashMap<String, Known>> = LazyLock::new(|| {
+    let all = Script::ALL.map(|script| (script.text(), Known::Lock(script)));
+    let digest = |(text, known)| (sha1_smol::Sha1::from(text).digest().to_string(), known);
+    all.into_iter().chain([(WAIT, Known::Wait)]).map(digest).collect()
+});
+
+/// Runs a script if it is one of ours and the reference can express the call.
+pub(crate) fn run(state: &mut State, digest: &str, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
+    let script = match (*BY_DIGEST.get(digest)?, keys) {
+        (Known::Lock(script), _) => script,
+        (Known::Wait, [lock]) => return WaitList::of(state, lock)?.wait(argv).map(Ok),
+        (Known::Wait, _) => return None,
+    };
+    match (script, keys, argv) {
+        (Script::Acquire, [lock, record], [who, life, slot, hint, entry @ ..]) => {
+            let (owner, ttl) = (owner(who)?, ttl(life)?);
+            let operation = match &hint[..] {
+                b"-1" => Operation::Restore { owner, ttl },
+                hint => Operation::Request(Request::Acquire { owner, ttl, hint: whole(hint)? }),
+            };
+            acquire(state, [lock, record, slot], operation, entry.first())
+        }
+        (Script::Confirm, [lock, record], [who, number, slot]) => {
+            let request = Request::Confirm { owner: owner(who)?, number: whole(number)? };
+            Some(answer(&mut Resource::new(state, lock, Some(record), slot)?, Operation::Request(request)))
+        }
+        (Script::Extend, [lock], [who, life]) => {
+            let request = Request::Extend { owner: owner(who)?, ttl: ttl(life)? };
+            Some(answer(&mut Resource::new(state, lock, None, b"")?, Operation::Request(request)))
+        }
+        (Script::Renew, [lock, record], [who, life]) => {
+            let operation = Operation::Renew { owner: owner(who)?, ttl: ttl(life)? };
+            Some(answer(&mut Resource::new(state, lock, Some(record), b"")?, operation))
+        }
+        (Script::Release, [lock], [who, channel, notice]) => {
+            let operation = Operation::Request(Request::Release { owner: owner(who)? });
+            release(state, lock, None, operation, [channel, notice])
+        }
+        (Script::End, [lock, record @ ..], [who, channel, notice, life, ending, unless]) => {
+            let (record, unless) = match &unless[..] {
+                b"classic" => (None, None),
+                b"always" => (Some(record.first()?), None),
+                epoch => (Some(record.first()?), Some(whole(epoch)?)),
+            };
+            let ending = [Ending::Released, Ending::Broken].into_iter().find(|one| ending == one.as_str())?;
+            let (owner, tombstone) = (owner(who)?, Tombstone { ending, ttl: ttl(life)?, unless });
+            // A tombstone of another type is an error.
+            state.space.string(&resource::tombstone(owner)).ok()?;
+            release(state, lock, record, Operation::End { owner, tombstone }, [channel, notice])
+        }
+        (Script::Join, [record], [mode, step @ ..]) if mode == "upgrade" || mode == "keep" => {
+            join::run(state, record, step)
+        }
+        _ => None,
+    }
+}
+
+/// The text of a script that runs as Lua, if the mutant in force changes it.
+pub(crate) fn mutated(mutants: Mutants, digest: &str) -> Option<String> {
+    let (from, to) = match mutants.name()? {
+        "write-without-claim" => {
+            ("(claimed or step == 'read'", "(claimed or step == 'write' or step == 'read'")
+        }
+        "page-without-vote" => ("step == 'read' and record.vote == epoch", "step == 'read'"),
+        _ => return None,
+    };
+    matches!(BY_DIGEST.get(digest)?, Known::Lock(Script::Copy)).then(|| Script::Copy.text().replace(from, to))
+}
+
+/// A grant, which is refused during the turn of a waiter other than `entry`.
+fn acquire(
+    state: &mut State,
+    [lock, record, slot]: [&Bytes; 3],
+    operation: Operation,
+    entry: Option<&Bytes>,
+) -> Outcome {
+    let is_ordered = entry.is_none_or(|entry| entry != UNORDERED);
+    if is_ordered {
+        let votes = state.space.hash(record).ok()?.is_some_and(|record| record.contains_key(&b"vote"[..]));
+        if let Some(refusal) = WaitList::of(state, lock)?.refusal(entry).filter(|_| votes) {
+            return Some(Ok(refusal));
+        }
+    }
+    let outcome = answer(&mut Resource::new(state, lock, Some(record), slot)?, operation);
+    if let (Ok(Reply::Bulk(_)), Some(entry), true) = (&outcome, entry, is_ordered)
+        && let Some(mut list) = WaitList::of(state, lock)
+    {
+        waitlist::node::granted(&mut list, entry);
+    }
+    Some(outcome)
+}
+
+/// A release, which is published and calls the first waiter if it deletes the key.
+fn release(
+    state: &mut State,
+    lock: &Bytes,
+    record: Option<&Bytes>,
+    operation: Operation,
+    [channel, notice]: [&Bytes; 2],
+) -> Outcome {
+    WaitList::of(state, lock)?;
+    let mut resource = Resource::new(state, lock, record, b"")?;
+    let outcome = answer(&mut resource, operation);
+    if resource.has_released {
+        state.bus.publish(channel, notice);
+        if let Some(mut list) = WaitList::of(state, lock) {
+            list.detail = notice;
+            waitlist::node::released(&mut list);
+        }
+    }
+    Some(outcome)
+}
+
+/// Performs an operation, and encodes its reply as the script does.
+fn answer(resource: &mut Resource<'_>, operation: Operation) -> Result<Reply, Fault> {
+    let ints = |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Int).collect());
+    let is_plain = matches!(
+        operation,
+        Operation::Request(Request::Extend { .. } | Request::Release { .. }) | Operation::End { .. }
+    );
+    Ok(match resource.perform(operation)? {
+        message::Reply::Mine(stand) => Reply::bulk(format!("{} {}", stand.number, stand.epoch)),
+        message::Reply::Taken { number } => {
+            let is_own = operation.owner().is_some_and(|owner| resource.is_held_by(owner));
+            ints(&[0, i64::try_from(number).unwrap_or(i64::MAX), resource.left(), is_own.into()])
+        }
+        message::Reply::NotMine if is_plain => Reply::Int(0),
+        message::Reply::Extended | message::Reply::Released if is_plain => Reply::Int(1),
+        message::Reply::NotMine => ints(&[0]),
+        message::Reply::Empty => ints(&[-1]),
+        message::Reply::Released => ints(&[-2]),
+        // No operation on a lock has any other reply.
+        _ => Reply::Null,
+    })
+}
+
+fn owner(text: &[u8]) -> Option<Owner> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+fn ttl(text: &[u8]) -> Option<Ttl> {
+    Ttl::from_millis(whole(text)?)
+}

@@ -1,0 +1,65 @@
+//! Which calls the reference takes. `tests/conformance` compares its answers with those of Redis.
+
+use super::*;
+use crate::node::state::{Identity, Names};
+use crate::proto::lua::INDEX;
+use crate::proto::scripts::NODE_RECORD;
+
+const OWNER: &str = "0000000000000000000000000000000a";
+const BOTH: [&str; 2] = ["res", NODE_RECORD];
+
+fn ask(state: &mut State, script: Script, keys: &[&str], argv: &[&str]) -> Outcome {
+    let bytes = |words: &[&str]| -> Vec<_> { words.iter().map(|word| word.to_string().into()).collect() };
+    let digest = sha1_smol::Sha1::from(script.text()).digest().to_string();
+    run(state, &digest, &bytes(keys), &bytes(argv))
+}
+
+/// A node that votes in epoch 7, with counters at 5.
+fn voter() -> State {
+    let (run_id, replid, names) = ("a".into(), "b".into(), Names::from_seed(0));
+    let mut state = State::new(Identity { run_id, replid, names, password: None, durable: false });
+    for step in ["", "claim 6", "begin 6", "admit 6 5 9 3 50 checked 0", "raise 6 7 0", "forget 6"] {
+        let argv: Vec<_> = ["upgrade"].into_iter().chain(step.split_whitespace()).collect();
+        assert!(matches!(ask(&mut state, Script::Join, &[NODE_RECORD], &argv), Some(Ok(_))), "{step}");
+    }
+    state
+}
+
+#[test]
+fn the_reference_answers_what_this_library_asks() {
+    let mut state = voter();
+    let mut check = |script, keys: &[&str], argv: &[&str], expected: Reply| {
+        assert_eq!(ask(&mut state, script, keys, argv), Some(Ok(expected)), "{script:?} {argv:?}");
+    };
+    let ints = |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Int).collect());
+    check(Script::Acquire, &BOTH, &[OWNER, "100", "n1", "0"], Reply::bulk("6 7"));
+    check(Script::Confirm, &BOTH, &[OWNER, "8", "n1"], Reply::bulk("8 7"));
+    check(Script::Acquire, &BOTH, &[OWNER, "100", "n1", "0"], ints(&[0, 8, 100, 1]));
+    check(Script::Extend, &["res"], &[OWNER, "200"], Reply::Int(1));
+    check(Script::Renew, &BOTH, &[OWNER, "300"], Reply::bulk("300 7"));
+    check(Script::Release, &["res"], &[OWNER, "channel", "8"], Reply::Int(1));
+    check(Script::Acquire, &BOTH, &[OWNER, "100", "n1", "-1", UNORDERED], Reply::bulk("9 7"));
+    check(Script::End, &BOTH, &[OWNER, "channel", "9", "100", "broken", "always"], Reply::bulk("100 7"));
+    check(Script::End, &BOTH, &[OWNER, "channel", "9", "100", "released", "7"], Reply::Int(0));
+    check(Script::Renew, &BOTH, &[OWNER, "300"], ints(&[-2]));
+    check(Script::Acquire, &BOTH, &[OWNER, "100", "n1", "0"], ints(&[0]));
+}
+
+#[test]
+fn what_the_reference_cannot_express_is_left_to_lua() {
+    let usual = [OWNER, "100", "n1", "0"];
+    for argv in
+        [&["me", "100", "n1", "0"][..], &[OWNER, "0", "n1", "0"], &[OWNER, "100", "n1", "1e3"], &usual[..3]]
+    {
+        assert_eq!(ask(&mut voter(), Script::Acquire, &BOTH, argv), None, "{argv:?}");
+    }
+    for keys in [["k", "k"], [INDEX, NODE_RECORD]] {
+        assert_eq!(ask(&mut voter(), Script::Acquire, &keys, &usual), None, "{keys:?}");
+    }
+    for (field, data) in [("vote", "1.5"), ("high", "x"), ("version", "2"), ("longest", "50")] {
+        let mut state = voter();
+        state.space.put_field(NODE_RECORD.as_bytes(), field.as_bytes(), data.as_bytes()).unwrap();
+        assert_eq!(ask(&mut state, Script::Acquire, &BOTH, &usual), None, "{field}");
+        assert_eq!(ask(&mut state, Script::Join, &[NODE_RECORD], &["upgrade"]), None, "{field}");
+    }
+}
