@@ -271,6 +271,8 @@ mod list {
             NoQuarantine "no-quarantine";
             /// A rejoin does not copy the quarantine.
             QuarantineNotCopied "quarantine-not-copied";
+            /// A confirm counts at a node that did not grant the key in the same epoch.
+            ConfirmCountsCopy "confirm-counts-copy";
             /// A node that was replaced is raised like any other voter.
             ReplacedNodeRaised "replaced-node-raised";
         }

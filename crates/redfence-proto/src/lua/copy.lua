@@ -1,10 +1,11 @@
 -- Follows the handshake. Reads or writes one page of entries for the rejoin of an epoch. Further ARGV is one of:
 --   read EPOCH COUNT AFTER        answers {ms of quarantine, the last name or nil at the end, {{key, value, ms left}, ..}}
+--   review EPOCH COUNT AFTER      the same at a claimed node
 --   write EPOCH QUARANTINE KEY VALUE LIFE ..     a life of 0 deletes; answers 1
--- Answers nil unless the node votes in that epoch (only to read) or is claimed for it.
+-- Answers nil unless the node votes in that epoch, for `read`, or else is claimed for it.
 local step, epoch = ARGV[2], ARGV[3]
 local claimed = not record.vote and record.claim == epoch
-if not (claimed or step == 'read' and record.vote == epoch) then return false end
+if not (step ~= 'read' and claimed or step == 'read' and record.vote == epoch) then return false end
 if claimed then set('progress', string.format('%.0f', (tonumber(record.progress) or 0) + 1)) end
 
 local function is_entry(name, value, left)
@@ -21,8 +22,8 @@ if step == 'write' then
     elseif life == 0 then
       redis.call('DEL', name)
       redis.pcall('ZREM', INDEX, name)
-    elseif held ~= value or left < life then
-      redis.call('SET', name, value, 'PX', ARGV[at + 2])
+    elseif left < life or is_owner(held) and held ~= value then        -- a tombstone keeps its first ending
+      redis.call('SET', name, not is_owner(value) and held or value, 'PX', ARGV[at + 2])
       list(name, life)
     else
       list(name, left)

@@ -16,11 +16,12 @@ pub enum Command {
         /// What a raise or an admission records of the membership.
         seating: Option<Seating>,
     },
-    /// List the next entries in the order of their keys. Fails unless the node votes in this epoch, or is
-    /// claimed for it.
+    /// List the next entries in the order of their keys. Fails unless the node is as the run left it.
     Read {
         /// The epoch of the run.
         epoch: u64,
+        /// Whether the node must be claimed for that epoch, or vote in it. A late claim can reach a source.
+        claimed: bool,
         /// [`Page::next`] of the previous page.
         after: Option<String>,
     },

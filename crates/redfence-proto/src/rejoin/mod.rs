@@ -19,6 +19,8 @@ mod message;
 pub mod node;
 mod roster;
 mod survey;
+#[cfg(test)]
+mod tests;
 mod transfer;
 
 use core::time::Duration;
@@ -88,6 +90,8 @@ pub struct Rejoin<const MAX: usize = MAX_NODES> {
     rivals: Option<(u64, Timestamp)>,
     /// The quarantine of the admitted nodes, once the copy is complete.
     copied: Option<u64>,
+    /// Voters without a seat are asked only once, so that a faulty one stops nothing.
+    has_displaced: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -114,8 +118,16 @@ impl<const MAX: usize> Rejoin<MAX> {
         let all = settings.quorum.all();
         let survey = Survey::new(settings, vec![None; all.len()]);
         let floor = Floor::default();
-        let mut rejoin =
-            Self { survey, phase: Phase::Done, join: None, asked: all, floor, rivals: None, copied: None };
+        let mut rejoin = Self {
+            survey,
+            phase: Phase::Done,
+            join: None,
+            asked: all,
+            floor,
+            rivals: None,
+            copied: None,
+            has_displaced: false,
+        };
         let step = rejoin.probe(now, all);
         (rejoin, step)
     }
@@ -125,7 +137,11 @@ impl<const MAX: usize> Rejoin<MAX> {
         let seen = self.survey.probes[node.index()].as_ref().and_then(|probe| probe.record.epoch);
         match (&self.phase, &self.join) {
             (Phase::Displacing, _) => {
-                Command::Join { request: Request::Forget { from: seen.unwrap_or(0) }, seating: None }
+                let vote = self.survey.unseated.iter().find(|(unseated, _)| *unseated == node);
+                Command::Join {
+                    request: Request::Forget { from: vote.map_or(0, |vote| vote.1) },
+                    seating: None,
+                }
             }
             (Phase::Joining, Some(join)) => {
                 let request = join.request(node);
@@ -133,10 +149,10 @@ impl<const MAX: usize> Rejoin<MAX> {
                 Command::Join { request, seating: self.survey.roster.seating(node).filter(|_| seats) }
             }
             (Phase::Transferring(transfer, _), _) => match (transfer.command(node), seen) {
-                (Command::Read { after, .. }, Some(epoch))
+                (Command::Read { claimed, after, .. }, Some(epoch))
                     if mutated!(self.plan().mutants, CopyBeforeRaise) =>
                 {
-                    Command::Read { epoch, after }
+                    Command::Read { epoch, claimed, after }
                 }
                 (command, _) => command,
             },
@@ -168,10 +184,7 @@ impl<const MAX: usize> Rejoin<MAX> {
                 self.survey = Survey::new(self.survey.settings.clone(), probes);
                 self.probed(now, nodes, round_trip)
             }
-            (Phase::Displacing, _) => {
-                let at = self.survey.roster.displaced;
-                complete.then(|| self.done(JoinOutcome::Stopped { at }))
-            }
+            (Phase::Displacing, _) => complete.then(|| self.probe(now, self.survey.settings.quorum.all())),
             (Phase::Joining, response) => {
                 let reply = if let Response::Probed(probe) = response {
                     Reply::Record(probe.record)
@@ -235,10 +248,10 @@ impl<const MAX: usize> Rejoin<MAX> {
     /// The step to take if the join should not begin now.
     fn hold_back(&mut self, now: Timestamp, round_trip: Duration) -> Option<Step> {
         let (survey, courtesy) = (&self.survey, self.plan().courtesy);
-        let displaced = survey.roster.displaced;
-        if !displaced.is_empty() {
-            self.phase = Phase::Displacing;
-            return Some(self.ask(displaced));
+        if !survey.unseated.is_empty() && !self.has_displaced {
+            let nodes = survey.unseated.iter().map(|(node, _)| *node).collect();
+            (self.phase, self.has_displaced) = (Phase::Displacing, true);
+            return Some(self.ask(nodes));
         }
         let excused = survey.settings.stragglers.intersection(survey.voters());
         if survey.is_united() && survey.strays().without(excused).is_empty() {

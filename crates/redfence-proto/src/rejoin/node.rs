@@ -61,8 +61,9 @@ impl Node {
                 }
                 self.probe()
             }
-            Command::Read { epoch, ref after }
-                if is_claimed(epoch) || before.epoch == Some(epoch) || mutated!(mutants, PageWithoutVote) =>
+            Command::Read { epoch, claimed, ref after }
+                if (if claimed { is_claimed(epoch) } else { before.epoch == Some(epoch) })
+                    || mutated!(mutants, PageWithoutVote) =>
             {
                 Response::Page(self.read(after.as_deref(), page))
             }

@@ -28,6 +28,8 @@ pub struct Survey {
     /// `None` for a node that did not respond, or was replaced.
     pub(super) probes: Vec<Option<Probe>>,
     pub(super) roster: Roster,
+    /// Voters without a seat, and their epochs.
+    pub(super) unseated: Vec<(NodeId, u64)>,
 }
 
 impl Survey {
@@ -37,8 +39,10 @@ impl Survey {
         if mutated!(settings.plan.mutants, ReplacedNodeRaised) {
             roster.replaced = NodeSet::EMPTY;
         }
+        let vote = |node: NodeId| Some((node, probes[node.index()].as_ref()?.record.epoch?));
+        let unseated = roster.replaced.union(roster.displaced).iter().filter_map(vote).collect();
         roster.replaced.iter().for_each(|node| probes[node.index()] = None);
-        Self { settings, probes, roster }
+        Self { settings, probes, roster, unseated }
     }
 
     /// Whether the nodes can grant locks.

@@ -119,7 +119,9 @@ impl Transfer {
     pub(super) fn command(&self, node: NodeId) -> Command {
         let (epoch, quarantine) = (self.epoch, self.quarantine);
         match self.tasks.get(&node) {
-            Some(Task::Read { after, .. }) => Command::Read { epoch, after: after.clone() },
+            Some(Task::Read { after, .. }) => {
+                Command::Read { epoch, claimed: self.targets.contains(node), after: after.clone() }
+            }
             Some(Task::Write(entries)) => Command::Write {
                 epoch,
                 quarantine,

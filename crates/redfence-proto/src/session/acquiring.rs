@@ -7,7 +7,7 @@
 
 use core::hash::{Hash, Hasher};
 
-use super::{AcquireFailure, Config, Facts};
+use super::{AcquireFailure, Config, Facts, Round};
 use crate::message::{Reply, Stand};
 use crate::mutant::mutated;
 use crate::symmetry::ByNode;
@@ -53,8 +53,15 @@ fn promise(facts: &Facts, config: &Config) -> Timestamp {
 
 impl<const MAX: usize> AcquirePhase<MAX> {
     /// Notes one answer to a grant or a confirm.
-    pub(super) fn count(&mut self, config: &Config, node: NodeId, reply: Reply) {
+    pub(super) fn count(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
+        // A confirm only repeats the node's own grant. In another epoch the key may be a rejoin's copy, which
+        // has neither passed the quarantine nor the attempt's TTL.
+        let granted_in = |epoch| self.last[node.index()].is_some_and(|last| last.epoch == epoch);
+        let unchecked = mutated!(config.mutants, ConfirmCountsCopy)
+            || mutated!(config.mutants, ConfirmAnyKey)
+            || mutated!(config.mutants, ConfirmAbsentKey);
         let stand = match reply {
+            Reply::Mine(stand) if round == Round::Confirm && !granted_in(stand.epoch) && !unchecked => None,
             Reply::Mine(stand) => Some(stand),
             Reply::Unknown if mutated!(config.mutants, UnknownIsGrant) => Some(Stand::CLASSIC),
             _ => None,
@@ -79,6 +86,10 @@ impl<const MAX: usize> AcquirePhase<MAX> {
         if let Some(stand) = self.agreed(config, self.needed(config)) {
             if now >= until && !mutated!(config.mutants, NoElapsedCheck) {
                 return Decision::Lost(AcquireFailure::ValidityExhausted);
+            }
+            // One tombstone ends a lease, also one that was broken before it was won.
+            if facts.tombstone.is_some() {
+                return Decision::Lost(AcquireFailure::Contended);
             }
             return Decision::Won(stand, until);
         }

@@ -246,7 +246,8 @@ impl<const MAX: usize> Session<MAX> {
         Self::by_owner(config, owner, (Purpose::Renew, config.ttl), now, out)
     }
 
-    /// Like [`renew`](Self::renew), but only reads for how long the lease is valid. Fenced mode only.
+    /// Like [`renew`](Self::renew), but only reads for how long the lease is valid. In classic mode, the
+    /// host answers its extension as [`Operation::Renew`] would, with epoch 0.
     pub fn check(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
         Self::by_owner(config, owner, (Purpose::Check, Ttl::MIN), now, out)
     }
@@ -304,9 +305,9 @@ impl<const MAX: usize> Session<MAX> {
         match (&mut self.phase, input) {
             (
                 Phase::Acquiring(acquiring),
-                Input::Reply { node, round: Round::Grant | Round::Confirm, reply },
+                Input::Reply { node, round: round @ (Round::Grant | Round::Confirm), reply },
             ) => {
-                acquiring.count(config, node, reply);
+                acquiring.count(config, node, round, reply);
                 self.decide(config, now, out);
             }
             (Phase::Acquiring(_), Input::Wake) => self.decide(config, now, out),
