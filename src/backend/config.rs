@@ -11,7 +11,7 @@ use crate::lease::error::ConfigError;
 use crate::lease::recorder::Recorder;
 use crate::proto::join::Start;
 use crate::proto::mutant::Mutants;
-use crate::proto::recovery::DEFAULT_CAP;
+use crate::proto::rejoin::DEFAULT_CAP;
 use crate::proto::session::Mode;
 use crate::proto::{Drift, Ttl};
 
@@ -32,6 +32,7 @@ pub(crate) struct BackendConfig {
     pub(crate) start: Start,
     /// The longest wait of a node that rejoins.
     pub(crate) cap: Ttl,
+    pub(crate) upgrade_nodes: bool,
     pub(crate) allow_weak_quorum: bool,
     pub(crate) connector: Option<Arc<dyn Connector>>,
     pub(crate) recorder: Option<Arc<dyn Recorder>>,
@@ -56,6 +57,7 @@ impl Default for BackendConfig {
             auto_join: true,
             start: Start::UnlessLost,
             cap: DEFAULT_CAP,
+            upgrade_nodes: true,
             allow_weak_quorum: false,
             connector: None,
             recorder: None,

@@ -43,7 +43,7 @@ use self::etcd::Etcd;
 use self::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 use self::queue::Queue;
-use self::redlock::{Precedence, Redlock};
+use self::redlock::{Patience, Precedence, Redlock};
 #[cfg(feature = "zookeeper")]
 use self::zookeeper::ZooKeeper;
 use crate::lease::clock::{Clock, Entropy};
@@ -53,7 +53,7 @@ use crate::lease::{Capabilities, Inspection, Label, LeaseHandle};
 use crate::proto::memory::BackendId;
 use crate::proto::semaphore::{Size, Survey};
 use crate::proto::session::AutoExtend;
-use crate::proto::{Drift, NodeId, Owner, Quorum, Request, Timestamp, Ttl};
+use crate::proto::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
 
 /// What one attempt asks for.
 #[derive(Clone, Debug)]
@@ -268,23 +268,24 @@ impl Backend {
     pub(crate) fn release_owner<'a>(&'a self, resource: &'a str, owner: Owner) -> BoxFuture<'a, Report> {
         Box::pin(async move {
             on!(self,
-                redlock => redlock.cluster.ask_all(resource, Request::Release { owner }).await,
+                redlock => redlock.release(resource, owner, None, 0, Patience::Everybody).await,
                 queue => queue.evict(resource, owner).await)
         })
     }
 
-    /// Removes the places of these owners, and notes why.
+    /// Removes the places of these owners, whose keys live for at most `remaining`, and notes why.
     pub(crate) fn evict<'a>(
         &'a self,
         resource: &'a str,
         owners: &'a [String],
+        remaining: Duration,
         reason: &'a str,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             on!(self,
             redlock => {
                 let reason = Label::new(reason, redlock.cluster.clock().unix_micros());
-                redlock.cluster.evict(resource, owners, &reason).await;
+                redlock.evict(resource, owners, remaining, &reason).await;
             },
             queue => for owner in owners.iter().filter_map(|owner| owner.parse().ok()) {
                 queue.evict(resource, owner).await;
@@ -300,7 +301,7 @@ impl Backend {
     ) -> BoxFuture<'a, Result<Report, ConfigError>> {
         Box::pin(async move {
             on!(self,
-                redlock => Ok(redlock.extend_owner(resource, owner, ttl).await),
+                redlock => Ok(redlock.renew(resource, owner, ttl, None, Patience::Everybody).await.1),
                 queue => queue.prolong(resource, owner, ttl, self.name()).await)
         })
     }

@@ -26,11 +26,13 @@ pub struct Inspection {
     pub label: Option<Label>,
     /// Why the lock was last broken by hand. Kept for a week, on Redis nodes.
     pub broken: Option<Label>,
-    /// For a Redis node without a vote: how long it must still wait before it can rejoin. The wait
-    /// begins when a client first asks it for a lock or tries to rejoin it.
+    /// For a Redis node that grants no locks: how long that lasts if it rejoins now. This is zero unless
+    /// the node is, or will be, in quarantine.
     pub rejoin_in: Option<Duration>,
-    /// Whether that wait has begun.
+    /// Whether its rejoin or its quarantine has begun.
     pub rejoining: bool,
+    /// Whether an older release wrote its record, which the first write of this one converts.
+    pub older_format: bool,
     /// The first 1,000 entries of a Redis node's wait list, in order.
     pub waiters: Vec<Waiter>,
     /// The server behind a Redis node.
@@ -101,6 +103,7 @@ impl Inspection {
             label: None,
             broken: None,
             rejoin_in: None,
+            older_format: false,
             rejoining: false,
             waiters: Vec::new(),
             server: None,

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::proto::join::JoinOutcome;
-use crate::proto::recovery::Availability;
+use crate::proto::rejoin::Availability;
 use crate::proto::{NodeId, Quorum};
 
 /// Why one node did not do what it was asked.
@@ -67,6 +67,14 @@ pub enum NodeError {
     /// A newer release wrote the node record. It was not touched.
     #[error("written by a newer release ({0}); upgrade this client")]
     NewerFormat(String),
+    /// An older release wrote the node record, and this client may not convert it. It was not touched.
+    #[error(
+        "written by an older release ({0}); allow this client to upgrade the nodes, which stops older clients"
+    )]
+    OlderFormat(String),
+    /// Another server has taken this node's place in the cluster.
+    #[error("it was replaced by another server and never votes again; use the current list of nodes")]
+    Replaced,
     /// The numbers are used up.
     #[error("fencing tokens exhausted: {0}")]
     Exhausted(String),
@@ -95,12 +103,12 @@ impl NodeError {
             Self::Authentication(_) => "authentication",
             Self::Tls(_) => "tls",
             Self::ClusterShard(_) => "cluster_shard",
-            Self::Unsupported(_) | Self::NewerFormat(_) => "unsupported",
+            Self::Unsupported(_) | Self::NewerFormat(_) | Self::OlderFormat(_) => "unsupported",
             Self::Replica(_) => "replica",
             Self::NotALock(_) => "not_a_lock",
             Self::Damaged(_) => "damaged",
             Self::OtherSize { .. } => "other_size",
-            Self::OtherCluster => "other_cluster",
+            Self::OtherCluster | Self::Replaced => "other_cluster",
             Self::SameServer(_) => "same_server",
             Self::Exhausted(_) => "exhausted",
             Self::Other(_) => "other",

@@ -15,7 +15,7 @@ use crate::lease::one_line;
 use crate::lease::recorder::Recorder;
 use crate::proto::join::Start;
 use crate::proto::memory::BackendId;
-use crate::proto::recovery::DEFAULT_CAP;
+use crate::proto::rejoin::DEFAULT_CAP;
 use crate::proto::retry::Backoff;
 use crate::proto::session::Mode;
 use crate::proto::{Drift, Ttl};
@@ -249,18 +249,26 @@ impl LockBuilder {
     /// Whether this client brings nodes back that do not vote: new ones, restarted ones, and those that
     /// lost their data. Default: true.
     ///
-    /// It happens in the background, and takes as long as the longest TTL granted, up to
-    /// [`max_rejoin_wait`](Self::max_rejoin_wait). Any number of clients may do it at the same time.
-    /// Without it, run `redfence join` by hand.
+    /// It happens in the background, and takes a few round trips. Any number of clients may do it at the
+    /// same time. Without it, run `redfence join` by hand: a lease cannot be extended while no quorum votes.
     pub fn auto_join(mut self, on: bool) -> Self {
         self.backend.auto_join = on;
         self
     }
 
-    /// The longest time that a restarted node waits before it votes again: 100 ms to 24 h. Default: 30 s.
+    /// Whether this client converts nodes that an older release has used. Default: true.
     ///
-    /// Locks with a longer TTL are copied to the node instead of being waited for. Acquiring or
-    /// extending such a lock fails if it takes longer than this. Give every client the same value.
+    /// The first write converts a node, and clients older than 0.4.0 cannot use it afterwards. With `false`,
+    /// such a node is an error, so that a new client cannot stop the old ones by accident.
+    pub fn upgrade_nodes(mut self, on: bool) -> Self {
+        self.backend.upgrade_nodes = on;
+        self
+    }
+
+    /// The longest quarantine after a majority of the nodes has restarted: 100 ms to 24 h. Default: 30 s.
+    ///
+    /// New locks are refused for this long or for the longest TTL granted, whichever is less. That protects
+    /// leases which all their nodes have lost. Other leases are copied, and can be extended at once.
     pub fn max_rejoin_wait(mut self, wait: Duration) -> Self {
         self.max_rejoin_wait = wait;
         self

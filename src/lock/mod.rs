@@ -46,7 +46,7 @@ pub use crate::lease::{
 };
 pub use crate::proto::join::JoinOutcome;
 pub use crate::proto::memory::BackendId;
-pub use crate::proto::recovery::Availability;
+pub use crate::proto::rejoin::Availability;
 pub use crate::proto::replication::Wait;
 pub use crate::proto::session::{LostReason, Mode, ReleaseOutcome};
 
@@ -288,7 +288,8 @@ impl DistributedLock {
         let owners: Vec<_> = owners.into_iter().collect();
         let holder = former.label.as_ref().map(|label| label.text.as_str());
         tracing::warn!(resource, reason, holder, "breaking the lock");
-        self.inner.backend.evict(resource, &owners, reason).await;
+        let remaining = seen.iter().filter_map(|node| node.answer.as_ref().ok()?.remaining).max();
+        self.inner.backend.evict(resource, &owners, remaining.unwrap_or_default(), reason).await;
         // Every grant raises the number, and so this token is above the old one.
         match self.try_acquire(resource).await {
             Ok(guard) => {

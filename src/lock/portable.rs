@@ -10,7 +10,7 @@ use super::check::checked_ttl;
 use super::error::{ConfigError, ExtendError};
 use super::report::{NodeAnswer, Report};
 use super::{DistributedLock, Label, LockGuard, LostReason, ReleaseOutcome, ReleaseReport};
-use crate::proto::renewal::Standing;
+use crate::backend::redlock::{Patience, Standing};
 use crate::proto::validity::valid_until;
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl, Verdict};
 use crate::spans;
@@ -40,7 +40,7 @@ pub struct PortableLease {
 
 impl DistributedLock {
     /// Continues a [`PortableLease`] that was granted with this `ttl` and `token`. `is_ours` picks its owner
-    /// value from those on the nodes, and must accept no other. Changes nothing on the nodes.
+    /// value from those on the nodes, and must accept no other. Does not change the lease.
     ///
     /// # Errors
     /// [`ExtendError::Lost`] if that owner does not hold the lock, [`ExtendError::NoQuorum`] if too few
@@ -54,11 +54,16 @@ impl DistributedLock {
     ) -> Result<PortableLease, ExtendError> {
         let (resource, ttl) = (self.checked(resource)?, checked_ttl(ttl, self.inner.backend.drift())?);
         let mut found = None;
-        let recognise = |owner| {
-            found = found.or_else(|| is_ours(owner).then_some(owner));
-            found == Some(owner)
+        let recognise = |stored: Owner| {
+            // An upgrade of the nodes changes the stored value of a lease that release 0.3.0 granted.
+            found = found
+                .or_else(|| [stored].into_iter().chain(stored.unconverted()).find(|owner| is_ours(*owner)));
+            found.is_some_and(|owner| owner.converted() == stored.converted())
         };
-        let (standing, report) = self.locate(&resource, ttl, recognise).await;
+        let (standing, report) = match self.inner.backend.redlock(WHAT) {
+            Ok(redlock) => redlock.find(&resource, ttl, recognise).await,
+            Err(_) => self.locate(&resource, recognise).await,
+        };
         match (standing, found) {
             (Standing::Held(until), Some(owner)) => Ok(PortableLease {
                 locks: self.clone(),
@@ -76,17 +81,9 @@ impl DistributedLock {
         }
     }
 
-    async fn locate(
-        &self,
-        resource: &str,
-        ttl: Ttl,
-        is_ours: impl FnMut(Owner) -> bool,
-    ) -> (Standing, Report) {
+    /// Looks for the lease on a back end with a queue.
+    async fn locate(&self, resource: &str, is_ours: impl FnMut(Owner) -> bool) -> (Standing, Report) {
         let backend = &self.inner.backend;
-        if let Ok(redlock) = backend.redlock(WHAT) {
-            let (round, report) = redlock.cluster.locate(resource, ttl, is_ours).await;
-            return (round.standing(), report);
-        }
         let start = backend.clock().now();
         let seen = match Box::pin(backend.inspect(resource))
             .await
@@ -161,7 +158,11 @@ impl PortableLease {
     /// # Errors
     /// [`ExtendError::Lost`] if it is not held, [`ExtendError::NoQuorum`] if too few nodes answer.
     pub async fn verify(&self) -> Result<(), ExtendError> {
-        self.learn(self.locks.locate(&self.resource, self.ttl, |owner| owner == self.owner).await).await
+        let seen = match self.locks.inner.backend.redlock(WHAT) {
+            Ok(redlock) => redlock.check(&self.resource, self.owner, self.ttl).await,
+            Err(_) => self.locks.locate(&self.resource, |owner| owner == self.owner).await,
+        };
+        self.learn(seen).await
     }
 
     /// Extends the lock to at least `ttl` from now. Calls may overlap, also between processes.
@@ -194,7 +195,9 @@ impl PortableLease {
         let token = self.token.map_or(0, FencingToken::get);
         let releasing = async {
             match backend.redlock(WHAT).ok() {
-                Some(redlock) => redlock.cluster.surrender(&self.resource, self.owner, token).await,
+                Some(redlock) => {
+                    redlock.release(&self.resource, self.owner, Some(self.ttl), token, Patience::Quorum).await
+                }
                 None => Box::pin(backend.release_owner(&self.resource, self.owner)).await,
             }
         };
@@ -243,7 +246,9 @@ impl PortableLease {
     async fn renew(&self, ttl: Ttl) -> Result<(Standing, Report), ConfigError> {
         let (backend, start) = (&self.locks.inner.backend, self.now());
         if let Ok(redlock) = backend.redlock(WHAT) {
-            return Ok(redlock.renew(&self.resource, self.owner, ttl, self.label.clone()).await);
+            return Ok(redlock
+                .renew(&self.resource, self.owner, ttl, self.label.clone(), Patience::Quorum)
+                .await);
         }
         let report = match Box::pin(backend.extend_owner(&self.resource, self.owner, ttl)).await {
             // The etcd lease ended between two requests.
@@ -277,7 +282,7 @@ impl PortableLease {
 
     async fn was_released(&self, report: &Report) -> bool {
         let Ok(redlock) = self.locks.inner.backend.redlock(WHAT) else { return false };
-        redlock.cluster.was_released(self.owner, report).await
+        redlock.was_released(self.owner, report).await
     }
 
     fn verdict(&self, report: &Report, done: &NodeAnswer) -> Verdict {

@@ -63,8 +63,8 @@ impl DistributedLock {
     /// before each step. Nodes that do not respond are listed in [`Joined::report`].
     ///
     /// Clients do this in the background, unless [`auto_join`](super::LockBuilder::auto_join) is off. It
-    /// waits for the longest TTL granted, up to [`max_rejoin_wait`](super::LockBuilder::max_rejoin_wait),
-    /// counted from when any client first noticed the node. Any number of calls may run at once, and
+    /// returns once the nodes grant locks, so it waits for any quarantine (see
+    /// [`max_rejoin_wait`](super::LockBuilder::max_rejoin_wait)). Any number of calls may run at once, and
     /// cancelling one is safe.
     ///
     /// # Errors
@@ -90,19 +90,20 @@ impl DistributedLock {
     }
 
     /// Probes every node for a readiness check; see [`Report::is_ready`]. Unless
-    /// [`auto_join`](super::LockBuilder::auto_join) is off, it first completes a recovery that needs no
-    /// waiting, as an acquisition would.
+    /// [`auto_join`](super::LockBuilder::auto_join) is off, it first restores a missing quorum, as an
+    /// acquisition would. It never converts the nodes of an older release.
     pub async fn readiness(&self) -> Report<Result<Inspection, NodeError>> {
         let backend = &self.inner.backend;
         let Ok(redlock) = backend.redlock("a join of nodes") else { return backend.inspect(PROBE).await };
         let seen = redlock.cluster.examine(PROBE, true).await;
-        match redlock.joins.recover_if_due(seen.availability()).await {
+        let is_current = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format)) == 0;
+        match is_current && redlock.joins.recover_if_due(seen.availability()).await {
             true => redlock.cluster.examine(PROBE, true).await,
             false => seen,
         }
     }
 
-    /// Waits for a background rejoin that is past its wait, which takes longer on distant or large nodes.
+    /// Waits for a background rejoin, which takes longer on distant nodes, but not for a quarantine.
     /// Returns at once if there is none. Cancel-safe.
     pub async fn finish_rejoin(&self) {
         if let Ok(redlock) = self.inner.backend.redlock("a join of nodes") {

@@ -7,17 +7,17 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use super::contention::Contention;
 use super::driver::{Attempt, Failed, Running, Won};
-use super::joins::Joins;
+use super::joins::{Goal, Joins};
 use super::layout::Keys;
 use super::waitlist::Precedence;
 use crate::backend::Wanted;
 use crate::lease::clock::until;
 use crate::lease::error::AcquireError;
-use crate::lease::report::{NodeAnswer, NodeError, Report};
+use crate::lease::report::{NodeAnswer, NodeError};
 use crate::lease::{Capabilities, LeaseHandle, Releases};
 use crate::proto::retry::Backoff;
 use crate::proto::session::Config;
-use crate::proto::{Diagnosis, Owner, Refusals, Ttl};
+use crate::proto::{Diagnosis, Owner, Refusals};
 
 /// The lock on a quorum of Redis nodes.
 #[derive(Debug)]
@@ -79,7 +79,7 @@ impl Redlock {
             if concerned && queued {
                 self.joins.call();
             }
-            if !concerned || queued || !self.joins.settled(first, began, wanted.deadline).await {
+            if !concerned || queued || !self.joins.settled(Goal::Grant, first, began, wanted.deadline).await {
                 return Err(self.error(wanted, self.joins.explain(failed)));
             }
         }
@@ -91,16 +91,6 @@ impl Redlock {
             matches!(answer, NodeAnswer::Empty | NodeAnswer::Failed(NodeError::Unreachable(_)))
         };
         self.cluster.settings.quorum.is_blocked_by(failed.report.count(out))
-    }
-
-    /// Extends a lock from outside its holder. A node that lacks the key may need to rejoin.
-    pub(crate) async fn extend_owner(&self, resource: &str, owner: Owner, ttl: Ttl) -> Report {
-        let report = self.cluster.extend_owner(resource, owner, ttl).await;
-        let some = |wanted: NodeAnswer| report.count(|answer| *answer == wanted) > 0;
-        if some(NodeAnswer::NotMine) && some(NodeAnswer::Extended) {
-            self.joins.call();
-        }
-        report
     }
 
     /// Spawns the driver. This is not `async`, so that the driver is compiled once, in this crate.
@@ -118,7 +108,6 @@ impl Redlock {
             recorder: self.cluster.settings.recorder.clone(),
             label: wanted.label.clone(),
             precedence: wanted.precedence.clone(),
-            cap: self.cluster.settings.cap,
         };
         let (task, running) = attempt.start();
         self.cluster.tasks.spawn(task);

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, ConnectionInfo};
+use tokio_util::task::TaskTracker;
 
 use super::attempt::Redlock;
 use super::cluster::{Cluster, Settings};
@@ -45,7 +46,10 @@ impl Redlock {
             stall: (config.node_timeout * 2).max(Duration::from_secs(1)),
             suspicion: config.node_timeout / 2,
         };
+        let tasks = TaskTracker::new();
+        tasks.close();
         let common = Arc::new(Common {
+            tasks,
             limits,
             layout,
             notifications: Arc::default(),
@@ -71,7 +75,7 @@ impl Redlock {
         let node = |(index, target): (usize, Target)| {
             let group = Group::new(&target, common.layout.namespace.as_str(), access.clone());
             let dialer = Dialer::new(target, group, config.connector.clone(), access.clone());
-            Arc::new(Node::new(NodeId::new(index), dialer, &common))
+            Node::new(NodeId::new(index), dialer, &common)
         };
         let nodes = targets.into_iter().enumerate().map(node).collect();
         let settings = Settings {
@@ -128,7 +132,9 @@ fn layout(targets: &[Target], config: &BackendConfig) -> Result<Arc<Layout>, Con
     }
     let namespace = Namespace::new(&config.namespace, is_clustered)
         .map_err(|reason| ConfigError::Namespace { reason })?;
-    Ok(Layout::new(namespace, is_clustered, targets.len()))
+    let mut layout = Layout::new(namespace, is_clustered, targets.len());
+    (layout.upgrades, layout.is_fenced) = (config.upgrade_nodes, config.mode == Mode::Fenced);
+    Ok(Arc::new(layout))
 }
 
 /// Schemes that mean TLS to the Redis client.

@@ -1,33 +1,32 @@
 //! All nodes of one lock: asking them, and waiting for their answers.
 
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use tokio_util::task::TaskTracker;
 
 use super::driver::Failed;
+use super::handshake::Greeting;
 use super::layout::Keys;
+use super::listing;
 use super::node::{Common, Node};
 use super::notifications::{Change, Subscription};
-use super::recovery::Peek;
 use super::rejoin::Wish;
-use super::wire::Question;
-use super::{labels, listing};
+use crate::lease::Inspection;
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::recorder::Recorder;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
-use crate::lease::{Inspection, Label};
 use crate::proto::join::{Plan, Signs, Start};
 use crate::proto::message::MAX_NUMBER;
 use crate::proto::mutant::Mutants;
 use crate::proto::namespace::Namespace;
-use crate::proto::recovery::{self, Survey};
+use crate::proto::rejoin::{self, Survey};
 use crate::proto::semaphore::{channel_name, parse_permit};
 use crate::proto::session::{AcquireFailure, Mode};
-use crate::proto::{Drift, NodeSet, Owner, Quorum, Request, Ttl};
+use crate::proto::{Drift, NodeSet, Quorum, Ttl};
 
-/// The shortest pause of a recovery is drawn from around this.
+/// The shortest pause of a rejoin is drawn from around this.
 const COURTESY: Duration = Duration::from_millis(60);
 
 /// What all attempts share.
@@ -54,8 +53,6 @@ pub(crate) struct Cluster {
     pub(super) clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     pub(super) tasks: TaskTracker,
-    /// Identifies this client to others that recover the same nodes.
-    client: OnceLock<u64>,
 }
 
 impl Cluster {
@@ -66,9 +63,8 @@ impl Cluster {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Self {
-        let tasks = TaskTracker::new();
-        tasks.close();
-        Self { settings, nodes: nodes.into(), common, clock, entropy, tasks, client: OnceLock::new() }
+        let tasks = common.tasks.clone();
+        Self { settings, nodes: nodes.into(), common, clock, entropy, tasks }
     }
 
     /// The addresses of the nodes, without credentials.
@@ -106,8 +102,8 @@ impl Cluster {
         Wish { floor: None, start: self.settings.start, trust_restarts: false, without: NodeSet::EMPTY }
     }
 
-    /// The parameters of one recovery.
-    pub(super) fn recovery(&self, wish: Wish) -> recovery::Settings {
+    /// The parameters of one run of a rejoin.
+    pub(super) fn rejoin(&self, wish: Wish) -> rejoin::Settings {
         let plan = Plan {
             epoch: self.fresh_id(),
             longest: self.common.longest(),
@@ -118,11 +114,13 @@ impl Cluster {
             trust_restarts: wish.trust_restarts,
             mutants: self.settings.mutants,
         };
-        recovery::Settings {
+        rejoin::Settings {
             quorum: self.settings.quorum,
             plan,
             cap: self.settings.cap,
-            client: *self.client.get_or_init(|| plan.epoch),
+            places: self.nodes.iter().map(|node| place(&node.address)).collect(),
+            previous: 0,
+            stragglers: NodeSet::EMPTY,
             remembered: self.nodes.iter().map(|node| node.remembered()).max().unwrap_or(0),
             exact_floor: wish.floor.is_some(),
         }
@@ -131,11 +129,8 @@ impl Cluster {
     /// Probes every node without writing anything.
     pub(super) async fn survey(&self) -> Survey {
         let peeked = self.each(|node| async move { node.peek().await }).await;
-        let mut survey = Survey::new(self.recovery(self.wish()));
-        for NodeReport { node, answer, .. } in peeked {
-            survey.note(node, answer.ok().map(|(_, peek)| peek.probe));
-        }
-        survey
+        let probes = peeked.into_iter().map(|report| Some(report.answer.ok()?.probe));
+        Survey::new(self.rejoin(self.wish()), probes.collect())
     }
 
     /// The nodes that respond but have no vote.
@@ -166,22 +161,21 @@ impl Cluster {
             }
         };
         let answers = self.each(ask).await;
-        let mut survey = Survey::new(self.recovery(self.wish()));
-        for report in &answers {
-            let Ok((peek, _)) = &report.answer else { continue };
-            survey.note(report.node, Some(peek.probe));
-            if peek.uncapped {
-                survey.uncap();
-            }
-        }
+        let probes = answers.iter().map(|report| Some(report.answer.as_ref().ok()?.0.probe.clone()));
+        let survey = Survey::new(self.rejoin(self.wish()), probes.collect());
         let fenced = self.settings.mode == Mode::Fenced;
         let mut all = Vec::new();
         for NodeReport { node, address, answer } in answers {
             let rejoin_in = survey.remaining(node).filter(|_| fenced);
-            let answer = answer.and_then(|(Peek { probe, .. }, seen)| {
-                // A peek reports id 0 for a node that has no stamp.
-                let stamped = probe.record.epoch.is_none() && probe.stamp.is_some_and(|stamp| stamp.id != 0);
-                Ok(Inspection { rejoin_in, rejoining: stamped || probe.record.joining.is_some(), ..seen? })
+            let answer = answer.and_then(|(Greeting { probe, .. }, seen)| {
+                if fenced && survey.replaced().contains(node) {
+                    return Err(NodeError::Replaced);
+                }
+                Ok(Inspection {
+                    rejoin_in,
+                    rejoining: probe.quarantine > 0 || probe.record.joining.is_some(),
+                    ..seen?
+                })
             });
             all.push(NodeReport { node, address, answer });
         }
@@ -206,38 +200,6 @@ impl Cluster {
             answer,
         };
         self.nodes.iter().zip(join_all(locks).await).map(line).collect()
-    }
-
-    /// Extends a lock from outside its holder, and what is written about it.
-    pub(crate) async fn extend_owner(&self, resource: &str, owner: Owner, ttl: Ttl) -> Report {
-        // An extension never shortens a key, so this only checks the owner. A TTL that no node would
-        // grant must not be recorded: it would lengthen every recovery.
-        if self.settings.mode == Mode::Fenced {
-            let owned = self.ask_all(resource, Request::Extend { owner, ttl: Ttl::MIN }).await;
-            if owned.count(|answer| *answer == NodeAnswer::Extended) == 0 {
-                return owned;
-            }
-        }
-        let report = self.ask_all(resource, Request::Extend { owner, ttl }).await;
-        labels::prolong(&self.nodes, owner, ttl.as_duration()).await;
-        report
-    }
-
-    /// Removes whatever somebody has locked, and writes down why.
-    pub(crate) async fn evict(&self, resource: &str, owners: &[String], reason: &Label) {
-        let keys = self.keys(resource);
-        join_all(self.nodes.iter().map(|node| listing::evict(node, &keys, owners))).await;
-        labels::broken(&self.nodes, &keys, reason).await;
-    }
-
-    /// Asks every node to do one thing, and waits for all of them, each for `node_timeout`.
-    pub(crate) async fn ask_all(&self, resource: &str, request: Request) -> Report {
-        let question = Arc::new(Question::new(&Arc::new(self.keys(resource)), request));
-        self.report(|node| {
-            let asking = node.ask(Arc::clone(&question), None);
-            async move { Ok(asking.await.answer) }
-        })
-        .await
     }
 
     async fn report<F>(&self, ask: impl Fn(Arc<Node>) -> F) -> Report
@@ -334,6 +296,13 @@ impl Cluster {
     pub(crate) async fn drain(&self) {
         self.tasks.wait().await;
     }
+}
+
+/// A digest of an address that every release computes alike: FNV-1a.
+fn place(address: &str) -> u64 {
+    address
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 /// Nodes of another cluster than most others of the list are no nodes of this one.

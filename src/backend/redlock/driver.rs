@@ -17,11 +17,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use super::joins::Joins;
+use super::joins::{Goal, Joins};
 use super::labels;
 use super::layout::Keys;
 use super::node::{Asking, Node};
@@ -34,7 +35,6 @@ use crate::lease::recorder::{Recorder, Step};
 use crate::lease::report::{NodeAnswer, NodeReport, Report};
 use crate::lease::{Attended, Command, Label, Lease, LeaseHandle, Leaving, ReleaseReport};
 use crate::proto::join::Signs;
-use crate::proto::recovery::{Effect, Holder};
 use crate::proto::session::{AcquireFailure, Config, Event, ExtendFailure, Input, LostReason, Output, Round};
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Reply, Request, Session, Timestamp, Ttl};
 use crate::spans::{self, Work};
@@ -65,8 +65,6 @@ pub(crate) struct Attempt {
     /// Who holds the lock then, for people.
     pub(crate) label: Option<Arc<str>>,
     pub(crate) precedence: Precedence,
-    /// The longest wait of a node that rejoins.
-    pub(crate) cap: Ttl,
 }
 
 /// A successful attempt; `best` is the largest number that any node has told.
@@ -97,8 +95,7 @@ impl Attempt {
         let work = Work::new(spans::attempt(&self.resource, self.owner));
         // Boxed: a future with all of it inside would hold it twice, and be moved to its task.
         let driver = Box::new(Driver {
-            holder: Holder::new(self.cap, start),
-            copies: Vec::new(),
+            extending: None,
             attempt: Box::new(self),
             session,
             start,
@@ -141,9 +138,7 @@ struct Driver {
     /// In a box of its own: allocators are slow with more than a kilobyte.
     attempt: Box<Attempt>,
     session: Session,
-    holder: Holder,
-    /// Releases of keys that a recovery may have copied.
-    copies: Vec<JoinHandle<Answer>>,
+    extending: Option<Box<Extending>>,
     start: Timestamp,
     outputs: Vec<Output>,
     lanes: Vec<Lane>,
@@ -172,6 +167,19 @@ struct Driver {
     /// What stands at the nodes about the holder.
     label: Option<Label>,
     signing: Option<JoinHandle<()>>,
+}
+
+/// The latest extension. If it fails because the nodes must join first, it is repeated once they have.
+struct Extending {
+    round: u32,
+    ttl: Ttl,
+    /// When its first round began, and when this one did.
+    first: Timestamp,
+    began: Timestamp,
+    /// A node had no vote, or was in another epoch than the rest.
+    needs_join: bool,
+    /// The round has failed, and this tells whether to repeat it.
+    joining: Option<BoxFuture<'static, bool>>,
 }
 
 /// A request under way.
@@ -214,6 +222,10 @@ struct Second {
 }
 
 impl Lane {
+    fn is_releasing(&self) -> bool {
+        self.first.as_ref().is_some_and(|first| first.is_release())
+    }
+
     /// Extensions that a slow node has kept from leaving: what comes after them makes them
     /// pointless, and a release would have to wait for them.
     fn forget_extensions(&mut self) {
@@ -225,6 +237,7 @@ enum Woken {
     Answer(NodeId, Option<Round>, Answer),
     Command(Option<Command>),
     Time,
+    Joined(bool),
 }
 
 impl Driver {
@@ -232,12 +245,13 @@ impl Driver {
         loop {
             self.follow();
             if self.session.is_done() {
-                let copies = std::mem::take(&mut self.copies);
-                self.hear_out();
-                for release in copies {
-                    let _ = release.await;
+                // Releases also go to nodes that can have at most a copy, for which the session does not wait.
+                while self.lanes.iter().any(Lane::is_releasing)
+                    && let Some((node, round, answer)) = self.open.next().await
+                {
+                    self.heard(node, round, answer);
                 }
-                return;
+                return self.hear_out();
             }
             if self.kept {
                 return Box::pin(self.leave()).await;
@@ -246,6 +260,7 @@ impl Driver {
                 Woken::Answer(node, round, answer) => self.heard(node, round, answer),
                 Woken::Command(command) => self.command(command),
                 Woken::Time => self.handle(Input::Wake),
+                Woken::Joined(joined) => self.extend_again(joined),
             }
         }
     }
@@ -279,9 +294,16 @@ impl Driver {
                 None => std::future::pending().await,
             }
         };
+        let joined = async {
+            match self.extending.as_mut().and_then(|extending| extending.joining.as_mut()) {
+                Some(joining) => joining.await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             biased;
             command = command => Woken::Command(command),
+            joined = joined => Woken::Joined(joined),
             Some((node, round, answer)) = self.open.next() => Woken::Answer(node, round, answer),
             () = sleep => {
                 self.sleep = None;
@@ -292,7 +314,6 @@ impl Driver {
 
     fn handle(&mut self, input: Input) {
         let now = self.attempt.clock.now();
-        let input = self.holder.input(now, input);
         self.attempt.record(Step::Input { now, input });
         let before = self.outputs.len();
         self.session.handle(&self.attempt.config, now, input, &mut self.outputs);
@@ -301,32 +322,21 @@ impl Driver {
 
     /// Does everything the machine has asked for.
     fn follow(&mut self) {
-        while !self.outputs.is_empty() {
-            let mut refused = Vec::new();
-            let mut outputs = std::mem::take(&mut self.outputs);
-            for output in outputs.drain(..) {
-                for effect in self.holder.output(&self.attempt.config, self.attempt.owner, output) {
-                    match effect {
-                        Effect::Output(Output::Send { to, round, request }) => {
-                            self.begin(round);
-                            let question = self.question(round, request);
-                            to.iter().for_each(|node| self.send(node, round, Arc::clone(&question)));
-                        }
-                        Effect::Output(Output::Event(event)) => {
-                            self.work.span().clone().in_scope(|| self.tell(event))
-                        }
-                        Effect::Refuse(nodes, round) => {
-                            refused.extend(nodes.iter().map(|node| (node, round)))
-                        }
-                        Effect::Release(nodes) => self.release_copies(nodes),
+        let mut outputs = std::mem::take(&mut self.outputs);
+        for output in outputs.drain(..) {
+            match output {
+                Output::Send { to, round, request } => {
+                    if let (Round::Extend(round), Request::Extend { ttl, .. }) = (round, request) {
+                        self.note_extension(round, ttl);
                     }
+                    self.begin(round);
+                    let question = self.question(round, request);
+                    to.iter().for_each(|node| self.send(node, round, Arc::clone(&question)));
                 }
-            }
-            self.outputs = outputs;
-            for (node, round) in refused {
-                self.handle(Input::Reply { node, round, reply: Reply::Refused });
+                Output::Event(event) => self.work.span().clone().in_scope(|| self.tell(event)),
             }
         }
+        self.outputs = outputs;
         self.work.settle();
     }
 
@@ -335,23 +345,55 @@ impl Driver {
         // A holder that restores its key does not queue.
         let precedence =
             if round == Round::Grant { &self.attempt.precedence } else { &Precedence::Unordered };
-        let question = Question::queued_as(&self.attempt.keys, request, told, precedence.clone());
-        Arc::new(question.for_lease(self.attempt.config.ttl))
+        let operation = self.session.operation(&self.attempt.config, round, request);
+        Arc::new(Question::new(&self.attempt.keys, operation, told, precedence.clone()))
+    }
+
+    fn note_extension(&mut self, round: u32, ttl: Ttl) {
+        self.stop_waiting_for_join(ExtendFailure::NoQuorum);
+        let began = self.attempt.clock.now();
+        self.signs = Signs::default();
+        self.extending =
+            Some(Box::new(Extending { round, ttl, first: began, began, needs_join: false, joining: None }));
+    }
+
+    /// Holds the failure of this round back if a join may cure it. Returns whether it does.
+    fn wait_for_join(&mut self, round: u32) -> bool {
+        let latest = self.extending.as_mut().filter(|latest| latest.round == round && latest.needs_join);
+        let Some(extending) = latest else { return false };
+        let (joins, first, began) = (Arc::clone(&self.attempt.joins), extending.first, extending.began);
+        extending.joining =
+            Some(Box::pin(async move { joins.settled(Goal::Extend, first, began, None).await }));
+        self.extension_ended(round, "no_quorum");
+        true
+    }
+
+    /// Reports the failure that was held back, if there is one.
+    fn stop_waiting_for_join(&mut self, reason: ExtendFailure) {
+        if let Some(extending) = self.extending.take_if(|extending| extending.joining.is_some()) {
+            self.extension_failed(extending.round, reason);
+        }
+    }
+
+    fn extend_again(&mut self, joined: bool) {
+        let Some(failed) = self.extending.take() else { return };
+        if joined {
+            self.handle(Input::Extend { ttl: failed.ttl });
+            self.follow();
+        }
+        let Some(again) = &mut self.extending else {
+            return self.extension_failed(failed.round, ExtendFailure::NoQuorum);
+        };
+        again.first = failed.first;
+        if let Some(done) = self.extensions.remove(&failed.round) {
+            self.extensions.insert(again.round, done);
+        }
     }
 
     /// A grant removes the winner from that node's wait list. The other nodes must be told.
     fn leave_lists(&self) {
         if let (Precedence::Listed(entry), Some(_)) = (&self.attempt.precedence, &self.lease) {
             entry.leave(self.ungranted);
-        }
-    }
-
-    fn release_copies(&mut self, nodes: NodeSet) {
-        let question = self.question(Round::Release, Request::Release { owner: self.attempt.owner });
-        for id in nodes.iter() {
-            let node = Arc::clone(&self.attempt.nodes[id.index()]);
-            self.copies
-                .push(tokio::spawn(self.work.span().in_scope(|| node.ask(Arc::clone(&question), None))));
         }
     }
 
@@ -416,7 +458,7 @@ impl Driver {
                 if let (Some(first), Some(second)) = (lane.first.take(), &mut lane.second) {
                     second.in_order = first.queued(id) == Some(second.connection);
                 }
-                let removed = lane.removed.take().filter(|_| answer.reply == Reply::NotMine);
+                let removed = lane.removed.take().filter(|_| answer.answer == NodeAnswer::NotMine);
                 let answer = removed.map_or(answer, |removed| *removed);
                 self.answered(id, round, answer);
             }
@@ -435,7 +477,7 @@ impl Driver {
                 self.answered(id, Round::Release, answer);
             } else {
                 // It may have been done too early, or not at all.
-                lane.removed = (answer.reply == Reply::Released).then(|| Box::new(answer));
+                lane.removed = (answer.answer == NodeAnswer::Released).then(|| Box::new(answer));
                 lane.waiting.push_front((Round::Release, question));
             }
         }
@@ -451,7 +493,10 @@ impl Driver {
             answer = %answer.answer,
             "node answered"
         );
-        self.said[node.index()] = answer.answer;
+        // Asking a node again for a tombstone takes nothing back.
+        if (&self.said[node.index()], &answer.answer) != (&NodeAnswer::Released, &NodeAnswer::NotMine) {
+            self.said[node.index()] = answer.answer;
+        }
         if round == Round::Release {
             self.leaving = None;
         }
@@ -459,8 +504,9 @@ impl Driver {
             self.ungranted.insert(node);
             self.leave_lists();
         }
-        if self.signs.note(node, answer.reply) {
+        if round != Round::Release && self.signs.note(node, answer.reply) {
             self.attempt.joins.call();
+            self.extending.iter_mut().for_each(|extending| extending.needs_join = true);
         }
         self.handle(Input::Reply { node, round, reply: answer.reply });
     }
@@ -513,6 +559,7 @@ impl Driver {
     /// The caller is done, or gone.
     fn let_go(&mut self) {
         self.requests = None;
+        self.stop_waiting_for_join(ExtendFailure::Released);
         if let Some(lease) = &self.lease {
             lease.lose(LostReason::Released);
             // What a node has granted before is no answer to the release.
@@ -574,23 +621,12 @@ impl Driver {
                 }
                 self.sign(valid_until);
                 self.extension(round, Ok(()));
+                self.extending = None;
             }
             Event::NotExtended { round, reason } => {
-                let report = self.report();
-                tracing::warn!(resource, owner = owner(), round, %reason, nodes = %report, "not extended");
-                if let Some(lease) = &self.lease {
-                    lease.refused(report);
+                if reason != ExtendFailure::NoQuorum || !self.wait_for_join(round) {
+                    self.extension_failed(round, reason);
                 }
-                let outcome = match reason {
-                    ExtendFailure::NoQuorum => "no_quorum",
-                    ExtendFailure::Superseded | ExtendFailure::Released => "overtaken",
-                    ExtendFailure::Lost => "lost",
-                };
-                self.extension_ended(round, outcome);
-                #[cfg(feature = "metrics")]
-                self.lease.iter().for_each(|lease| lease.measured(|hold| hold.not_extended(outcome)));
-                let error = self.not_extended(reason);
-                self.extension(round, Err(error));
             }
             Event::Lost(reason) => {
                 let report = self.report();
@@ -600,6 +636,7 @@ impl Driver {
                     lease.refused(report);
                     lease.lose(reason);
                 }
+                self.stop_waiting_for_join(ExtendFailure::Lost);
             }
             Event::Released(outcome) => {
                 let report = self.report();
@@ -610,6 +647,25 @@ impl Driver {
                 }
             }
         }
+    }
+
+    fn extension_failed(&mut self, round: u32, reason: ExtendFailure) {
+        let (resource, owner) = (self.attempt.resource.as_str(), || self.attempt.owner.short());
+        let report = self.report();
+        tracing::warn!(resource, owner = owner(), round, %reason, nodes = %report, "not extended");
+        if let Some(lease) = &self.lease {
+            lease.refused(report);
+        }
+        let outcome = match reason {
+            ExtendFailure::NoQuorum => "no_quorum",
+            ExtendFailure::Superseded | ExtendFailure::Released => "overtaken",
+            ExtendFailure::Lost => "lost",
+        };
+        self.extension_ended(round, outcome);
+        #[cfg(feature = "metrics")]
+        self.lease.iter().for_each(|lease| lease.measured(|hold| hold.not_extended(outcome)));
+        let error = self.not_extended(reason);
+        self.extension(round, Err(error));
     }
 
     /// Writes down who holds the lock. Nobody waits for it.

@@ -48,7 +48,7 @@ impl Node {
     }
 
     async fn extend_all(&self, mut waiting: Vec<Waiting>) {
-        // The node is told of the longest TTL before it keeps a key for as long.
+        // The client remembers the TTL of the message's own question.
         let longest = (0..waiting.len()).max_by_key(|at| waiting[*at].0.ttl());
         let Some((first, told)) = longest.map(|at| waiting.swap_remove(at)) else { return };
         if waiting.is_empty() {

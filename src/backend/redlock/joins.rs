@@ -14,10 +14,10 @@ use tracing::Instrument;
 
 use super::cluster::Cluster;
 use super::driver::Failed;
-use super::rejoin::{JoinStep, Progress, Rejoin, Wish};
+use super::rejoin::{JoinStep, Progress, Runs, Wish};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::JoinOutcome;
-use crate::proto::recovery::{Availability, POLL};
+use crate::proto::rejoin::{Availability, POLL};
 use crate::proto::retry::Backoff;
 use crate::proto::session::Mode;
 use crate::proto::{NodeId, NodeSet, Timestamp};
@@ -31,6 +31,18 @@ const PATIENCE: u32 = 8;
 
 /// A recovery with no waiting left.
 const DUE: Availability = Availability::Recovering(Duration::ZERO);
+
+/// How long a voter that refused its raise is no reason for another.
+const EXCUSED: Duration = Duration::from_secs(5);
+
+/// What a caller needs of the nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Goal {
+    /// A quorum that votes in one epoch, and is not in quarantine.
+    Grant,
+    /// A quorum that votes in one epoch.
+    Extend,
+}
 
 /// All joins of one lock.
 #[derive(Debug)]
@@ -50,6 +62,10 @@ struct State {
     idle: bool,
     /// The latest state of the nodes, and when it was seen.
     seen: Option<(Availability, Timestamp)>,
+    /// When a quorum was last seen in one epoch.
+    united: Option<Timestamp>,
+    /// Voters that refused a raise, and until when they are left apart.
+    stragglers: Option<(NodeSet, Timestamp)>,
     /// Runs without success, one after the other.
     failures: u32,
     not_before: Option<Timestamp>,
@@ -74,9 +90,11 @@ impl Drop for Running {
 }
 
 impl State {
-    /// When to try again, if the last run met another one.
-    fn again(&self) -> Option<Timestamp> {
-        self.not_before.filter(|_| self.stopped)
+    /// When to try again, if the last run met another one. An extension cannot be made later, so it also
+    /// waits for a run if the last one is older than its own round.
+    fn again(&self, goal: Goal, began: Timestamp) -> Option<Timestamp> {
+        let outdated = goal == Goal::Extend && self.seen.is_some_and(|(_, at)| at <= began);
+        self.not_before.filter(|_| self.stopped || outdated)
     }
 }
 
@@ -84,6 +102,7 @@ impl State {
 struct Ran {
     outcome: JoinOutcome,
     refused: BTreeMap<NodeId, NodeError>,
+    stragglers: NodeSet,
 }
 
 impl Joins {
@@ -133,21 +152,29 @@ impl Joins {
         true
     }
 
-    /// The same for an attempt that began at `began` and could not win: returns whether a quorum votes
-    /// now. It waits one node timeout from `first`, and longer only for a recovery that is making
-    /// requests. Nobody waits here for the locks that nodes forgot.
+    /// The same for a round that began at `began` and could not win: returns whether the nodes meet its goal
+    /// now. It waits one node timeout from `first`, and longer only for a rejoin that is making requests.
+    /// Nobody waits here for a quarantine.
     pub(super) async fn settled(
         self: &Arc<Self>,
+        goal: Goal,
         first: Timestamp,
         began: Timestamp,
         deadline: Option<Timestamp>,
     ) -> bool {
         let (clock, node_timeout) = (self.cluster.clock(), self.cluster.settings.node_timeout);
+        if goal == Goal::Extend && !self.may_run() {
+            // Another client's raise may have met the round.
+            return first == began;
+        }
         loop {
             let news = self.news.notified();
-            let seen = self.state().seen;
-            let ready = seen.is_some_and(|(seen, at)| seen == Availability::Ready && at > began);
-            let busy = ready || seen.is_none_or(|(seen, _)| seen == DUE);
+            let State { seen, united, .. } = *self.state();
+            let ready = match goal {
+                Goal::Grant => seen.is_some_and(|(seen, at)| seen == Availability::Ready && at > began),
+                Goal::Extend => united.is_some_and(|at| at > began),
+            };
+            let busy = ready || goal == Goal::Extend || seen.is_none_or(|(seen, _)| seen == DUE);
             let until = first + node_timeout * if busy { PATIENCE } else { 1 };
             let mut limit = deadline.map_or(until, |deadline| deadline.min(until)).since(clock.now());
             if limit.is_zero() || ready {
@@ -156,7 +183,9 @@ impl Joins {
             if !self.call() {
                 // Clients that start the same nodes at once stand in each other's way: the next look
                 // shows who was first.
-                let Some(at) = self.state().again().filter(|_| self.may_run()) else { return false };
+                let Some(at) = self.state().again(goal, began).filter(|_| self.may_run()) else {
+                    return false;
+                };
                 limit = limit.min(at.since(clock.now()));
             }
             tokio::select! {
@@ -167,10 +196,11 @@ impl Joins {
         }
     }
 
-    /// Completes a recovery that has no waiting left. Returns whether it did.
+    /// Restores a quorum where that needs no operator. Returns whether it did.
     pub(crate) async fn recover_if_due(self: &Arc<Self>, seen: Option<Availability>) -> bool {
         let now = self.cluster.clock().now();
-        seen == Some(DUE) && self.settled(now, now, None).await
+        let is_due = matches!(seen, Some(Availability::Recovering(_))) && self.may_run();
+        is_due && self.settled(Goal::Extend, now, now, None).await
     }
 
     /// Starts a recovery whenever one is needed. It ends only if this client may not join nodes.
@@ -178,7 +208,7 @@ impl Joins {
         Box::pin(async move {
             while self.may_run() {
                 let running = self.state().running;
-                if !running && self.cluster.survey().await.needs_recovery() {
+                if !running && self.cluster.survey().await.needs_rejoin() {
                     self.call();
                 }
                 self.cluster.clock().sleep(POLL).await;
@@ -199,16 +229,35 @@ impl Joins {
 
     async fn join(&self) {
         let progress = |progress| {
-            if let Progress::Seen { availability, idle } = progress {
-                let mut state = self.state();
-                (state.seen, state.idle) = (Some((availability, self.cluster.clock().now())), idle);
+            if let Progress::Seen { availability, united, idle } = progress {
+                let (mut state, now) = (self.state(), self.cluster.clock().now());
+                (state.seen, state.idle) = (Some((availability, now)), idle);
+                state.united = united.then_some(now);
                 self.news.notify_waiters();
             }
         };
-        let Ran { outcome, refused } = self.run(self.cluster.wish(), progress).await;
+        let began = self.cluster.clock().now();
+        let excused = self.state().stragglers.filter(|(_, until)| began < *until);
+        let known = excused.map_or(NodeSet::EMPTY, |(nodes, _)| nodes);
+        let Ran { outcome, refused, stragglers } = self.run(self.cluster.wish(), known, progress).await;
         let (mut state, now) = (self.state(), self.cluster.clock().now());
+        for (node, error) in refused
+            .iter()
+            .filter(|(node, error)| **error == NodeError::Replaced && !state.refused.contains_key(node))
+        {
+            tracing::error!(node = %self.cluster.nodes[node.index()].address, %error, "this node cannot be used");
+        }
         if outcome.is_settled() {
-            *state = State { running: true, seen: Some((Availability::Ready, now)), ..State::default() };
+            let (seen, united) = (Some((Availability::Ready, now)), Some(now));
+            // Nodes that stay apart would call for a run with every reply.
+            let apart = !stragglers.is_empty() || refused.values().any(|error| *error == NodeError::Replaced);
+            *state = State {
+                running: true,
+                seen,
+                united,
+                not_before: apart.then(|| now + POLL),
+                ..State::default()
+            };
         } else {
             let chance = self.cluster.entropy().chance();
             state.not_before = Some(now + AGAIN.delay(state.failures, chance));
@@ -216,6 +265,7 @@ impl Joins {
             state.seen = Some((Availability::Blocked(outcome), now));
         }
         state.refused = refused;
+        state.stragglers = if stragglers == known { excused } else { Some((stragglers, now + EXCUSED)) };
         // A run that gave way says nothing new of the nodes.
         let before = state.told;
         state.stopped = matches!(outcome, JoinOutcome::Stopped { .. });
@@ -236,7 +286,7 @@ impl Joins {
                 step(taken);
             }
         };
-        let ran = self.run(wish.unwrap_or_else(|| self.cluster.wish()), progress).await;
+        let ran = self.run(wish.unwrap_or_else(|| self.cluster.wish()), NodeSet::EMPTY, progress).await;
         let mut report = self.cluster.silence();
         for (node, error) in ran.refused {
             report.set(node, NodeAnswer::Failed(error));
@@ -244,12 +294,12 @@ impl Joins {
         (ran.outcome, report)
     }
 
-    async fn run(&self, wish: Wish, progress: impl FnMut(Progress)) -> Ran {
-        let mut rejoin = Rejoin::new(&self.cluster, wish, progress);
+    async fn run(&self, wish: Wish, stragglers: NodeSet, progress: impl FnMut(Progress)) -> Ran {
+        let mut rejoin = Runs::new(&self.cluster, wish, stragglers, progress);
         let span = spans::join();
         let outcome = Box::pin(rejoin.finish()).instrument(span.clone()).await;
         span.record("outcome", tracing::field::display(outcome));
-        Ran { outcome, refused: rejoin.refused }
+        Ran { outcome, refused: rejoin.refused, stragglers: rejoin.stragglers }
     }
 
     /// An empty node that could not join says why: a replica, a right that is missing, another

@@ -4,22 +4,24 @@ use std::sync::Arc;
 
 use super::loadable::Loadable;
 use super::waitlist::Precedence;
+use crate::proto::lua::{CLOCK_BOUND, Script, TOMBSTONE_PREFIX};
 use crate::proto::namespace::Namespace;
-use crate::proto::scripts::{self, CLOCK_BOUND, NODE_RECORD, RESERVED, STOPWATCH, Script, Slot};
-use crate::proto::{Request, waitlist};
+use crate::proto::scripts::{self, NODE_RECORD, RESERVED, Slot};
+use crate::proto::{Operation, Owner, Request, waitlist};
 
 #[derive(Debug)]
 pub(crate) struct Layout {
     pub(crate) namespace: Namespace,
     pub(super) record: String,
-    pub(super) stopwatch: String,
     /// Some node is a Redis Cluster.
     pub(super) is_clustered: bool,
-    acquire: Loadable,
+    /// Whether the handshake may convert an older node record.
+    pub(super) upgrades: bool,
+    /// False in classic mode, which has no node record and no index.
+    pub(super) is_fenced: bool,
+    scripts: [Loadable; Script::ALL.len()],
     /// For a single node whose scripts cannot see its incarnation.
     acquire_above_clock: Option<Loadable>,
-    acquire_classic: Loadable,
-    release: Loadable,
     pub(super) wait: Loadable,
     pub(super) show: Loadable,
 }
@@ -37,22 +39,20 @@ pub(crate) struct Keys {
 impl Layout {
     /// Counters that follow the clocks of several nodes could differ by more than a confirm round makes up,
     /// so only a single node gets that bound.
-    pub(super) fn new(namespace: Namespace, is_clustered: bool, nodes: usize) -> Arc<Self> {
+    pub(super) fn new(namespace: Namespace, is_clustered: bool, nodes: usize) -> Self {
         let script = |text| Loadable::new(namespace.script(text));
-        let acquire = script(Script::Acquire.with_wait_list());
-        Arc::new(Self {
+        let above_clock = || [CLOCK_BOUND, &namespace.script(Script::Acquire.text())].concat();
+        Self {
             record: namespace.own(NODE_RECORD),
-            stopwatch: namespace.own(STOPWATCH),
             is_clustered,
-            acquire_above_clock: (nodes == 1)
-                .then(|| Loadable::new([CLOCK_BOUND, &acquire.text].concat().into())),
-            acquire,
-            acquire_classic: script(waitlist::scripts::ACQUIRE_CLASSIC),
-            release: script(Script::Release.with_wait_list()),
+            upgrades: true,
+            is_fenced: true,
+            scripts: Script::ALL.map(|which| script(which.text())),
+            acquire_above_clock: (nodes == 1).then(|| Loadable::new(above_clock().into())),
             wait: script(waitlist::scripts::WAIT),
             show: script(waitlist::scripts::SHOW),
             namespace,
-        })
+        }
     }
 
     pub(super) fn keys(self: &Arc<Self>, prefix: &str, resource: &str) -> Keys {
@@ -82,48 +82,60 @@ impl Layout {
         std::str::from_utf8(key).is_ok_and(|key| self.namespace.lock_name(key).is_some())
     }
 
-    pub(super) fn release(&self) -> &Loadable {
-        &self.release
+    pub(super) fn tombstone(&self, owner: Owner) -> String {
+        format!("{}{TOMBSTONE_PREFIX}{owner}", self.namespace.as_str())
+    }
+
+    /// The inverse of [`tombstone`](Self::tombstone).
+    pub(super) fn ended_owner(&self, key: &str) -> Option<Owner> {
+        key.strip_prefix(self.namespace.as_str())?.strip_prefix(TOMBSTONE_PREFIX)?.parse().ok()
+    }
+
+    pub(super) fn get(&self, script: Script) -> &Loadable {
+        &self.scripts[script as usize]
     }
 
     pub(super) fn is_bounded_by_clock(&self) -> bool {
         self.acquire_above_clock.is_some()
     }
 
-    /// The script that a request runs. Classic Redlock sets its key with a plain command, unless it has waited.
-    /// `blind`: scripts cannot see the server's incarnation.
+    /// The script that an operation runs. Classic Redlock sets its key with a plain command, unless it has
+    /// waited. `blind`: scripts cannot see the server's incarnation.
     pub(super) fn script(
         &self,
-        request: &Request,
+        operation: &Operation,
         precedence: &Precedence,
         blind: bool,
     ) -> Option<&Loadable> {
-        static CONFIRM: Loadable = Loadable::fixed(Script::Confirm.text());
-        static EXTEND: Loadable = Loadable::fixed(Script::Extend.text());
-        static JOIN: Loadable = Loadable::fixed(Script::Join.text());
-        match request {
-            Request::AcquireClassic { .. } => {
-                matches!(precedence, Precedence::Listed(_)).then_some(&self.acquire_classic)
+        Some(self.get(match operation {
+            Operation::Request(Request::AcquireClassic { .. }) => {
+                matches!(precedence, Precedence::Listed(_)).then_some(Script::AcquireClassic)?
             }
-            Request::Acquire { .. } => {
-                self.acquire_above_clock.as_ref().filter(|_| blind).or(Some(&self.acquire))
+            Operation::Request(Request::Acquire { .. }) | Operation::Restore { .. } => {
+                match self.acquire_above_clock.as_ref().filter(|_| blind) {
+                    Some(script) => return Some(script),
+                    None => Script::Acquire,
+                }
             }
-            Request::Confirm { .. } => Some(&CONFIRM),
-            Request::Extend { .. } => Some(&EXTEND),
-            Request::Release { .. } => Some(&self.release),
-            Request::Greet { .. }
-            | Request::Claim { .. }
-            | Request::Begin { .. }
-            | Request::Raise { .. }
-            | Request::Admit { .. }
-            | Request::Forget { .. } => Some(&JOIN),
-        }
+            Operation::Request(Request::Confirm { .. }) => Script::Confirm,
+            Operation::Request(Request::Extend { .. }) => Script::Extend,
+            Operation::Request(Request::Release { .. }) => Script::Release,
+            Operation::Request(_) => Script::Join,
+            Operation::Renew { .. } => Script::Renew,
+            Operation::End { .. } => Script::End,
+        }))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_script_is_found_by_its_name() {
+        let layout = Layout::new(Namespace::default(), false, 3);
+        Script::ALL.into_iter().for_each(|script| assert_eq!(layout.get(script).text, script.text()));
+    }
 
     #[test]
     fn a_prefix_is_no_pattern() {

@@ -1,6 +1,6 @@
 //! All locks of a node, found by looking at its keys.
 //!
-//! An index would cost every acquisition something, and people look at all locks rarely. The keys are
+//! The index is not used, because it lacks the locks of classic mode and of older releases. The keys are
 //! asked for in steps, so that no client of the node waits for long, whatever else it keeps.
 
 use std::collections::BTreeMap;
@@ -9,10 +9,10 @@ use std::time::Duration;
 use super::labels;
 use super::layout::Keys;
 use super::node::Node;
-use super::restoration::{BROKEN, record_end};
 use crate::lease::report::NodeError;
 use crate::lease::{Inspection, Label};
 use crate::proto::Owner;
+use crate::proto::lua::Script;
 
 /// Keys looked at in one step: half a millisecond of a node, or less.
 const STEP: usize = 250;
@@ -82,20 +82,17 @@ async fn look(node: &Node, prefix: &str, mut keys: Vec<Vec<u8>>, found: &mut Fou
     Ok(())
 }
 
-/// Removes the lock key if one of these holds it, whichever client set it, and wakes those who wait.
-pub(super) async fn evict(node: &Node, keys: &Keys, owners: &[String]) {
-    for owner in owners {
-        let mut release =
-            owner.parse().map_or_else(|_| redis::pipe(), |owner| record_end(&keys.layout, owner, BROKEN));
-        release
-            .cmd("EVAL")
-            .arg(&*keys.layout.release().text)
-            .arg(1)
-            .arg(&keys.lock)
-            .arg(owner)
-            .arg(&keys.channel);
-        if let Err(error) = node.query::<redis::Value>(&release).await {
-            tracing::warn!(node = %node.address, %error, "the lock was not broken here");
-        }
+/// Removes the lock key if another Redlock client has set it to this value, and wakes those who wait.
+pub(super) async fn evict(node: &Node, keys: &Keys, value: &str) {
+    let mut release = redis::pipe();
+    release
+        .cmd("EVAL")
+        .arg(&*keys.layout.get(Script::Release).text)
+        .arg(1)
+        .arg(&keys.lock)
+        .arg(value)
+        .arg(&keys.channel);
+    if let Err(error) = node.query::<redis::Value>(&release).await {
+        tracing::warn!(node = %node.address, %error, "the lock was not broken here");
     }
 }

@@ -18,10 +18,6 @@ impl Loadable {
         Self { text, digest: OnceLock::new() }
     }
 
-    pub(super) const fn fixed(text: &'static str) -> Self {
-        Self::new(Cow::Borrowed(text))
-    }
-
     pub(super) fn digest(&self) -> &str {
         self.digest.get_or_init(|| redis::Script::new(&self.text).get_hash().to_owned())
     }

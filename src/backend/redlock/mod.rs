@@ -5,13 +5,15 @@
 //! all nodes, `notifications` wakes waiters, `numbers` remembers what the nodes have told. `cluster`
 //! asks the nodes; on top of it, `joins` brings back nodes that do not vote, and `attempt` makes
 //! attempts. `labels` and `listing` are for people who look at locks; `skew` measures the clocks of
-//! the nodes. `rejoin` runs the recovery machine for `joins`, with the node commands in `recovery`.
-//! `try_once` retries split votes. `portable` continues leases by their owner value. `waitlist` queues a
-//! waiter on the nodes, with `mailboxes` and `contention`. `permits` reads a semaphore. `layout` names
-//! the keys and scripts of a namespace, and `handshake` detects restarts.
+//! the nodes. `rejoin` runs the rejoin machine for `joins`, with the node commands in `recovery`.
+//! `try_once` retries split votes. `by_owner` continues and ends leases by their owner value. `waitlist`
+//! queues a waiter on the nodes, with `mailboxes` and `contention`. `permits` reads a semaphore. `layout`
+//! names the keys and scripts of a namespace, `handshake` detects restarts, and `upgrade` converts the
+//! leases of older clients.
 
 mod attempt;
 mod build;
+mod by_owner;
 mod cluster;
 mod connection;
 mod contention;
@@ -30,18 +32,18 @@ mod node;
 mod notifications;
 mod numbers;
 mod permits;
-mod portable;
 mod recovery;
 mod rejoin;
 mod replicated;
-mod restoration;
 #[cfg(feature = "metrics")]
 mod skew;
 mod try_once;
+mod upgrade;
 mod waitlist;
 mod wire;
 
 pub(crate) use attempt::Redlock;
+pub(crate) use by_owner::{Patience, Standing};
 pub use dialer::{ByteStream, ConnectFuture, Connector};
 pub(crate) use notifications::Subscription;
 pub use rejoin::JoinStep;

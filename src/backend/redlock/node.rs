@@ -4,29 +4,31 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join;
 use redis::{FromRedisValue, Pipeline, RedisError};
 use tokio::sync::Mutex;
+use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
 use super::connection::Connection;
 use super::dialer::Dialer;
 use super::extensions::Extensions;
+use super::handshake::{self, Greeting};
+use super::labels;
 use super::layout::{Keys, Layout};
 use super::link::{Failure, Limits, Link};
 use super::notifications::{Change, Notifications};
 use super::numbers::Numbers;
-use super::recovery::Peek;
 use super::replicated::replicated;
-use super::wire::{self, Answer, Greeting, Question};
-use super::{handshake, labels};
+use super::wire::{self, Answer, Question};
 use crate::lease::Inspection;
 use crate::lease::clock::Clock;
 use crate::lease::report::{NodeAnswer, NodeError};
+use crate::proto::lua::Script;
 use crate::proto::{NodeId, Reply, Stand, Timestamp, Ttl};
 use crate::spans;
 
@@ -44,10 +46,15 @@ const MAX_UNHEARD: usize = 128;
 /// The same for a node that has left requests without an answer: they find out when it is back.
 const MAX_PROBES: usize = 4;
 
+/// Names that one sweep of the index looks at: twice as many as are added between two sweeps.
+const SWEEP: usize = 512;
+
 /// What all nodes of one lock share.
 #[derive(Debug)]
 pub(crate) struct Common {
     pub(crate) limits: Limits,
+    /// The work that a drain waits for.
+    pub(crate) tasks: TaskTracker,
     pub(crate) layout: Arc<Layout>,
     pub(crate) notifications: Arc<Notifications>,
     pub(crate) numbers: Arc<Numbers>,
@@ -89,12 +96,15 @@ impl Common {
 }
 
 pub(crate) struct Node {
+    me: Weak<Self>,
     pub(crate) id: NodeId,
     /// Without credentials.
     pub(crate) address: String,
     pub(super) link: Link,
     pub(super) common: Arc<Common>,
     greetings: Greetings,
+    /// Held while the leases of older clients are converted.
+    pub(super) converting: Mutex<()>,
     traffic: Traffic,
     pub(super) extensions: Extensions,
     /// Changes of what is heard on this node's connection, in the order in which they were decided.
@@ -114,9 +124,7 @@ struct Greetings {
     generation: AtomicU64,
     /// False: greet the node first.
     done: AtomicBool,
-    /// The longest TTL that the node had recorded, in milliseconds.
-    longest: AtomicU64,
-    /// The same from the last time that it had a record.
+    /// The longest TTL that the node is known to have granted, in milliseconds.
     remembered: AtomicU64,
     /// In microseconds.
     at: AtomicU64,
@@ -183,9 +191,11 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    pub(crate) fn new(id: NodeId, dialer: Dialer, common: &Arc<Common>) -> Self {
+    pub(crate) fn new(id: NodeId, dialer: Dialer, common: &Arc<Common>) -> Arc<Self> {
         let address = dialer.target.address();
-        Self {
+        Arc::new_cyclic(|me| Self {
+            me: Weak::clone(me),
+            converting: Mutex::default(),
             id,
             address: address.clone(),
             link: Link::new(id, address, dialer, Arc::clone(common)),
@@ -198,7 +208,7 @@ impl Node {
             listening: AtomicU64::new(0),
             #[cfg(feature = "metrics")]
             skew: super::skew::Skew::default(),
-        }
+        })
     }
 
     /// Asks the node. Never fails: what went wrong is the answer. `behind`: only on this connection,
@@ -238,14 +248,9 @@ impl Node {
         // The connection may have died while nobody used it, which says nothing of the node. Otherwise a
         // request is sent once: what became of a lost one, its release finds out.
         let answer = match first && silence > IDLE && question.may_be_repeated() {
-            false => self.ask_once(question, now, behind, false).await,
+            false => self.ask_once(question, now, behind, None).await,
             // In a box, as all that is rare: every request moves its whole future.
-            true => match Box::pin(self.ask_after_a_pause(question, now)).await {
-                Err(Failure::Broken(_)) => {
-                    Box::pin(self.ask_once(question, now, None, true)).await.map(Answer::of_two)
-                }
-                answer => answer,
-            },
+            true => Ok(Box::pin(self.ask_after_a_pause(question, now)).await),
         };
         drop(asked);
         let answer = answer.unwrap_or_else(|failure| Answer::failed(failure.into()));
@@ -266,7 +271,27 @@ impl Node {
             _ => {}
         }
         self.traffic.hear(self.common.clock.now());
+        if matches!(answer.reply, Reply::Mine(_)) {
+            self.wrote(question);
+        }
         answer
+    }
+
+    /// The node has done what was asked.
+    fn wrote(&self, question: &Question) {
+        self.greetings.remembered.fetch_max(question.ttl().map_or(0, Ttl::as_millis), Ordering::Relaxed);
+        if question.sweeps()
+            && self.common.layout.is_fenced
+            && let Some(node) = self.me.upgrade()
+        {
+            self.common.tasks.spawn(async move {
+                let (layout, mut sweep) = (&node.common.layout, redis::pipe());
+                sweep.cmd("EVAL").arg(&*layout.get(Script::Sweep).text).arg(1).arg(&layout.record).arg(SWEEP);
+                if let Err(error) = node.query::<redis::Value>(&sweep).await {
+                    tracing::debug!(node = %node.address, %error, "the index was not swept");
+                }
+            });
+        }
     }
 
     /// Only a question for a lock tells whether the node votes; any silence tells that it does not.
@@ -287,23 +312,33 @@ impl Node {
     }
 
     /// The connection may have died while nobody used it. Its silence is not waited for in full.
-    async fn ask_after_a_pause(&self, question: &Question, now: Timestamp) -> Result<Answer, Failure> {
-        let first = self.ask_once(question, now, None, false);
+    async fn ask_after_a_pause(&self, question: &Question, now: Timestamp) -> Answer {
+        let again = Some(self.greetings.epoch.load(Ordering::Acquire));
+        let first = self.ask_once(question, now, None, None);
         tokio::pin!(first);
-        if let Ok(answer) = tokio::time::timeout(self.common.limits.suspicion, &mut first).await {
-            return answer;
-        }
-        let generation = self.greetings.generation.load(Ordering::Acquire);
-        // Both go on together: the first may hold the link, because it is connecting.
-        let second = async {
-            self.link.close(generation, "unresponsive after a pause").await;
-            self.ask_once(question, now, None, true).await.map(Answer::of_two)
+        let answer = match tokio::time::timeout(self.common.limits.suspicion, &mut first).await {
+            Ok(broken @ Err(Failure::Broken(_))) => broken,
+            Ok(answer) => return answer.unwrap_or_else(|failure| Answer::failed(failure.into())),
+            Err(_) => {
+                let generation = self.greetings.generation.load(Ordering::Acquire);
+                // Both go on together: the first may hold the link, because it is connecting.
+                let second = async {
+                    self.link.close(generation, "unresponsive after a pause").await;
+                    self.ask_once(question, now, None, again).await
+                };
+                tokio::select! {
+                    biased;
+                    answer = &mut first => answer,
+                    answer = second => answer,
+                }
+            }
         };
-        tokio::select! {
-            biased;
-            answer = &mut first => answer.map(Answer::of_two),
-            answer = second => answer,
-        }
+        let answer = match answer {
+            Err(Failure::Broken(_)) => Box::pin(self.ask_once(question, now, None, again)).await,
+            answer => answer,
+        };
+        let answer = answer.unwrap_or_else(|failure| Answer::failed(failure.into()));
+        if question.was_sent(self.id) { answer.of_two() } else { answer }
     }
 
     async fn ask_once(
@@ -311,7 +346,7 @@ impl Node {
         question: &Question,
         now: Timestamp,
         behind: Option<u64>,
-        again: bool,
+        again: Option<u64>,
     ) -> Result<Answer, Failure> {
         let asking = |mut connection: Connection, generation| async move {
             if let Err(error) = self.greet_if_due(&connection, generation, question, now).await? {
@@ -328,10 +363,11 @@ impl Node {
             }
             question.queue(self.id, generation);
             let mut answer = question.ask(self.id, &mut connection, again).await?;
-            if let (Reply::Mine(stand), Some(ttl)) = (answer.reply, question.ttl())
-                && (stand.epoch != self.greetings.epoch.load(Ordering::Acquire) || !self.has_recorded(ttl))
+            if let Reply::Mine(stand) = answer.reply
+                && question.is_for_a_lock()
+                && stand.epoch != self.greetings.epoch.load(Ordering::Acquire)
             {
-                answer = Box::pin(self.confirm_grant(&mut connection, answer, stand, ttl)).await?;
+                answer = Box::pin(self.confirm_grant(&mut connection, answer, stand)).await?;
             }
             if connection.replicas().is_some() {
                 return Ok(Box::pin(replicated(&connection, question, answer)).await);
@@ -341,26 +377,22 @@ impl Node {
         self.link.with_connection(asking).await
     }
 
-    fn has_recorded(&self, ttl: Ttl) -> bool {
-        ttl.as_millis() <= self.greetings.longest.load(Ordering::Acquire)
-    }
-
     /// The longest TTL that this node has reported, even if it has lost its data since.
     pub(super) fn remembered(&self) -> u64 {
         self.greetings.remembered.load(Ordering::Relaxed)
     }
 
-    /// A grant counts once the node has named its cluster and recorded the TTL, in the grant's own
-    /// epoch. Recording it afterwards keeps refused requests from lengthening a recovery.
+    /// A grant counts once the node has named its cluster, in the grant's own epoch.
     async fn confirm_grant(
         &self,
         connection: &mut Connection,
         answer: Answer,
         stand: Stand,
-        ttl: Ttl,
     ) -> Result<Answer, RedisError> {
-        let refused = match self.greet(connection, ttl).await {
-            Ok(Ok(greeting)) if greeting.record.epoch == Some(stand.epoch) || self.common.empty_votes => {
+        let refused = match self.greet(connection).await {
+            Ok(Ok(greeting))
+                if greeting.probe.record.epoch == Some(stand.epoch) || self.common.empty_votes =>
+            {
                 self.objection()
             }
             Ok(Ok(_)) => Some(NodeError::Other("the node changed its epoch during the grant".into())),
@@ -376,25 +408,32 @@ impl Node {
     pub(crate) async fn inspect(
         &self,
         keys: &Arc<Keys>,
-    ) -> Result<(Peek, Result<Inspection, NodeError>), NodeError> {
-        let (greeting, peek) = self.peek().await?;
+    ) -> Result<(Greeting, Result<Inspection, NodeError>), NodeError> {
+        let greeting = self.peek().await?;
+        let (record, restarts_seen, older_format) =
+            (greeting.probe.record, greeting.life.is_some(), greeting.was_old());
         self.link.advance();
         let looking = |mut connection: Connection, _| async move {
-            let seen = wire::inspect(&mut connection, keys, greeting).await?;
+            let seen = wire::inspect(&mut connection, keys).await?;
             let current = match connection.replicas() {
                 Some(replicas) => replicas.follow(&mut connection.clone()).await,
                 None => Ok(()),
             };
-            Ok(current
-                .and(seen)
-                .map(|seen| Inspection { server: Some(self.link.server(&connection)), ..seen }))
+            let server = Some(self.link.server(&connection));
+            Ok(current.and(seen).map(|seen| Inspection {
+                record,
+                restarts_seen,
+                older_format,
+                server,
+                ..seen
+            }))
         };
         let mut seen = self.link.with_connection(looking).await?;
         if let Ok(seen) = &mut seen {
             let ((), waiters) = join(labels::read(self, keys, seen), labels::waiters(self, keys)).await;
             seen.waiters = waiters;
         }
-        Ok((peek, seen))
+        Ok((greeting, seen))
     }
 
     /// Asks what has nothing to do with a vote.
@@ -404,8 +443,7 @@ impl Node {
         Ok(self.link.with_connection(asking).await?)
     }
 
-    /// A node learns of a TTL before it extends a key by it. Otherwise it is greeted now and then,
-    /// and nobody waits for it.
+    /// A node is greeted first on every connection. Later it is greeted now and then, and nobody waits for it.
     async fn greet_if_due(
         &self,
         connection: &Connection,
@@ -431,21 +469,19 @@ impl Node {
         }
         // Whoever waits to hear that a mistake was corrected hears it on this connection, too.
         let corrected = old && greetings.objects.load(Ordering::Acquire);
-        let extension = question.ttl().filter(|_| question.is_extension());
-        if !done || corrected || extension.is_some_and(|ttl| !self.has_recorded(ttl)) {
-            let longest = extension.unwrap_or(Ttl::MIN);
-            if let Err(error) = Box::pin(self.greet(&mut connection.clone(), longest)).await? {
+        if !done || corrected {
+            if let Err(error) = Box::pin(self.greet(&mut connection.clone())).await? {
                 return Ok(Err(error));
             }
             self.link.advance();
-        } else if old {
+        } else if old && let Some(node) = self.me.upgrade() {
             // Queued before the question, on the same connection.
-            let (mut connection, layout) = (connection.clone(), Arc::clone(&self.common.layout));
+            let connection = connection.clone();
             greetings.at.store(now.as_micros(), Ordering::Relaxed);
-            tokio::spawn(async move { handshake::greet(&mut connection, &layout, Ttl::MIN).await });
+            tokio::spawn(node.greet_in_passing(connection));
             tokio::task::yield_now().await;
         }
-        let objection = if question.is_for_a_lock() { self.objection() } else { None };
+        let objection = if question.is_release() { None } else { self.objection() };
         Ok(objection.map_or(Ok(()), Err))
     }
 
@@ -456,27 +492,39 @@ impl Node {
         self.greetings.objection.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 
-    /// Tells the node how long locks may live, and notes what it is.
+    /// A node that fails this handshake is greeted again before the next question.
+    async fn greet_in_passing(self: Arc<Self>, mut connection: Connection) {
+        if !matches!(self.greet(&mut connection).await, Ok(Ok(_))) {
+            self.greetings.done.store(false, Ordering::Release);
+        }
+    }
+
+    /// Performs the handshake, and notes what the node is.
     pub(super) async fn greet(
         &self,
         connection: &mut Connection,
-        longest: Ttl,
     ) -> Result<Result<Greeting, NodeError>, RedisError> {
-        let greeting = handshake::greet(connection, &self.common.layout, longest).await?;
-        if let Ok(greeting @ Greeting { record, .. }) = &greeting {
+        let greeting = handshake::greet(connection, &self.common.layout, &self.address).await?;
+        if let Ok(greeting) = &greeting {
             self.observe(greeting);
             let greetings = &self.greetings;
             greetings.at.store(self.common.clock.now().as_micros(), Ordering::Relaxed);
-            greetings.longest.store(record.terms.map_or(0, |terms| terms.longest), Ordering::Release);
-            greetings.epoch.store(record.epoch.unwrap_or(0), Ordering::Release);
+            greetings.epoch.store(greeting.probe.record.epoch.unwrap_or(0), Ordering::Release);
             greetings.blind.store(connection.sight().is_blind(), Ordering::Relaxed);
             greetings.done.store(true, Ordering::Release);
+            if greeting.scan.is_some()
+                && self.converting.try_lock().is_ok()
+                && let Some(node) = self.me.upgrade()
+            {
+                self.common.tasks.spawn(node.convert_in_background());
+            }
         }
         Ok(greeting)
     }
 
     /// Notes what the node is, and whether it can be used.
-    pub(super) fn observe(&self, Greeting { record, life }: &Greeting) {
+    pub(super) fn observe(&self, Greeting { probe, life, .. }: &Greeting) {
+        let record = probe.record;
         let Some(ours) = self.common.greets else { return };
         let greetings = &self.greetings;
         let theirs = record.terms.map_or(ours, |terms| usize::from(terms.nodes));

@@ -1,26 +1,21 @@
-//! Runs the [`Recovery`] machine against the nodes until none needs it (`R10`, `R15`).
+//! Runs the [`Rejoin`] machine against the nodes until none needs it (`R10`, `R15`).
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::cluster::Cluster;
-use super::wire::Question;
-use crate::lease::report::{NodeAnswer, NodeError};
+use crate::lease::report::NodeError;
 use crate::proto::join::{JoinOutcome, Start, Step};
-use crate::proto::recovery::{self, Availability, Command, Recovery, Response};
+use crate::proto::rejoin::{self, Availability, Command, Rejoin, Response, Survey};
 use crate::proto::retry::Backoff;
-use crate::proto::{NodeId, NodeSet, Reply, Request};
+use crate::proto::{NodeId, NodeSet, Request};
 
 /// Pauses between runs that were interrupted.
 const AGAIN: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_millis(250) };
-
-/// How often the turn is renewed during a long transfer, so that other clients do not repeat it.
-const RENEW: Duration = Duration::from_millis(300);
 
 /// Consecutive interruptions after which it gives up.
 const MAX_STOPS: u32 = 5;
@@ -44,7 +39,7 @@ pub enum JoinStep {
     Look,
     /// It claims these empty nodes.
     Claim(NodeSet),
-    /// It waits so long: for the locks that these nodes may have forgotten, or for another run.
+    /// It waits so long for a quarantine to end.
     Wait(Duration),
     /// These new nodes note that they have told no number: a first start.
     Begin(NodeSet),
@@ -62,41 +57,58 @@ impl JoinStep {
     /// The step that a command begins, unless it only reads.
     fn of(nodes: NodeSet, command: &Command) -> Option<Self> {
         Some(match command {
-            Command::Write { .. } => Self::Copy(nodes),
-            Command::Join(Request::Claim { .. }) => Self::Claim(nodes),
-            Command::Join(Request::Begin { .. }) => Self::Begin(nodes),
-            Command::Join(Request::Raise { .. }) => Self::Raise(nodes),
-            Command::Join(Request::Admit { .. }) => Self::Admit(nodes),
-            Command::Join(Request::Forget { .. }) => Self::Forget(nodes),
+            Command::Write { entries, .. } if !entries.is_empty() => Self::Copy(nodes),
+            Command::Join { request: Request::Claim { .. }, .. } => Self::Claim(nodes),
+            Command::Join { request: Request::Begin { .. }, .. } => Self::Begin(nodes),
+            Command::Join { request: Request::Raise { .. }, .. } => Self::Raise(nodes),
+            Command::Join { request: Request::Admit { .. }, .. } => Self::Admit(nodes),
+            Command::Join { request: Request::Forget { .. }, .. } => Self::Forget(nodes),
             _ => return None,
         })
     }
 }
 
-/// What a recovery reports while it runs.
+/// What a rejoin reports while it runs.
 pub(super) enum Progress {
     Step(JoinStep),
-    /// The state of the nodes. `idle`: there is nothing to do but wait.
+    /// The state of the nodes. `united`: a quorum votes in one epoch. `idle`: there is nothing to do but wait.
     Seen {
         availability: Availability,
+        united: bool,
         idle: bool,
     },
 }
 
 /// One call's series of runs.
-pub(super) struct Rejoin<'a, F> {
+pub(super) struct Runs<'a, F> {
     cluster: &'a Cluster,
     wish: Wish,
     progress: F,
+    /// The epoch of the previous run.
+    previous: u64,
+    /// The step that was reported last.
+    reported: JoinStep,
     /// Empty nodes that answer in place of those that the operator declared lost.
-    replacements: BTreeMap<NodeId, recovery::node::Node>,
-    /// Nodes whose latest request failed.
+    stand_ins: BTreeMap<NodeId, rejoin::node::Node>,
+    /// Nodes whose latest request failed, or that were replaced.
     pub(super) refused: BTreeMap<NodeId, NodeError>,
+    /// Voters that refused a raise.
+    pub(super) stragglers: NodeSet,
 }
 
-impl<'a, F: FnMut(Progress)> Rejoin<'a, F> {
-    pub(super) fn new(cluster: &'a Cluster, wish: Wish, progress: F) -> Self {
-        Self { cluster, wish, progress, replacements: BTreeMap::new(), refused: BTreeMap::new() }
+impl<'a, F: FnMut(Progress)> Runs<'a, F> {
+    pub(super) fn new(cluster: &'a Cluster, wish: Wish, stragglers: NodeSet, progress: F) -> Self {
+        let (stand_ins, refused) = (BTreeMap::new(), BTreeMap::new());
+        Self {
+            cluster,
+            wish,
+            progress,
+            previous: 0,
+            reported: JoinStep::Look,
+            stand_ins,
+            refused,
+            stragglers,
+        }
     }
 
     /// Returns the failure of the last run, or what all runs achieved together.
@@ -104,7 +116,7 @@ impl<'a, F: FnMut(Progress)> Rejoin<'a, F> {
         (self.progress)(Progress::Step(JoinStep::Look));
         let (mut achieved, mut stops) = (JoinOutcome::NotNeeded, 0);
         loop {
-            let outcome = self.run().await;
+            let outcome = self.run(stops).await;
             if outcome == JoinOutcome::NotNeeded && achieved != outcome {
                 return achieved;
             }
@@ -112,10 +124,9 @@ impl<'a, F: FnMut(Progress)> Rejoin<'a, F> {
             match outcome {
                 JoinOutcome::Joined { .. } | JoinOutcome::Started { .. } => {
                     tracing::info!(%outcome, "nodes joined");
-                    (self.progress)(Progress::Seen { availability: Availability::Ready, idle: false });
                     achieved = merge(achieved, outcome);
-                    self.replacements.clear();
-                    // A voter that keeps refusing its raise must not keep this loop busy.
+                    self.stand_ins.clear();
+                    // A voter that keeps missing its raise must not keep this loop busy.
                     let reunited =
                         matches!(outcome, JoinOutcome::Joined { admitted, .. } if admitted.is_empty());
                     stops = if reunited { stops + 1 } else { 0 };
@@ -128,144 +139,139 @@ impl<'a, F: FnMut(Progress)> Rejoin<'a, F> {
                     stops += 1;
                 }
                 JoinOutcome::Unanswered { silent } if silent.without(self.wish.without).is_empty() => {
-                    self.replacements
-                        .extend(silent.iter().map(|id| (id, recovery::node::Node::replacement())));
+                    self.stand_ins.extend(silent.iter().map(|id| (id, rejoin::node::Node::default())));
                 }
                 _ => return outcome,
             }
         }
     }
 
-    async fn run(&mut self) -> JoinOutcome {
-        let clock = self.cluster.clock();
-        let (mut recovery, mut step) = Recovery::new(self.cluster.recovery(self.wish));
-        let (mut announced, mut uncapped) = (false, false);
+    async fn run(&mut self, stops: u32) -> JoinOutcome {
+        let (clock, mut settings) = (self.cluster.clock(), self.cluster.rejoin(self.wish));
+        // Runs that keep interrupting each other give way for longer.
+        settings.plan.courtesy *= stops + 1;
+        settings.previous = std::mem::replace(&mut self.previous, settings.plan.epoch);
+        settings.stragglers = self.stragglers;
+        let (mut rejoin, mut step) = Rejoin::new(settings, clock.now());
         loop {
             let next = match step {
                 Step::Done(outcome) => {
-                    if matches!(outcome, JoinOutcome::Started { .. }) && recovery.is_ahead_of_clocks() {
-                        tracing::warn!(
-                            "the token counters are ahead of every clock, so tokens can repeat if the nodes came back \
-                             with old data; if a store reports that tokens are behind, run redfence init --floor N"
-                        );
-                    }
+                    self.ended(&rejoin, outcome);
                     return outcome;
                 }
                 Step::Wait(until) => {
-                    let remaining = recovery.remaining();
-                    if recovery.is_uncapped() && !std::mem::replace(&mut uncapped, true) {
-                        announced = false;
-                        self.cluster.each(|node| async move { node.uncap().await }).await;
-                        tracing::warn!(
-                            ?remaining,
-                            "a node waits for the longest TTL because held locks cannot be copied to it: an older \
-                             client holds a lock, or the ACL denies SCAN, STRLEN or some keys"
-                        );
-                    }
-                    let idle = !remaining.is_zero();
-                    (self.progress)(Progress::Seen { availability: recovery.availability(), idle });
-                    if idle && !std::mem::replace(&mut announced, true) {
-                        (self.progress)(Progress::Step(JoinStep::Wait(remaining)));
-                    }
+                    self.waiting(rejoin.survey());
                     clock.sleep(until.since(clock.now())).await;
-                    recovery.wake(clock.now())
+                    rejoin.wake(clock.now())
                 }
-                Step::Ask(nodes) => self.ask(&mut recovery, nodes).await,
+                Step::Ask(nodes) => self.ask(&mut rejoin, nodes).await,
             };
             // A machine that asks nobody and waits for nothing has no next step.
             step = next.unwrap_or(Step::Done(JoinOutcome::Stopped { at: NodeSet::EMPTY }));
         }
     }
 
-    async fn ask(&mut self, recovery: &mut Recovery, nodes: NodeSet) -> Option<Step> {
-        let cluster = self.cluster;
-        let commands: Vec<_> = nodes.iter().map(|id| (id, recovery.command(id))).collect();
-        let (_, first) = commands.first()?;
-        if let Some(step) = JoinStep::of(nodes, first) {
-            (self.progress)(Progress::Step(step));
-        } else if matches!(first, Command::Probe { turn: Some(_), .. }) && !recovery.is_uncapped() {
-            (self.progress)(Progress::Seen { availability: recovery.availability(), idle: false });
+    fn ended(&mut self, rejoin: &Rejoin, outcome: JoinOutcome) {
+        self.refused.extend(rejoin.survey().replaced().iter().map(|node| (node, NodeError::Replaced)));
+        let quarantine = rejoin.quarantine();
+        let availability = match outcome {
+            JoinOutcome::Started { .. } | JoinOutcome::Joined { .. } if quarantine.is_zero() => {
+                Availability::Ready
+            }
+            JoinOutcome::Started { .. } => {
+                tracing::warn!(
+                    ?quarantine,
+                    "no quorum kept its vote: held locks continue, and new ones wait for the quarantine"
+                );
+                Availability::Recovering(quarantine)
+            }
+            _ => return,
+        };
+        if matches!(outcome, JoinOutcome::Started { .. }) && rejoin.is_ahead_of_clocks() {
+            tracing::warn!(
+                "the token counters are ahead of every clock, so tokens can repeat if the nodes came back \
+                 with old data; if a store reports that tokens are behind, run redfence init --floor N"
+            );
         }
-        let stamps = commands.iter().filter_map(|(id, command)| match command {
-            Command::Scan { stamp, .. } | Command::Read { stamp, .. } => Some((*id, *stamp)),
-            _ => None,
+        (self.progress)(Progress::Seen { availability, united: true, idle: false });
+    }
+
+    /// The run gives way to another, or waits for a quarantine.
+    fn waiting(&mut self, survey: &Survey) {
+        let all = self.cluster.settings.quorum.all();
+        let left =
+            all.iter().filter_map(|node| survey.remaining(node)).max().filter(|_| !survey.needs_rejoin());
+        self.seen(survey, left.is_some());
+        if let Some(left) = left.filter(|_| !matches!(self.reported, JoinStep::Wait(_))) {
+            self.report(JoinStep::Wait(left));
+        }
+    }
+
+    fn seen(&mut self, survey: &Survey, idle: bool) {
+        (self.progress)(Progress::Seen {
+            availability: survey.availability(),
+            united: survey.is_united(),
+            idle,
         });
-        let mut renewing =
-            renew(cluster, stamps.filter(|(id, _)| !self.replacements.contains_key(id)).collect());
+    }
+
+    fn report(&mut self, step: JoinStep) {
+        if std::mem::replace(&mut self.reported, step) != step {
+            (self.progress)(Progress::Step(step));
+        }
+    }
+
+    async fn ask(&mut self, rejoin: &mut Rejoin, nodes: NodeSet) -> Option<Step> {
+        let cluster = self.cluster;
+        let commands: Vec<_> = nodes.iter().map(|id| (id, rejoin.command(id))).collect();
+        let step = commands.iter().find_map(|(_, command)| JoinStep::of(nodes, command));
+        if let Some(step) = step {
+            self.report(step);
+        }
+        if matches!(step, Some(JoinStep::Claim(_))) {
+            self.seen(rejoin.survey(), false);
+        }
         let mut open = FuturesUnordered::new();
         for (id, command) in commands {
-            let replaced =
-                self.replacements.get_mut(&id).map(|node| node.execute(&command, cluster.fresh_id()));
+            let stand_in = self.stand_ins.get_mut(&id);
+            let response = stand_in.map(|node| node.execute(&command, usize::MAX, cluster.settings.mutants));
             open.push(async move {
-                match replaced {
+                match response {
                     Some(response) => (id, Ok(response)),
                     None => (id, execute(cluster, id, command).await),
                 }
             });
         }
         loop {
-            let (id, response) = tokio::select! {
-                biased;
-                next = open.next() => next?,
-                never = &mut renewing => match never {},
-            };
+            let (id, response) = open.next().await?;
             self.refused.remove(&id);
             let response = response.unwrap_or_else(|error| {
+                let answered = !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_));
+                if answered && matches!(step, Some(JoinStep::Raise(_))) {
+                    self.stragglers.insert(id);
+                }
                 self.refused.insert(id, error);
                 Response::Failed
             });
-            recovery.observe(cluster.clock().unix_micros(), cluster.common.highest());
-            if let Some(step) = recovery.handle(cluster.clock().now(), id, response) {
+            rejoin.observe(cluster.clock().unix_micros(), cluster.common.highest());
+            if let Some(step) = rejoin.handle(cluster.clock().now(), id, response) {
                 return Some(step);
             }
         }
     }
 }
 
-fn renew(cluster: &Cluster, stamps: Vec<(NodeId, u64)>) -> BoxFuture<'_, Infallible> {
-    Box::pin(async move {
-        let each = stamps.into_iter().map(|(id, stamp)| async move {
-            loop {
-                cluster.clock().sleep(RENEW).await;
-                cluster.nodes[id.index()].renew(stamp).await;
-            }
-        });
-        let _: Vec<()> = join_all(each).await;
-        std::future::pending().await
-    })
-}
-
 fn execute(cluster: &Cluster, id: NodeId, command: Command) -> BoxFuture<'_, Result<Response, NodeError>> {
     Box::pin(async move {
         let node = &cluster.nodes[id.index()];
-        // A transfer takes many requests, each bounded by the connection's own limit.
-        let transferred = match command {
-            Command::Probe { turn, longest } => {
-                let (own, fresh) = (Arc::clone(node), cluster.fresh_id());
-                let probing = async move { own.probe(fresh, turn, longest).await };
-                return cluster.within(node, probing).await?.map(Response::Probed);
+        match command {
+            Command::Probe | Command::Join { .. } => {
+                let own = Arc::clone(node);
+                cluster.within(node, async move { own.execute(command).await }).await?
             }
-            Command::Join(request) => {
-                let question =
-                    Arc::new(Question::new(&Arc::new(cluster.common.layout.no_resource()), request));
-                let answer = cluster.within(node, Arc::clone(node).ask(question, None)).await?;
-                return match (answer.reply, answer.answer) {
-                    (Reply::Record(record), _) => Ok(Response::Record(record)),
-                    (_, NodeAnswer::Failed(error)) => Err(error),
-                    _ => Ok(Response::Failed),
-                };
-            }
-            Command::Scan { stamp, optional } => node.scan(stamp, optional).await,
-            Command::Read { stamp, names } => node.read(stamp, &names).await,
-            Command::Write { stamp, keys } => node.write(stamp, &keys).await,
-        };
-        let reason = match transferred {
-            Ok(Response::Unable) => "too many keys, or other data under a lock's name".to_owned(),
-            Ok(_) | Err(NodeError::Unreachable(_) | NodeError::NoAnswer(_)) => return transferred,
-            Err(error) => error.to_string(),
-        };
-        tracing::warn!(node = %node.address, reason, "held locks cannot be copied");
-        Ok(Response::Unable)
+            // A page takes longer than a vote, and is bounded by the connection's own limit.
+            Command::Read { .. } | Command::Write { .. } => node.execute(command).await,
+        }
     })
 }
 

@@ -7,7 +7,8 @@ use crate::proto::Reply;
 /// A grant or an extension counts once it survives a failover, or is known to precede any (`R19`).
 pub(super) async fn replicated(connection: &Connection, question: &Question, answer: Answer) -> Answer {
     let Some(replicas) = connection.replicas() else { return answer };
-    if !matches!(answer.reply, Reply::Mine(_) | Reply::Extended) && question.others().is_empty() {
+    let promises = matches!(answer.reply, Reply::Mine(_) | Reply::Extended);
+    if (!promises || question.is_release() || question.is_check()) && question.others().is_empty() {
         return answer;
     }
     match replicas.acknowledge(&mut connection.clone()).await {

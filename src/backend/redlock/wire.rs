@@ -15,10 +15,10 @@ use super::notifications::ReleaseNotice;
 use super::waitlist::Precedence;
 use crate::lease::Inspection;
 use crate::lease::report::{NodeAnswer, NodeError};
-use crate::proto::message::{Record, Terms};
-use crate::proto::scripts::{NODE_RECORD, Script};
+use crate::proto::lua::Script;
+use crate::proto::scripts::NODE_RECORD;
 use crate::proto::tally::MAX_NODES;
-use crate::proto::{NodeId, Reply, Request, Stand, Ttl};
+use crate::proto::{NodeId, Operation, Reply, Request, Stand, Ttl};
 
 /// What a node answered: for the state machine, and for people.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,9 +37,9 @@ impl Answer {
     }
 
     /// The question was sent twice, on two connections: the node may read the other copy later. That
-    /// the key is another's now does not say that it will not be ours then.
+    /// one copy failed, or that the key is another's now, says nothing of the other.
     pub(crate) fn of_two(mut self) -> Self {
-        if matches!(self.reply, Reply::Taken { .. }) {
+        if matches!(self.reply, Reply::Taken { .. } | Reply::Refused) {
             self.reply = Reply::Unknown;
         }
         self
@@ -51,7 +51,7 @@ impl Answer {
 pub(crate) struct Question {
     /// On which connection to each node it was queued.
     queued: [AtomicU64; MAX_NODES],
-    request: Request,
+    operation: Operation,
     told: ReleaseNotice,
     precedence: Precedence,
     keys: Arc<Keys>,
@@ -59,8 +59,6 @@ pub(crate) struct Question {
     command: Vec<u8>,
     /// What is asked in the same message.
     others: Vec<Other>,
-    /// The TTL of the lease that it asks for or relies on.
-    ttl: Option<Ttl>,
 }
 
 /// A question that goes along with another.
@@ -78,45 +76,19 @@ impl Other {
 }
 
 impl Question {
-    pub(crate) fn new(keys: &Arc<Keys>, request: Request) -> Self {
-        Self::telling(keys, request, ReleaseNotice::default())
-    }
-
-    /// A release tells this to whoever waits.
-    pub(super) fn telling(keys: &Arc<Keys>, request: Request, told: ReleaseNotice) -> Self {
-        Self::queued_as(keys, request, told, Precedence::Unordered)
-    }
-
-    /// The same, for a request that may have to wait for its turn.
-    pub(super) fn queued_as(
+    /// A release passes `told` on to whoever waits. A grant may have to wait for its turn.
+    pub(super) fn new(
         keys: &Arc<Keys>,
-        request: Request,
+        operation: Operation,
         told: ReleaseNotice,
         precedence: Precedence,
     ) -> Self {
-        let (script, entry) = (keys.layout.script(&request, &precedence, false), precedence.argument());
-        let command = match script {
-            // Rare: no digest is tried.
-            Some(script) if request.owner().is_none() => {
-                call("EVAL", &script.text, keys, &request, told, entry)
-            }
-            Some(script) => call("EVALSHA", script.digest(), keys, &request, told, entry),
-            None => set(keys, &request),
+        let command = match keys.layout.script(&operation, &precedence, false) {
+            Some(script) => call("EVALSHA", script.digest(), keys, &operation, told, precedence.argument()),
+            None => set(keys, &operation),
         };
-        let command = command.get_packed_command();
-        Self {
-            queued: Default::default(),
-            request,
-            told,
-            precedence,
-            keys: Arc::clone(keys),
-            command,
-            others: Vec::new(),
-            ttl: match request {
-                Request::Acquire { ttl, .. } | Request::Extend { ttl, .. } => Some(ttl),
-                _ => None,
-            },
-        }
+        let (keys, command) = (Arc::clone(keys), command.get_packed_command());
+        Self { queued: Default::default(), operation, told, precedence, keys, command, others: Vec::new() }
     }
 
     /// This question, and others that go along with it.
@@ -124,13 +96,12 @@ impl Question {
         let other = |question| Other { question, answer: Mutex::default() };
         Self {
             queued: Default::default(),
-            request: self.request,
+            operation: self.operation,
             told: self.told,
             precedence: self.precedence.clone(),
             keys: Arc::clone(&self.keys),
             command: self.command.clone(),
             others: others.into_iter().map(other).collect(),
-            ttl: self.ttl,
         }
     }
 
@@ -139,7 +110,26 @@ impl Question {
     }
 
     pub(super) const fn is_extension(&self) -> bool {
-        matches!(self.request, Request::Extend { .. })
+        matches!(self.operation, Operation::Request(Request::Extend { .. }) | Operation::Renew { .. })
+    }
+
+    pub(super) const fn is_release(&self) -> bool {
+        matches!(self.operation, Operation::Request(Request::Release { .. }) | Operation::End { .. })
+    }
+
+    /// Whether it only asks for how long a lease is valid.
+    pub(super) const fn is_check(&self) -> bool {
+        matches!(self.operation, Operation::Renew { ttl: Ttl::MIN, .. })
+    }
+
+    /// Whether a node's index should be swept after it: true for one in 256 of those that add a name.
+    pub(super) fn sweeps(&self) -> bool {
+        let (Operation::Request(Request::Acquire { owner, .. }) | Operation::End { owner, .. }) =
+            self.operation
+        else {
+            return false;
+        };
+        owner.to_bits().to_le_bytes().into_iter().fold(0, |sum, byte| sum ^ byte) == 0
     }
 
     /// Notes where it goes to. A connection does what it is sent in order, so what follows on the same
@@ -161,65 +151,53 @@ impl Question {
         (connection != 0 && connection != u64::MAX).then_some(connection)
     }
 
+    /// Whether any copy has left for this node.
+    pub(super) fn was_sent(&self, node: NodeId) -> bool {
+        self.queued[node.index()].load(Ordering::Relaxed) != 0
+    }
+
     /// What it asks for, in a word: for traces.
     pub(crate) const fn name(&self) -> &'static str {
-        match self.request {
-            Request::Acquire { .. } | Request::AcquireClassic { .. } => "acquire",
-            Request::Confirm { .. } => "confirm",
-            Request::Extend { .. } => "extend",
-            Request::Release { .. } => "release",
-            Request::Greet { .. } => "greet",
-            Request::Claim { .. } => "claim",
-            Request::Begin { .. } => "begin",
-            Request::Raise { .. } => "raise",
-            Request::Admit { .. } => "admit",
-            Request::Forget { .. } => "forget",
+        match self.operation {
+            Operation::Request(Request::Confirm { .. }) => "confirm",
+            _ if self.is_check() => "check",
+            _ if self.is_extension() => "extend",
+            _ if self.is_release() => "release",
+            _ => "acquire",
         }
     }
 
-    /// Whether it sets a key or relies on one: a node that belongs elsewhere is not asked that.
+    /// Whether it sets a key or a counter.
     pub(crate) const fn is_for_a_lock(&self) -> bool {
-        matches!(
-            self.request,
-            Request::Acquire { .. } | Request::AcquireClassic { .. } | Request::Confirm { .. }
-        )
+        !self.is_extension() && !self.is_release()
     }
 
     /// Whether it may be sent again when nobody knows whether it was done. A release is repeated by the
-    /// session, which knows what the answers mean then. A step of a join is not: a late copy could
-    /// arrive in a later part of the run.
+    /// session, which knows what the answers mean then.
     pub(crate) const fn may_be_repeated(&self) -> bool {
-        matches!(
-            self.request,
-            Request::Acquire { .. }
-                | Request::AcquireClassic { .. }
-                | Request::Confirm { .. }
-                | Request::Extend { .. }
-        )
+        !self.is_release()
     }
 
-    /// A confirm carries no TTL, but counts towards a lease of this one.
-    pub(super) fn for_lease(mut self, ttl: Ttl) -> Self {
-        if matches!(self.request, Request::Confirm { .. }) {
-            self.ttl = Some(ttl);
-        }
-        self
-    }
-
+    /// The TTL of the fenced lease that it asks for.
     pub(crate) const fn ttl(&self) -> Option<Ttl> {
-        self.ttl
+        match self.operation {
+            Operation::Request(Request::Acquire { ttl, .. })
+            | Operation::Restore { ttl, .. }
+            | Operation::Renew { ttl, .. } => Some(ttl),
+            _ => None,
+        }
     }
 
     /// The command for this connection. It differs where scripts cannot see the server's incarnation.
     fn command_for(&self, connection: &Connection) -> Cow<'_, [u8]> {
-        let (sight, entry) = (connection.sight(), self.precedence.argument());
-        let script = sight.is_blind().then(|| self.keys.layout.script(&self.request, &self.precedence, true));
+        let is_blind = connection.sight().is_blind();
+        let script = is_blind.then(|| self.keys.layout.script(&self.operation, &self.precedence, true));
         let Some(script) = script.flatten() else { return Cow::Borrowed(&self.command) };
-        let command = match self.request.owner() {
-            None => call("EVAL", &sight.script(&script.text), &self.keys, &self.request, self.told, entry),
-            Some(_) => call("EVALSHA", script.digest(), &self.keys, &self.request, self.told, entry),
-        };
-        Cow::Owned(command.get_packed_command())
+        let entry = self.precedence.argument();
+        Cow::Owned(
+            call("EVALSHA", script.digest(), &self.keys, &self.operation, self.told, entry)
+                .get_packed_command(),
+        )
     }
 
     /// Discards the answers of the questions that went along, which then share this one's.
@@ -227,29 +205,30 @@ impl Question {
         self.others.iter().for_each(|other| drop(other.answer()));
     }
 
-    /// Asks a node on an open connection. `again`: it was asked before, and may have been done.
+    /// Asks a node on an open connection. `again`: it was asked before, when it voted in this epoch, and may have
+    /// done it.
     pub(crate) async fn ask(
         &self,
         node: NodeId,
         connection: &mut Connection,
-        again: bool,
+        again: Option<u64>,
     ) -> Result<Answer, RedisError> {
         if !self.others.is_empty() {
-            return Box::pin(self.ask_together(connection)).await;
+            return Box::pin(self.ask_together(node, connection)).await;
         }
         let answer = connection.ask(&self.command_for(connection)).await.and_then(Value::extract_error);
         match answer {
-            Ok(value) if !self.asks_more(&value, again) => Ok(understand(&self.request, &value)),
+            Ok(value) if !self.asks_more(&value, again) => Ok(understand(&self.operation, &value)),
             // Rare, and so in a box: each request under way is as large as all that may become of it.
             answer => {
                 self.scatter(node);
-                Box::pin(self.ask_on(connection, again, answer)).await
+                Box::pin(self.ask_on(node, connection, again, answer)).await
             }
         }
     }
 
     /// All in one message. A node that does not know the script is given it with the first of them.
-    async fn ask_together(&self, connection: &mut Connection) -> Result<Answer, RedisError> {
+    async fn ask_together(&self, node: NodeId, connection: &mut Connection) -> Result<Answer, RedisError> {
         let (mut own, mut asked) = (None, Vec::with_capacity(1 + self.others.len()));
         asked.push((self, None));
         asked.extend(self.others.iter().map(|other| (&*other.question, Some(&other.answer))));
@@ -261,14 +240,14 @@ impl Question {
             let mut again = Vec::new();
             for ((question, told), value) in asked.into_iter().zip(values) {
                 let answer = match value.extract_error() {
-                    Ok(value) => understand(&question.request, &value),
+                    Ok(value) => understand(&question.operation, &value),
                     Err(error) if loaded && is_unknown_script(&error) => {
                         again.push((question, told));
                         continue;
                     }
                     Err(error) => {
                         loaded |= is_unknown_script(&error);
-                        match question.ask_on(connection, false, Err(error)).await {
+                        match question.ask_on(node, connection, None, Err(error)).await {
                             Err(error) if error.is_unrecoverable_error() => return Err(error),
                             Err(error) => Answer::failed(explain(&error, true)),
                             Ok(answer) => answer,
@@ -286,45 +265,46 @@ impl Question {
     }
 
     /// Whether an answer leaves a question that another command answers.
-    fn asks_more(&self, value: &Value, again: bool) -> bool {
-        match self.request {
-            Request::Acquire { .. } => again && is_own_key(value),
-            Request::AcquireClassic { .. } => *value == Value::Nil,
+    fn asks_more(&self, value: &Value, again: Option<u64>) -> bool {
+        match self.operation {
+            Operation::Request(Request::Acquire { .. }) => again.is_some() && is_own_key(value),
+            // The grant that a restoration makes up for may have been done after all.
+            Operation::Restore { .. } => is_own_key(value),
+            Operation::Request(Request::AcquireClassic { .. }) => *value == Value::Nil,
             _ => false,
         }
     }
 
     async fn ask_on(
         &self,
+        node: NodeId,
         connection: &mut Connection,
-        again: bool,
+        again: Option<u64>,
         answer: Result<Value, RedisError>,
     ) -> Result<Answer, RedisError> {
-        let value = match self.or_by_text(connection, answer).await {
+        let value = match self.or_by_text(node, connection, answer).await {
             Err(error) if is_wrong_type(&error) => {
                 return Ok(Answer::failed(which_key(connection, &self.keys, &error).await));
             }
             answer => answer?,
         };
         if !self.asks_more(&value, again) {
-            return Ok(understand(&self.request, &value));
+            return Ok(understand(&self.operation, &value));
         }
-        match self.request {
+        match self.operation {
             // The first copy has set the key: what is left to ask is where the node stands.
-            Request::Acquire { owner, .. } => {
-                let confirm = Request::Confirm { owner, number: 0 };
-                let command = call(
-                    "EVAL",
-                    Script::Confirm.text(),
-                    &self.keys,
-                    &confirm,
-                    ReleaseNotice::default(),
-                    None,
-                );
-                Ok(understand(&confirm, &send(connection, &command).await?))
+            Operation::Request(Request::Acquire { owner, .. }) | Operation::Restore { owner, .. } => {
+                let confirm = Operation::Request(Request::Confirm { owner, number: 0 });
+                let command = call("EVAL", Script::Confirm.text(), &self.keys, &confirm, self.told, None);
+                let answer = understand(&confirm, &send(connection, &command).await?);
+                // In a later epoch the key may be a rejoin's copy, which is no grant.
+                let restores = matches!(self.operation, Operation::Restore { .. });
+                let counts =
+                    matches!(answer.reply, Reply::Mine(stand) if restores || Some(stand.epoch) == again);
+                Ok(if counts { answer } else { Answer { reply: Reply::Unknown, ..answer } })
             }
-            Request::AcquireClassic { owner, .. }
-                if again && holder(connection, &self.keys).await? == Some(owner.to_string()) =>
+            Operation::Request(Request::AcquireClassic { owner, .. })
+                if again.is_some() && holder(connection, &self.keys).await? == Some(owner.to_string()) =>
             {
                 Ok(granted(Stand::CLASSIC))
             }
@@ -336,6 +316,7 @@ impl Question {
     /// flushed, nodes are restarted).
     async fn or_by_text(
         &self,
+        node: NodeId,
         connection: &mut Connection,
         answer: Result<Value, RedisError>,
     ) -> Result<Value, RedisError> {
@@ -345,29 +326,23 @@ impl Question {
         };
         // It may be another life of the server, behind a connection that a proxy has kept:
         // no vote is loaded there before the greeting.
-        if self.is_for_a_lock() {
-            greet(connection, &self.keys.layout, Ttl::MIN).await?.map_err(refusal)?;
+        if self.keys.layout.is_fenced
+            && !matches!(self.operation, Operation::Request(Request::Release { .. }))
+        {
+            greet(connection, &self.keys.layout, &node).await?.map_err(refusal)?;
         }
-        let script = self.keys.layout.script(&self.request, &self.precedence, connection.sight().is_blind());
+        let script =
+            self.keys.layout.script(&self.operation, &self.precedence, connection.sight().is_blind());
         let entry = self.precedence.argument();
-        let command = call("EVAL", &script.ok_or(error)?.text, &self.keys, &self.request, self.told, entry);
+        let command = call("EVAL", &script.ok_or(error)?.text, &self.keys, &self.operation, self.told, entry);
         send(connection, &command).await
     }
 }
 
-/// What a node says of itself, and which life of its server says it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Greeting {
-    pub(crate) record: Record,
-    /// `None` where INFO is denied: restarts of the node cannot be seen.
-    pub(crate) life: Option<String>,
-}
-
-/// Asks what a node knows of a lock, after its greeting.
+/// Asks what a node knows of a lock.
 pub(crate) async fn inspect(
     connection: &mut Connection,
     keys: &Arc<Keys>,
-    Greeting { record, life }: Greeting,
 ) -> Result<Result<Inspection, NodeError>, RedisError> {
     let mut cmd = redis::cmd("EVAL");
     cmd.arg(Script::Inspect.text())
@@ -389,8 +364,6 @@ pub(crate) async fn inspect(
         holder: text(holder).map(str::to_owned),
         remaining: u64::try_from(*left).ok().map(Duration::from_millis),
         number: text(number).and_then(|text| text.parse().ok()),
-        record,
-        restarts_seen: life.is_some(),
         ..Inspection::free()
     }))
 }
@@ -405,10 +378,10 @@ impl<T: std::fmt::Display> ToRedisArgs for Shown<T> {
 }
 
 /// The key and its TTL in one step (`R2`).
-fn set(keys: &Keys, request: &Request) -> Cmd {
+fn set(keys: &Keys, operation: &Operation) -> Cmd {
     let mut cmd = Cmd::with_capacity(6, 128);
     cmd.arg("SET");
-    if let Request::AcquireClassic { owner, ttl } = request {
+    if let Operation::Request(Request::AcquireClassic { owner, ttl }) = operation {
         cmd.arg(&keys.lock).arg(Shown(owner)).arg("NX").arg("PX").arg(ttl.as_millis());
     }
     cmd
@@ -418,50 +391,46 @@ fn call(
     name: &str,
     script: &str,
     keys: &Keys,
-    request: &Request,
+    operation: &Operation,
     told: ReleaseNotice,
     entry: Option<&str>,
 ) -> Cmd {
     let mut cmd = Cmd::with_capacity(16, 256 + script.len());
     cmd.arg(name).arg(script);
-    match request {
-        Request::Acquire { .. } | Request::Confirm { .. } => {
-            cmd.arg(2).arg(&keys.lock).arg(&keys.layout.record)
-        }
-        Request::Extend { .. } | Request::Release { .. } | Request::AcquireClassic { .. } => {
-            cmd.arg(1).arg(&keys.lock)
-        }
-        Request::Greet { .. } => cmd.arg(1).arg(&keys.layout.record),
-        // With a missing key among its own, a script is refused during a slot migration instead of failing halfway.
-        _ if keys.layout.is_clustered => cmd.arg(2).arg(&keys.layout.record).arg(&keys.lock),
-        _ => cmd.arg(1).arg(&keys.layout.record),
+    match operation {
+        Operation::Request(
+            Request::Extend { .. } | Request::Release { .. } | Request::AcquireClassic { .. },
+        ) => cmd.arg(1).arg(&keys.lock),
+        Operation::End { .. } if !keys.layout.is_fenced => cmd.arg(1).arg(&keys.lock),
+        _ => cmd.arg(2).arg(&keys.lock).arg(&keys.layout.record),
     };
-    match *request {
-        Request::Acquire { owner, ttl, hint } => {
-            cmd.arg(Shown(owner)).arg(ttl.as_millis()).arg(Shown(keys.slot)).arg(hint).arg(entry)
+    cmd.arg(operation.owner().map(Shown));
+    match *operation {
+        Operation::Request(Request::Acquire { ttl, hint, .. }) => {
+            cmd.arg(ttl.as_millis()).arg(Shown(keys.slot)).arg(hint).arg(entry)
         }
-        Request::Confirm { owner, number } => cmd.arg(Shown(owner)).arg(number).arg(Shown(keys.slot)),
-        Request::Extend { owner, ttl } => cmd.arg(Shown(owner)).arg(ttl.as_millis()),
-        Request::AcquireClassic { owner, ttl } => {
-            cmd.arg(Shown(owner)).arg(ttl.as_millis()).arg("").arg("").arg(entry)
+        Operation::Restore { ttl, .. } => cmd.arg(ttl.as_millis()).arg(Shown(keys.slot)).arg(-1).arg(entry),
+        Operation::Request(Request::Confirm { number, .. }) => cmd.arg(number).arg(Shown(keys.slot)),
+        Operation::Request(Request::Extend { ttl, .. }) | Operation::Renew { ttl, .. } => {
+            cmd.arg(ttl.as_millis())
         }
-        Request::Release { owner } => cmd.arg(Shown(owner)).arg(&keys.channel).arg(Shown(told)),
-        Request::Greet { longest } => cmd.arg(longest.as_millis()),
-        Request::Claim { epoch } => cmd.arg(0).arg("claim").arg(epoch),
-        Request::Begin { epoch } => cmd.arg(0).arg("begin").arg(epoch),
-        Request::Raise { from, epoch } => cmd.arg(0).arg("raise").arg(from).arg(epoch),
-        Request::Forget { from } => cmd.arg(0).arg("forget").arg(from),
-        Request::Admit { epoch, floor, terms } => {
-            let Terms { cluster, nodes, longest, trusts_restarts } = terms;
-            let restarts = if trusts_restarts { TRUSTED } else { "checked" };
-            cmd.arg(0).arg("admit").arg(epoch).arg(floor).arg(cluster).arg(nodes).arg(longest).arg(restarts)
+        Operation::Request(Request::AcquireClassic { ttl, .. }) => {
+            cmd.arg(ttl.as_millis()).arg("").arg("").arg(entry)
+        }
+        Operation::Request(_) => cmd.arg(&keys.channel).arg(Shown(told)),
+        Operation::End { tombstone, .. } => {
+            cmd.arg(&keys.channel)
+                .arg(Shown(told))
+                .arg(tombstone.ttl.as_millis())
+                .arg(tombstone.ending.as_str());
+            match tombstone.unless {
+                Some(epoch) => cmd.arg(epoch),
+                None => cmd.arg(if keys.layout.is_fenced { "always" } else { "classic" }),
+            }
         }
     };
     cmd
 }
-
-/// What the node record says where a restart does not take the node's vote.
-const TRUSTED: &str = "trusted";
 
 /// One command; an error answer is an error.
 async fn send(connection: &mut Connection, cmd: &Cmd) -> Result<Value, RedisError> {
@@ -527,85 +496,59 @@ fn taken(number: u64, left: i64) -> Answer {
 }
 
 /// What an answer says; one that says nothing to us is a failure.
-fn understand(request: &Request, value: &Value) -> Answer {
-    read(request, value).unwrap_or_else(|| Answer::failed(strange(value)))
+fn understand(operation: &Operation, value: &Value) -> Answer {
+    read(operation, value).unwrap_or_else(|| Answer::failed(strange(value)))
 }
 
-fn read(request: &Request, value: &Value) -> Option<Answer> {
-    let (reply, answer) = match request {
-        Request::AcquireClassic { .. } => match value {
-            Value::Okay => return Some(granted(Stand::CLASSIC)),
-            _ => match array(value)? {
-                [Value::Int(0), _, Value::Int(left), _] => return Some(taken(0, *left)),
-                _ => return None,
-            },
-        },
-        Request::Acquire { .. } | Request::Confirm { .. } if matches!(value, Value::BulkString(_)) => {
-            let (number, epoch) = text(value)?.split_once(' ')?;
-            return Some(granted(Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? }));
+fn read(operation: &Operation, value: &Value) -> Option<Answer> {
+    let is_release = matches!(operation, Operation::Request(Request::Release { .. }) | Operation::End { .. });
+    let (reply, answer) = match value {
+        Value::Okay if matches!(operation, Operation::Request(Request::AcquireClassic { .. })) => {
+            return Some(granted(Stand::CLASSIC));
         }
-        Request::Acquire { .. } | Request::Confirm { .. } => match array(value)? {
-            // The key is set under this very owner, which asks each server once.
-            _ if is_own_key(value) => return Some(Answer::failed(NodeError::SameServer(None))),
+        Value::BulkString(_) => {
+            let (number, epoch) = text(value)?.split_once(' ')?;
+            let stand = Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? };
+            let answer = match operation {
+                Operation::Renew { ttl: Ttl::MIN, .. } => NodeAnswer::Ready,
+                Operation::Renew { .. } => NodeAnswer::Extended,
+                Operation::End { .. } if stand.number > 0 => NodeAnswer::Released,
+                Operation::End { .. } => NodeAnswer::NotMine,
+                _ => return Some(granted(stand)),
+            };
+            (Reply::Mine(stand), answer)
+        }
+        Value::Int(1) if is_release => (Reply::Released, NodeAnswer::Released),
+        Value::Int(1) if matches!(operation, Operation::Request(Request::Extend { .. })) => {
+            (Reply::Extended, NodeAnswer::Extended)
+        }
+        Value::Int(0) => (Reply::NotMine, NodeAnswer::NotMine),
+        // The key is set under this very owner, which asks each server once.
+        _ if is_own_key(value) => return Some(Answer::failed(NodeError::SameServer(None))),
+        _ => match array(value)? {
+            [Value::Int(0), _, _, _] if matches!(operation, Operation::Renew { .. }) => {
+                (Reply::Taken { number: 0 }, NodeAnswer::NotMine)
+            }
             [Value::Int(0), Value::Int(number), Value::Int(left), _] => {
                 return Some(taken(u64::try_from(*number).ok()?, *left));
             }
             [Value::Int(0)] => (Reply::NotMine, NodeAnswer::NotMine),
             [Value::Int(-1)] => (Reply::Empty, NodeAnswer::Empty),
+            [Value::Int(-2)] => (Reply::Released, NodeAnswer::NotMine),
             _ => return None,
-        },
-        Request::Extend { .. } => match value {
-            Value::Int(1) => (Reply::Extended, NodeAnswer::Extended),
-            Value::Int(0) => (Reply::NotMine, NodeAnswer::NotMine),
-            _ => return None,
-        },
-        Request::Release { .. } => match value {
-            Value::Int(1) => (Reply::Released, NodeAnswer::Released),
-            Value::Int(0) => (Reply::NotMine, NodeAnswer::NotMine),
-            _ => return None,
-        },
-        Request::Greet { .. }
-        | Request::Claim { .. }
-        | Request::Begin { .. }
-        | Request::Raise { .. }
-        | Request::Admit { .. }
-        | Request::Forget { .. } => match greeting(value) {
-            Some(Greeting { record, .. }) => {
-                let answer = if record.epoch.is_some() { NodeAnswer::Ready } else { NodeAnswer::Empty };
-                (Reply::Record(record), answer)
-            }
-            None => return Some(Answer::failed(damaged(value))),
         },
     };
     Some(Answer { reply, answer })
 }
 
-/// The answer of the script `join`.
-pub(super) fn greeting(value: &Value) -> Option<Greeting> {
-    let [epoch, joining, high, cluster, nodes, longest, restarts, life] = array(value)? else { return None };
-    let number = |value: &Value| match value {
-        Value::Nil => Some(None),
-        value => text(value)?.parse::<u64>().ok().map(Some),
-    };
-    let terms = match (number(cluster)?, number(nodes)?, number(longest)?) {
-        (Some(cluster), Some(nodes), Some(longest)) => {
-            let nodes = u8::try_from(nodes).ok()?;
-            Some(Terms { cluster, nodes, longest, trusts_restarts: text(restarts) == Some(TRUSTED) })
-        }
-        _ => None,
-    };
-    let record = Record { epoch: number(epoch)?, joining: number(joining)?, high: number(high)?, terms };
-    Some(Greeting { record, life: text(life).map(str::to_owned) })
-}
-
-fn array(value: &Value) -> Option<&[Value]> {
+pub(super) fn array(value: &Value) -> Option<&[Value]> {
     match value {
         Value::Array(parts) => Some(parts),
         _ => None,
     }
 }
 
-fn text(value: &Value) -> Option<&str> {
+pub(super) fn text(value: &Value) -> Option<&str> {
     match value {
         Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
         _ => None,
@@ -670,6 +613,7 @@ pub(crate) fn explain(error: &RedisError, sent: bool) -> NodeError {
         _ if is_unsupported(&text) => NodeError::Unsupported(text),
         (_, "WRONGTYPE" | "NOTTL") => NodeError::NotALock(text),
         (_, "NEWERFORMAT") => NodeError::NewerFormat(error.detail().unwrap_or_default().to_owned()),
+        (_, "OLDERFORMAT") => NodeError::OlderFormat(error.detail().unwrap_or_default().to_owned()),
         (_, "NOTANUMBER") => NodeError::Damaged(text),
         (_, "EXHAUSTED") => NodeError::Exhausted(text),
         // Redis words a denied command inside a script in its own way, by version.
