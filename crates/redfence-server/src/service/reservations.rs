@@ -63,7 +63,7 @@ impl Writer<'_> {
         };
         let (store, clock) = (Arc::clone(self.service.memory.store()), Arc::clone(&self.service.clock));
         tokio::spawn(async move {
-            let reserve = |ttl| store.fetch(&key, Fetch::default().under(&fence).reserving(ttl));
+            let reserve = |ttl| store.fetch(&key, Fetch::default().under(&fence).renewing(ttl));
             loop {
                 if stop.run_until_cancelled(clock.sleep(INTERVAL)).await.is_none() {
                     return;
