@@ -51,7 +51,9 @@ pub(super) async fn fetch<S: Store + ?Sized>(
     key: &str,
     options: Fetch<'_>,
 ) -> Result<Read<Entry>, StoreError> {
-    Ok(map(store.read(key, options.fence).await?, |value, version| Entry::new(key, value, version)))
+    // There is no reservation to renew, and a fenced read would make a stale token current.
+    let fence = options.fence.filter(|_| !options.is_renewal());
+    Ok(map(store.read(key, fence).await?, |value, version| Entry::new(key, value, version)))
 }
 
 pub(super) async fn commit<S: Store + ?Sized>(

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
+use redfence_proto::memory::fencing::{Conditions, LockToken};
+
 use super::commit::Origin;
 use super::entry::micros;
 use super::store::{admit_backend, checked_embedding, checked_key, checked_value, invalid};
 use super::{Action, BackendId, Embeddings, Expiry, Fence, MAX_EMBEDDINGS, Operation, Put, StoreError};
-use crate::proto::FencingToken;
 
 const MAX_RECEIPT_BYTES: usize = 1024;
 const MAX_TTL: Duration = Duration::from_secs(36_525 * 86_400);
@@ -96,10 +97,13 @@ impl Batch {
 }
 
 impl Step {
-    /// For a write that only its fence protects: the mark that rejects it if its lock is stale.
-    pub(super) fn successor(&self) -> Option<FencingToken> {
-        let fence = self.fence.as_ref().filter(|_| self.expected.is_none() && self.kind != Kind::Check)?;
-        Some(FencingToken::from_wire(fence.token.get().saturating_add(1)))
+    pub(super) fn conditions(&self) -> Conditions<'_> {
+        Conditions {
+            fence: self.fence.as_ref().map(LockToken::from),
+            expected: self.expected,
+            check_only: self.kind == Kind::Check,
+            yields: self.yields,
+        }
     }
 
     /// Validates `put`. The first embedding sets `dimension`, and later ones must match it.

@@ -3,6 +3,8 @@
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use redfence_proto::memory::fencing::Reading;
+
 use super::batch::MAX_TIME;
 use super::{Fence, Read, is_reserved};
 use crate::lease::clock::{Clock, SystemClock};
@@ -54,6 +56,8 @@ pub struct Fetch<'a> {
     pub embeddings: bool,
     /// See [`reserving`](Self::reserving).
     pub reserve: Option<Duration>,
+    /// Whether `reserve` is a [renewal](Self::renewing).
+    pub renew: bool,
 }
 
 impl<'a> Fetch<'a> {
@@ -72,7 +76,28 @@ impl<'a> Fetch<'a> {
     ///
     /// A reservation only helps a lock holder make progress; safety does not depend on it.
     pub const fn reserving(self, span: Duration) -> Self {
-        Self { reserve: Some(span), ..self }
+        Self { reserve: Some(span), renew: false, ..self }
+    }
+
+    /// Like [`reserving`](Self::reserving), for a caller that does not use the value that is returned.
+    ///
+    /// A fenced read tells the store that the holder has seen the current value; see
+    /// [`Put::under`](super::Put::under). A renewal does not. If the holder of another lock has written
+    /// since this token last read or wrote the key, the renewal only reads, as if it had no fence.
+    pub const fn renewing(self, span: Duration) -> Self {
+        Self { reserve: Some(span), renew: true, ..self }
+    }
+
+    pub(super) fn reading(&self) -> Reading {
+        match self.reserve.map(micros) {
+            None => Reading::Plain,
+            Some(span) if self.renew => Reading::Renewing(span),
+            Some(span) => Reading::Reserving(span),
+        }
+    }
+
+    pub(super) fn is_renewal(&self) -> bool {
+        matches!(self.reading(), Reading::Renewing(_))
     }
 }
 

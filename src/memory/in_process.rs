@@ -6,12 +6,13 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
+use redfence_proto::memory::fencing::Mark;
 
 use super::batch::Batch;
 use super::entry::{Head, now};
 use super::key_range::KeyRange;
 use super::search::Pager;
-use super::tables::{self, Mark, Tables};
+use super::tables::{self, Tables};
 use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     REMEMBERED, Read, Store, StoreError, Written, adapters, checked_key,

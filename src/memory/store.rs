@@ -109,7 +109,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Capabilities::default()
     }
 
-    /// Reads a value with its metadata. The default calls [`read`](Self::read).
+    /// Reads a value with its metadata. The default calls [`read`](Self::read), without the fence if
+    /// it is a [renewal](Fetch::renewing).
     ///
     /// # Errors
     /// As [`read`](Self::read).

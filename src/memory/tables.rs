@@ -1,22 +1,13 @@
-//! The rules of `fetch` and `commit` for the stores that run in this process.
+//! `fetch` and `commit` for the stores that run in this process.
 //!
-//! Redis and PostgreSQL have the same rules in Lua and PL/pgSQL. The conformance suite checks that
-//! they agree.
+//! [`fencing`] decides which accesses are admitted. This module loads and stores the state that it
+//! needs, and adds expiry, embeddings and receipts.
+
+use redfence_proto::memory::fencing::{self, Fencing, Mark, Participant, Refusal};
 
 use super::batch::{Batch, Kind, Step};
-use super::entry::{Head, micros};
-use super::{BackendId, Committed, Entry, Fence, Fetch, Operation, Read, StoreError, is_reserved};
-use crate::proto::FencingToken;
-
-/// The largest token that a key has seen from one lock.
-#[derive(Clone)]
-pub(super) struct Mark {
-    /// Empty for fences without a name.
-    pub(super) lock: String,
-    pub(super) token: FencingToken,
-    /// Whether another lock's holder has written since this token last read or wrote.
-    pub(super) stale: bool,
-}
+use super::entry::Head;
+use super::{BackendId, Committed, Entry, Fetch, Operation, Read, StoreError, is_reserved};
 
 /// Exclusive access to a store's data. Times are in microseconds.
 pub(super) trait Tables {
@@ -68,11 +59,10 @@ pub(super) fn fetch<T: Tables>(
     if let Some(fence) = options.fence {
         admit_backend(tables, &fence.backend)?;
         settle(tables, key, now)?;
-        if let Some(seen) = fenced_by(tables, key, fence, None)? {
+        let read = |fencing: &mut Fencing| fencing.read(fence.into(), options.reading(), now);
+        if let Err(seen) = change_fencing(tables, key, read)? {
+            metered!(fenced(T::NAME));
             return Ok(Read::Fenced { seen });
-        }
-        if let Some(span) = options.reserve {
-            tables.reserve(key, (!span.is_zero()).then(|| now + micros(span)))?;
         }
     }
     tables.look(key, options.embeddings, now)
@@ -150,28 +140,37 @@ fn refusal<T: Tables>(
     heads: &[Head],
     now: i64,
 ) -> Result<Option<Committed>, T::Error> {
-    for (index, step) in steps.iter().enumerate() {
-        if let Some(fence) = &step.fence
-            && let Some(seen) = fenced_by(tables, &step.key, fence, Some(step))?
-        {
-            return Ok(Some(Committed::Fenced { index, seen }));
-        }
+    // Load only the state that a step's conditions refer to, so that an import makes no extra queries.
+    let load = |step: &Step| -> Result<Fencing, T::Error> {
+        let marks = if step.fence.is_some() { tables.marks(&step.key)? } else { Vec::new() };
+        Ok(Fencing::new(marks, if step.yields { tables.reserved_until(&step.key)? } else { None }))
+    };
+    let before = steps.iter().map(load).collect::<Result<Vec<_>, _>>()?;
+    let mut after = before.clone();
+    let keys = after.iter_mut().zip(steps).zip(heads).map(|((fencing, step), head)| Participant {
+        fencing,
+        version: head.version,
+        conditions: step.conditions(),
+    });
+    let verdict = fencing::admit(&mut keys.collect::<Vec<_>>(), now);
+    for ((step, before), after) in steps.iter().zip(&before).zip(&after) {
+        save_fencing(tables, &step.key, before, after)?;
     }
-    for (index, (step, head)) in steps.iter().zip(heads).enumerate() {
-        if step.expected.is_some_and(|expected| expected != head.version) {
-            let value = match tables.look(&step.key, false, now)? {
+    let Err((index, refusal)) = verdict else { return Ok(None) };
+    Ok(Some(match refusal {
+        Refusal::Fenced(seen) => {
+            metered!(fenced(T::NAME));
+            Committed::Fenced { index, seen }
+        }
+        Refusal::Conflict => {
+            let value = match tables.look(&steps[index].key, false, now)? {
                 Read::Value { value: entry, .. } => Some(entry.value),
                 _ => None,
             };
-            return Ok(Some(Committed::Conflict { index, version: head.version, value }));
+            Committed::Conflict { index, version: heads[index].version, value }
         }
-    }
-    for (index, step) in steps.iter().enumerate() {
-        if step.yields && tables.reserved_until(&step.key)? > Some(now) {
-            return Ok(Some(Committed::Reserved { index }));
-        }
-    }
-    Ok(None)
+        Refusal::Reserved => Committed::Reserved { index },
+    }))
 }
 
 fn apply<T: Tables>(
@@ -198,13 +197,7 @@ fn apply<T: Tables>(
     tables.put(&step.key, head, step.value, step.embeddings)?;
     tables.record(&step.key, operation, version, step.receipt)?;
     if let Some(fence) = &step.fence {
-        for mark in tables.marks(&step.key)? {
-            let stale = !mark.lock.is_empty() && fence.lock() != Some(&mark.lock);
-            if stale != mark.stale {
-                tables.set_mark(&step.key, Mark { stale, ..mark })?;
-            }
-        }
-        tables.reserve(&step.key, None)?;
+        change_fencing(tables, &step.key, |fencing| fencing.note_write(fence.into()))?;
     }
     Ok(version)
 }
@@ -223,32 +216,33 @@ fn settle<T: Tables>(tables: &mut T, key: &str, now: i64) -> Result<Head, T::Err
     Ok(head)
 }
 
-/// Returns the larger token that rejects `fence`, or else raises the mark of its lock.
-/// A read has no `step`.
-fn fenced_by<T: Tables>(
+/// Runs `change` on the key's marks and reservation, and stores the result.
+fn change_fencing<T: Tables, R>(
     tables: &mut T,
     key: &str,
-    fence: &Fence,
-    step: Option<&Step>,
-) -> Result<Option<FencingToken>, T::Error> {
-    let (lock, marks) = (fence.lock().unwrap_or_default(), tables.marks(key)?);
-    let comparable = marks.iter().filter(|mark| lock.is_empty() || mark.lock.is_empty() || mark.lock == lock);
-    let mut seen = comparable.map(|mark| mark.token).max().filter(|seen| *seen > fence.token);
-    if seen.is_none() {
-        let own = marks.iter().find(|mark| mark.lock == lock && mark.token == fence.token);
-        let stale = own.is_some_and(|mark| mark.stale);
-        seen = step.and_then(Step::successor).filter(|_| stale);
-        if own.is_none() || (stale && step.is_none()) || seen > Some(fence.token) {
-            tables.set_mark(
-                key,
-                Mark { lock: lock.to_owned(), token: seen.unwrap_or(fence.token), stale: false },
-            )?;
-        }
+    change: impl FnOnce(&mut Fencing) -> R,
+) -> Result<R, T::Error> {
+    let before = Fencing::new(tables.marks(key)?, tables.reserved_until(key)?);
+    let mut after = before.clone();
+    let outcome = change(&mut after);
+    save_fencing(tables, key, &before, &after)?;
+    Ok(outcome)
+}
+
+/// Stores what has changed between `before` and `after`.
+fn save_fencing<T: Tables>(
+    tables: &mut T,
+    key: &str,
+    before: &Fencing,
+    after: &Fencing,
+) -> Result<(), T::Error> {
+    for mark in after.marks().iter().filter(|mark| before.mark(&mark.lock) != Some(mark)) {
+        tables.set_mark(key, mark.clone())?;
     }
-    if seen.is_some() {
-        metered!(fenced(T::NAME));
+    if after.reserved_until() != before.reserved_until() {
+        tables.reserve(key, after.reserved_until())?;
     }
-    Ok(seen)
+    Ok(())
 }
 
 fn admit_backend<T: Tables>(tables: &mut T, shown: &BackendId) -> Result<(), T::Error> {

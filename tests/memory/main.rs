@@ -25,6 +25,7 @@ mod postgres;
 mod postgres_addons;
 mod race;
 mod redis_server;
+mod reservations;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod subject;
@@ -35,6 +36,7 @@ fn main() {
     let mut cases = [
         order::cases(),
         history::cases(),
+        reservations::cases(),
         race::cases(),
         operations::cases(),
         inputs::cases(),

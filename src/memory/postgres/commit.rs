@@ -57,7 +57,7 @@ pub(super) async fn commit(link: &Link, batch: &Batch) -> Result<Committed, Stor
         (&each(batch, |step| step.origin.updated), Type::INT8_ARRAY),
         (&each(batch, |step| step.origin.expires), Type::INT8_ARRAY),
         (&each(batch, |step| step.stamped), Type::BOOL_ARRAY),
-        (&each(batch, |step| Some(step.successor()?.get().to_string())), Type::TEXT_ARRAY),
+        (&each(batch, |step| Some(step.conditions().mark_if_stale()?.get().to_string())), Type::TEXT_ARRAY),
     ];
     let rows = link.run(Effect::Change, &keys, batch.extra_time(), CALL, params).await?;
     rows.first().and_then(|row| outcome(row, batch)).ok_or_else(|| link.strange(Effect::Change))?

@@ -41,6 +41,17 @@ use fault::Effect;
 use link::{Link, Params};
 use search::{LIVE, integer};
 
+const FETCH: &str = "SELECT * FROM redfence_fetch($1, $2, $3, $4::numeric, $5, $6, $7)";
+
+/// [`FETCH`], unless the token is stale; then it returns no row. Each step reads from the one before, so
+/// the locks are taken in the same order as in `redfence_fetch`.
+const RENEW: &str = "WITH begun AS MATERIALIZED (SELECT redfence_begin($1)),
+    store AS MATERIALIZED (SELECT redfence_backend($3) AS backend FROM begun),
+    renewed AS MATERIALIZED (SELECT $2 AS key FROM store s WHERE (
+        SELECT encode($5, 'hex') = ANY (v.stale) AND (v.marks ->> encode($5, 'hex'))::numeric = $4::numeric
+        FROM redfence_value v WHERE v.key = $2 AND s.backend = $3 FOR UPDATE) IS NOT TRUE)
+    SELECT f.* FROM renewed r, LATERAL redfence_fetch($1, r.key, $3, $4::numeric, $5, $6, $7) f";
+
 /// Values in one PostgreSQL database. Clones share a connection pool.
 ///
 /// Vector search needs pgvector, which is enabled on opening if the server has it and the role may.
@@ -134,8 +145,13 @@ impl PostgresStore {
             (&options.reserve.map(micros), Type::INT8),
             (&options.embeddings, Type::BOOL),
         ];
-        let statement = "SELECT * FROM redfence_fetch($1, $2, $3, $4::numeric, $5, $6, $7)";
-        let row = self.row(Effect::Change, &[key], statement, params).await?;
+        let statement = if options.is_renewal() { RENEW } else { FETCH };
+        let row = match self.link.run(Effect::Change, &[key], Duration::ZERO, statement, params).await?.pop()
+        {
+            Some(row) => row,
+            None if options.is_renewal() => return self.fetch(key, Fetch { fence: None, ..options }).await,
+            None => return Err(self.link.strange(Effect::Change)),
+        };
         let read = match (get::<&str>(&row, "answer"), get::<&str>(&row, "said")) {
             (Some("other"), Some(stored)) => {
                 return Err(StoreError::OtherBackend {

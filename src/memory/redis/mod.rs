@@ -141,7 +141,7 @@ impl Store for RedisStore {
             .arg(options.embeddings)
             .arg(optional(options.fence.map(|fence| &fence.backend)));
         add_fence(&mut call, options.fence);
-        call.arg(optional(options.reserve.map(micros)));
+        call.arg(optional(options.reserve.map(micros))).arg(options.is_renewal());
         let effect = if options.fence.is_some() { Effect::Change } else { Effect::None };
         let (tag, answer) = self.layout.run(effect, Duration::ZERO, &call).await?;
         if tag == "fenced" {
@@ -157,7 +157,7 @@ impl Store for RedisStore {
         call.arg(format!("{:032x}", operation.0)).arg(batch.backend.is_some());
         call.arg(optional(batch.backend.as_ref())).arg(batch.purge_limit()).arg(optional(batch.dimension));
         for step in batch.steps {
-            let successor = optional(step.successor().map(answer::token));
+            let successor = optional(step.conditions().mark_if_stale().map(answer::token));
             call.arg(step.key)
                 .arg(step.kind.name())
                 .arg(step.value.unwrap_or_default())

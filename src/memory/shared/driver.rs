@@ -222,7 +222,8 @@ impl<'a> Driver<'a> {
 
     async fn read(&mut self) -> Result<Event, UpdateError> {
         let (fence, ttl) = (self.fence.clone(), self.reservation());
-        let options = fence.as_ref().map_or_else(Fetch::default, |fence| reserving(fence, ttl));
+        let options =
+            fence.as_ref().map_or_else(Fetch::default, |fence| Fetch::default().under(fence).reserving(ttl));
         let event = self.fetch(options).await?;
         self.reserved = fence.is_some() && self.memory.store.capabilities().transactions;
         // After the read, so that the work never sees a value that already includes this update.
@@ -282,7 +283,7 @@ impl<'a> Driver<'a> {
         if let Some(fence) = self.fence.as_ref().filter(|_| self.reserved) {
             loop {
                 self.memory.clock.sleep(self.reservation() / 3).await;
-                let renewed = self.memory.store.fetch(self.key, reserving(fence, self.reservation())).await;
+                let renewed = self.memory.store.fetch(self.key, renewing(fence, self.reservation())).await;
                 if matches!(renewed, Ok(Read::Fenced { .. })) {
                     break;
                 }
@@ -296,7 +297,7 @@ impl<'a> Driver<'a> {
             && std::mem::take(&mut self.reserved)
         {
             // If this fails, the reservation expires.
-            let _ = self.memory.store.fetch(self.key, reserving(&fence, Duration::ZERO)).await;
+            let _ = self.memory.store.fetch(self.key, renewing(&fence, Duration::ZERO)).await;
         }
         if let Some(guard) = self.guard.take() {
             guard.release().await;
@@ -362,6 +363,6 @@ impl<'a> Driver<'a> {
     }
 }
 
-fn reserving(fence: &Fence, ttl: Duration) -> Fetch<'_> {
-    Fetch::default().under(fence).reserving(ttl)
+fn renewing(fence: &Fence, ttl: Duration) -> Fetch<'_> {
+    Fetch::default().under(fence).renewing(ttl)
 }

@@ -148,7 +148,7 @@ impl Store for SqliteStore {
 
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
         let key = checked_key(key)?.to_owned();
-        let Fetch { fence, embeddings, reserve } = options;
+        let Fetch { fence, embeddings, reserve, renew } = options;
         let Some(fence) = fence.cloned() else {
             return self
                 .thread
@@ -159,7 +159,7 @@ impl Store for SqliteStore {
             tables::fetch(
                 &mut Rows(transaction),
                 &key,
-                Fetch { fence: Some(&fence), embeddings, reserve },
+                Fetch { fence: Some(&fence), embeddings, reserve, renew },
                 now(),
             )
         });

@@ -1,11 +1,12 @@
 //! The store's tables. The caller provides the transaction.
 
+use redfence_proto::memory::fencing::Mark;
 use rusqlite::{Connection, OptionalExtension, Row, ToSql, params};
 
 use super::embedding;
 use super::fault::Fault;
 use crate::memory::entry::Head;
-use crate::memory::tables::{Mark, Tables};
+use crate::memory::tables::Tables;
 use crate::memory::{BackendId, Entry, Operation, REMEMBERED, Read};
 use crate::proto::FencingToken;
 

@@ -1,9 +1,13 @@
 //! One value, and everything that guards it.
 
+use super::fencing::{self, Conditions, Fencing, LockToken, Participant, Reading, Refusal};
 use super::operation::{Applied, Operation};
 use crate::FencingToken;
 
 /// One guarded value: what a store keeps under one key. It begins without a value, at version 0.
+///
+/// Its methods take tokens without a lock name, which are all compared with each other.
+/// [`redfence_proto::memory::fencing`](super::fencing) has the rule for named locks.
 ///
 /// ```
 /// use redfence_proto::FencingToken;
@@ -24,7 +28,7 @@ use crate::FencingToken;
 pub struct Guarded<V> {
     value: Option<V>,
     version: u64,
-    seen: Option<FencingToken>,
+    fencing: Fencing,
     applied: Applied,
 }
 
@@ -79,7 +83,7 @@ pub enum Written<V> {
 
 impl<V> Default for Guarded<V> {
     fn default() -> Self {
-        Self { value: None, version: 0, seen: None, applied: Applied::default() }
+        Self { value: None, version: 0, fencing: Fencing::default(), applied: Applied::default() }
     }
 }
 
@@ -95,11 +99,7 @@ impl<V: Clone> Guarded<V> {
     /// Without a token nothing is checked: for those who update by
     /// [`compare_and_set`](Self::compare_and_set).
     pub fn read(&mut self, token: Option<FencingToken>) -> Read<V> {
-        if let Err(seen) = self.admit(token) {
-            return Read::Fenced { seen };
-        }
-        let version = self.version;
-        self.value.clone().map_or(Read::Missing { version }, |value| Read::Value { value, version })
+        fetch(self, token.map(LockToken::unnamed), Reading::Plain, 0)
     }
 
     /// Writes, if the token is not smaller than any seen, and the version is the expected one.
@@ -114,7 +114,7 @@ impl<V: Clone> Guarded<V> {
         expected: Option<u64>,
         operation: Operation,
     ) -> Written<V> {
-        self.put(Some(value), token, expected, operation)
+        self.put(Edit::Set(value), token, expected, operation)
     }
 
     /// Removes the value, under the same rules as a [`write`](Self::write). The version goes on
@@ -126,33 +126,27 @@ impl<V: Clone> Guarded<V> {
         expected: Option<u64>,
         operation: Operation,
     ) -> Written<V> {
-        self.put(None, token, expected, operation)
+        self.put(Edit::Remove, token, expected, operation)
     }
 
     fn put(
         &mut self,
-        value: Option<V>,
+        edit: Edit<V>,
         token: Option<FencingToken>,
         expected: Option<u64>,
         operation: Operation,
     ) -> Written<V> {
-        // Before the token: a write that is done stays done, also when its holder has been shut out
-        // meanwhile.
-        if let Some(version) = self.applied.version(operation) {
-            return Written::Applied { version };
+        let put = Put { key: self, edit, fence: token.map(LockToken::unnamed), expected, yields: false };
+        match commit(vec![put], operation, 0) {
+            Ok(Commit { versions, .. }) => Written::Applied { version: versions[0] },
+            Err((_, Refusal::Fenced(seen))) => Written::Fenced { seen },
+            // The write does not yield, so the refusal is a conflict.
+            Err(_) => {
+                let version = self.version;
+                let missing = Written::Missing { version };
+                self.value.clone().map_or(missing, |value| Written::Conflict { value, version })
+            }
         }
-        if let Err(seen) = self.admit(token) {
-            return Written::Fenced { seen };
-        }
-        if expected.is_some_and(|expected| expected != self.version) {
-            let version = self.version;
-            let missing = Written::Missing { version };
-            return self.value.clone().map_or(missing, |value| Written::Conflict { value, version });
-        }
-        self.value = value;
-        self.version += 1;
-        self.applied.note(operation, self.version);
-        Written::Applied { version: self.version }
     }
 
     /// The optimistic path: writes if nobody has written since `expected`; version 0 is a value
@@ -173,12 +167,20 @@ impl<V: Clone> Guarded<V> {
 
     /// The largest token seen.
     pub const fn seen(&self) -> Option<FencingToken> {
-        self.seen
+        // Iterators are not available in a `const fn`.
+        let (mut marks, mut seen) = (self.fencing.marks(), None::<FencingToken>);
+        while let [mark, rest @ ..] = marks {
+            if !matches!(seen, Some(seen) if seen.get() > mark.token.get()) {
+                seen = Some(mark.token);
+            }
+            marks = rest;
+        }
+        seen
     }
 
     /// Forgets the largest token seen: for a store that is moved to a lock with other numbers.
     pub fn forget_tokens(&mut self) {
-        self.seen = None;
+        self.fencing.forget_tokens();
     }
 
     /// Whether this operation was applied, as far as is remembered; see
@@ -186,16 +188,108 @@ impl<V: Clone> Guarded<V> {
     pub fn has_applied(&self, operation: Operation) -> bool {
         self.applied.version(operation).is_some()
     }
+}
 
-    fn admit(&mut self, token: Option<FencingToken>) -> Result<(), FencingToken> {
-        let Some(token) = token else { return Ok(()) };
-        match self.seen {
-            Some(seen) if token < seen => Err(seen),
-            _ => {
-                self.seen = Some(token);
-                Ok(())
+/// Reads a key at time `now`, under a token that may name its lock. Without a token, `reading` has no
+/// effect.
+pub fn fetch<V: Clone>(
+    key: &mut Guarded<V>,
+    fence: Option<LockToken<'_>>,
+    reading: Reading,
+    now: i64,
+) -> Read<V> {
+    if let Some(fence) = fence
+        && let Err(seen) = key.fencing.read(fence, reading, now)
+    {
+        return Read::Fenced { seen };
+    }
+    let version = key.version;
+    key.value.clone().map_or(Read::Missing { version }, |value| Read::Value { value, version })
+}
+
+/// What a [`Put`] does to its key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Edit<V> {
+    /// Stores a value.
+    Set(V),
+    /// Removes the value. The version keeps counting, and the marks remain.
+    Remove,
+    /// Only checks the conditions.
+    Check,
+    /// Resets the key, including its version, marks and operations.
+    Forget,
+}
+
+/// One key's part of a [`commit`].
+#[derive(Debug)]
+pub struct Put<'a, V> {
+    /// The key.
+    pub key: &'a mut Guarded<V>,
+    /// What happens to it.
+    pub edit: Edit<V>,
+    /// The writer's token.
+    pub fence: Option<LockToken<'a>>,
+    /// The version that the key must have.
+    pub expected: Option<u64>,
+    /// Whether the put gives way to a reservation.
+    pub yields: bool,
+}
+
+/// A successful [`commit`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Commit {
+    /// The version that the operation created at each key, or 0 if it is not recorded there.
+    pub versions: Vec<u64>,
+    /// Whether the operation had been applied before.
+    pub replayed: bool,
+}
+
+/// Applies all of `puts` or none, at time `now`.
+///
+/// If any key remembers `operation`, the commit is a replay and changes nothing. That test comes first,
+/// so an applied write is confirmed even if its holder has since been fenced out.
+///
+/// # Errors
+/// As [`fencing::admit`].
+pub fn commit<V>(
+    mut puts: Vec<Put<'_, V>>,
+    operation: Operation,
+    now: i64,
+) -> Result<Commit, (usize, Refusal)> {
+    let recorded = |put: &Put<'_, V>| put.key.applied.version(operation);
+    if puts.iter().any(|put| recorded(put).is_some()) {
+        let versions = puts.iter().map(|put| recorded(put).unwrap_or(0)).collect();
+        return Ok(Commit { versions, replayed: true });
+    }
+    fencing::admit(&mut puts.iter_mut().map(Put::participant).collect::<Vec<_>>(), now)?;
+    Ok(Commit { versions: puts.into_iter().map(|put| put.apply(operation)).collect(), replayed: false })
+}
+
+impl<V> Put<'_, V> {
+    fn participant(&mut self) -> Participant<'_> {
+        let check_only = matches!(self.edit, Edit::Check);
+        let conditions =
+            Conditions { fence: self.fence, expected: self.expected, check_only, yields: self.yields };
+        Participant { fencing: &mut self.key.fencing, version: self.key.version, conditions }
+    }
+
+    fn apply(self, operation: Operation) -> u64 {
+        let key = self.key;
+        key.value = match self.edit {
+            Edit::Set(value) => Some(value),
+            Edit::Remove => None,
+            Edit::Check => return 0,
+            Edit::Forget => {
+                *key = Guarded::default();
+                return 0;
             }
+        };
+        key.version += 1;
+        key.applied.note(operation, key.version);
+        if let Some(fence) = self.fence {
+            key.fencing.note_write(fence);
         }
+        key.version
     }
 }
 

@@ -2,10 +2,11 @@
 //! I/O.
 
 mod fence;
+pub mod fencing;
 mod guarded;
 mod operation;
 pub mod update;
 
 pub use fence::{BackendId, Fence};
-pub use guarded::{Guarded, Read, Written};
+pub use guarded::{Commit, Edit, Guarded, Put, Read, Written, commit, fetch};
 pub use operation::{Operation, REMEMBERED};

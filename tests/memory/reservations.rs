@@ -1,0 +1,35 @@
+//! Reservations together with the marks of several locks (R9).
+
+use std::time::Duration;
+
+use redfence::memory::{Committed, Fetch, Put, Store, new_operation};
+
+use crate::case::{Case, applied, at, cases, fence, fenced, read, set, write};
+use crate::subject::{Kind, Subject};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+pub(crate) fn cases() -> Vec<Case> {
+    cases![Kind::ALL => a_renewal_does_not_make_a_stale_token_current]
+}
+
+async fn is_reserved(store: &dyn Store) -> bool {
+    let committed = store.commit(&[Put::check("k").yielding()], new_operation()).await.expect("an answer");
+    committed == Committed::Reserved { index: 0 }
+}
+
+async fn a_renewal_does_not_make_a_stale_token_current(kind: Kind) {
+    let subject = Subject::start(kind).await;
+    let store = subject.open().await;
+    let (a, b) = (fence(5).for_lock("a"), fence(3).for_lock("b"));
+    let under_a = Fetch::default().under(&a);
+    store.fetch("k", under_a.renewing(HOUR)).await.expect("an answer");
+    assert!(is_reserved(&*store).await);
+    assert_eq!(write(&*store, "k", set(b"b", 1).under(&b)).await, applied(1));
+    for span in [HOUR, Duration::ZERO] {
+        store.fetch("k", under_a.renewing(span)).await.expect("an answer");
+        assert!(!is_reserved(&*store).await);
+    }
+    assert_eq!(write(&*store, "k", set(b"a", 2).under(&a)).await, fenced(6));
+    assert_eq!(read(&*store, "k").await, at(b"b", 1));
+}
