@@ -21,7 +21,7 @@
 //! search over the same transitions, [`check`], which is tested against stateright.
 //!
 //! ```text
-//! world      clients (shipped sessions), connections, nodes (the shipped reference), a resource, faults
+//! world      the shipped sessions, rejoins and reference nodes; connections, a resource, faults
 //! check      the search: every state that a world can get into, each once
 //! scenario   named worlds with what is expected of them
 //! trace      one run as data: messages, validities, keys; a shortest one, or one chosen step by step
@@ -29,9 +29,8 @@
 //! failover   one replicated Redis whose replica is promoted (the shipped rule for WAIT): a stateright model
 //! general    clients without any policy, around the same nodes
 //! queue      contenders in a queue of etcd or ZooKeeper (the shipped machine), and an abstract service
-//! recovery   restarts under a long lease, and the time to recover: a stateright model of its own
-//! renewal    heartbeats of one lease from two servers (the shipped tally): a stateright model
 //! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model
+//! two_locks  holders of two locks around one key (the shipped fencing rule): a stateright model
 //! updates    an update of shared memory (the shipped machine) under lost replies: a stateright model
 //! waiting    waiters of one process for a lock that others hold (the shipped line and pauses)
 //! waitlist   wait lists on the nodes (the shipped waiter and list) under faults: a stateright model
@@ -44,12 +43,11 @@ pub mod failover;
 pub mod general;
 pub mod model;
 pub mod queue;
-pub mod recovery;
-pub mod renewal;
 pub mod report;
 pub mod scenario;
 pub mod semaphore;
 pub mod trace;
+pub mod two_locks;
 pub mod updates;
 pub mod waiting;
 pub mod waitlist;
