@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redfence::memory::{Committed, Fetch, Put, Store, new_operation};
+use redfence::memory::{BackendId, Committed, Fetch, Put, Store, new_operation};
 
 use crate::case::{Case, applied, at, cases, fence, fenced, read, set, write};
 use crate::subject::{Kind, Subject};
@@ -10,7 +10,7 @@ use crate::subject::{Kind, Subject};
 const HOUR: Duration = Duration::from_secs(3600);
 
 pub(crate) fn cases() -> Vec<Case> {
-    cases![Kind::ALL => a_renewal_does_not_make_a_stale_token_current]
+    cases![Kind::ALL => a_renewal_does_not_make_a_stale_token_current, a_reservation_survives_a_move]
 }
 
 async fn is_reserved(store: &dyn Store) -> bool {
@@ -32,4 +32,15 @@ async fn a_renewal_does_not_make_a_stale_token_current(kind: Kind) {
     }
     assert_eq!(write(&*store, "k", set(b"a", 2).under(&a)).await, fenced(6));
     assert_eq!(read(&*store, "k").await, at(b"b", 1));
+}
+
+/// The key has neither a value nor a mark after the move, so the reservation is all that is stored.
+async fn a_reservation_survives_a_move(kind: Kind) {
+    let subject = Subject::start(kind).await;
+    let (store, holder) = (subject.open().await, fence(1).for_lock("a"));
+    store.fetch("k", Fetch::default().under(&holder).reserving(HOUR)).await.expect("an answer");
+    store.change_backend(&holder.backend, &BackendId::new("etcd")).await.expect("it is moved");
+    for attempt in 0..2 {
+        assert!(is_reserved(&*store).await, "attempt {attempt}");
+    }
 }

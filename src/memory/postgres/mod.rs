@@ -52,6 +52,12 @@ const RENEW: &str = "WITH begun AS MATERIALIZED (SELECT redfence_begin($1)),
         FROM redfence_value v WHERE v.key = $2 AND s.backend = $3 FOR UPDATE) IS NOT TRUE)
     SELECT f.* FROM renewed r, LATERAL redfence_fetch($1, r.key, $3, $4::numeric, $5, $6, $7) f";
 
+/// `redfence_commit` deletes a row that has neither a version nor marks. After a move has cleared the
+/// marks, an empty set of them keeps a reserved row.
+const KEEP_RESERVED: &str = "UPDATE redfence_value SET marks = '{}' WHERE id IN (
+    SELECT id FROM redfence_value WHERE version = 0 AND marks IS NULL AND reserved > redfence_micros(now())
+    FOR UPDATE SKIP LOCKED)";
+
 /// Values in one PostgreSQL database. Clones share a connection pool.
 ///
 /// Vector search needs pgvector, which is enabled on opening if the server has it and the role may.
@@ -311,7 +317,7 @@ impl Store for PostgresStore {
         ];
         let statement = "SELECT redfence_change_backend($1, $2, $3) AS stored";
         match get::<&str>(&self.row(Effect::Change, &[], statement, params).await?, "stored") {
-            None => Ok(()),
+            None => self.link.run(Effect::Change, &[], Duration::ZERO, KEEP_RESERVED, &[]).await.map(drop),
             Some(stored) => {
                 Err(StoreError::OtherBackend { stored: BackendId::new(stored), shown: from.clone() })
             }
