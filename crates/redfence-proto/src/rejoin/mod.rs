@@ -19,6 +19,7 @@ mod message;
 pub mod node;
 mod roster;
 mod survey;
+mod symmetry;
 #[cfg(test)]
 mod tests;
 mod transfer;

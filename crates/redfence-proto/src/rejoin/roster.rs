@@ -34,8 +34,8 @@ pub struct Seating {
 /// The membership that follows from one probe of all nodes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Roster {
-    seats: Vec<Seat>,
-    taken: Vec<Option<NodeId>>,
+    pub(super) seats: Vec<Seat>,
+    pub(super) taken: Vec<Option<NodeId>>,
     /// Servers whose seat belongs to another server, which is not in this client's list.
     pub(super) replaced: NodeSet,
     /// Voters that need a new seat, and so must rejoin as if they had lost their data.

@@ -26,7 +26,7 @@ const BATCH: usize = 500;
 type Leases = BTreeMap<String, (Owner, u64)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Stage {
+pub(super) enum Stage {
     FirstRead,
     SecondRead,
     Write,
@@ -36,7 +36,7 @@ enum Stage {
 
 /// One node's part in the current stage.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-enum Task {
+pub(super) enum Task {
     Read { after: Option<String>, found: Leases },
     Write(Vec<Entry>),
 }
@@ -44,20 +44,20 @@ enum Task {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Transfer {
     quorum: Quorum,
-    epoch: u64,
+    pub(super) epoch: u64,
     mutants: Mutants,
-    is_bootstrap: bool,
-    stage: Stage,
+    pub(super) is_bootstrap: bool,
+    pub(super) stage: Stage,
     /// A node that fails leaves these two sets.
-    sources: NodeSet,
+    pub(super) sources: NodeSet,
     pub(super) targets: NodeSet,
     /// The nodes that have not finished the stage.
-    tasks: BTreeMap<NodeId, Task>,
-    witnesses: BTreeMap<NodeId, Leases>,
+    pub(super) tasks: BTreeMap<NodeId, Task>,
+    pub(super) witnesses: BTreeMap<NodeId, Leases>,
     /// What each target had at the latest read.
-    present: BTreeMap<NodeId, Leases>,
+    pub(super) present: BTreeMap<NodeId, Leases>,
     /// Every tombstone seen anywhere. Dropping its owner's key is a late delivery of that release.
-    tombstones: BTreeMap<Owner, (u64, Ending)>,
+    pub(super) tombstones: BTreeMap<Owner, (u64, Ending)>,
     /// The longest of any source, because it can stand for leases that only that source knew.
     pub(super) quarantine: u64,
 }
@@ -186,7 +186,11 @@ impl Transfer {
     }
 
     fn witnesses_needed(&self) -> usize {
-        if self.is_bootstrap { self.quorum.nodes() } else { self.quorum.spare() + 1 }
+        match self.is_bootstrap {
+            true => self.quorum.nodes(),
+            false if mutated!(self.mutants, RaiseMinority) => 1,
+            false => self.quorum.spare() + 1,
+        }
     }
 
     fn read(&mut self, stage: Stage) {

@@ -1,0 +1,94 @@
+//! A run's knowledge, cut by node for a model checker.
+//!
+//! Data that no later step reads is left out, so that runs with the same future count once. The owners of
+//! the entries being copied are included: a checker must not rename clients while a run holds any.
+
+use core::hash::{Hash, Hasher};
+
+use super::roster::Roster;
+use super::transfer::Transfer;
+use super::{Phase, Probe, Rejoin, Settings};
+use crate::message::Record;
+use crate::mutant::mutated;
+use crate::{ByNode, Join, NodeId};
+
+impl<const MAX: usize> Rejoin<MAX> {
+    /// Whether the probe under way can decide a floor. Otherwise it only matters whether a node has counters.
+    fn reads_counters(&self) -> bool {
+        self.join.as_ref().is_some_and(Join::is_first_start)
+            || self.floor.has_clock()
+            || mutated!(self.plan().mutants, StartWithoutSecondLook)
+    }
+
+    fn hash_probe<H: Hasher>(&self, probe: &Probe, state: &mut H) {
+        let Probe { record, seating, quarantine, progress, time } = probe;
+        let high = record.high.map(|high| if self.reads_counters() { high } else { high.min(1) });
+        (Record { high, ..*record }, seating, quarantine, progress, time).hash(state);
+    }
+}
+
+impl<const MAX: usize> ByNode for Rejoin<MAX> {
+    fn hash_shared<H: Hasher>(&self, state: &mut H) {
+        let Self { survey, phase, join, asked: _, floor, rivals, copied, has_displaced } = self;
+        let Settings { quorum, plan, cap, remembered, exact_floor, places: _, previous, stragglers: _ } =
+            &survey.settings;
+        (quorum, plan, cap, remembered, exact_floor, previous, floor, rivals, copied).hash(state);
+        survey.roster.hash_shared(state);
+        (core::mem::discriminant(phase), join.is_some(), has_displaced).hash(state);
+        join.iter().for_each(|join| join.hash_shared(state));
+        match phase {
+            Phase::Probing { start, round_trip, .. } => (start, round_trip).hash(state),
+            Phase::Waiting(until) => until.hash(state),
+            Phase::Transferring(transfer, _) => transfer.hash_shared(state),
+            Phase::Displacing | Phase::Joining | Phase::Done => {}
+        }
+    }
+
+    fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
+        let (at, settings) = (node.index(), &self.survey.settings);
+        (settings.places.get(at), settings.stragglers.contains(node), self.asked.contains(node)).hash(state);
+        self.survey.roster.hash_node(node, state);
+        self.join.iter().for_each(|join| join.hash_node(node, state));
+        // Except for this mutant, the join has all that is still needed of the latest complete probe.
+        if mutated!(settings.plan.mutants, CopyBeforeRaise) {
+            self.survey.probes.get(at).and_then(Option::as_ref).map(|probe| probe.record.epoch).hash(state);
+        }
+        match &self.phase {
+            Phase::Probing { probes, nodes, .. } => {
+                let probe = probes.get(at).and_then(Option::as_ref);
+                (nodes.contains(node), probe.is_some()).hash(state);
+                probe.into_iter().for_each(|probe| self.hash_probe(probe, state));
+            }
+            Phase::Transferring(transfer, held) => {
+                held.contains(node).hash(state);
+                transfer.hash_node(node, state);
+            }
+            Phase::Displacing => {
+                self.survey.unseated.iter().find(|vote| vote.0 == node).map(|vote| vote.1).hash(state);
+            }
+            Phase::Waiting(_) | Phase::Joining | Phase::Done => {}
+        }
+    }
+}
+
+impl ByNode for Roster {
+    fn hash_shared<H: Hasher>(&self, state: &mut H) {
+        self.seats.hash(state);
+    }
+
+    fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
+        let seat = self.taken.iter().position(|taken| *taken == Some(node));
+        (seat, self.replaced.contains(node), self.displaced.contains(node)).hash(state);
+    }
+}
+
+impl ByNode for Transfer {
+    fn hash_shared<H: Hasher>(&self, state: &mut H) {
+        (self.epoch, self.is_bootstrap, self.stage, &self.tombstones, self.quarantine).hash(state);
+    }
+
+    fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
+        (self.sources.contains(node), self.targets.contains(node)).hash(state);
+        (self.tasks.get(&node), self.witnesses.get(&node), self.present.get(&node)).hash(state);
+    }
+}
