@@ -28,6 +28,7 @@ use super::layout::Keys;
 use super::node::{Asking, Node};
 use super::notifications::ReleaseNotice;
 use super::waitlist::Precedence;
+use super::watch::Watched;
 use super::wire::{Answer, Question};
 use crate::lease::clock::{Clock, SleepFuture};
 use crate::lease::error::ExtendError;
@@ -108,6 +109,7 @@ impl Attempt {
             requests: Some(requests),
             decided: Some(decided),
             lease: None,
+            watched: None,
             extensions: HashMap::new(),
             released: None,
             leaving: None,
@@ -153,6 +155,8 @@ struct Driver {
     /// Where the verdict goes, until it is there.
     decided: Option<oneshot::Sender<Result<(Lease, u64), Failed>>>,
     lease: Option<Attended>,
+    /// While the lease is held.
+    watched: Option<Watched>,
     extensions: HashMap<u32, oneshot::Sender<Result<(), ExtendError>>>,
     released: Option<oneshot::Sender<ReleaseReport>>,
     /// Until a node has answered a release: then it stands before whatever is asked next.
@@ -558,7 +562,7 @@ impl Driver {
 
     /// The caller is done, or gone.
     fn let_go(&mut self) {
-        self.requests = None;
+        (self.requests, self.watched) = (None, None);
         self.stop_waiting_for_join(ExtendFailure::Released);
         if let Some(lease) = &self.lease {
             lease.lose(LostReason::Released);
@@ -592,6 +596,7 @@ impl Driver {
                 let lease =
                     Lease::new(resource.to_owned(), self.attempt.owner, token, valid_until, cap, clock);
                 self.lease = Some(Attended::new(lease.clone()));
+                self.watched = Some(Watched::new(&self.attempt.joins));
                 self.work.end("acquired");
                 let best = self.session.best();
                 self.decide(Ok((lease, best)));
@@ -636,6 +641,7 @@ impl Driver {
                     lease.refused(report);
                     lease.lose(reason);
                 }
+                self.watched = None;
                 self.stop_waiting_for_join(ExtendFailure::Lost);
             }
             Event::Released(outcome) => {

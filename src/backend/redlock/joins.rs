@@ -15,6 +15,7 @@ use tracing::Instrument;
 use super::cluster::Cluster;
 use super::driver::Failed;
 use super::rejoin::{JoinStep, Progress, Runs, Wish};
+use super::watch::Watch;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::JoinOutcome;
 use crate::proto::rejoin::{Availability, POLL};
@@ -47,7 +48,8 @@ pub(super) enum Goal {
 /// All joins of one lock.
 #[derive(Debug)]
 pub(crate) struct Joins {
-    cluster: Arc<Cluster>,
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) watch: Watch,
     state: Mutex<State>,
     /// Tells when a run has ended, or has found a quorum that votes. It wakes in the order of waiting; a
     /// `watch` draws the order, and no simulation could be repeated.
@@ -109,6 +111,7 @@ impl Joins {
     pub(super) fn new(cluster: Arc<Cluster>) -> Arc<Self> {
         Arc::new(Self {
             cluster,
+            watch: Watch::default(),
             state: Mutex::default(),
             news: Notify::new(),
             stop: CancellationToken::new(),
@@ -124,7 +127,7 @@ impl Joins {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn may_run(&self) -> bool {
+    pub(super) fn may_run(&self) -> bool {
         let settings = &self.cluster.settings;
         settings.auto_join && settings.mode == Mode::Fenced && !self.stop.is_cancelled()
     }

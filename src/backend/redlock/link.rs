@@ -119,6 +119,12 @@ impl Link {
         Server { topology, address, wait, incarnation: connection.sight().incarnation() }
     }
 
+    /// The number of the open connection, if there is one.
+    pub(super) fn current(&self) -> Option<u64> {
+        let state = self.state.try_lock().ok()?;
+        state.open.as_ref().filter(|open| !open.0.has_ended()).map(|_| state.generation)
+    }
+
     /// Notes that a step of setting up the connection has completed.
     pub(super) fn advance(&self) {
         self.advanced.store(self.common.clock.now().as_micros(), Ordering::Relaxed);

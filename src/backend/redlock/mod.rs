@@ -8,8 +8,8 @@
 //! the nodes. `rejoin` runs the rejoin machine for `joins`, with the node commands in `recovery`.
 //! `try_once` retries split votes. `by_owner` continues and ends leases by their owner value. `waitlist`
 //! queues a waiter on the nodes, with `mailboxes` and `contention`. `permits` reads a semaphore. `layout`
-//! names the keys and scripts of a namespace, `handshake` detects restarts, and `upgrade` converts the
-//! leases of older clients.
+//! names the keys and scripts of a namespace, `handshake` and `watch` detect restarts, and `upgrade`
+//! converts the leases of older clients.
 
 mod attempt;
 mod build;
@@ -40,6 +40,7 @@ mod skew;
 mod try_once;
 mod upgrade;
 mod waitlist;
+mod watch;
 mod wire;
 
 pub(crate) use attempt::Redlock;
