@@ -97,7 +97,9 @@ pub(crate) fn run(state: &mut State, digest: &str, keys: &[Bytes], argv: &[Bytes
 /// The text of a script that runs as Lua, if the mutant in force changes it.
 pub(crate) fn mutated(mutants: Mutants, digest: &str) -> Option<String> {
     let (from, to) = match mutants.name()? {
-        "write-without-claim" => ("step ~= 'read' and claimed", "step == 'write' or step ~= 'read' and claimed"),
+        "write-without-claim" => {
+            ("step ~= 'read' and claimed", "step == 'write' or step ~= 'read' and claimed")
+        }
         "page-without-vote" => ("step == 'read' and record.vote == epoch", "step ~= 'write'"),
         _ => return None,
     };

@@ -8,12 +8,18 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use redfence_proto::join::{JoinOutcome, Step};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, execute};
+use redfence_proto::node::{NodeState, perform};
+use redfence_proto::rejoin::node::Node;
+use redfence_proto::rejoin::{Command, Rejoin, Response};
 use redfence_proto::retry::Backoff;
 use redfence_proto::session::{AutoExtend, Config, Event, Mode};
-use redfence_proto::{Drift, Input, NodeId, Output, Owner, Quorum, Reply, Request, Round, Timestamp, Ttl};
+use redfence_proto::{
+    Drift, Input, NodeId, NodeSet, Operation, Output, Owner, Quorum, Reply, Round, Timestamp, Ttl,
+};
 
+use super::join::settings;
 use super::rules::Monitor;
 
 const TTL: u64 = 40;
@@ -60,7 +66,7 @@ struct Weather {
 struct Question {
     number: u64,
     round: Round,
-    request: Request,
+    operation: Operation,
 }
 
 enum Due {
@@ -90,9 +96,15 @@ enum Due {
     Begin {
         client: usize,
     },
-    Wipe {
-        node: usize,
+    /// Some node loses its data, and a rejoin begins.
+    Wipe,
+    /// A command of the rejoin reaches its node.
+    Command {
+        node: NodeId,
+        command: Command,
     },
+    /// The rejoin has waited.
+    Resume,
 }
 
 /// What a host keeps beside a session.
@@ -110,7 +122,10 @@ struct World {
     weather: Weather,
     tape: Tape,
     now: u64,
-    nodes: Vec<NodeState>,
+    nodes: Vec<Node>,
+    rejoin: Option<Rejoin<5>>,
+    /// Nodes to which a rejoin has written entries.
+    copied: NodeSet,
     lives: Vec<Life>,
     best: Vec<u64>,
     due: Vec<(u64, Due)>,
@@ -122,12 +137,14 @@ struct World {
 impl World {
     fn new(weather: Weather, tape: Vec<u8>) -> Self {
         let mut tape = Tape { bytes: tape, at: 0 };
-        let nodes = (0..weather.nodes).map(|_| NodeState::member(1, tape.below(4))).collect();
+        let nodes = (0..weather.nodes).map(|_| Node::new(NodeState::member(1, tape.below(4)))).collect();
         let mut world = Self {
             weather,
             tape,
             now: 0,
             nodes,
+            rejoin: None,
+            copied: NodeSet::EMPTY,
             lives: Vec::new(),
             best: vec![0; weather.clients],
             due: Vec::new(),
@@ -141,8 +158,7 @@ impl World {
         }
         if weather.wipes {
             let at = world.tape.below(BUSY);
-            let node = usize::try_from(world.tape.below(16)).unwrap_or(0) % weather.nodes;
-            world.due.push((at, Due::Wipe { node }));
+            world.due.push((at, Due::Wipe));
         }
         world
     }
@@ -209,7 +225,8 @@ impl World {
         match due {
             Due::Begin { client } => self.begin(client),
             Due::AtNode { session, node, question, answer_lost } => {
-                let reply = execute(&mut self.nodes[node], question.request).unwrap_or(Reply::Refused);
+                let reply = perform(&mut self.nodes[node], question.operation, Mutants::NONE)
+                    .unwrap_or(Reply::Refused);
                 let at = self.now + self.tape.below(4);
                 if !answer_lost {
                     self.due.push((at, Due::AtHost { session, node, question, reply }));
@@ -233,7 +250,57 @@ impl World {
                 self.ask_next(session, node);
             }
             Due::Work { session } => self.tell(session, Input::Release),
-            Due::Wipe { node } => self.nodes[node].wipe(),
+            Due::Wipe => {
+                let node = usize::try_from(self.tape.below(16)).unwrap_or(0) % self.weather.nodes;
+                self.nodes[node] = Node::default();
+                self.begin_rejoin();
+            }
+            Due::Command { node, command } => {
+                if matches!(&command, Command::Write { entries, .. } if !entries.is_empty()) {
+                    self.copied.insert(node);
+                }
+                let response = self.nodes[node.index()].execute(&command, 2, Mutants::NONE);
+                let is_lost = self.now < BUSY && self.tape.percent(self.weather.loss_percent / 5);
+                let (now, response) = (self.time(), if is_lost { Response::Failed } else { response });
+                let step = self.rejoin.as_mut().and_then(|rejoin| rejoin.handle(now, node, response));
+                self.follow_rejoin(step);
+            }
+            Due::Resume => {
+                let now = self.time();
+                let step = self.rejoin.as_mut().and_then(|rejoin| rejoin.wake(now));
+                self.follow_rejoin(step);
+            }
+        }
+    }
+
+    fn begin_rejoin(&mut self) {
+        self.questions += 1;
+        let mut settings = settings(self.weather.nodes, 1 + self.questions);
+        // A single node forgets its counters and the longest TTL, so the client's clock and memory stand in.
+        (settings.plan.floor, settings.remembered) = (self.now * 1_000 + 1_000, 3 * TTL);
+        let (rejoin, step) = Rejoin::new(settings, self.time());
+        self.rejoin = Some(rejoin);
+        self.follow_rejoin(Some(step));
+    }
+
+    fn follow_rejoin(&mut self, step: Option<Step>) {
+        let (Some(step), Some(rejoin)) = (step, &self.rejoin) else { return };
+        match step {
+            Step::Ask(nodes) => {
+                for node in nodes.iter() {
+                    let at = self.now + self.tape.below(3);
+                    self.due.push((at, Due::Command { node, command: rejoin.command(node) }));
+                }
+            }
+            Step::Wait(until) => self.due.push((until.as_micros().div_ceil(1_000), Due::Resume)),
+            // The next node fails only once all vote again.
+            Step::Done(JoinOutcome::NotNeeded)
+                if self.nodes.iter().all(|node| node.state.record.epoch.is_some()) =>
+            {
+                let at = self.now + 1 + self.tape.below(TTL);
+                self.due.extend((at < BUSY).then_some((at, Due::Wipe)));
+            }
+            Step::Done(_) => self.begin_rejoin(),
         }
     }
 
@@ -259,10 +326,12 @@ impl World {
         for output in outputs {
             match output {
                 Output::Send { to, round, request } => {
+                    let Monitor { session: machine, config, .. } = &self.lives[session].monitor;
+                    let operation = machine.operation(config, round, request);
                     for node in to.iter().map(NodeId::index) {
                         self.questions += 1;
                         let lane = &mut self.lives[session].lanes[node];
-                        lane.push_back(Question { number: self.questions, round, request });
+                        lane.push_back(Question { number: self.questions, round, operation });
                         if lane.len() == 1 {
                             self.ask(session, node);
                         }
@@ -331,14 +400,15 @@ impl World {
         assert!(holders.len() <= 1, "at {now} {} sessions hold the lock", holders.len());
     }
 
-    /// At the end: no key is left at a node whose every answer came in time.
+    /// At the end: no key is left at a node whose every answer came in time, unless it is a copy.
     fn check_left_behind(&self) {
         for life in &self.lives {
             let session = &life.monitor.session;
             assert!(session.is_done(), "{session:?}");
-            for (node, state) in self.nodes.iter().enumerate() {
+            for (node, Node { state, .. }) in self.nodes.iter().enumerate() {
                 let left = state.lock.is_some_and(|(owner, _)| owner == session.owner());
-                assert!(!left || life.unheard[node], "{} left behind at {node}", session.owner());
+                let is_excused = life.unheard[node] || self.copied.contains(NodeId::new(node));
+                assert!(!left || is_excused, "{} left behind at {node}", session.owner());
             }
         }
     }

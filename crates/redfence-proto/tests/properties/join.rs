@@ -1,71 +1,89 @@
-//! Several joins at once, in any order of events, with restarts and losses between.
+//! Several rejoins at once, in any order of events, with restarts and losses between.
 
 use std::time::Duration;
 
 use proptest::prelude::*;
 use redfence_proto::join::{Join, JoinOutcome, Plan, Start, Step};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, execute};
-use redfence_proto::{Drift, NodeId, Owner, Quorum, Reply, Request, Timestamp, Ttl};
+use redfence_proto::node::{NodeState, execute, perform};
+use redfence_proto::rejoin::node::Node;
+use redfence_proto::rejoin::{Command, DEFAULT_CAP, Rejoin, Response, Settings};
+use redfence_proto::{Drift, NodeId, NodeSet, Operation, Owner, Quorum, Reply, Request, Timestamp, Ttl};
+
+/// A run that gives way to nobody.
+pub(crate) fn settings(nodes: usize, epoch: u64) -> Settings {
+    let plan = Plan {
+        epoch,
+        longest: Ttl::from_millis(50).expect("a TTL"),
+        drift: Drift::NONE,
+        floor: 3,
+        courtesy: Duration::ZERO,
+        start: Start::Always,
+        trust_restarts: false,
+        mutants: Mutants::NONE,
+    };
+    Settings {
+        quorum: Quorum::of(nodes),
+        plan,
+        cap: DEFAULT_CAP,
+        remembered: 0,
+        exact_floor: false,
+        places: (100..).take(nodes).collect(),
+        previous: 0,
+        stragglers: NodeSet::EMPTY,
+    }
+}
 
 /// One run, and what is on its way between it and the nodes.
 struct Runner {
-    machine: Join<5>,
-    requests: Vec<(usize, Request)>,
-    answers: Vec<(usize, Reply)>,
+    machine: Rejoin<5>,
+    requests: Vec<(NodeId, Command)>,
+    answers: Vec<(NodeId, Response)>,
     raised: bool,
-    /// Until when it has waited.
-    waited: Timestamp,
-    outcome: Option<JoinOutcome>,
+    now: Timestamp,
+    /// The latest step.
+    step: Step,
 }
 
 impl Runner {
     fn new(nodes: usize, epoch: u64, courtesy: Duration, start: Start) -> Self {
-        let plan = Plan {
-            epoch,
-            longest: Ttl::from_millis(50).expect("a TTL"),
-            drift: Drift::NONE,
-            floor: 3,
-            courtesy,
-            start,
-            trust_restarts: false,
-            mutants: Mutants::NONE,
-        };
-        let (machine, step) = Join::new(Quorum::of(nodes), plan);
-        let (requests, answers) = (Vec::new(), Vec::new());
-        let waited = Timestamp::ORIGIN;
-        let mut runner = Self { machine, requests, answers, raised: false, waited, outcome: None };
+        let mut settings = settings(nodes, epoch);
+        (settings.plan.courtesy, settings.plan.start) = (courtesy, start);
+        let now = Timestamp::ORIGIN;
+        let (machine, step) = Rejoin::new(settings, now);
+        let mut runner =
+            Self { machine, requests: Vec::new(), answers: Vec::new(), raised: false, now, step };
         runner.follow(step);
         runner
     }
 
     fn follow(&mut self, step: Step) {
-        match step {
-            Step::Done(outcome) => self.outcome = Some(outcome),
-            Step::Wait(until) => self.waited = self.waited.max(until),
-            Step::Ask(nodes) => {
-                for node in nodes.iter() {
-                    let request = self.machine.request(node);
-                    let claims = matches!(request, Request::Claim { .. } | Request::Greet { .. });
-                    assert!(!(claims && self.raised), "{request} after a raise");
-                    self.raised |= matches!(request, Request::Raise { .. });
-                    self.requests.push((node.index(), request));
-                }
-            }
+        self.step = step;
+        let Step::Ask(nodes) = step else { return };
+        for node in nodes.iter() {
+            let command = self.machine.command(node);
+            let claims =
+                matches!(command, Command::Probe | Command::Join { request: Request::Claim { .. }, .. });
+            assert!(!(claims && self.raised), "{command:?} after a raise");
+            self.raised |= matches!(command, Command::Join { request: Request::Raise { .. }, .. });
+            self.requests.push((node, command));
         }
     }
 
     /// Lets one thing happen, chosen by `turn`. `lost`: the answer is.
-    fn step(&mut self, nodes: &mut [NodeState], turn: usize, lost: bool) {
+    fn step(&mut self, nodes: &mut [Node], turn: usize, lost: bool) {
         if !self.requests.is_empty() && (self.answers.is_empty() || turn.is_multiple_of(2)) {
-            let (node, request) = self.requests.remove(turn % self.requests.len());
-            let reply = execute(&mut nodes[node], request).unwrap_or(Reply::Refused);
-            self.answers.push((node, if lost { Reply::Unknown } else { reply }));
+            let (node, command) = self.requests.remove(turn % self.requests.len());
+            let response = nodes[node.index()].execute(&command, 2, Mutants::NONE);
+            self.answers.push((node, if lost { Response::Failed } else { response }));
         } else if !self.answers.is_empty() {
-            let (node, reply) = self.answers.remove(turn % self.answers.len());
-            let step = self.machine.handle(Timestamp::ORIGIN, NodeId::new(node), reply);
+            let (node, response) = self.answers.remove(turn % self.answers.len());
+            let step = self.machine.handle(self.now, node, response);
             step.into_iter().for_each(|step| self.follow(step));
-        } else if let Some(until) = self.machine.waits_until() {
+        } else if let Step::Wait(until) = self.step {
+            let millis = (until.as_micros() - self.now.as_micros()) / 1_000;
+            nodes.iter_mut().for_each(|node| node.advance(millis));
+            self.now = until;
             let step = self.machine.wake(until);
             step.into_iter().for_each(|step| self.follow(step));
         }
@@ -89,28 +107,32 @@ fn mishaps() -> impl Strategy<Value = Mishap> {
 }
 
 impl Mishap {
-    fn befall(self, nodes: &mut [NodeState]) {
+    fn befall(self, nodes: &mut [Node]) {
         let (Self::Wipe(node) | Self::Restart(node) | Self::Grant(node)) = self;
         let Some(node) = nodes.get_mut(node) else { return };
         match self {
-            Self::Wipe(_) => node.wipe(),
-            Self::Restart(_) => node.restarted = true,
+            Self::Wipe(_) => *node = Node::default(),
+            Self::Restart(_) => node.state.restarted = true,
             Self::Grant(_) => {
-                node.expire();
-                let request = Request::Acquire { owner: Owner::from_bits(0xA), ttl: Ttl::MAX, hint: 0 };
-                let _ = execute(node, request);
+                node.state.expire();
+                let (owner, ttl) = (Owner::from_bits(0xA), Ttl::from_millis(900).expect("a TTL"));
+                let _ = perform(
+                    node,
+                    Operation::Request(Request::Acquire { owner, ttl, hint: 0 }),
+                    Mutants::NONE,
+                );
             }
         }
     }
 }
 
-fn nodes() -> impl Strategy<Value = Vec<NodeState>> {
+fn nodes() -> impl Strategy<Value = Vec<Node>> {
     let node = prop_oneof![
         2 => Just(NodeState::default()),
         1 => (0u64..9).prop_map(|floor| NodeState { restarted: true, ..NodeState::member(1, floor) }),
         4 => (1u64..3, 0u64..9).prop_map(|(epoch, floor)| NodeState::member(epoch, floor)),
     ];
-    prop::collection::vec(node, 1..=5)
+    prop::collection::vec(node.prop_map(Node::new), 1..=5)
 }
 
 /// Who acts, which message, whether its answer is lost, and what happens to a node.
@@ -119,14 +141,14 @@ type Choice = (usize, usize, bool, Option<Mishap>);
 fn choices() -> impl Strategy<Value = Vec<Choice>> {
     let lost = prop::bool::weighted(0.05);
     let choice = (0usize..3, 0usize..60, lost, prop::option::weighted(0.04, mishaps()));
-    prop::collection::vec(choice, 0..120)
+    prop::collection::vec(choice, 0..200)
 }
 
 /// Runs alone until it is over.
-fn alone(nodes: &mut [NodeState], epoch: u64, start: Start) -> JoinOutcome {
+fn alone(nodes: &mut [Node], epoch: u64, start: Start) -> JoinOutcome {
     let mut runner = Runner::new(nodes.len(), epoch, Duration::from_millis(1), start);
     for turn in 0..10_000 {
-        if let Some(outcome) = runner.outcome {
+        if let Step::Done(outcome) = runner.step {
             return outcome;
         }
         runner.step(nodes, turn, false);
@@ -153,29 +175,29 @@ proptest! {
             outcome = alone(&mut nodes, epoch, Start::Always);
         }
         prop_assert_eq!(outcome, JoinOutcome::NotNeeded);
-        let epoch = nodes[0].record.epoch;
-        prop_assert!(epoch.is_some() && nodes.iter().all(|node| node.record.epoch == epoch), "{:?}", nodes);
+        let epoch = nodes[0].state.record.epoch;
+        prop_assert!(epoch.is_some() && nodes.iter().all(|node| node.state.record.epoch == epoch), "{:?}", nodes);
     }
 
     /// Nodes that were never used have lost nothing: nobody has to vouch for that.
     #[test]
     fn a_first_start_that_stops_anywhere_needs_no_operator(size in 1usize..=5, choices in choices()) {
-        let mut nodes = vec![NodeState::default(); size];
+        let mut nodes = vec![Node::default(); size];
         let start = Start::UnlessLost;
         let mut runners: Vec<_> = (0..3).map(|run| Runner::new(size, 10 + run, Duration::ZERO, start)).collect();
         for (run, turn, lost, _) in choices {
             runners[run].step(&mut nodes, turn, lost);
         }
         for runner in &runners {
-            prop_assert!(!matches!(runner.outcome, Some(JoinOutcome::NumbersLost { .. })), "{:?}", nodes);
+            prop_assert!(!matches!(runner.step, Step::Done(JoinOutcome::NumbersLost { .. })), "{:?}", nodes);
         }
         let outcome = alone(&mut nodes, 20, start);
         prop_assert!(outcome.is_settled(), "{} at {:?}", outcome, nodes);
     }
 
-    /// A lock that a node forgot has ended when the node votes again, however long it was.
+    /// A `Join` on its own copies nothing. A lock that a node forgot has ended when the node votes again.
     #[test]
-    fn a_run_waits_for_the_longest_ttl_that_any_node_was_told(
+    fn a_bare_join_waits_for_the_longest_ttl_that_any_node_was_told(
         size in 3usize..=5, told in 1u64..500, lost in 0usize..5, greeted in 1usize..5,
     ) {
         let mut nodes = vec![NodeState::member(1, 3); size];
@@ -184,24 +206,30 @@ proptest! {
         prop_assert!(matches!(greeting, Ok(Reply::Record(_))));
         nodes[lost % size].wipe();
         prop_assume!(greeted % size > 0);
-        let mut runner = Runner::new(size, 20, Duration::from_millis(1), Start::Always);
-        for turn in 0..1_000 {
-            if runner.outcome.is_none() {
-                runner.step(&mut nodes, turn, false);
+        let (mut join, mut step) = Join::<5>::new(Quorum::of(size), settings(size, 20).plan);
+        let mut now = Timestamp::ORIGIN;
+        let outcome = loop {
+            match step {
+                Step::Ask(asked) => for node in asked.iter() {
+                    let reply = execute(&mut nodes[node.index()], join.request(node)).expect("a record");
+                    step = join.handle(now, node, reply).unwrap_or(step);
+                },
+                Step::Wait(until) => (now, step) = (until, join.wake(until).expect("a step")),
+                Step::Done(outcome) => break outcome,
             }
-        }
-        prop_assert!(matches!(runner.outcome, Some(JoinOutcome::Joined { .. })), "{:?}", runner.outcome);
-        prop_assert!(runner.waited >= Timestamp::from_millis(told.max(50)), "{}", runner.waited);
+        };
+        prop_assert!(matches!(outcome, JoinOutcome::Joined { .. }), "{}", outcome);
+        prop_assert!(now >= Timestamp::from_millis(told.max(50)), "{}", now);
     }
 
     /// Alone, a run admits empty nodes above everything that the others know.
     #[test]
     fn an_admitted_node_starts_above_every_number(mut nodes in nodes()) {
-        let before = nodes.clone();
+        let before: Vec<_> = nodes.iter().map(|node| node.state).collect();
         let empty = |node: &NodeState| node.restarted || node.record.epoch.is_none();
         let known = before.iter().filter(|node| !empty(node)).filter_map(|node| node.record.high).max();
         if let JoinOutcome::Joined { floor, .. } | JoinOutcome::Started { floor } = alone(&mut nodes, 20, Start::Always) {
-            for (_, node) in before.iter().zip(&nodes).filter(|(before, _)| empty(before)) {
+            for (_, Node { state: node, .. }) in before.iter().zip(&nodes).filter(|(before, _)| empty(before)) {
                 prop_assert!(node.number == floor && known.is_none_or(|known| floor > known), "{}", node);
             }
         }

@@ -2,8 +2,11 @@
 
 use proptest::prelude::*;
 use redfence_proto::message::{Record, Terms};
-use redfence_proto::node::{NodeState, execute};
-use redfence_proto::{Owner, Reply, Request, Ttl, invariants};
+use redfence_proto::mutant::Mutants;
+use redfence_proto::node::{NodeState, execute, perform};
+use redfence_proto::operation::{Ending, TOMBSTONE_MARGIN, Tombstone};
+use redfence_proto::rejoin::node::Node;
+use redfence_proto::{Operation, Owner, Reply, Request, Ttl, invariants};
 
 const FOREIGN: Owner = Owner::from_bits(0xF);
 
@@ -62,6 +65,62 @@ fn requests() -> impl Strategy<Value = Request> {
         1 => (epoch, number, terms())
             .prop_map(|(epoch, floor, terms)| Request::Admit { epoch, floor, terms }),
     ]
+}
+
+fn operations() -> impl Strategy<Value = Operation> {
+    let end = |(owner, ttl, unless)| Operation::End {
+        owner,
+        tombstone: Tombstone { ending: Ending::Released, ttl, unless },
+    };
+    prop_oneof![
+        (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Request(Request::Acquire {
+            owner,
+            ttl,
+            hint: 0
+        })),
+        (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Restore { owner, ttl }),
+        (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Renew { owner, ttl }),
+        (owners(), ttls(), prop::option::of(1u64..4)).prop_map(end),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 5_000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_node_honours_its_vote_its_tombstones_and_its_quarantine(
+        state in nodes(), ended in prop::option::of(owners()), quarantine in 0u64..2, operation in operations(),
+    ) {
+        let tombstones = ended.map(|owner| (owner, (Ending::Broken, 5))).into_iter().collect();
+        let before = Node { state, tombstones, quarantine, seating: None };
+        let mut after = before.clone();
+        let reply = perform(&mut after, operation, Mutants::NONE).expect("nothing is damaged");
+        let by = operation.owner().expect("an owner");
+        let own = |node: &Node| node.state.lock.filter(|(owner, _)| *owner == by).map(|(_, left)| left);
+        prop_assert!(own(&before).is_some() || state.lock.is_none() || after.state.lock == state.lock);
+        let may_win = state.record.epoch.is_some() && ended != Some(by);
+        let (wins, ttl) = match operation {
+            Operation::Request(Request::Acquire { ttl, .. }) => (may_win && state.lock.is_none() && quarantine == 0, ttl),
+            Operation::Restore { ttl, .. } => (may_win && state.lock.is_none(), ttl),
+            Operation::Renew { ttl, .. } => (may_win && own(&before).is_some(), ttl),
+            Operation::End { tombstone: Tombstone { ttl, unless, .. }, .. } => {
+                let ending = if ended == Some(by) { Ending::Broken } else { Ending::Released };
+                let life = own(&before).unwrap_or(0).max(ttl.as_millis()) + TOMBSTONE_MARGIN;
+                let is_spared = unless.is_some() && unless == state.record.epoch;
+                let expected = if is_spared { before.tombstones.get(&by).copied() } else { Some((ending, life)) };
+                prop_assert_eq!((own(&after), after.tombstones.get(&by).copied()), (None, expected));
+                return Ok(());
+            }
+            Operation::Request(_) => unreachable!("not drawn"),
+        };
+        if let Reply::Mine(stand) = reply {
+            prop_assert!(wins && Some(stand.epoch) == state.record.epoch);
+            prop_assert_eq!(own(&after), own(&before).max(Some(ttl.as_millis())));
+            prop_assert!(after.state.record.terms.is_some_and(|terms| terms.longest >= ttl.as_millis()));
+        } else {
+            prop_assert!(!wins && after == before, "{}", reply);
+        }
+    }
 }
 
 proptest! {

@@ -5,8 +5,10 @@ use std::time::Duration;
 use redfence_proto::message::Stand;
 use redfence_proto::session::{Config, Event, Mode};
 use redfence_proto::{
-    FencingToken, Input, NodeSet, Output, Owner, Reply, Request, Round, Session, Timestamp, Ttl,
+    FencingToken, Input, NodeId, NodeSet, Output, Owner, Reply, Request, Round, Session, Timestamp, Ttl,
 };
+
+use super::twin::in_one_epoch;
 
 /// A session, and all that has passed between it and its host.
 pub(crate) struct Monitor {
@@ -80,7 +82,7 @@ impl Monitor {
         let mut refused = NodeSet::EMPTY;
         for (_, input) in &self.inputs {
             match *input {
-                // No node answers a release with a grant: that says nothing of a key.
+                // An answer to a release says nothing of a grant.
                 Input::Reply { round: Round::Release, .. } => {}
                 Input::Reply { node, reply: Reply::Mine(_), .. } => {
                     refused.remove(node);
@@ -103,7 +105,8 @@ impl Monitor {
             self.sent().filter(|(_, _, round, _)| *round == Round::Release).map(|(at, ..)| at).collect();
         let Some(&released) = releases.first() else { return };
         let late = |(at, input): &(Timestamp, Input)| {
-            *at >= released && matches!(input, Input::Reply { reply: Reply::Mine(_), .. })
+            let Input::Reply { round, reply: Reply::Mine(_), .. } = input else { return false };
+            *at >= released && *round != Round::Release
         };
         // A key that is set after the release begins another story: the clusters tell it.
         if releases.len() >= usize::from(self.config.release_rounds) || self.inputs.iter().any(late) {
@@ -123,7 +126,9 @@ impl Monitor {
                 let fits = |(_, input): &(Timestamp, Input)| matches!(*input, Input::Reply { node: from, round, reply } if from == node && test(round, reply));
                 self.inputs.iter().any(fits)
             };
-            let gone = answers(&|round, reply| round == Round::Release && reply == Reply::Released);
+            let gone = answers(&|round, reply| {
+                round == Round::Release && matches!(reply, Reply::Released | Reply::Mine(_))
+            });
             // What a node denies may arrive there yet, unless it has answered the grant itself.
             let denied = answers(&|round, reply| round == Round::Release && reply == Reply::NotMine);
             let set =
@@ -188,33 +193,38 @@ impl Monitor {
             }
             (Round::Restore(_), Request::Acquire { hint: 0, .. }) => {
                 assert!(!releasing && held, "a key set again for what is not held");
-                for node in to.iter() {
-                    let denied = |(_, input): &(Timestamp, Input)| matches!(*input, Input::Reply { node: from, round: Round::Extend(_), reply: Reply::NotMine } if from == node);
-                    assert!(self.inputs.iter().any(denied), "{node} denied no key");
-                }
-                self.check_that_it_stands(now, round);
+                self.check_restoration(now, to, round, request);
             }
             _ => panic!("{request} sent as {round}"),
         }
     }
 
-    /// No key is set again while a quorum may still say that the lock was taken away.
-    fn check_that_it_stands(&self, now: Timestamp, restored: Round) {
-        let Round::Restore(number) = restored else { return };
-        let begun = self.sent().find(|(_, _, round, _)| *round == Round::Extend(number)).map(|(at, ..)| at);
-        let may_deny = self.all().iter().filter(|node| {
-            let sure = |(_, input): &(Timestamp, Input)| match *input {
-                Input::Reply { node: from, round, reply } if from == *node => match round {
-                    Round::Extend(round) => round == number && reply != Reply::NotMine,
-                    Round::Restore(round) => round == number && matches!(reply, Reply::Mine(_)),
-                    _ => false,
-                },
-                _ => false,
-            };
-            !self.inputs.iter().any(sure)
-        });
-        let late = begun.is_some_and(|begun| now >= begun + self.config.node_timeout);
-        assert!(late || !self.config.quorum.is_blocked_by(may_deny.count()), "{restored} before it is sure");
+    /// A key is set again only after a round has won, where it is missing, and for no longer than the others.
+    fn check_restoration(&self, now: Timestamp, to: NodeSet, round: Round, request: Request) {
+        let (Round::Restore(number), Request::Acquire { ttl, .. }) = (round, request) else { return };
+        assert_eq!(self.config.mode, Mode::Fenced);
+        assert!(self.session.held().is_some(), "{round} of a lost lease");
+        if number == 0 {
+            assert!(to.intersection(self.session.signed()).is_empty(), "{to} granted the key");
+            assert!(
+                now + ttl.as_duration()
+                    <= self.start + self.config.ttl.as_duration() + Ttl::MIN.as_duration()
+            );
+            return;
+        }
+        let won = |event: &Event| matches!(*event, Event::Extended { round, .. } if round == number);
+        assert!(self.events().iter().any(won), "{round} before its extension has won");
+        let said = self.said(number);
+        assert!(to.iter().all(|node| said.contains(&(node, Reply::NotMine))), "{to} denied no key");
+    }
+
+    /// What the nodes have answered to an extension.
+    fn said(&self, number: u32) -> Vec<(NodeId, Reply)> {
+        let answer = |(_, input): &(Timestamp, Input)| match *input {
+            Input::Reply { node, round, reply } if round == Round::Extend(number) => Some((node, reply)),
+            _ => None,
+        };
+        self.inputs.iter().filter_map(answer).filter(|(node, _)| self.all().contains(*node)).collect()
     }
 
     fn check_win(&self, now: Timestamp, token: Option<u64>, valid_until: Timestamp) {
@@ -241,6 +251,8 @@ impl Monitor {
         let Some((start, _, _, Request::Extend { ttl, .. })) = asked else {
             panic!("extension {round} was never asked for")
         };
+        let said = self.said(round);
+        assert!(in_one_epoch(&said) >= self.config.quorum.needed(), "extended with {said:?}");
         let promised = self.events().iter().rev().find_map(|event| match *event {
             Event::Acquired { valid_until, .. } | Event::Extended { valid_until, .. } => Some(valid_until),
             _ => None,

@@ -65,8 +65,15 @@ fn failures() -> impl Strategy<Value = Reply> {
 /// An answer that fits its question, mostly.
 fn answers() -> impl Strategy<Value = (Round, Reply)> {
     let extend = prop_oneof![4 => Just(1u32), 1 => 2u32..4].prop_map(Round::Extend);
-    let extended = prop_oneof![3 => Just(Reply::Extended), 1 => failures()];
-    let released = prop_oneof![2 => Just(Reply::Released), 1 => failures()];
+    let epoch = || prop_oneof![5 => Just(1u64), 1 => Just(2u64)];
+    let mine = |lives| (lives, epoch()).prop_map(|(number, epoch)| Reply::Mine(Stand { number, epoch }));
+    let extended = prop_oneof![
+        30 => mine(1u64..80),
+        10 => failures(),
+        2 => Just(Reply::Taken { number: 0 }),
+        1 => Just(Reply::Released),
+    ];
+    let released = prop_oneof![4 => Just(Reply::Released), 1 => mine(0u64..2), 2 => failures()];
     let round =
         prop_oneof![Just(Round::Grant), Just(Round::Confirm), Just(Round::Extend(1)), Just(Round::Release)];
     let absurd = prop_oneof![
@@ -108,7 +115,12 @@ fn sequences() -> impl Strategy<Value = Vec<(u64, Input)>> {
 fn spoken(config: &Config, input: Input) -> Input {
     match input {
         Input::Reply { node, round, reply: Reply::Mine(_) } if config.mode == Mode::Classic => {
-            Input::Reply { node, round, reply: Reply::Mine(Stand::CLASSIC) }
+            let reply = match round {
+                Round::Extend(_) => Reply::Extended,
+                Round::Release => Reply::Released,
+                _ => Reply::Mine(Stand::CLASSIC),
+            };
+            Input::Reply { node, round, reply }
         }
         other => other,
     }

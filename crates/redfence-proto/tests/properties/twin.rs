@@ -4,7 +4,7 @@
 //! carried from input to input but the list itself, time is plain numbers of microseconds, and
 //! nothing of `proto` is used but its vocabulary.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use redfence_proto::message::Stand;
 use redfence_proto::session::{AcquireFailure, Config, Event, ExtendFailure, LostReason, Mode};
@@ -82,17 +82,20 @@ impl Twin<'_> {
 
     /// Each node's latest word on the grant, among the first `k + 1` inputs.
     fn words(&self, k: usize) -> Vec<Reply> {
-        let latest = |node: usize| {
-            self.inputs[..=k].iter().rev().find_map(|(_, input)| match *input {
-                Input::Reply { node: from, round: Round::Grant | Round::Confirm, reply }
-                    if from.index() == node =>
-                {
-                    Some(reply)
-                }
-                _ => None,
-            })
-        };
-        (0..self.config.quorum.nodes()).filter_map(latest).collect()
+        let mut words = BTreeMap::new();
+        for (_, input) in &self.inputs[..=k] {
+            let Input::Reply { node, round: round @ (Round::Grant | Round::Confirm), reply } = *input else {
+                continue;
+            };
+            // A confirm only repeats a grant of the same epoch.
+            let word = match (round, reply, words.get(&node)) {
+                (Round::Confirm, Reply::Mine(new), Some(Reply::Mine(old))) if new.epoch == old.epoch => reply,
+                (Round::Confirm, Reply::Mine(_), _) => Reply::Refused,
+                _ => reply,
+            };
+            words.insert(node, word);
+        }
+        words.into_iter().filter(|(node, _)| self.is_node(*node)).map(|(_, word)| word).collect()
     }
 
     fn stands(&self, k: usize) -> Vec<Stand> {
@@ -128,6 +131,9 @@ impl Twin<'_> {
         let too_late = now >= self.promise(self.start, self.config.ttl);
         if let Some(stand) = self.agreed(k) {
             let late = End::Failed(AcquireFailure::ValidityExhausted);
+            if !too_late && self.has_met_a_tombstone(k) {
+                return Some(End::Failed(AcquireFailure::Contended));
+            }
             return Some(if too_late { late } else { End::Won(stand) });
         }
         let words = self.words(k);
@@ -178,30 +184,41 @@ impl Twin<'_> {
                 events.push(Event::Lost(LostReason::Expired));
                 return (events, None);
             }
+            let mut asked = false;
             if let Input::Extend { ttl } = input {
                 events.extend(open.then(|| not_extended(ExtendFailure::Superseded)));
                 rounds.push((k, now, ttl));
-                continue;
+                asked = true;
             }
-            let Some(&(asked, start, ttl)) = rounds.last() else { continue };
-            let said = |before: usize, test: fn(&Reply) -> bool| self.said(asked..before, round, test);
-            let extended = |before| {
-                let restored = self.restored(asked..before, round);
-                said(before, |reply| *reply == Reply::Extended).union(&restored).count()
+            if self.has_met_a_tombstone(k) {
+                let round = round + u32::from(asked);
+                let reason = ExtendFailure::Lost;
+                events.extend((open || asked).then_some(Event::NotExtended { round, reason }));
+                events.push(Event::Lost(LostReason::QuorumGone));
+                return (events, None);
+            }
+            let Some(&(first, start, ttl)) = rounds.last().filter(|_| !asked) else { continue };
+            let said = self.said(first..k + 1, round);
+            let nodes = |test: fn(&Reply) -> bool| {
+                said.iter()
+                    .filter(|(_, reply)| test(reply))
+                    .map(|(node, _)| node)
+                    .collect::<BTreeSet<_>>()
+                    .len()
             };
-            let denied = self.denied(asked..k + 1, round);
-            let not_mine = denied.len();
-            let failed = said(k + 1, |reply| !matches!(reply, Reply::Extended | Reply::NotMine));
-            let against = failed.union(&denied).count();
-            if extended(k + 1) >= self.needed() && extended(k) < self.needed() {
+            let denied =
+                nodes(|reply| matches!(reply, Reply::NotMine | Reply::Taken { .. } | Reply::Released));
+            let silent = self.config.quorum.nodes() - nodes(|_| true);
+            let has_won = |heard| (0..=heard).any(|heard| in_one_epoch(&said[..heard]) >= self.needed());
+            if has_won(said.len()) && !has_won(self.said(first..k, round).len()) {
                 until = until.max(self.promise(start, ttl));
                 events.push(Event::Extended { round, valid_until: until });
-            } else if open && not_mine > self.spare() {
+            } else if open && denied > self.spare() {
                 events.push(not_extended(ExtendFailure::Lost));
-            } else if open && (against > self.spare() || self.timed_out(start, now)) {
+            } else if open && (in_one_epoch(&said) + silent < self.needed() || self.timed_out(start, now)) {
                 events.push(not_extended(ExtendFailure::NoQuorum));
             }
-            if not_mine > self.spare() {
+            if denied > self.spare() {
                 events.push(Event::Lost(LostReason::QuorumGone));
                 return (events, None);
             }
@@ -209,48 +226,39 @@ impl Twin<'_> {
         (events, Some(until))
     }
 
-    /// Nodes that have set the key again as part of an extension.
-    fn restored(&self, inputs: std::ops::Range<usize>, round: u32) -> BTreeSet<NodeId> {
+    /// Whether one of the first `k + 1` inputs reports a tombstone of this owner.
+    fn has_met_a_tombstone(&self, k: usize) -> bool {
+        let reports = |(_, input): &(Timestamp, Input)| match *input {
+            Input::Reply { node, round: Round::Extend(_), reply: Reply::Released }
+            | Input::Reply { node, round: Round::Grant | Round::Restore(_), reply: Reply::NotMine } => {
+                self.is_node(node)
+            }
+            _ => false,
+        };
+        self.config.mode == Mode::Fenced && self.inputs[..=k].iter().any(reports)
+    }
+
+    /// The answers to an extension, in their order.
+    fn said(&self, inputs: std::ops::Range<usize>, round: u32) -> Vec<(NodeId, Reply)> {
         let fits = |(_, input): &(Timestamp, Input)| match *input {
-            Input::Reply { node, round: Round::Restore(r), reply: Reply::Mine(_) }
-                if r == round && self.is_node(node) =>
-            {
-                Some(node)
+            Input::Reply { node, round: Round::Extend(r), reply } if r == round && self.is_node(node) => {
+                Some((node, reply))
             }
             _ => None,
         };
         self.inputs[inputs].iter().filter_map(fits).collect()
     }
+}
 
-    /// Nodes that have denied the key in an extension, and have not set it again since.
-    fn denied(&self, inputs: std::ops::Range<usize>, round: u32) -> BTreeSet<NodeId> {
-        let all = self.said(inputs.clone(), round, |reply| *reply == Reply::NotMine);
-        let stands = |node: &NodeId| {
-            let of_node = |(_, input): &(Timestamp, Input), test: fn(Round, Reply) -> bool| match *input {
-                Input::Reply { node: from, round, reply } => from == *node && test(round, reply),
-                _ => false,
-            };
-            let heard = &self.inputs[inputs.clone()];
-            let denied = |r, reply| matches!((r, reply), (Round::Extend(r), Reply::NotMine) if r > 0);
-            let restored = |r, reply| matches!((r, reply), (Round::Restore(_), Reply::Mine(_)));
-            let last = |test| heard.iter().rposition(|input| of_node(input, test));
-            last(restored) < last(denied)
-        };
-        all.into_iter().filter(stands).collect()
-    }
-
-    /// Nodes that have given such an answer to an extension.
-    fn said(&self, inputs: std::ops::Range<usize>, round: u32, test: fn(&Reply) -> bool) -> BTreeSet<NodeId> {
-        let fits = |(_, input): &(Timestamp, Input)| match *input {
-            Input::Reply { node, round: Round::Extend(r), reply }
-                if r == round && self.is_node(node) && test(&reply) =>
-            {
-                Some(node)
-            }
-            _ => None,
-        };
-        self.inputs[inputs].iter().filter_map(fits).collect()
-    }
+/// The most nodes whose latest positive answers name one epoch.
+pub(crate) fn in_one_epoch(said: &[(NodeId, Reply)]) -> usize {
+    let epoch = |&(node, reply): &(NodeId, Reply)| match reply {
+        Reply::Mine(stand) => Some((node, stand.epoch)),
+        Reply::Extended => Some((node, 0)),
+        _ => None,
+    };
+    let latest: BTreeMap<_, _> = said.iter().filter_map(epoch).collect();
+    latest.values().map(|one| latest.values().filter(|other| *other == one).count()).max().unwrap_or(0)
 }
 
 fn ended(events: &[Event], which: u32) -> bool {

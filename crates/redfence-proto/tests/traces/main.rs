@@ -16,6 +16,7 @@
 //! `REDFENCE_UPDATE=1 cargo test --test traces` writes the output anew: read the difference before
 //! you commit it.
 
+mod older_host;
 mod queue;
 mod world;
 

@@ -4,13 +4,18 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
+use redfence_proto::join::{Plan, Start, Step};
 use redfence_proto::message::{Stand, Terms};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, execute};
+use redfence_proto::node::{NodeState, execute, perform};
+use redfence_proto::operation::{Ending, Tombstone};
+use redfence_proto::rejoin::node::Node;
+use redfence_proto::rejoin::{DEFAULT_CAP, Rejoin, Settings};
 use redfence_proto::retry::Backoff;
 use redfence_proto::session::{AutoExtend, Config, Mode};
 use redfence_proto::{
-    Drift, Input, NodeId, Output, Owner, Quorum, Reply, Request, Round, Session, Timestamp, Ttl,
+    Drift, Input, NodeId, NodeSet, Operation, Output, Owner, Quorum, Reply, Request, Round, Session,
+    Timestamp, Ttl,
 };
 
 /// What a line led to, or why it is no line of this language.
@@ -21,8 +26,8 @@ pub(crate) type Lines = Result<Vec<String>, String>;
 pub(crate) struct World {
     now: Timestamp,
     clients: BTreeMap<char, Client>,
-    nodes: Vec<NodeState>,
-    requests: BTreeMap<(char, usize), Vec<(Round, Request)>>,
+    nodes: Vec<Node>,
+    requests: BTreeMap<(char, usize), Vec<(Round, Request, Operation)>>,
     answers: BTreeMap<(usize, char), Vec<(Round, Reply)>>,
 }
 
@@ -45,7 +50,18 @@ impl World {
         let Some((verb, rest)) = words.split_first() else { return Err("an empty line".into()) };
         match (*verb, rest) {
             ("nodes", numbers) => self.make_nodes(numbers),
-            ("start", options) => self.start(name, options),
+            ("start", options) => self.start(name, options, |config, hint, now, out| {
+                Session::new(config, owner(name), hint, now, out)
+            }),
+            ("renew" | "check" | "end" | "break", [holder, options @ ..]) if is_name(holder) => {
+                let owner = owner(parse(holder)?);
+                self.start(name, options, |config, _, now, out| match *verb {
+                    "renew" => Session::renew(config, owner, now, out),
+                    "check" => Session::check(config, owner, now, out),
+                    "end" => Session::end(config, owner, Ending::Released, now, out),
+                    _ => Session::end(config, owner, Ending::Broken, now, out),
+                })
+            }
             ("reply", [node, answer @ ..]) => {
                 let (round, reply) = parse_answer(answer)?;
                 let node = NodeId::new(parse(node)?);
@@ -84,12 +100,13 @@ impl World {
                 self.along(route, |world, client, node| last_first(world.requests.get_mut(&(client, node))))
             }
             ("timeout", [route]) => self.along(route, Self::give_up_waiting),
-            ("expire", [node]) => self.at_node(node, NodeState::expire),
-            ("wipe", [node]) => self.at_node(node, NodeState::wipe),
-            ("restart", [node]) => self.at_node(node, |state| {
+            ("expire", [node]) => self.at_node(node, |node| node.state.expire()),
+            ("wipe", [node]) => self.at_node(node, |node| *node = Node::default()),
+            ("restart", [node]) => self.at_node(node, |Node { state, .. }| {
                 (state.restarted, state.lock) = (true, None);
-                let _ = execute(state, Request::Greet { longest: Ttl::MAX });
+                let _ = execute(state, Request::Greet { longest: Ttl::MIN });
             }),
+            ("rejoin", [epoch]) => self.rejoin(parse(epoch)?),
             ("admit", [node, options @ ..]) => self.admit(node, options),
             ("node", [node]) => self.at_node(node, |_| {}),
             _ => Err(format!("`{line}` is no line of this language")),
@@ -102,14 +119,19 @@ impl World {
             "empty" => Ok(NodeState::default()),
             number => parse(number).map(|floor| NodeState::member(1, floor)),
         };
-        self.nodes = numbers.iter().map(node).collect::<Result<_, _>>()?;
+        self.nodes = numbers.iter().map(node).map(|state| state.map(Node::new)).collect::<Result<_, _>>()?;
         Ok(Vec::new())
     }
 
     /// `start ttl=10s nodes=3 hint=0 mode=classic node-timeout=2s every=3s slack=200ms max-hold=1m
     /// rounds=3`;
     /// all but `ttl` may be left out.
-    fn start(&mut self, name: char, options: &[&str]) -> Lines {
+    fn start(
+        &mut self,
+        name: char,
+        options: &[&str],
+        begin: impl FnOnce(&Config, u64, Timestamp, &mut Vec<Output>) -> Session,
+    ) -> Lines {
         let mut options = Options::of(options)?;
         let nodes = options.take("nodes", parse::<usize>)?;
         let nodes = nodes.unwrap_or(if self.nodes.is_empty() { 3 } else { self.nodes.len() });
@@ -143,7 +165,7 @@ impl World {
         let hint = options.take("hint", parse)?.unwrap_or(0);
         options.end()?;
         let mut outputs = Vec::new();
-        let session = Session::new(&config, owner(name), hint, self.now, &mut outputs);
+        let session = begin(&config, hint, self.now, &mut outputs);
         self.clients.insert(name, Client { config, session, open: BTreeMap::new() });
         Ok(self.carry_out(name, &outputs))
     }
@@ -169,6 +191,7 @@ impl World {
     /// Lets time go on to the moment the session has asked for.
     fn wake_in_time(&mut self, name: char) -> Lines {
         let Some(at) = self.timer(name)? else { return Ok(vec![self.said_by(name, "waits for nothing")]) };
+        let at = at.max(self.now);
         self.pass(at.since(Timestamp::ORIGIN))?;
         let mut lines = vec![format!("at {at}")];
         lines.extend(self.input(name, Input::Wake)?);
@@ -188,15 +211,22 @@ impl World {
 
     /// Puts what is to be sent on its way, and writes everything down.
     fn carry_out(&mut self, name: char, outputs: &[Output]) -> Vec<String> {
+        let mut lines = Vec::new();
         for output in outputs {
-            let Output::Send { to, round, request } = *output else { continue };
-            for node in to.iter().map(NodeId::index).filter(|&node| node < self.nodes.len()) {
-                self.requests.entry((name, node)).or_default().push((round, request));
-                let client = self.clients.get_mut(&name);
-                client.into_iter().for_each(|client| client.open.entry(node).or_default().push(round));
+            let mut line = self.said_by(name, &output.to_string());
+            if let (&Output::Send { to, round, request }, Some(client)) =
+                (output, self.clients.get_mut(&name))
+            {
+                let operation = client.session.operation(&client.config, round, request);
+                line.push_str(&tombstone_of(operation));
+                for node in to.iter().map(NodeId::index).filter(|&node| node < self.nodes.len()) {
+                    self.requests.entry((name, node)).or_default().push((round, request, operation));
+                    client.open.entry(node).or_default().push(round);
+                }
             }
+            lines.push(line);
         }
-        outputs.iter().map(|output| self.said_by(name, &output.to_string())).collect()
+        lines
     }
 
     /// Where there are nodes, each line says who speaks.
@@ -217,14 +247,14 @@ impl World {
 
     /// The oldest request on its way reaches the node.
     fn deliver_request(&mut self, client: char, node: usize) -> Lines {
-        let (round, request) = take_first(self.requests.get_mut(&(client, node)))?;
+        let (round, request, operation) = take_first(self.requests.get_mut(&(client, node)))?;
         let state = self.nodes.get_mut(node).ok_or_else(|| format!("there is no node {node}"))?;
-        let (reply, text) = match execute(state, request) {
+        let (reply, text) = match perform(state, operation, Mutants::NONE) {
             Ok(reply) => (reply, reply.to_string()),
             Err(obstacle) => (Reply::Refused, format!("refused: {obstacle}")),
         };
         self.answers.entry((node, client)).or_default().push((round, reply));
-        Ok(vec![format!("{node} {request}: {text}")])
+        Ok(vec![format!("{node} {request}{}: {text}", tombstone_of(operation))])
     }
 
     /// The oldest answer on its way reaches the session.
@@ -244,11 +274,50 @@ impl World {
         self.input(name, Input::Reply { node: NodeId::new(node), round, reply: Reply::Unknown })
     }
 
-    fn at_node(&mut self, node: &str, change: impl Fn(&mut NodeState)) -> Lines {
-        let state =
-            self.nodes.get_mut(parse::<usize>(node)?).ok_or_else(|| format!("there is no node {node}"))?;
-        change(state);
-        Ok(vec![format!("{node} {state}")])
+    fn at_node(&mut self, index: &str, change: impl Fn(&mut Node)) -> Lines {
+        let node =
+            self.nodes.get_mut(parse::<usize>(index)?).ok_or_else(|| format!("there is no node {index}"))?;
+        change(node);
+        let mut parts = vec![format!("{index} {}", node.state)];
+        let tombstone = |(owner, (ending, life)): (&Owner, &(Ending, u64))| {
+            format!("{} {} {life}ms", owner.short(), ending.as_str())
+        };
+        parts.extend(node.tombstones.iter().map(tombstone));
+        parts.extend((node.quarantine > 0).then(|| format!("quarantine {}ms", node.quarantine)));
+        Ok(vec![parts.join("; ")])
+    }
+
+    /// One whole run of a rejoin, which takes no time.
+    fn rejoin(&mut self, epoch: u64) -> Lines {
+        let plan = Plan {
+            epoch,
+            longest: Ttl::MIN,
+            drift: Drift::default(),
+            floor: 0,
+            courtesy: Duration::ZERO,
+            start: Start::Always,
+            trust_restarts: false,
+            mutants: Mutants::NONE,
+        };
+        let settings = Settings {
+            quorum: Quorum::of(self.nodes.len()),
+            plan,
+            cap: DEFAULT_CAP,
+            remembered: 0,
+            exact_floor: true,
+            places: Vec::new(),
+            previous: 0,
+            stragglers: NodeSet::EMPTY,
+        };
+        let (mut rejoin, mut step): (Rejoin, _) = Rejoin::new(settings, self.now);
+        while let Step::Ask(nodes) = step {
+            let commands: Vec<_> = nodes.iter().map(|node| (node, rejoin.command(node))).collect();
+            for (node, command) in commands {
+                let response = self.nodes[node.index()].execute(&command, 100, Mutants::NONE);
+                step = rejoin.handle(self.now, node, response).unwrap_or(step);
+            }
+        }
+        Ok(vec![step.to_string()])
     }
 
     /// What a join does to an empty node: `admit 0 epoch=1 floor=7`.
@@ -257,11 +326,20 @@ impl World {
         let epoch = options.take("epoch", parse)?.ok_or("an admission needs epoch=")?;
         let floor = options.take("floor", parse)?.ok_or("an admission needs floor=")?;
         options.end()?;
-        self.at_node(node, |state| {
+        self.at_node(node, |Node { state, .. }| {
             let _ = execute(state, Request::Claim { epoch });
             let _ = execute(state, Request::Admit { epoch, floor, terms: Terms::default() });
         })
     }
+}
+
+/// What a release leaves behind, which its request does not say.
+fn tombstone_of(operation: Operation) -> String {
+    let Operation::End { tombstone: Tombstone { ending, ttl, unless }, .. } = operation else {
+        return String::new();
+    };
+    let unless = unless.map(|epoch| format!(" unless epoch {epoch}")).unwrap_or_default();
+    format!(", tombstone {} {ttl}{unless}", ending.as_str())
 }
 
 fn is_name(word: &str) -> bool {

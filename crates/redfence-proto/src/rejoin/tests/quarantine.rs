@@ -1,0 +1,79 @@
+//! The time after a bootstrap in which no new lock is granted.
+
+use super::*;
+use crate::rejoin::Availability;
+
+fn quarantines(cluster: &Cluster) -> Vec<u64> {
+    cluster.nodes.iter().map(|node| node.quarantine).collect()
+}
+
+/// Three nodes, bootstrapped again after two of them granted a lease of this TTL.
+fn bootstrapped(life: u64) -> Cluster {
+    let mut cluster = Cluster::voting(3);
+    cluster.grant(0, A, life);
+    cluster.grant(1, A, life);
+    cluster.restart_all();
+    assert!(matches!(cluster.run(), JoinOutcome::Started { .. }));
+    cluster
+}
+
+#[test]
+fn nodes_that_never_granted_a_lock_have_none() {
+    let mut cluster = Cluster::voting(3);
+    assert_eq!(quarantines(&cluster), [0; 3]);
+    cluster.restart_all();
+    cluster.run();
+    assert_eq!(cluster.survey().availability(), Availability::Ready);
+}
+
+#[test]
+fn it_lasts_for_the_longest_ttl_up_to_the_cap() {
+    assert_eq!(quarantines(&bootstrapped(2_000)), [2_000; 3]);
+    assert_eq!(quarantines(&bootstrapped(90_000)), [DEFAULT_CAP.as_millis(); 3]);
+}
+
+#[test]
+fn a_client_remembers_the_ttl_that_all_nodes_lost() {
+    let mut cluster = Cluster::empty(3);
+    cluster.settings.remembered = 700;
+    assert_eq!(cluster.survey().availability(), Availability::Recovering(Duration::from_millis(700)));
+    cluster.run();
+    assert_eq!(quarantines(&cluster), [700; 3]);
+}
+
+#[test]
+fn it_refuses_new_locks_but_no_holder() {
+    let mut cluster = bootstrapped(2_000);
+    cluster.nodes[2].state.expire();
+    assert_eq!(cluster.grant(2, B, 9), Reply::Empty);
+    assert!(matches!(cluster.perform(0, Operation::Renew { owner: A, ttl: ttl(9) }), Reply::Mine(_)));
+    assert!(matches!(cluster.perform(2, Operation::Restore { owner: A, ttl: ttl(9) }), Reply::Mine(_)));
+}
+
+#[test]
+fn a_rejoin_copies_what_is_left_of_it() {
+    let mut cluster = bootstrapped(2_000);
+    cluster.nodes[0].advance(1_500);
+    cluster.nodes[1].advance(800);
+    cluster.wipe(2);
+    assert_admitted(cluster.run(), &[2]);
+    assert_eq!(quarantines(&cluster), [500, 1_200, 1_200]);
+}
+
+#[test]
+fn a_rejoin_begins_none() {
+    let mut cluster = Cluster::voting(3);
+    cluster.grant(0, A, 2_000);
+    cluster.wipe(2);
+    assert_admitted(cluster.run(), &[2]);
+    assert_eq!((quarantines(&cluster), cluster.now), (vec![0; 3], Timestamp::ORIGIN));
+}
+
+#[test]
+fn the_next_run_waits_for_its_end_and_changes_nothing() {
+    let mut cluster = bootstrapped(1_200);
+    assert_eq!(cluster.survey().availability(), Availability::Recovering(Duration::from_millis(1_200)));
+    assert_eq!((cluster.run(), cluster.now), (JoinOutcome::NotNeeded, Timestamp::from_millis(1_200)));
+    assert!((0..3).all(|node| cluster.only_probed(node)));
+    assert!(matches!(cluster.grant(2, B, 9), Reply::Mine(_)));
+}

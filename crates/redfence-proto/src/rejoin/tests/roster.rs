@@ -1,0 +1,221 @@
+//! Servers that are replaced, and servers that only seem to be.
+
+use super::*;
+use crate::node::NodeState;
+use crate::rejoin::{Availability, Seat, Seating};
+
+/// A server, and the digest of its address.
+type Server = (Node, u64);
+
+fn new_server() -> Server {
+    (Node::default(), 200)
+}
+
+/// Exchanges the last server of the list for another.
+fn swap(cluster: &mut Cluster, (node, place): &mut Server) {
+    core::mem::swap(cluster.nodes.last_mut().unwrap(), node);
+    core::mem::swap(cluster.settings.places.last_mut().unwrap(), place);
+}
+
+/// Replaces the last of three servers, then returns to the list that has the old one, and the new server.
+fn replaced(mut cluster: Cluster) -> (Cluster, Server) {
+    let mut other = new_server();
+    swap(&mut cluster, &mut other);
+    assert_admitted(cluster.run(), &[2]);
+    swap(&mut cluster, &mut other);
+    (cluster, other)
+}
+
+fn without_roster(size: usize) -> Cluster {
+    Cluster { nodes: vec![Node::new(NodeState::member(1, 5)); size], ..Cluster::empty(size) }
+}
+
+#[track_caller]
+fn assert_all_seated(cluster: &mut Cluster) {
+    cluster.settle();
+    assert!(cluster.is_united() && cluster.survey().replaced().is_empty(), "{:#?}", cluster.nodes);
+    let seats: NodeSet =
+        cluster.nodes.iter().map(|node| NodeId::new(node.seating.as_ref().unwrap().seat)).collect();
+    assert_eq!(seats, cluster.settings.quorum.all());
+}
+
+#[test]
+fn a_replaced_server_loses_its_vote_and_is_not_admitted() {
+    for start in [Cluster::voting(3), without_roster(3)] {
+        for restarted in [false, true] {
+            let (mut cluster, _) = replaced(start.clone());
+            cluster.nodes[2].state.restarted = restarted;
+            assert_eq!(cluster.survey().replaced(), set(&[2]));
+            assert_eq!(cluster.run(), JoinOutcome::NotNeeded);
+            assert!(cluster.only_probed(0) && cluster.only_probed(1) && cluster.epoch(2).is_none());
+        }
+    }
+}
+
+#[test]
+fn a_replaced_server_completes_no_quorum() {
+    let (mut cluster, _) = replaced(Cluster::voting(3));
+    cluster.wipe(1);
+    let blocked = JoinOutcome::Unanswered { silent: set(&[2]) };
+    assert_eq!((cluster.survey().availability(), cluster.run()), (Availability::Blocked(blocked), blocked));
+    assert!(cluster.only_probed(0) && cluster.only_probed(1));
+}
+
+#[test]
+fn a_replacement_is_remembered_through_restarts_of_all_other_nodes() {
+    let (mut cluster, mut new) = replaced(Cluster::voting(3));
+    swap(&mut cluster, &mut new);
+    for node in 0..3 {
+        cluster.wipe(node);
+        assert_admitted(cluster.run(), &[node]);
+    }
+    cluster.restart_all();
+    assert_all_seated(&mut cluster);
+    swap(&mut cluster, &mut new);
+    assert_eq!(cluster.survey().replaced(), set(&[2]));
+}
+
+#[test]
+fn a_replaced_server_that_is_emptied_replaces_its_successor() {
+    let (mut cluster, mut new) = replaced(Cluster::voting(3));
+    cluster.wipe(2);
+    assert_admitted(cluster.run(), &[2]);
+    swap(&mut cluster, &mut new);
+    assert_eq!(cluster.survey().replaced(), set(&[2]));
+}
+
+#[test]
+fn an_old_dump_at_the_same_address_rejoins() {
+    for mut cluster in [Cluster::voting(3), without_roster(3)] {
+        let dump = cluster.nodes[2].clone();
+        cluster.wipe(2);
+        assert_admitted(cluster.run(), &[2]);
+        cluster.nodes[2] = dump;
+        cluster.nodes[2].state.restarted = true;
+        assert_admitted(cluster.run(), &[2]);
+        assert_all_seated(&mut cluster);
+    }
+}
+
+#[test]
+fn other_spellings_and_orders_of_the_addresses_replace_nobody() {
+    for is_wiped in [false, true] {
+        let mut cluster = Cluster::voting(3);
+        for round in 1..=6 {
+            cluster.nodes.rotate_left(1);
+            cluster.settings.places = (round * 1_000..).take(3).collect();
+            if is_wiped {
+                cluster.wipe(0);
+            } else {
+                cluster.nodes[0].state.restarted = true;
+            }
+            assert_admitted(cluster.run(), &[0]);
+            assert_all_seated(&mut cluster);
+        }
+    }
+}
+
+#[test]
+fn a_new_server_leaves_the_seat_of_a_silent_node_alone() {
+    for silent in 0..4 {
+        let mut cluster = Cluster::voting(5);
+        swap(&mut cluster, &mut new_server());
+        cluster.down = set(&[silent]);
+        assert_admitted(cluster.run(), &[4]);
+        cluster.down = NodeSet::EMPTY;
+        // Only a raise: the node keeps its vote.
+        assert_admitted(cluster.run(), &[]);
+        assert_all_seated(&mut cluster);
+    }
+}
+
+#[test]
+fn a_silent_node_whose_seat_was_taken_under_another_spelling_rejoins() {
+    let mut cluster = Cluster::voting(5);
+    cluster.settings.places = (1_000..).take(5).collect();
+    cluster.wipe(4);
+    cluster.down = set(&[0]);
+    assert_admitted(cluster.run(), &[4]);
+    cluster.down = NodeSet::EMPTY;
+    assert_admitted(cluster.run(), &[0]);
+    assert_all_seated(&mut cluster);
+}
+
+#[test]
+fn a_cluster_without_a_roster_gets_one_at_its_first_raise() {
+    let mut cluster = without_roster(5);
+    assert_eq!(cluster.run(), JoinOutcome::NotNeeded);
+    assert!((0..5).all(|node| cluster.only_probed(node)));
+    cluster.wipe(1);
+    cluster.down = set(&[3]);
+    assert_admitted(cluster.run(), &[1]);
+    cluster.down = NodeSet::EMPTY;
+    assert_admitted(cluster.run(), &[]);
+    assert_all_seated(&mut cluster);
+}
+
+#[test]
+fn without_addresses_no_membership_is_tracked() {
+    let mut cluster = without_roster(3);
+    cluster.settings.places.clear();
+    cluster.wipe(2);
+    assert_admitted(cluster.run(), &[2]);
+    assert!(cluster.nodes.iter().all(|node| node.seating.is_none()));
+}
+
+/// Stops a run at each of its commands in turn.
+fn interrupted(start: &Cluster) -> impl Iterator<Item = Cluster> {
+    let mut whole = start.clone();
+    whole.run();
+    (0..=whole.log.len()).map(move |sent| {
+        let mut cluster = start.clone();
+        cluster.run_with(|cluster, _, _| {
+            if cluster.log.len() > sent {
+                cluster.down = cluster.settings.quorum.all();
+            }
+        });
+        Cluster { down: NodeSet::EMPTY, ..cluster }
+    })
+}
+
+#[test]
+fn an_interrupted_rejoin_or_bootstrap_is_completed_by_the_next() {
+    let mut restarted = Cluster::voting(3);
+    restarted.restart_all();
+    let mut older = without_roster(3);
+    older.wipe(0);
+    for start in [Cluster::empty(3), Cluster::holding(&[0, 0]), restarted, older] {
+        interrupted(&start).for_each(|mut cluster| assert_all_seated(&mut cluster));
+    }
+}
+
+#[test]
+fn after_an_interrupted_replacement_the_two_servers_never_vote_together() {
+    for mut start in [Cluster::voting(3), without_roster(3)] {
+        let mut old = new_server();
+        swap(&mut start, &mut old);
+        for mut cluster in interrupted(&start) {
+            let mut other = old.clone();
+            // Clients with the old and the new list take turns. The new list comes last.
+            for _ in 0..4 {
+                swap(&mut cluster, &mut other);
+                cluster.settle();
+                assert!(cluster.epoch(2).is_none() || cluster.epoch(2) != other.0.state.record.epoch);
+            }
+            assert_all_seated(&mut cluster);
+            swap(&mut cluster, &mut other);
+            assert_eq!(cluster.survey().replaced(), set(&[2]));
+        }
+    }
+}
+
+#[test]
+fn a_seating_is_read_as_it_is_written() {
+    let roster = vec![Seat { generation: 3, place: 77 }, Seat { generation: 0, place: u64::MAX }];
+    let seating = Seating { seat: 1, roster };
+    assert_eq!(seating.to_string(), "1 3:77 0:18446744073709551615");
+    assert_eq!(seating.to_string().parse(), Ok(seating));
+    for text in ["", "0", "1 3:77", "0 3", "0 3:x", "0 3:77 ", "-1 3:77"] {
+        assert!(text.parse::<Seating>().is_err(), "{text:?}");
+    }
+}
