@@ -12,8 +12,9 @@ use redfence::lock::{
 };
 use redfence::node::{EmbeddedNode, NodeHandle, NodeOptions};
 use redfence::{DistributedLock, LockBuilder};
+use redfence_proto::lua::{INDEX, Script, TOMBSTONE_PREFIX};
 use redfence_proto::message::MAX_NUMBER;
-use redfence_proto::scripts::{Keys, NODE_RECORD, Script};
+use redfence_proto::scripts::{Keys, NODE_RECORD};
 use redfence_proto::{Drift, FencingToken};
 use redis::aio::MultiplexedConnection;
 use redis::{
@@ -103,14 +104,14 @@ async fn our_scripts_lock_and_release_through_the_client() {
     let empty: Vec<i64> = call.invoke_async(&mut connection).await.unwrap();
     assert_eq!(empty, [-1], "an empty node does not vote");
     let join = redis::Script::new(Script::Join.text());
-    for step in ["claim 1", "admit 1 41 9 3 50 checked"] {
+    for step in ["claim 1", "admit 1 41 9 3 50 checked "] {
         let mut call = join.prepare_invoke();
-        call.key(NODE_RECORD).arg(0);
+        call.key(NODE_RECORD).arg("upgrade");
         for word in step.split(' ') {
             call.arg(word);
         }
         let told: Vec<Option<String>> = call.invoke_async(&mut connection).await.unwrap();
-        assert!(told.len() == 8 && told[7].is_some(), "{step}: {told:?}");
+        assert!(told.len() == 14 && told[7].is_some(), "{step}: {told:?}");
     }
     let mine: String = call.invoke_async(&mut connection).await.unwrap();
     assert_eq!(mine, "42 1");
@@ -344,6 +345,33 @@ async fn what_was_answered_is_in_the_log() {
         assert!((500_000..=600_000).contains(&left), "{left}");
         within(node.shutdown()).await;
     }
+}
+
+#[tokio::test]
+async fn the_log_keeps_the_index_of_leases_and_tombstones() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = NodeOptions::new().aof(folder.path().join("log"));
+    let node = EmbeddedNode::new(&options).unwrap().listen("127.0.0.1:0").await.unwrap();
+    let mut connection = client(&node).await;
+    let (a, b) = (format!("{:032x}", 0xA), format!("{:032x}", 0xB));
+    for (script, words) in [
+        (Script::Join, format!("1 {NODE_RECORD} upgrade claim 1")),
+        (Script::Join, format!("1 {NODE_RECORD} upgrade admit 1 41 9 3 50 checked ")),
+        (Script::Acquire, format!("2 held {NODE_RECORD} {a} 600000 n1 0")),
+        (Script::Acquire, format!("2 ended {NODE_RECORD} {b} 600000 n1 0")),
+        (Script::End, format!("2 ended {NODE_RECORD} {b} channel 7 600000 broken always")),
+    ] {
+        let words: Vec<_> = words.split(' ').collect();
+        redis::cmd("EVAL").arg(script.text()).arg(words).exec_async(&mut connection).await.unwrap();
+    }
+    within(node.shutdown()).await;
+
+    let node = EmbeddedNode::new(&options).unwrap().listen("127.0.0.1:0").await.unwrap();
+    let (mut connection, tombstone) = (client(&node).await, format!("{TOMBSTONE_PREFIX}{b}"));
+    let mut read = redis::pipe();
+    read.zrange(INDEX, 0, -1).get("held").get(&tombstone);
+    let found: (Vec<String>, String, String) = read.query_async(&mut connection).await.unwrap();
+    assert_eq!(found, (vec!["held".to_owned(), tombstone], a, "broken".to_owned()));
 }
 
 #[tokio::test]

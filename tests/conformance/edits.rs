@@ -4,17 +4,18 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use redfence_proto::scripts::Script;
+use redfence_proto::lua::Script;
 
-use crate::locks::{Anything, compare_pipelined, draw_anything, draw_steps};
+use crate::calls::{Call, agree_pipelined};
 use crate::pair::Pair;
 use crate::sequence::{check, first_difference};
 use crate::support::{Live, live_tests};
 use crate::wire::{Answer, Resp};
+use crate::{locks, reference};
 
 pub(crate) fn tests() -> Vec<Live> {
     let tests = live_tests![sync:
-        every_edit_of_the_script_of_joins_is_found,
+        every_edit_of_the_scripts_of_rejoins_is_found,
         every_edit_of_the_other_scripts_is_found,
         without_an_edit_nothing_is_found,
     ];
@@ -72,16 +73,23 @@ const UNSEEN: [(&str, &str); 10] = [
     ("Join: without step = nil", "the record is read again, and is the same"),
 ];
 
-/// The script with one slip, or without one of its lines. Comments stay.
-fn edits(script: Script) -> Vec<(String, String)> {
-    let lines: Vec<&str> = script.text().lines().collect();
+/// A file of Lua by its name, and its text.
+macro_rules! lua {
+    ($name:literal) => {
+        ($name, include_str!(concat!("../../crates/redfence-proto/src/lua/", $name, ".lua")))
+    };
+}
+
+/// The file with one slip, or without one of its lines. Comments stay.
+fn edits(name: &str, text: &str) -> Vec<(String, String)> {
+    let lines: Vec<&str> = text.split('\n').collect();
     let mut edits = Vec::new();
     for (number, line) in lines.iter().enumerate() {
         let code = line.split("--").next().unwrap_or_default();
         let mut add = |what: String, edited: &str| {
             let mut text = lines.clone();
             text[number] = edited;
-            edits.push((format!("{script:?}: {what}"), text.join("\n")));
+            edits.push((format!("{name}: {what}"), text.join("\n")));
         };
         if !code.trim().is_empty() {
             add(format!("without {}", code.trim()), "");
@@ -96,19 +104,32 @@ fn edits(script: Script) -> Vec<(String, String)> {
     edits
 }
 
-fn draw(rng: &mut Rng) -> Vec<Anything> {
-    match rng.bool() {
-        true => draw_anything(rng),
-        false => draw_steps(rng).into_iter().map(Anything::from).collect(),
-    }
+fn draw(rng: &mut Rng) -> Vec<Call> {
+    let mut calls = match rng.u8(..3) {
+        0 => reference::draw(rng).iter().flat_map(reference::Step::calls).collect(),
+        _ => locks::draw(rng),
+    };
+    // Scripts are sent as text, so their cache cannot affect an answer. Flushing it would make Redis
+    // compile them again.
+    calls.retain(|call| !matches!(call, Call::Command(words) if words[0] == "SCRIPT"));
+    calls
 }
 
-fn every_edit_of_the_script_of_joins_is_found() {
-    find_edits(&[Script::Join]);
+fn every_edit_of_the_scripts_of_rejoins_is_found() {
+    find_edits(&[lua!("handshake"), lua!("join"), lua!("copy"), lua!("sweep"), lua!("convert")]);
 }
 
 fn every_edit_of_the_other_scripts_is_found() {
-    find_edits(&[Script::Acquire, Script::Confirm, Script::Extend, Script::Release, Script::Inspect]);
+    find_edits(&[
+        lua!("acquire"),
+        lua!("confirm"),
+        lua!("extend"),
+        lua!("renew"),
+        lua!("release"),
+        lua!("end"),
+        lua!("entries"),
+        lua!("inspect"),
+    ]);
 }
 
 fn without_an_edit_nothing_is_found() {
@@ -118,40 +139,42 @@ fn without_an_edit_nothing_is_found() {
 
 /// The seed of a sequence that tells the nodes apart. Seeds that exposed earlier edits come first,
 /// the latest one foremost, because neighbouring edits often need the same rare state.
-fn difference(pair: &mut Pair, script: Script, known: &[u64]) -> Option<u64> {
-    let calls_script = |step: &Anything| matches!(step, Anything::Script(called, ..) if *called == script);
-    let mut compare =
-        |steps: &[Anything]| if steps.iter().any(calls_script) { run(pair, steps) } else { Ok(()) };
+fn difference(pair: &mut Pair, scripts: &[Script], known: &[u64]) -> Option<u64> {
+    let is_edited = |call: &Call| matches!(call, Call::Script(script, ..) if scripts.contains(script));
+    let mut compare = |calls: &[Call]| if calls.iter().any(is_edited) { run(pair, calls) } else { Ok(()) };
     let again = known.iter().rev().copied().find(|&seed| compare(&draw(&mut Rng::with_seed(seed))).is_err());
     again.or_else(|| first_difference(SEQUENCES, draw, compare))
 }
 
-fn run(pair: &mut Pair, steps: &[Anything]) -> Result<(), String> {
-    // Scripts are sent as text, so their cache cannot affect an answer. Flushing it would make Redis
-    // compile them again for every sequence.
+fn run(pair: &mut Pair, calls: &[Call]) -> Result<(), String> {
     let ok = Answer::Status("OK".into());
     assert_eq!(pair.ask(&["FLUSHALL"]), (ok.clone(), ok));
-    compare_pipelined(pair, steps)
+    agree_pipelined(pair, calls)
 }
 
-fn find_edits(scripts: &[Script]) {
+fn find_edits(files: &[(&str, &'static str)]) {
     let mut pair = Pair::start(Resp::V2);
     let (mut found, mut survivors) = (0, Vec::new());
     let mut unseen: Vec<_> = UNSEEN.iter().map(|(edit, _)| *edit).collect();
-    unseen.retain(|edit| scripts.iter().any(|script| edit.starts_with(&format!("{script:?}: "))));
-    for &script in scripts {
+    unseen.retain(|edit| files.iter().any(|(name, _)| edit.starts_with(&format!("{name}: "))));
+    for &(file, shipped) in files {
+        let scripts: Vec<_> =
+            Script::ALL.into_iter().filter(|script| script.text().contains(shipped)).collect();
         let mut seeds = Vec::new();
-        for (name, text) in edits(script) {
+        for (name, text) in edits(file, shipped) {
             if let Some(known) = unseen.iter().position(|edit| *edit == name) {
                 unseen.remove(known);
                 continue;
             }
             // The edit may be no program.
-            if matches!(pair.real.ask(&["SCRIPT", "LOAD", &text]), Answer::Error(_)) {
+            if matches!(
+                pair.real.ask(&["SCRIPT", "LOAD", &scripts[0].text().replace(shipped, &text)]),
+                Answer::Error(_)
+            ) {
                 continue;
             }
-            pair.edit = Some((script.text(), text));
-            match difference(&mut pair, script, &seeds) {
+            pair.edit = Some((shipped, text));
+            match difference(&mut pair, &scripts, &seeds) {
                 Some(seed) => {
                     found += 1;
                     seeds.retain(|known| *known != seed);
@@ -163,6 +186,6 @@ fn find_edits(scripts: &[Script]) {
     }
     assert!(survivors.is_empty(), "not found in {SEQUENCES} sequences each: {survivors:#?}");
     assert!(unseen.is_empty(), "no such edits: {unseen:#?}");
-    println!("{found} edits of {scripts:?} found");
+    println!("{found} edits found");
     assert!(found > 50, "{found} edits");
 }

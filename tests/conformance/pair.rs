@@ -40,7 +40,7 @@ impl Embedded {
 pub(crate) struct Pair {
     pub(crate) embedded: Wire,
     pub(crate) real: Wire,
-    /// What Redis is asked instead of this text.
+    /// What Redis is asked instead of this part of a script.
     pub(crate) edit: Option<(&'static str, String)>,
     node: Embedded,
     server: RedisServer,
@@ -69,8 +69,11 @@ impl Pair {
         for (wire, edit) in [(&mut self.embedded, None), (&mut self.real, self.edit.as_ref())] {
             let mut bytes = Vec::new();
             for words in requests {
-                let words = words.iter().map(|word| match edit {
-                    Some((shipped, edited)) if word.as_ref() == shipped.as_bytes() => edited.as_bytes(),
+                let edited = edit.zip(words.get(1)).map(|((shipped, edited), script)| {
+                    String::from_utf8_lossy(script.as_ref()).replace(shipped, edited)
+                });
+                let words = words.iter().enumerate().map(|(at, word)| match &edited {
+                    Some(edited) if at == 1 => edited.as_bytes(),
                     _ => word.as_ref(),
                 });
                 encode(words, &mut bytes);

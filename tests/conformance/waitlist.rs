@@ -1,11 +1,11 @@
 //! The wait list's Lua scripts on Redis do what its specification does on the embedded node.
 
 use fastrand::Rng;
-use redfence_proto::scripts::{NODE_RECORD, Script};
-use redfence_proto::waitlist::scripts::{
-    ACQUIRE, ACQUIRE_CLASSIC, CHANNEL_PREFIX, LIST_PREFIX, RELEASE, SHOW, TURN_PREFIX, UNORDERED, WAIT,
-};
+use redfence_proto::lua::Script;
+use redfence_proto::scripts::NODE_RECORD;
+use redfence_proto::waitlist::scripts::{CHANNEL_PREFIX, LIST_PREFIX, SHOW, TURN_PREFIX, UNORDERED, WAIT};
 
+use crate::calls::Call;
 use crate::pair::Pair;
 use crate::sequence::{check, pick};
 use crate::support::{Live, live_tests};
@@ -31,7 +31,7 @@ fn draw(rng: &mut Rng) -> Vec<Step> {
     let (turn, unit) = (format!("{TURN_PREFIX}{LOCK}"), UNIT.to_string());
     let step = |_| {
         let (member, owner) = (pick(rng, &MEMBERS), pick(rng, &OWNERS));
-        let acquire = ["EVAL", ACQUIRE, "2", LOCK, NODE_RECORD, owner, &unit, "n1", "0"];
+        let acquire = ["EVAL", Script::Acquire.text(), "2", LOCK, NODE_RECORD, owner, &unit, "n1", "0"];
         let words = match rng.u8(..24) {
             0..9 => {
                 let (ticket, life) =
@@ -41,10 +41,14 @@ fn draw(rng: &mut Rng) -> Vec<Step> {
             9..11 => vec!["EVAL", WAIT, "1", LOCK, member],
             11..14 => [&acquire[..], &[member]].concat(),
             14 => [&acquire[..], &[UNORDERED][..rng.usize(..2)]].concat(),
-            15 => vec!["EVAL", ACQUIRE_CLASSIC, "1", LOCK, owner, &unit, "", "", member],
-            16..20 => vec!["EVAL", RELEASE, "1", LOCK, owner, "channel", "7 7"],
+            15 => vec!["EVAL", Script::AcquireClassic.text(), "1", LOCK, owner, &unit, "", "", member],
+            16..19 => vec!["EVAL", Script::Release.text(), "1", LOCK, owner, "channel", "7 7"],
+            19 => {
+                let end = ["EVAL", Script::End.text(), "2", LOCK, NODE_RECORD, owner, "channel", "7 7"];
+                [&end[..], &[&unit, "released", pick(rng, &["7", "7", "always"])]].concat()
+            }
             20 => vec!["EVAL", SHOW, "1", LOCK, "2"],
-            21 if rng.u8(..4) == 0 => vec!["HDEL", NODE_RECORD, "epoch"],
+            21 if rng.u8(..4) == 0 => vec!["HDEL", NODE_RECORD, "vote"],
             _ => vec!["DEL", pick(rng, &[LOCK, &turn])],
         };
         words.into_iter().map(str::to_owned).collect()
@@ -63,7 +67,11 @@ fn rounded(answer: Answer) -> Answer {
 /// The answer, the keys afterwards, and what the listener has heard.
 fn observe(wire: &mut Wire, listener: &mut Wire, step: &Step) -> Vec<Answer> {
     let (list, turn) = (format!("{LIST_PREFIX}{LOCK}"), format!("{TURN_PREFIX}{LOCK}"));
-    let mut seen = vec![wire.ask(step), wire.ask(&["ZRANGE", &list, "0", "-1", "WITHSCORES"])];
+    let mut answer = wire.ask(step);
+    if step[1] == Script::End.text() {
+        answer = Call::script(Script::End, "").comparable(answer);
+    }
+    let mut seen = vec![answer, wire.ask(&["ZRANGE", &list, "0", "-1", "WITHSCORES"])];
     seen.extend([wire.ask(&["GET", &turn]), wire.ask(&["PTTL", &turn]), wire.ask(&["GET", LOCK])]);
     wire.ask(&["PUBLISH", &format!("{CHANNEL_PREFIX}a"), "end"]);
     let is_end = |message: &Answer| matches!(message, Answer::Array(parts) if parts[2] == Answer::Bulk(b"end".to_vec()));
@@ -80,9 +88,9 @@ fn the_wait_list_scripts_agree_with_their_specification() {
     }
     check(60, draw, |steps| {
         pair.ask(&["FLUSHALL"]);
-        for step in ["claim 7", "admit 7 5 1 3 1 checked"] {
+        for step in ["claim 7", "admit 7 5 1 3 1 checked "] {
             let words =
-                ["EVAL", Script::Join.text(), "1", NODE_RECORD, "0"].into_iter().chain(step.split(' '));
+                ["EVAL", Script::Join.text(), "1", NODE_RECORD, "upgrade"].into_iter().chain(step.split(' '));
             pair.ask(&words.collect::<Vec<_>>());
         }
         for (index, step) in steps.iter().enumerate() {

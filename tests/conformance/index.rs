@@ -1,0 +1,193 @@
+//! What the reference lacks: an index of many keys, its sweep, and the leases of release 0.3.0.
+
+use std::collections::BTreeSet;
+
+use fastrand::Rng;
+use redfence_proto::Owner;
+use redfence_proto::lua::{INDEX, Script};
+use redfence_proto::scripts::NODE_RECORD;
+
+use crate::calls::{By, Call, Contents, UNIT, agree, text, words};
+use crate::locks::LEGACY;
+use crate::pair::Pair;
+use crate::support::{Live, live_tests};
+use crate::wire::{Answer, Resp};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![sync:
+        paging_skips_no_key_whatever_is_removed_between_two_pages,
+        sweeping_removes_every_expired_name_and_no_other,
+        a_lease_that_cannot_be_listed_is_reported_as_a_quarantine,
+        a_copy_leaves_other_data_alone_and_shows_progress,
+        the_conversion_lists_old_leases_and_leaves_other_data_alone,
+    ]
+}
+
+const OWNER: Owner = Owner::from_bits(0xA);
+
+/// Both servers, which must agree on every call.
+struct Both(Pair);
+
+impl Both {
+    fn claimed() -> Self {
+        let mut both = Self(Pair::start(Resp::V2));
+        both.on_record(Script::Join, "upgrade claim 1");
+        both
+    }
+
+    fn voting() -> Self {
+        let mut both = Self::claimed();
+        both.on_record(Script::Join, "upgrade admit 1 4 1 3 1 checked _");
+        both
+    }
+
+    #[track_caller]
+    fn call(&mut self, call: &Call) -> (Answer, Contents) {
+        agree(&mut self.0, call).expect("the same at both")
+    }
+
+    fn command(&mut self, line: &str) -> Answer {
+        self.call(&Call::command(line)).0
+    }
+
+    fn on_record(&mut self, script: Script, line: &str) -> Answer {
+        self.call(&Call::script(script, &format!("1 {NODE_RECORD} {line}"))).0
+    }
+
+    fn grant(&mut self, name: &str, by: By) {
+        let line = format!("2 {name} {NODE_RECORD} {OWNER} {UNIT} n1 0");
+        let (answer, _) = self.call(&Call::Script(Script::Acquire, by, words(&line)));
+        assert!(matches!(answer, Answer::Bulk(_)), "{answer:?}");
+    }
+
+    fn index(&mut self) -> Vec<String> {
+        parts(self.command(&format!("ZRANGE {INDEX} 0 -1"))).iter().map(text).collect()
+    }
+
+    /// The quarantine, the cursor and the names of one page.
+    fn page(&mut self, count: usize, after: &str) -> (Answer, Option<String>, Vec<String>) {
+        let page = parts(self.on_record(Script::Copy, &format!("upgrade read 1 {count} {after}")));
+        let names = parts(page[2].clone()).into_iter().map(|entry| text(&parts(entry)[0])).collect();
+        (page[0].clone(), (page[1] != Answer::Null).then(|| text(&page[1])), names)
+    }
+}
+
+#[track_caller]
+fn parts(answer: Answer) -> Vec<Answer> {
+    let Answer::Array(parts) = answer else { panic!("no array: {answer:?}") };
+    parts
+}
+
+fn names() -> Vec<String> {
+    // Byte order differs from that of most locales.
+    ["A", "Z", "a", "a-b", "a0", "aa", "b", "z", "é"].map(str::to_owned).into()
+}
+
+fn paging_skips_no_key_whatever_is_removed_between_two_pages() {
+    let mut both = Both::voting();
+    for seed in 0..12 {
+        let (mut rng, count) = (Rng::with_seed(seed), seed as usize % 4 + 1);
+        names().iter().for_each(|name| both.grant(name, By::Digest));
+        let (mut kept, mut listed) = (BTreeSet::from_iter(names()), Vec::new());
+        let mut cursor = Some("_".to_owned());
+        while let Some(after) = cursor {
+            let (_, next, page) = both.page(count, &after);
+            assert!(
+                page.len() <= count && page.iter().all(|name| kept.contains(name)),
+                "seed {seed}: {page:?}"
+            );
+            listed.extend(page);
+            // The cursor's own key, and any other, is released or expires.
+            for name in next.iter().chain(rng.choice(&names())) {
+                let release = Call::script(Script::Release, &format!("1 {name} {OWNER} channel 7"));
+                both.call(&if rng.bool() { release } else { Call::command(&format!("DEL {name}")) });
+                kept.remove(name);
+            }
+            cursor = next;
+        }
+        assert!(listed.is_sorted_by(|one, other| one < other), "seed {seed}: {listed:?}");
+        assert!(kept.iter().all(|name| listed.contains(name)), "seed {seed}: {kept:?} {listed:?}");
+        both.page(99, "_");
+        assert_eq!(both.index(), Vec::from_iter(kept), "seed {seed}: reading removes expired names");
+        both.call(&Call::age());
+    }
+}
+
+fn sweeping_removes_every_expired_name_and_no_other() {
+    let mut both = Both::voting();
+    for (count, period) in [(1, 2), (2, 1), (2, 3), (3, 4), (20, 2)] {
+        names().iter().for_each(|name| both.grant(name, By::Digest));
+        let mut kept = names();
+        for name in names().iter().step_by(period) {
+            both.command(&format!("DEL {name}"));
+            kept.retain(|other| other != name);
+        }
+        // One pass, wherever the previous one has left the cursor.
+        let sweeps =
+            (0..names().len() / count + 2).map(|_| both.on_record(Script::Sweep, &count.to_string()));
+        let removed: usize = sweeps.map(|answer| text(&answer).parse::<usize>().expect("a count")).sum();
+        assert_eq!((removed, both.index()), (names().len() - kept.len(), kept), "pages of {count}");
+        both.call(&Call::age());
+    }
+}
+
+fn a_lease_that_cannot_be_listed_is_reported_as_a_quarantine() {
+    let mut both = Both::voting();
+    both.grant("job", By::Denied("ZADD"));
+    assert_eq!(both.page(9, "_"), (Answer::Int(600_000), None, Vec::new()));
+    let renew = words(&format!("2 job {NODE_RECORD} {OWNER} 1200000"));
+    both.call(&Call::Script(Script::Renew, By::Denied("ZADD"), renew.clone()));
+    assert_eq!(both.page(9, "_").0, Answer::Int(1_200_000));
+    both.call(&Call::Script(Script::Renew, By::Text, renew));
+    assert_eq!(both.page(9, "_").2, ["job"], "an extension lists it when it can");
+}
+
+fn a_copy_leaves_other_data_alone_and_shows_progress() {
+    let mut both = Both::claimed();
+    let mut progress = BTreeSet::new();
+    for other in ["SET job text PX 600000", &format!("SET job {OWNER}"), "HSET job field 1"] {
+        both.command("DEL job");
+        let data = |contents: Contents| Vec::from_iter(contents.into_iter().filter(|row| row.key == "job"));
+        let before = data(both.call(&Call::command(other)).1);
+        for life in [0, UNIT] {
+            let write = format!("1 {NODE_RECORD} upgrade write 1 0 job {OWNER} {life}");
+            let (answer, after) = both.call(&Call::script(Script::Copy, &write));
+            assert_eq!(text(&answer).starts_with("-OCCUPIED"), life > 0, "{other}: {answer:?}");
+            assert_eq!(data(after), before);
+            assert!(progress.insert(text(&parts(both.on_record(Script::Join, "upgrade"))[9])));
+        }
+    }
+}
+
+fn the_conversion_lists_old_leases_and_leaves_other_data_alone() {
+    let mut both = Both(Pair::start(Resp::V2));
+    let terms = "cluster 1 nodes 3 longest 900000 restarts trusted";
+    both.command(&format!("HSET {NODE_RECORD} version 2 life x epoch 1 floor 4 high 9 n1 9 {terms}"));
+    let keys = [
+        ("lease", format!("{LEGACY} PX 600000"), "n1"),
+        ("without-ttl", LEGACY.to_owned(), "n1"),
+        ("too-long", format!("{LEGACY} PX 1200000"), "n1"),
+        ("never-granted", format!("{LEGACY} PX 600000"), "n2"),
+        ("digest", "d41d8cd98f00b204e9800998ecf8427e PX 600000".to_owned(), "n1"),
+    ];
+    keys.iter().for_each(|(name, rest, _)| drop(both.command(&format!("SET {name} {rest}"))));
+    let (_, before) = both.call(&Call::command("PING"));
+    for mode in ["peek", "keep"] {
+        let (answer, after) = both.call(&Call::script(Script::Join, &format!("1 {NODE_RECORD} {mode}")));
+        assert_eq!((text(&answer).starts_with("-OLDERFORMAT"), &after), (mode == "keep", &before));
+    }
+    assert_eq!(both.on_record(Script::Copy, "upgrade read 1 9 _"), Answer::Null, "the index is incomplete");
+
+    let (mut cursor, mut after) = ("0".to_owned(), Contents::new());
+    for ((name, _, slot), to) in keys.iter().zip([5, 6, 7, 8, 0]) {
+        let page = Call::script(Script::Convert, &format!("2 {NODE_RECORD} {name} {cursor} {to} {slot}"));
+        let (answer, contents) = both.call(&page);
+        (cursor, after) = (text(&answer), contents);
+    }
+    assert_eq!((cursor.as_str(), both.page(9, "_").2), ("null", vec!["lease".to_owned()]));
+    let converted = LEGACY.parse::<Owner>().expect("an owner").converted();
+    let renew = Call::script(Script::Renew, &format!("2 lease {NODE_RECORD} {converted} 1"));
+    assert_eq!(text(&both.call(&renew).0), "600000 1");
+    let mut others = before.iter().filter(|row| row.key != NODE_RECORD && row.key != "lease");
+    assert!(others.all(|row| after.contains(row)), "{after:?}");
+}

@@ -1,0 +1,386 @@
+//! The scripts, on Redis and on the embedded node, answer as the reference that the model checks.
+
+use fastrand::Rng;
+use redfence_proto::lua::{INDEX, QUARANTINE, Script, TOMBSTONE_PREFIX};
+use redfence_proto::message::{HIGH_LEAD, MAX_HINT_LEAD, MAX_NUMBER, Record, Stand, Terms};
+use redfence_proto::mutant::Mutants;
+use redfence_proto::node::{Obstacle, perform};
+use redfence_proto::operation::{Ending, Tombstone};
+use redfence_proto::rejoin::node::{NAME, Node};
+use redfence_proto::rejoin::{Command, Entry, Kind, Probe, Response};
+use redfence_proto::scripts::{Keys, NODE_RECORD};
+use redfence_proto::{Operation, Owner, Reply, Request, Ttl};
+
+use crate::calls::{By, Call, Contents, Row, UNIT, agree, rounded, words};
+use crate::pair::Pair;
+use crate::sequence::{check, pick};
+use crate::support::{Live, live_tests};
+use crate::wire::{Answer, Resp};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![sync: the_reference_the_embedded_node_and_redis_agree]
+}
+
+const OWNERS: [u128; 5] = [0xA, 0xA, 0xA, 0xB, u128::MAX];
+const ENDINGS: [Ending; 2] = [Ending::Released, Ending::Broken];
+const TERMS: Terms = Terms { cluster: 9, nodes: 3, longest: 50, trusts_restarts: false };
+
+/// One step that the reference can express.
+#[derive(Clone, Debug)]
+pub(crate) enum Step {
+    Perform(Operation, By),
+    /// With the size of a page.
+    Execute(Command, usize, By),
+    /// The key expires, and its name stays in the index.
+    Expire,
+    Age,
+    Wipe,
+    Restart,
+    ForgetScripts,
+}
+
+/// Mostly names the epoch that the node is in, or is claimed for.
+pub(crate) fn draw(rng: &mut Rng) -> Vec<Step> {
+    let floor = pick(rng, &[0, 5, 1_000_000_000_000_000, MAX_NUMBER - 3]);
+    let terms = Terms { trusts_restarts: rng.u8(0..4) == 0, ..TERMS };
+    let ready = [Request::Claim { epoch: 1 }, Request::Admit { epoch: 1, floor, terms }];
+    let join = |&request| Step::Execute(Command::Join { request, seating: None }, 1, By::Text);
+    let mut steps: Vec<_> = ready[..pick(rng, &[0, 1, 1, 2, 2, 2])].iter().map(join).collect();
+    let mut node = Node::default();
+    steps.iter().for_each(|step| drop(apply(&mut node, step)));
+    for _ in 0..rng.usize(5..40) {
+        let step = draw_step(rng, node.state.record);
+        apply(&mut node, &step);
+        steps.push(step);
+    }
+    steps
+}
+
+fn draw_step(rng: &mut Rng, record: Record) -> Step {
+    let by = pick(rng, &[By::Text, By::Digest, By::Digest]);
+    let epoch = record.epoch.or(record.joining).filter(|_| rng.u8(0..6) > 0).unwrap_or(rng.u64(1..4));
+    match rng.u8(0..40) {
+        0..3 => Step::Expire,
+        3 | 4 => Step::Age,
+        5 => Step::Restart,
+        6 => [Step::Wipe, Step::ForgetScripts, Step::Expire][rng.usize(..3)].clone(),
+        roll if roll < if record.epoch.is_some() { 30 } else { 14 } => {
+            Step::Perform(draw_operation(rng, epoch), by)
+        }
+        _ => Step::Execute(draw_command(rng, epoch, record), pick(rng, &[1, 2, 9]), by),
+    }
+}
+
+fn draw_number(rng: &mut Rng) -> u64 {
+    let large = [MAX_HINT_LEAD, MAX_HINT_LEAD + 1, MAX_HINT_LEAD + 2, MAX_NUMBER, MAX_NUMBER + 1, u64::MAX];
+    if rng.bool() { rng.u64(0..12) } else { pick(rng, &large) }
+}
+
+fn draw_operation(rng: &mut Rng, epoch: u64) -> Operation {
+    let (owner, number) = (Owner::from_bits(pick(rng, &OWNERS)), draw_number(rng));
+    let ttl = Ttl::from_millis(rng.u64(1..4) * UNIT).expect("a TTL");
+    Operation::Request(match rng.u8(0..22) {
+        0..6 => Request::Acquire { owner, ttl, hint: number },
+        6 => Request::AcquireClassic { owner, ttl },
+        7..10 => Request::Confirm { owner, number },
+        10 => Request::Extend { owner, ttl },
+        11..14 => Request::Release { owner },
+        14 | 15 => return Operation::Restore { owner, ttl },
+        16..20 => return Operation::Renew { owner, ttl: pick(rng, &[ttl, ttl, Ttl::MIN]) },
+        _ => {
+            let (ending, unless) = (pick(rng, &ENDINGS), rng.bool().then_some(epoch));
+            return Operation::End { owner, tombstone: Tombstone { ending, ttl, unless } };
+        }
+    })
+}
+
+fn draw_entry(rng: &mut Rng) -> Entry {
+    let owner = Owner::from_bits(pick(rng, &OWNERS));
+    match rng.u8(0..3) {
+        0 => Entry { kind: Kind::Tombstone(pick(rng, &ENDINGS)), owner, life: rng.u64(1..4) * UNIT },
+        _ => {
+            let owner = pick(rng, &[owner, owner, Owner::CONFLICT]);
+            Entry { kind: Kind::Lease(NAME.to_owned()), owner, life: rng.u64(0..4) * UNIT }
+        }
+    }
+}
+
+fn draw_command(rng: &mut Rng, epoch: u64, record: Record) -> Command {
+    let request = match rng.u8(0..20) {
+        0 | 1 => return Command::Probe,
+        2..7 => {
+            let after = (rng.u8(0..3) == 0).then(|| key_of(&draw_entry(rng)));
+            return Command::Read { epoch, claimed: record.epoch.is_none() ^ (rng.u8(0..6) == 0), after };
+        }
+        7..12 => {
+            let entries = (0..rng.usize(..3)).map(|_| draw_entry(rng)).collect();
+            return Command::Write { epoch, quarantine: pick(rng, &[0, 0, 0, UNIT, 2 * UNIT]), entries };
+        }
+        12 | 13 => Request::Claim { epoch },
+        14 => Request::Begin { epoch },
+        15 => Request::Raise { from: epoch, epoch: epoch + 1 },
+        16 => Request::Forget { from: epoch },
+        _ => Request::Admit { epoch, floor: draw_number(rng).min(MAX_NUMBER - 1), terms: TERMS },
+    };
+    let seats = matches!(request, Request::Raise { .. } | Request::Admit { .. });
+    let seating = pick(rng, &["", "0 1:7 0:8", "1 1:7 2:9"]).parse().ok().filter(|_| seats);
+    Command::Join { request, seating }
+}
+
+fn key_of(entry: &Entry) -> String {
+    match &entry.kind {
+        Kind::Lease(name) => name.clone(),
+        Kind::Tombstone(_) => format!("{TOMBSTONE_PREFIX}{}", entry.owner),
+    }
+}
+
+fn value_of(entry: &Entry) -> String {
+    match entry.kind {
+        Kind::Lease(_) => entry.owner.to_string(),
+        Kind::Tombstone(ending) => ending.as_str().to_owned(),
+    }
+}
+
+const fn restarts(terms: Terms) -> &'static str {
+    if terms.trusts_restarts { "trusted" } else { "checked" }
+}
+
+impl Step {
+    /// What a server is sent. The last call has the answer.
+    pub(crate) fn calls(&self) -> Vec<Call> {
+        match self {
+            // The reference lists every lock key.
+            Self::Perform(Operation::Request(Request::AcquireClassic { owner, ttl }), _) => vec![
+                Call::command(&format!("ZADD {INDEX} 0 {NAME}")),
+                Call::command(&format!("SET {NAME} {owner} NX PX {}", ttl.as_millis())),
+            ],
+            Self::Perform(operation, by) => vec![operation_call(*operation, *by)],
+            // The reference has no names of expired keys, which would count towards a page.
+            Self::Execute(command @ Command::Read { .. }, page, by) => {
+                vec![
+                    Call::script(Script::Sweep, &format!("1 {NODE_RECORD} 9")),
+                    command_call(command, *page, *by),
+                ]
+            }
+            Self::Execute(command, page, by) => vec![command_call(command, *page, *by)],
+            Self::Expire => vec![Call::command(&format!("PEXPIRE {NAME} -1"))],
+            Self::Age => vec![Call::age()],
+            Self::Wipe => vec![Call::command("FLUSHALL")],
+            Self::Restart => vec![Call::restart(false)],
+            Self::ForgetScripts => vec![Call::command("SCRIPT FLUSH")],
+        }
+    }
+}
+
+fn operation_call(operation: Operation, by: By) -> Call {
+    let Keys { slot, channel, .. } = Keys::new("", NAME);
+    let owner = operation.owner().expect("an operation on a lock");
+    let (one, both) = (format!("1 {NAME} {owner}"), format!("2 {NAME} {NODE_RECORD} {owner}"));
+    let (script, line) = match operation {
+        Operation::Request(Request::Acquire { ttl, hint, .. }) => {
+            (Script::Acquire, format!("{both} {} {slot} {hint}", ttl.as_millis()))
+        }
+        Operation::Restore { ttl, .. } => (Script::Acquire, format!("{both} {} {slot} -1", ttl.as_millis())),
+        Operation::Request(Request::Confirm { number, .. }) => {
+            (Script::Confirm, format!("{both} {number} {slot}"))
+        }
+        Operation::Request(Request::Extend { ttl, .. }) => {
+            (Script::Extend, format!("{one} {}", ttl.as_millis()))
+        }
+        Operation::Renew { ttl, .. } => (Script::Renew, format!("{both} {}", ttl.as_millis())),
+        Operation::Request(Request::Release { .. }) => (Script::Release, format!("{one} {channel} 7")),
+        Operation::End { tombstone: Tombstone { ending, ttl, unless }, .. } => {
+            let unless = unless.map_or("always".to_owned(), |epoch| epoch.to_string());
+            (Script::End, format!("{both} {channel} 7 {} {} {unless}", ttl.as_millis(), ending.as_str()))
+        }
+        Operation::Request(request) => unreachable!("{request} is no script on a lock"),
+    };
+    Call::Script(script, by, words(&line))
+}
+
+fn command_call(command: &Command, page: usize, by: By) -> Call {
+    let (script, step) = match command {
+        Command::Probe => (Script::Join, String::new()),
+        Command::Join { request, .. } => {
+            let step = match *request {
+                Request::Claim { epoch } => format!("claim {epoch}"),
+                Request::Begin { epoch } => format!("begin {epoch}"),
+                Request::Raise { from, epoch } => format!("raise {from} {epoch}"),
+                Request::Forget { from } => format!("forget {from}"),
+                Request::Admit { epoch, floor, terms: terms @ Terms { cluster, nodes, longest, .. } } => {
+                    format!("admit {epoch} {floor} {cluster} {nodes} {longest} {}", restarts(terms))
+                }
+                _ => unreachable!("{request} is no step of a join"),
+            };
+            (Script::Join, step)
+        }
+        Command::Read { epoch, claimed, after } => {
+            let step = if *claimed { "review" } else { "read" };
+            (Script::Copy, format!("{step} {epoch} {page} {}", after.as_deref().unwrap_or("_")))
+        }
+        Command::Write { epoch, quarantine, entries } => {
+            let entry = |entry: &Entry| format!("{} {} {}", key_of(entry), value_of(entry), entry.life);
+            let entries: Vec<_> = entries.iter().map(entry).collect();
+            (Script::Copy, format!("write {epoch} {quarantine} {}", entries.join(" ")))
+        }
+    };
+    let mut words = words(&format!("1 {NODE_RECORD} upgrade {step}"));
+    if let Command::Join { request: Request::Raise { .. } | Request::Admit { .. }, seating } = command {
+        words.push(seating.as_ref().map(ToString::to_string).unwrap_or_default());
+    }
+    Call::Script(script, by, words)
+}
+
+fn int(number: u64) -> Answer {
+    Answer::Int(i64::try_from(number).expect("a number that Redis can send"))
+}
+
+fn bulk(text: Option<impl ToString>) -> Answer {
+    text.map_or(Answer::Null, |text| Answer::Bulk(text.to_string().into_bytes()))
+}
+
+/// Applies a step to the reference. Returns what its script answers, if it has one.
+fn apply(node: &mut Node, step: &Step) -> Option<Answer> {
+    let before = node.state;
+    match step {
+        Step::Perform(operation, _) => {
+            let outcome = perform(node, *operation, Mutants::NONE);
+            // A server writes the bound of its numbers further ahead than the model.
+            let high = &mut node.state.record.high;
+            if *high > before.record.high {
+                *high = high.map(|high| (high + HIGH_LEAD).min(MAX_NUMBER));
+            }
+            return Some(spell_reply(node, *operation, outcome));
+        }
+        Step::Execute(command, page, _) => {
+            let is_trusted = before.record.terms.is_some_and(|terms| terms.trusts_restarts);
+            let lost_vote = before.restarted && before.record.epoch.is_some() && !is_trusted;
+            return Some(spell_response(node.execute(command, *page, Mutants::NONE), lost_vote));
+        }
+        Step::Expire => node.state.expire(),
+        Step::Age => node.advance(UNIT),
+        Step::Wipe => *node = Node::default(),
+        Step::Restart => node.state.restarted = true,
+        Step::ForgetScripts => {}
+    }
+    None
+}
+
+fn spell_reply(node: &Node, operation: Operation, outcome: Result<Reply, Obstacle>) -> Answer {
+    let array = |number| Answer::Array(vec![Answer::Int(number)]);
+    match (operation, outcome) {
+        (_, Err(Obstacle::Exhausted)) => Answer::Error("EXHAUSTED the numbers end at 2^53 - 1".into()),
+        (Operation::Request(Request::AcquireClassic { .. }), Ok(Reply::Mine(_))) => {
+            Answer::Status("OK".into())
+        }
+        (Operation::Request(Request::AcquireClassic { .. }), Ok(Reply::Taken { .. })) => Answer::Null,
+        (_, Ok(Reply::Mine(Stand { number, epoch }))) => bulk(Some(format!("{number} {epoch}"))),
+        (
+            Operation::Request(Request::Extend { .. } | Request::Release { .. }) | Operation::End { .. },
+            Ok(reply),
+        ) => Answer::Int((reply != Reply::NotMine).into()),
+        (_, Ok(Reply::Taken { number })) => {
+            let (holder, left) = node.state.lock.expect("a holder");
+            Answer::Array([0, number, left, (Some(holder) == operation.owner()).into()].map(int).into())
+        }
+        (_, Ok(Reply::NotMine)) => array(0),
+        (_, Ok(Reply::Empty)) => array(-1),
+        (_, Ok(Reply::Released)) => array(-2),
+        _ => unreachable!("{operation:?} led to {outcome:?}"),
+    }
+}
+
+fn spell_response(response: Response, lost_vote: bool) -> Answer {
+    match response {
+        Response::Probed(Probe {
+            record: Record { epoch, joining, high, terms },
+            seating,
+            quarantine,
+            ..
+        }) => {
+            let now = std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs() * 1_000_000;
+            Answer::Array(vec![
+                bulk(epoch),
+                bulk(joining),
+                bulk(high),
+                bulk(terms.map(|terms| terms.cluster)),
+                bulk(terms.map(|terms| terms.nodes)),
+                bulk(terms.map(|terms| terms.longest)),
+                bulk(terms.map(restarts)),
+                // The incarnation: two names of a server.
+                bulk(Some("x".repeat(81))),
+                bulk(seating),
+                Answer::Null,
+                Answer::Null,
+                int(quarantine),
+                int(if epoch.is_some() { 0 } else { now }),
+                bulk(Some(if lost_vote { "restart" } else { "" })),
+            ])
+        }
+        Response::Page(page) => {
+            let entry = |entry: &Entry| {
+                Answer::Array(vec![bulk(Some(key_of(entry))), bulk(Some(value_of(entry))), int(entry.life)])
+            };
+            let entries = Answer::Array(page.entries.iter().map(entry).collect());
+            Answer::Array(vec![int(page.quarantine), bulk(page.next), entries])
+        }
+        Response::Written => Answer::Int(1),
+        Response::Failed => Answer::Null,
+    }
+}
+
+/// The servers' strings are the reference's entries, and the index lists each lease and tombstone.
+fn compare_entries(node: &Node, contents: &Contents) -> Result<(), String> {
+    let row = |key: String, value: String, life: u64| Row {
+        key,
+        field: String::new(),
+        value,
+        life: rounded(life.try_into().expect("a life")),
+    };
+    let tombstone = |(owner, &(ending, life)): (&Owner, &(Ending, u64))| {
+        row(format!("{TOMBSTONE_PREFIX}{owner}"), ending.as_str().to_owned(), life)
+    };
+    let mut expected: Vec<_> = node.tombstones.iter().map(tombstone).collect();
+    expected.extend(node.state.lock.map(|(owner, life)| row(NAME.to_owned(), owner.to_string(), life)));
+    let is_listed = |entry: &&Row| {
+        contents.iter().any(|row| row.key == INDEX && row.field == entry.key && row.value == "0")
+    };
+    if let Some(entry) = expected.iter().find(|entry| !is_listed(entry)) {
+        return Err(format!("the index lacks {entry:?}"));
+    }
+    expected
+        .extend((node.quarantine > 0).then(|| row(QUARANTINE.to_owned(), "1".to_owned(), node.quarantine)));
+    expected.sort();
+    let found: Vec<_> = contents.iter().filter(|row| row.field.is_empty()).cloned().collect();
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("the reference has {expected:?}, the servers {found:?}"))
+    }
+}
+
+fn compare(pair: &mut Pair, node: &mut Node, step: &Step) -> Result<(), String> {
+    let calls = step.calls();
+    let (last, first) = calls.split_last().expect("a call");
+    first.iter().try_for_each(|call| agree(pair, call).map(drop))?;
+    let (mut answer, contents) = agree(pair, last)?;
+    // The reference does not count a run's progress.
+    if let (Call::Script(Script::Join, ..), Answer::Array(told)) = (last, &mut answer) {
+        told[9] = Answer::Null;
+    }
+    match apply(node, step).map(|expected| last.comparable(expected)) {
+        Some(expected) if expected != answer => {
+            Err(format!("{step:?}: the reference says {expected:?}, the servers {answer:?}"))
+        }
+        _ => compare_entries(node, &contents),
+    }
+}
+
+fn the_reference_the_embedded_node_and_redis_agree() {
+    let mut pair = Pair::start(Resp::V2);
+    check(200, draw, |steps| {
+        pair.ask(&["FLUSHALL"]);
+        let mut node = Node::default();
+        steps.iter().try_for_each(|step| compare(&mut pair, &mut node, step))
+    });
+}
