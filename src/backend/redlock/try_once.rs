@@ -86,7 +86,7 @@ impl Redlock {
             let mut read = redis::pipe();
             read.cmd("GET").arg(cluster.keys(resource).lock);
             if cluster.settings.mode == Mode::Fenced {
-                read.cmd("HMGET").arg(&cluster.common.layout.record).arg("epoch");
+                read.cmd("HMGET").arg(&cluster.common.layout.record).arg("vote");
             }
             let mut open = FuturesUnordered::new();
             for node in cluster.nodes.iter().filter(|node| !skipped.contains(node.id)) {
