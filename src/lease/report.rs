@@ -221,7 +221,7 @@ impl<A> Report<A> {
         Some(match self.availability()? {
             Availability::Recovering(Duration::ZERO) => "the nodes can rejoin now".to_owned(),
             Availability::Recovering(wait) => {
-                format!("the nodes can vote again in {:.1} s", wait.as_secs_f64())
+                format!("the nodes can vote again in {:.1} s, when their quarantine ends", wait.as_secs_f64())
             }
             Availability::Blocked(JoinOutcome::NumbersLost { .. }) => {
                 "fewer than a quorum of nodes kept their token counters: run redfence init".to_owned()

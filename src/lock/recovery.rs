@@ -103,11 +103,12 @@ impl DistributedLock {
         }
     }
 
-    /// Waits for a background rejoin, which takes longer on distant nodes, but not for a quarantine.
-    /// Returns at once if there is none. Cancel-safe.
+    /// Waits for a background rejoin, which takes longer on distant nodes, and for the conversion of an older
+    /// release's leases, but not for a quarantine. Returns at once if there is neither. Cancel-safe.
     pub async fn finish_rejoin(&self) {
         if let Ok(redlock) = self.inner.backend.redlock("a join of nodes") {
             redlock.joins.drain().await;
+            redlock.cluster.finish_conversion().await;
         }
     }
 }

@@ -171,10 +171,14 @@ impl Cluster {
                 if fenced && survey.replaced().contains(node) {
                     return Err(NodeError::Replaced);
                 }
+                let seen = seen?;
+                if writable && fenced && seen.older_format && !self.common.layout.upgrades {
+                    return Err(NodeError::OlderFormat("node record before version 3".into()));
+                }
                 Ok(Inspection {
                     rejoin_in,
                     rejoining: probe.quarantine > 0 || probe.record.joining.is_some(),
-                    ..seen?
+                    ..seen
                 })
             });
             all.push(NodeReport { node, address, answer });
@@ -289,6 +293,13 @@ impl Cluster {
             node.changes.lock().unwrap_or_else(PoisonError::into_inner).extend(changes.iter().cloned());
             let node = Arc::clone(node);
             self.tasks.spawn(async move { node.follow_changes().await });
+        }
+    }
+
+    /// Waits for the scans that are converting the leases of older clients.
+    pub(crate) async fn finish_conversion(&self) {
+        for node in self.nodes.iter() {
+            drop(node.converting.lock().await);
         }
     }
 
