@@ -13,10 +13,12 @@ mod judge;
 mod mutants;
 mod recovery;
 mod scripted;
+mod stage;
 mod swarm;
 mod sweep;
 mod timeline;
 mod trace_export;
+mod two_holders;
 mod waiters;
 mod world;
 
@@ -98,7 +100,7 @@ fn write_trace(seed: u64, run: &swarm::Run, world: &world::World) {
 fn seeds_that_once_failed() {
     for (seed, found) in PINNED {
         // Some failed before more was drawn from a seed.
-        for drawn in [Drawn::narrow, Drawn::new] {
+        for drawn in [Drawn::narrow, Drawn::wide] {
             let run = swarm::run(&drawn(*seed, Strategy::Fenced));
             assert!(sweep::unexcused(&run).is_empty(), "{found}\n{}", report(*seed, &run, 60));
         }
@@ -116,6 +118,7 @@ fn a_sweep_finds_nothing_wrong_and_meets_every_mark() {
     let summary = if asked.is_some() { sweep.with_progress() } else { sweep }.run();
     eprintln!("{summary}");
     summary.assert_clean();
+    assert!(summary.promises > 0 && summary.revoked > 0 && summary.copied > 0, "a mechanism never ran");
     let mut missing = summary.missing();
     if asked.is_none() {
         missing.retain(|mark| !RARE.contains(mark));
@@ -152,7 +155,7 @@ fn the_same_seed_is_the_same_run_to_the_last_event() {
 #[test]
 fn three_thousand_updates_under_partitions_are_three_thousand() {
     use redfence_testing::marks::Mark;
-    let mut drawn = Drawn::new(3_000, Strategy::Fenced);
+    let mut drawn = Drawn::wide(3_000, Strategy::Fenced);
     (drawn.shape.nodes, drawn.shape.workers, drawn.ops, drawn.resources) = (5, 3, 1_000, 1);
     (drawn.shape.tick, drawn.shape.latency) = (Duration::from_millis(2), Duration::from_millis(4));
     drawn.shape.lock.ttl = Duration::from_millis(500);

@@ -27,12 +27,14 @@ fn a_sweep_finds_mutants() {
     }
 }
 
-/// The table of all of them: `REDFENCE_SIM_MUTANTS` seeds for each.
+/// The table of all of them: `REDFENCE_SIM_MUTANTS` seeds for each, or only for `REDFENCE_MUTANT`.
 #[cfg(feature = "mutants")]
 #[test]
 fn the_table_of_mutants() {
     let Some(most) = crate::number("REDFENCE_SIM_MUTANTS") else { return };
-    for mutant in redfence_proto::mutant::Mutant::REDLOCK.iter().map(|mutant| mutant.name()) {
+    let all = redfence_proto::mutant::Mutant::REDLOCK.iter().map(|mutant| mutant.name());
+    let only = std::env::var("REDFENCE_MUTANT").ok();
+    for mutant in all.filter(|name| only.as_ref().is_none_or(|only| only == name)) {
         match find(mutant, most) {
             Some((seeds, wrong)) => eprintln!("{mutant:<24} {seeds:>5} seeds  {wrong}"),
             None => eprintln!("{mutant:<24} not in {most} seeds"),

@@ -1,6 +1,8 @@
-//! Progress in virtual time: nodes vote again within the bound (R15), and a split vote has a winner (R16).
+//! Progress in virtual time: nodes vote again within two seconds and leases survive restarts (R15), and a split vote has a winner (R16).
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -8,13 +10,18 @@ use futures_util::future::join_all;
 use redfence::lock::Mode;
 use redfence::lock::clock::Clock;
 use redfence::lock::error::AcquireError;
+use redfence::{Lease, LockGuard};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::{Drift, Timestamp};
 
-use crate::world::worker::{Job, LockSettings, Worker};
+use crate::stage::{Client, Pending, SECOND, Stage};
+use crate::world::worker::{CAP, Job, LockSettings, Worker};
 use crate::world::{Host, Lists, Shape, World};
 
-const SECOND: Duration = Duration::from_secs(1);
+/// A restarted node votes again within this time.
+const REJOIN: Duration = Duration::from_secs(2);
+/// The longest that a holder may lack a key which it could have.
+const REPAIR: Duration = Duration::from_secs(2);
 const DAY: Duration = Duration::from_secs(86_400);
 
 const fn ms(millis: u64) -> Duration {
@@ -27,7 +34,8 @@ fn world<F: Future<Output = ()> + 'static>(
     work: impl Fn(Worker) -> F + Send + Sync + 'static,
 ) -> World {
     let (mode, drift, mutants) = (Mode::Fenced, Drift::default(), Mutants::NONE);
-    let lock = LockSettings { mode, ttl: SECOND, node_timeout: ms(500), drift, auto_join: true, mutants };
+    let lock =
+        LockSettings { mode, ttl: SECOND, node_timeout: ms(500), drift, cap: CAP, auto_join: true, mutants };
     let (tick, latency) = (ms(4), ms(8));
     let shape =
         Shape { seed, nodes, workers: 3, lock, tick, latency, latency_curve: 5.0, lists: Lists::Turned };
@@ -98,7 +106,7 @@ fn recovers(seed: u64, nodes: u8, case: (Clients, Duration, Duration)) {
     let theirs = Arc::clone(&shared);
     let mut world = world(seed, nodes.into(), move |worker| client(worker, case, Arc::clone(&theirs)));
     assert!(world.run_until(SECOND * 5, |_| seen().begun), "seed {seed}: no first lock");
-    let bound = case.1.min(case.2) + SECOND * 2;
+    let quarantine = case.1.min(case.2);
     for wiped in 0..nodes / 2 + 1 {
         world.wipe(wiped);
         let others = dice.bool();
@@ -106,7 +114,7 @@ fn recovers(seed: u64, nodes: u8, case: (Clients, Duration, Duration)) {
         world.node_hosts().for_each(|node| world.restart(node));
         world.take_joiner();
         let mut steps_to_live = dice.u8(..8);
-        let united = world.run_until(bound, |world| {
+        let united = world.run_until(REJOIN, |world| {
             if let Some(joiner) = world.take_joiner() {
                 if steps_to_live == 0 {
                     world.crash(joiner);
@@ -116,11 +124,11 @@ fn recovers(seed: u64, nodes: u8, case: (Clients, Duration, Duration)) {
             }
             world.is_united()
         });
-        assert!(united, "seed {seed}, {case:?}: node {wiped} has no vote after {bound:?}");
+        assert!(united, "seed {seed}, {case:?}: node {wiped} has no vote after {REJOIN:?}");
         let before = seen().tokens.len();
         seen().wanted = true;
         assert!(
-            world.run_until(SECOND * 3, |_| seen().tokens.len() > before + 2),
+            world.run_until(quarantine + SECOND * 3, |_| seen().tokens.len() > before + 2),
             "seed {seed}, {case:?}: no lock"
         );
         seen().wanted = false;
@@ -129,7 +137,7 @@ fn recovers(seed: u64, nodes: u8, case: (Clients, Duration, Duration)) {
 }
 
 #[test]
-fn nodes_vote_again_within_the_bound_with_any_clients_and_any_ttl() {
+fn nodes_vote_again_within_two_seconds_with_any_clients_and_any_ttl() {
     let kinds = [Clients::ShortLived, Clients::Idle, Clients::Busy];
     let cases =
         [ms(200), ms(1_500), DAY * 3].into_iter().flat_map(|ttl| kinds.map(|kind| (kind, ttl, SECOND * 2)));
@@ -138,9 +146,213 @@ fn nodes_vote_again_within_the_bound_with_any_clients_and_any_ttl() {
     }
 }
 
+/// A client with the default settings that watches the nodes, as a server does.
+fn monitor(stage: &mut Stage) -> Client {
+    let client = stage.client(|builder| builder);
+    stage.warm(&client, SECOND);
+    client.start(async |caller| caller.locks.monitor().await);
+    client
+}
+
+fn acquire(stage: &mut Stage, client: &Client, ttl: Duration, auto_extend: bool) -> LockGuard {
+    let guard = stage.call(client, async move |caller| {
+        caller.locks.lock("held").ttl(ttl).auto_extend(auto_extend).acquire().await
+    });
+    stage.pass(ms(50));
+    guard.expect("free")
+}
+
+fn is_granted(stage: &mut Stage, client: &Client, resource: &'static str) -> bool {
+    stage.call(client, async move |caller| caller.locks.try_acquire(resource).await.is_ok())
+}
+
+fn has_key(world: &World, node: u8, lease: &Lease) -> bool {
+    world.key(node, lease.resource()).is_some_and(|(owner, _)| owner == lease.owner())
+}
+
+/// Restarts nodes at the same moment, with their data or without.
+fn restart(stage: &mut Stage, nodes: &[u8], with_data: bool) {
+    for &node in nodes {
+        if with_data { stage.world.crash(Host::Node(node)) } else { stage.world.wipe(node) }
+    }
+    nodes.iter().for_each(|node| stage.world.restart(Host::Node(*node)));
+}
+
+#[track_caller]
+fn rejoins(stage: &mut Stage, nodes: &[u8]) {
+    let voting = stage.world.run_until(REJOIN, |world| nodes.iter().all(|node| world.votes(*node)));
+    assert!(voting, "{nodes:?} have no vote after {REJOIN:?}");
+}
+
 #[test]
-fn a_lock_of_a_day_delays_a_node_by_the_default_cap() {
-    recovers(1, 3, (Clients::Idle, DAY, redfence_proto::recovery::DEFAULT_CAP.as_duration()));
+fn a_minority_votes_again_with_a_lease_of_a_day_and_leaves_other_keys_alone() {
+    const DIGEST: &str = "0123456789abcdef0123456789abcdef";
+    for (nodes, minority, with_data) in [(3, &[0][..], true), (3, &[0], false), (5, &[0, 3], false)] {
+        let mut stage = Stage::new(nodes, 1);
+        let client = monitor(&mut stage);
+        let guard = acquire(&mut stage, &client, DAY, false);
+        let others = [("digest", DIGEST.to_owned()), ("owner", guard.owner().to_string())];
+        for (node, (key, value)) in
+            (0..nodes as u8).flat_map(|node| others.iter().map(move |key| (node, key)))
+        {
+            stage.world.command(node, &["SET", key, value, "PX", "86400000"]);
+        }
+        restart(&mut stage, minority, with_data);
+        rejoins(&mut stage, minority);
+        for node in 0..nodes as u8 {
+            assert!(has_key(&stage.world, node, &guard), "node {node} lacks the lease");
+            let kept = with_data || !minority.contains(&node);
+            assert!(
+                others.iter().all(|(key, _)| stage.world.key(node, key).is_some() == kept),
+                "node {node}"
+            );
+        }
+        stage.assert_safe();
+    }
+}
+
+#[test]
+fn a_node_that_is_down_does_not_stop_the_rejoin_of_another() {
+    let mut stage = Stage::new(5, 1);
+    let client = monitor(&mut stage);
+    let guard = acquire(&mut stage, &client, DAY, false);
+    stage.world.crash(Host::Node(4));
+    restart(&mut stage, &[0], false);
+    rejoins(&mut stage, &[0]);
+    assert!(has_key(&stage.world, 0, &guard));
+    stage.assert_safe();
+}
+
+/// Tries a lock ten times a second. Collects the errors.
+fn poll(client: &Client, resource: &'static str) -> Rc<RefCell<Vec<Result<(), AcquireError>>>> {
+    let results = Rc::<RefCell<Vec<_>>>::default();
+    let theirs = Rc::clone(&results);
+    let _: Pending<()> = client.start(async move |caller| {
+        loop {
+            let result = caller.locks.try_acquire(resource).await.map(drop);
+            theirs.borrow_mut().push(result);
+            caller.clock.sleep(ms(100)).await;
+        }
+    });
+    results
+}
+
+#[test]
+fn a_rolling_restart_refuses_no_lock_and_ends_no_lease() {
+    for (nodes, ttl, with_data) in [(3, SECOND * 2, false), (3, DAY, true), (5, DAY, false)] {
+        let mut stage = Stage::new(nodes, 3);
+        let [holder, busy, rival] = [(); 3].map(|()| stage.client(|builder| builder));
+        let guard = acquire(&mut stage, &holder, ttl, true);
+        let (free, held) = (poll(&busy, "free"), poll(&rival, "held"));
+        for node in 0..nodes as u8 {
+            stage.pass(SECOND * 3);
+            restart(&mut stage, &[node], with_data);
+        }
+        stage.pass(SECOND * 3);
+        assert!(free.borrow().len() > 60 && free.borrow().iter().all(Result::is_ok), "{free:?}");
+        assert!(held.borrow().iter().all(Result::is_err), "a second holder");
+        assert!(guard.is_held() && (0..nodes as u8).all(|node| has_key(&stage.world, node, &guard)));
+        stage.call(&holder, async move |_| guard.extend(ttl).await).expect("still held");
+        stage.assert_safe();
+    }
+}
+
+#[test]
+fn after_all_nodes_restart_leases_continue_at_once_and_grants_follow_the_quarantine() {
+    let mut stage = Stage::new(3, 3);
+    let [holder, early, late] = [(); 3].map(|()| stage.client(|builder| builder));
+    let guard = acquire(&mut stage, &holder, DAY, false);
+    restart(&mut stage, &[0, 1, 2], true);
+    let restarted = stage.world.time.now();
+    let since = |stage: &Stage| Duration::from_micros(stage.world.time.now() - restarted);
+    stage.pass(ms(50));
+    stage.call(&holder, async move |_| guard.extend(DAY).await.map(|_| guard.keep())).expect("still held");
+    assert!(since(&stage) < SECOND);
+    stage.world.crash(holder.host);
+
+    // A rejoin during the quarantine must not shorten it.
+    stage.pass(SECOND);
+    restart(&mut stage, &[0], false);
+    stage.pass(ms(50));
+    assert!(!is_granted(&mut stage, &early, "free"));
+    rejoins(&mut stage, &[0]);
+    restart(&mut stage, &[1], false);
+    stage.pass(ms(50));
+    assert!(!is_granted(&mut stage, &early, "free"));
+    rejoins(&mut stage, &[1]);
+    stage.pass(CAP - SECOND * 2 - since(&stage));
+    assert!(!is_granted(&mut stage, &early, "free"));
+    stage.world.crash(early.host);
+
+    stage.pass(CAP + SECOND - since(&stage));
+    assert!(is_granted(&mut stage, &late, "free") && !is_granted(&mut stage, &late, "held"));
+    assert!(since(&stage) < CAP + SECOND * 2);
+    stage.assert_safe();
+}
+
+#[test]
+fn the_quarantine_protects_a_lease_that_every_node_has_lost() {
+    const TTL: Duration = Duration::from_secs(5);
+    let mut stage = Stage::new(3, 2);
+    let [holder, rival] =
+        [(); 2].map(|()| stage.client(|builder| builder.ttl(TTL).restart_after_total_loss(true)));
+    stage.warm(&rival, TTL);
+    let guard = acquire(&mut stage, &holder, TTL, false);
+    restart(&mut stage, &[0, 1, 2], false);
+    let second = stage.call(&rival, async |caller| caller.acquire("held", TTL, TTL + REJOIN).await);
+    assert!(second.is_some_and(|second| second.token > guard.token()));
+    stage.assert_safe();
+}
+
+#[test]
+fn a_holder_restores_a_missing_key_long_before_its_first_extension() {
+    let mut stage = Stage::new(3, 1);
+    let client = stage.client(|builder| builder);
+    stage.warm(&client, SECOND);
+    stage.world.refuse(client.host, 0, true);
+    let guard = acquire(&mut stage, &client, DAY, false);
+    stage.world.refuse(client.host, 0, false);
+    assert!(!has_key(&stage.world, 0, &guard));
+    assert!(stage.world.run_until(REPAIR, |world| has_key(world, 0, &guard)));
+    stage.assert_safe();
+}
+
+#[test]
+fn a_release_that_misses_a_node_stays_released_through_two_restarts() {
+    let mut stage = Stage::new(3, 2);
+    let (other, holder) = (monitor(&mut stage), stage.client(|builder| builder));
+    let guard = acquire(&mut stage, &holder, SECOND * 240, false);
+    let lease = guard.lease().clone();
+    stage.world.refuse(holder.host, 0, true);
+    stage.call(&holder, async |caller| {
+        guard.release().await;
+        caller.locks.drain(SECOND).await;
+    });
+    stage.world.crash(holder.host);
+    assert!(has_key(&stage.world, 0, &lease), "the release missed this node");
+    for node in [1, 2] {
+        restart(&mut stage, &[node], false);
+        rejoins(&mut stage, &[node]);
+        assert!(!has_key(&stage.world, node, &lease), "the lease is back at node {node}");
+    }
+    assert!(is_granted(&mut stage, &other, "held"));
+    stage.assert_safe();
+}
+
+#[test]
+fn a_rejoin_copies_more_leases_than_one_page_holds() {
+    const LEASES: usize = 1_100;
+    let mut stage = Stage::new(3, 1);
+    let client = monitor(&mut stage);
+    let leases = stage.call(&client, async |caller| {
+        let keep = async |index| {
+            caller.locks.lock(&format!("lock-{index}")).ttl(DAY).acquire().await.expect("free").keep()
+        };
+        join_all((0..LEASES).map(keep)).await
+    });
+    restart(&mut stage, &[0], false);
+    rejoins(&mut stage, &[0]);
+    assert!(leases.iter().all(|lease| has_key(&stage.world, 0, lease)));
 }
 
 /// Three machines, each near one node, try 50 jobs at the same instants. Returns the runs of each job.

@@ -9,8 +9,9 @@ use redfence::lock::{LostReason, Mode};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::{Drift, Timestamp};
 
+use crate::stage::{SECOND, Stage};
 use crate::world::pause::Point;
-use crate::world::worker::{Job, LockSettings};
+use crate::world::worker::{CAP, Job, LockSettings};
 use crate::world::{Host, Lists, Shape, World};
 
 pub(crate) fn shape(workers: usize, ttl: u64, node_timeout: u64) -> Shape {
@@ -21,6 +22,7 @@ pub(crate) fn shape(workers: usize, ttl: u64, node_timeout: u64) -> Shape {
         ttl,
         node_timeout,
         drift: Drift::default(),
+        cap: CAP,
         auto_join: true,
         mutants,
     };
@@ -149,4 +151,26 @@ fn a_holder_whose_keys_another_has_is_told_by_its_next_extension() {
     assert_eq!(reason, LostReason::QuorumGone);
     // A third of the validity after the acquisition, which took a moment itself.
     assert!(at < Timestamp::from_millis(4_000), "{at:?}");
+}
+
+/// The first request after an idle period is repeated on a new connection if it gets no answer. That the
+/// repetition fails says nothing of the first try, so the release must go on until the node answers.
+#[test]
+fn a_grant_whose_repetition_is_refused_is_still_released() {
+    let mut stage = Stage::new(3, 1);
+    let client = stage.client(|builder| builder);
+    stage.warm(&client, SECOND);
+    stage.pass(SECOND * 5);
+    stage.world.cut_one_way(Host::Node(0), client.host);
+    let guard = stage.call(&client, async |caller| caller.locks.lock("r").ttl(SECOND * 30).acquire().await);
+    stage.world.refuse(client.host, 0, true);
+    stage.pass(SECOND);
+    stage.call(&client, async |_| guard.expect("a quorum").release().await);
+    stage.pass(SECOND / 2);
+    assert!(stage.world.key(0, "r").is_some(), "the node executed the first try");
+
+    stage.world.mend(client.host, Host::Node(0));
+    stage.world.refuse(client.host, 0, false);
+    assert!(stage.world.run_until(SECOND * 5, |world| world.key(0, "r").is_none()), "the key is left behind");
+    stage.assert_safe();
 }

@@ -38,6 +38,9 @@ pub(crate) struct Summary {
     slowest_recovery: (Duration, u64),
     pub(crate) updates: u64,
     won: u64,
+    pub(crate) promises: u64,
+    pub(crate) revoked: u64,
+    pub(crate) copied: u64,
     answers_checked: u64,
     inputs_replayed: u64,
     faults: BTreeMap<Mark, u64>,
@@ -192,6 +195,9 @@ impl Summary {
         self.slowest_recovery = self.slowest_recovery.max((run.recovery, seed));
         self.updates += run.drawn.expected();
         self.won += findings.won;
+        self.copied += findings.copied;
+        self.promises += findings.promises;
+        self.revoked += findings.revoked;
         self.answers_checked += findings.answers_checked;
         self.inputs_replayed += findings.inputs_replayed;
         for (fault, number) in &run.made {
@@ -263,6 +269,11 @@ impl fmt::Display for Summary {
             f,
             "  {} updates, {} locks won, {} answers of nodes as the reference gives them, {} inputs run again",
             self.updates, self.won, self.answers_checked, self.inputs_replayed
+        )?;
+        writeln!(
+            f,
+            "  {} stateless rounds won, {} leases revoked for good, {} entries copied",
+            self.promises, self.revoked, self.copied
         )?;
         let (slowest, seed) = self.slowest_recovery;
         writeln!(f, "  slowest recovery after the heal: {slowest:.1?} (seed {seed})")?;

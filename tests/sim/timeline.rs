@@ -198,9 +198,9 @@ impl<'a> Timeline<'a> {
     fn node(&self, host: Host, time: u64) -> Node {
         let (record, number, lock) = self.nodes.stand(host, self.resource);
         let now = node_millis_at(self.world.clock(host), time);
-        let key = lock.filter(|(_, end)| *end >= now).and_then(|(owner, end)| {
-            let (client, attempt) = self.attempt(owner)?;
-            Some(Key { client: client.to_string(), attempt, left: Some((end - now) * 1_000) })
+        let key = lock.filter(|key| key.end >= now).and_then(|key| {
+            let (client, attempt) = self.attempt(key.owner)?;
+            Some(Key { client: client.to_string(), attempt, left: Some((key.end - now) * 1_000) })
         });
         let signed = key.as_ref().map_or_else(|| "no key".to_owned(), |key| format!("key of {}", key.client));
         Node {

@@ -172,6 +172,9 @@ impl Exporter<'_> {
             | What::Input { .. }
             | What::Outputs { .. }
             | What::Access(_)
+            | What::Promised { .. }
+            | What::Revoking(_)
+            | What::Revoked(_)
             | What::Saved(_)
             | What::Muffled(_)
             | What::Touched(_) => {}
@@ -267,13 +270,13 @@ impl Exporter<'_> {
     }
 
     fn served(&mut self, at: u64, node: Host, served: &Served, before: Option<Open>) {
-        let Some(owner) = served.owner() else { return };
+        let (Some(owner), Some(request)) = (served.owner(), served.call.request()) else { return };
         let Some((worker, _)) = self.timeline.attempt(owner) else { return };
         let here = Open::Node(node, served.number);
         let Some(answer) = &served.answer else {
-            self.step(at, format!("{node} reads from {worker}: {}", served.request), Vec::new());
+            self.step(at, format!("{node} reads from {worker}: {request}"), Vec::new());
             let number = self.number();
-            if let Some(message) = self.asked.remove(&(owner, node, served.request)) {
+            if let Some(message) = self.asked.remove(&(owner, node, request)) {
                 self.messages[message].arrives = Some(number);
             }
             self.open = Some(here);

@@ -14,7 +14,7 @@ use super::RESOURCE;
 use super::worker::{Order, obey};
 use crate::world::log::{Entry, What};
 use crate::world::resp::Frame;
-use crate::world::worker::{Job, LockSettings};
+use crate::world::worker::{CAP, Job, LockSettings};
 use crate::world::{Host, Lists, Shape, World};
 
 /// A tick of the model.
@@ -74,7 +74,15 @@ impl Replay {
         };
         // Nodes that vote although they are empty are as good as started.
         let auto_join = Mutants::named("empty-votes") != Some(variant.mutants);
-        let lock = LockSettings { mode, ttl, node_timeout: ttl, drift, auto_join, mutants: variant.mutants };
+        let lock = LockSettings {
+            mode,
+            ttl,
+            node_timeout: ttl,
+            drift,
+            cap: CAP,
+            auto_join,
+            mutants: variant.mutants,
+        };
         let (tick, latency) = (Duration::from_millis(1), Duration::from_millis(1));
         let (nodes, workers) = (trace.start.nodes.len(), trace.start.clients.len());
         let lists = Lists::Same;

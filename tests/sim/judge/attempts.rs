@@ -39,8 +39,8 @@ enum State {
 struct Extension {
     begun: Timestamp,
     ttl: Ttl,
-    /// Nodes that have said that the key lives so long.
-    lives: NodeSet,
+    /// Nodes that have said that the key lives so long, by their epochs.
+    lives: BTreeMap<u64, NodeSet>,
 }
 
 #[derive(Default)]
@@ -103,13 +103,22 @@ impl Attempt {
         }
         self.now = now;
         match input {
+            // A confirmed key may be a rejoin's copy. It counts only after the node's grant in the same epoch.
+            Input::Reply { node, round: Round::Confirm, reply: Reply::Mine(stand) } if !matches!(self.said.get(&node), Some(Reply::Mine(last)) if last.epoch == stand.epoch) =>
+            {
+                self.said.remove(&node);
+            }
             Input::Reply { node, round: Round::Grant | Round::Confirm, reply } => {
                 self.said.insert(node, reply);
             }
-            Input::Reply { node, round: Round::Extend(round), reply: Reply::Extended }
-            | Input::Reply { node, round: Round::Restore(round), reply: Reply::Mine(_) } => {
-                if let Some(extension) = self.extensions.get_mut(&round) {
-                    extension.lives.insert(node);
+            Input::Reply { node, round: Round::Extend(round), reply } => {
+                let epoch = match (reply, self.config.mode) {
+                    (Reply::Mine(stand), Mode::Fenced) => Some(stand.epoch),
+                    (Reply::Extended, Mode::Classic) => Some(0),
+                    _ => None,
+                };
+                if let Some((extension, epoch)) = self.extensions.get_mut(&round).zip(epoch) {
+                    extension.lives.entry(epoch).or_default().insert(node);
                 }
             }
             Input::Release => self.state = State::Over,
@@ -122,7 +131,7 @@ impl Attempt {
     fn say(&mut self, output: &Output) -> Option<String> {
         match *output {
             Output::Send { round: Round::Extend(round), request: Request::Extend { ttl, .. }, .. } => {
-                let extension = Extension { begun: self.now, ttl, lives: NodeSet::EMPTY };
+                let extension = Extension { begun: self.now, ttl, lives: BTreeMap::new() };
                 self.extensions.insert(round, extension);
                 None
             }
@@ -159,7 +168,7 @@ impl Attempt {
         self.check(until, self.begun, self.config.ttl)
     }
 
-    /// R11: a quorum has said that the keys live so long, while the lock was valid.
+    /// R11 and R15: a quorum of one epoch has said that the keys live so long, while the lock was valid.
     fn extended(&self, round: u32, until: Timestamp) -> Option<String> {
         let State::Held(before) = self.state else {
             return Some("was extended although it was not held".to_owned());
@@ -167,7 +176,7 @@ impl Attempt {
         let Some(extension) = self.extensions.get(&round) else {
             return Some(format!("extension {round} was never begun"));
         };
-        if extension.lives.len() < self.config.quorum.needed() {
+        if !extension.lives.values().any(|nodes| self.config.quorum.is_reached_by(nodes.len())) {
             return Some(format!("extension {round} counts although only {:?} agreed", extension.lives));
         }
         if self.now >= before {

@@ -3,10 +3,13 @@
 //! `history` gives [`redfence_proto::invariants`], the judge of the model, what it needs; `nodes`
 //! holds every answer of a node to the reference of one node; `sessions` runs every attempt's state
 //! machine again, and looks for keys that it has left behind; `attempts` and `votes` have the rules
-//! of a client and of a node as an observer knows them; `scenes` notes what was met.
+//! of a client and of a node as an observer knows them; `leases` checks exclusion and finality
+//! over the rounds of all processes; `scenes` notes what was met.
 
 mod attempts;
 pub(crate) mod history;
+mod keyspace;
+mod leases;
 pub(crate) mod nodes;
 mod scenes;
 mod sessions;
@@ -34,6 +37,12 @@ pub(crate) struct Findings {
     pub(crate) marks: BTreeSet<Mark>,
     /// Locks won.
     pub(crate) won: u64,
+    /// Stateless rounds that won.
+    pub(crate) promises: u64,
+    /// Leases that a break or a portable release ended.
+    pub(crate) revoked: u64,
+    /// Leases and tombstones that rejoins wrote.
+    pub(crate) copied: u64,
     /// Answers of nodes that the reference accepts.
     pub(crate) answers_checked: u64,
     /// Inputs of state machines that were run again.
@@ -65,8 +74,11 @@ pub(crate) fn judge(entries: &[Entry], world: &World) -> Findings {
     let histories = history::histories(entries, world);
     for history in histories.values() {
         findings.won += history.acquisitions.len() as u64;
-        findings.violations.extend(redfence_proto::invariants::judge(history));
+        // A history has neither stateless rounds nor breaks, so `leases` judges exclusion.
+        let violations = redfence_proto::invariants::judge(history).into_iter();
+        findings.violations.extend(violations.filter(|found| !matches!(found, Violation::TwoHolders(..))));
     }
+    leases::judge(entries, &histories, world, &mut findings);
     scenes::note(entries, &mut findings);
     findings
 }

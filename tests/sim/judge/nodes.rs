@@ -1,53 +1,40 @@
-//! Every answer of a node, held to the reference of one node.
+//! Compares every answer of a node with the reference.
 //!
-//! The embedded node answers our scripts by `proto::node::execute` on its own keyspace. Here the
-//! same requests run once more on the model's few bytes, in the order and at the times at which the
-//! node read them; expiry, restarts and the protocol on the wire are between the two.
+//! Each command runs once more on a [`Keyspace`], in the order and at the times at which the node read it.
+//! That checks the node's expiry, restarts and wire format. The keyspace has no index, so a page that a
+//! rejoin reads also shows whether the node's index lacks an entry.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 
 use redfence_proto::invariants::{no_orphan, release_safety};
+use redfence_proto::lua::Script;
 use redfence_proto::message::{Record, Terms};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, Obstacle, execute_mutated};
+use redfence_proto::node::{NodeState, Obstacle, perform};
+use redfence_proto::operation::Operation;
 use redfence_proto::scripts::Slot;
-use redfence_proto::{Owner, Quorum, Reply, Request, Stand};
+use redfence_proto::{Quorum, Reply, Request, Stand, Ttl};
 use redfence_testing::ReferenceNode;
+use redfence_testing::marks::Mark;
 
 use super::Findings;
-use super::votes::{self, Joins};
-use crate::world::Host;
-use crate::world::World;
+use super::keyspace::{Key, Keyspace, View};
+use super::votes::{self, Joins, Step};
+use crate::world::call::Call;
 use crate::world::capture::{Served, is_deferral};
 use crate::world::log::{Entry, What};
 use crate::world::resp::Frame;
+use crate::world::{Host, World};
 
-/// One resource at one node.
-#[derive(Clone, Copy, Default)]
-struct Kept {
-    /// Who, and the last millisecond of the key's life.
-    lock: Option<(Owner, u64)>,
-    /// The longest life asked for the key.
-    ttl: u64,
-}
-
-/// What a node has on its disk.
-#[derive(Clone, Default)]
-struct Data {
-    record: Record,
-    /// The number of every slot that has none of its own.
-    floor: u64,
-    numbers: BTreeMap<usize, u64>,
-    kept: BTreeMap<String, Kept>,
-}
+const HANDSHAKE: Operation = Operation::Request(Request::Greet { longest: Ttl::MIN });
 
 #[derive(Default)]
 struct Node {
-    data: Data,
-    saved: Data,
+    data: Keyspace,
+    saved: Keyspace,
     /// The record belongs to another life of the server.
     restarted: bool,
-    scripts: BTreeSet<&'static str>,
+    scripts: HashSet<Script>,
     /// Read and not answered: what the answer must be.
     expected: BTreeMap<(u64, u64), Expected>,
 }
@@ -55,6 +42,13 @@ struct Node {
 #[derive(Debug)]
 enum Expected {
     Exactly(Frame),
+    /// An answer to the handshake that begins with these fields.
+    Record(Vec<Frame>),
+    /// The first of these entries, or all of them on the last page.
+    Page {
+        quarantine: u64,
+        entries: BTreeMap<String, (String, u64)>,
+    },
     AnError,
     Deferral,
 }
@@ -76,36 +70,31 @@ impl Nodes {
         Self { nodes: BTreeMap::new(), mutants: world.shape.lock.mutants, quorum, joins: Joins::default() }
     }
 
-    /// What a node keeps about a resource: its record, the number, and who has signed the key until
-    /// when on its clock.
-    pub(crate) fn stand(&self, host: Host, resource: &str) -> (Record, u64, Option<(Owner, u64)>) {
-        let Some(node) = self.nodes.get(&host) else { return (Record::default(), 0, None) };
-        let kept = node.data.kept.get(resource).copied().unwrap_or_default();
-        (node.data.record, node.data.number(resource), kept.lock)
+    /// What a node keeps about a resource: its record, the number, and the lock key.
+    pub(crate) fn stand(&self, host: Host, resource: &str) -> (Record, u64, Option<Key>) {
+        let Some(Node { data, .. }) = self.nodes.get(&host) else { return (Record::default(), 0, None) };
+        (data.record, data.number(resource), data.keys.get(resource).copied())
     }
 
     pub(crate) fn see(&mut self, entry: &Entry, findings: &mut Findings) {
-        let Entry { host, what, at } = entry;
+        let Entry { host: host @ Host::Node(_), what, at } = entry else { return };
         let node = self.nodes.entry(*host).or_default();
         match what {
             What::Served(served) => match &served.answer {
                 None => {
-                    let Some((before, after, reply)) = node.read(served, self.mutants, findings) else {
-                        return;
-                    };
-                    let wrong = votes::at_one_node(served.request, &before, &after, reply);
-                    let wrong = wrong.map(|text| format!("{host}, {:?}: {text}", served.request));
-                    let run = self.joins.see(self.quorum, *host, served, &before, &after);
-                    let told = |text| format!("{text} (at {at}us)");
+                    let Some(step) = node.read(served, self.mutants, findings) else { return };
+                    let wrong = votes::at_one_node(&step);
+                    let run = self.joins.see(self.quorum, *host, served, &step);
+                    let told = |text| format!("{host} at {at}us, {:?}: {text}", served.call);
                     findings.problems.extend(wrong.into_iter().chain(run).map(told));
                 }
                 Some(answer) => node.answered(served, answer, *at, *host, findings),
             },
-            What::Touched(millis) => node.pass_to(*millis),
-            What::Wiped => node.data = Data::default(),
-            What::Evicted { lock, record } => node.data.forget(lock.as_deref(), *record),
+            What::Touched(millis) => node.data.pass_to(*millis),
+            What::Wiped => node.data = Keyspace::default(),
+            What::Evicted { lock, record } => node.data.evict(lock.as_deref(), *record),
             What::Saved(millis) => {
-                node.pass_to(*millis);
+                node.data.pass_to(*millis);
                 node.saved = node.data.clone();
             }
             What::TurnedBack => node.data = node.saved.clone(),
@@ -119,114 +108,108 @@ impl Nodes {
     }
 }
 
-impl Data {
-    fn number(&self, resource: &str) -> u64 {
-        self.numbers.get(&Slot::of(resource).index()).copied().unwrap_or(self.floor)
-    }
-
-    fn forget(&mut self, lock: Option<&str>, record: bool) {
-        if let Some(kept) = lock.and_then(|lock| self.kept.get_mut(lock)) {
-            kept.lock = None;
-        }
-        if record {
-            *self = Self { kept: std::mem::take(&mut self.kept), ..Self::default() };
-        }
-    }
-}
-
 impl Node {
-    /// Keys whose time has passed are gone, also if the clock steps back later.
-    fn pass_to(&mut self, millis: u64) {
-        for kept in self.data.kept.values_mut() {
-            kept.lock = kept.lock.filter(|(_, end)| *end >= millis);
-        }
-    }
-
-    /// Does what the node does; where it was done, what the node was before and after, and its reply.
-    fn read(
-        &mut self,
-        served: &Served,
-        mutants: Mutants,
-        findings: &mut Findings,
-    ) -> Option<(NodeState, NodeState, Reply)> {
-        self.pass_to(served.millis);
-        let script = (!served.plain).then(|| script(served.request));
-        let known = script.is_none_or(|script| self.scripts.contains(script));
-        if served.by_digest && !known {
-            findings.marks.insert(redfence_testing::marks::Mark::ScriptUnknown);
+    /// Does what the node does, and returns the step if there was one.
+    fn read(&mut self, served: &Served, mutants: Mutants, findings: &mut Findings) -> Option<Step> {
+        self.data.pass_to(served.millis);
+        if served.by_digest && served.script.is_some_and(|script| !self.scripts.contains(&script)) {
+            findings.marks.insert(Mark::ScriptUnknown);
             self.expected.insert(served.number, Expected::AnError);
             return None;
         }
-        self.scripts.extend(script);
-        // A wait list may only refuse a lock that would have been granted.
-        let acquires = match served.request {
-            Request::Acquire { .. } => self.data.record.epoch.is_some(),
-            request => matches!(request, Request::AcquireClassic { .. }),
+        self.scripts.extend(served.script);
+        // A wait list may only refuse a lock that is free.
+        let acquires = match served.call.request() {
+            Some(Request::Acquire { .. }) => self.data.record.epoch.is_some(),
+            request => matches!(request, Some(Request::AcquireClassic { .. })),
         };
-        let free = self.data.kept.get(&served.resource).is_none_or(|kept| kept.lock.is_none());
-        if served.deferred && acquires && free {
+        if served.deferred && acquires && !self.data.keys.contains_key(&served.resource) {
             self.expected.insert(served.number, Expected::Deferral);
             return None;
         }
-        let (before, after, reply) = self.execute(served, mutants, findings);
-        let expected = match reply {
-            Ok(reply) => Expected::Exactly(spell(served.request, reply, &before)),
-            Err(_) => Expected::AnError,
+        let operation = if let Call::Operation(operation) = served.call { operation } else { HANDSHAKE };
+        let unchanged = (self.data.record, self.restarted);
+        let Ok(step) = self.execute(operation, served, mutants, findings) else {
+            self.expected.insert(served.number, Expected::AnError);
+            return None;
+        };
+        let Record { epoch: vote, joining, .. } = self.data.record;
+        let is_claimed = |epoch| vote.is_none() && joining == Some(epoch);
+        let expected = match served.call {
+            Call::Operation(_) => spell(&step),
+            Call::Peek => {
+                (self.data.record, self.restarted) = unchanged;
+                spell(&step)
+            }
+            Call::Read { epoch, claimed, ref after }
+                if (claimed && is_claimed(epoch)) || (!claimed && vote == Some(epoch)) =>
+            {
+                let mut entries = self.data.entries(served.millis);
+                entries.retain(|name, _| name > after);
+                let quarantine = self.data.quarantine.map_or(0, |end| end - served.millis + 1);
+                Expected::Page { quarantine, entries }
+            }
+            Call::Write { epoch, quarantine, ref entries } if is_claimed(epoch) => {
+                self.data.write(served.millis, quarantine, entries);
+                findings.copied += entries.iter().filter(|entry| entry.life > 0).count() as u64;
+                Expected::Exactly(Frame::Int(1))
+            }
+            Call::Read { .. } | Call::Write { .. } => Expected::Exactly(Frame::Null),
         };
         self.expected.insert(served.number, expected);
-        reply.ok().map(|reply| (before, after, reply))
+        Some(step)
     }
 
     fn execute(
         &mut self,
+        operation: Operation,
         served: &Served,
         mutants: Mutants,
         findings: &mut Findings,
-    ) -> (NodeState, NodeState, Result<Reply, Obstacle>) {
-        let data = &mut self.data;
-        let kept = data.kept.get(&served.resource).copied().unwrap_or_default();
-        let lock = kept.lock.map(|(owner, end)| (owner, end - served.millis));
-        let number = data.number(&served.resource);
-        let restarted = self.restarted && data.record != Record::default();
-        let mut node = ReferenceNode(NodeState { record: data.record, number, lock, restarted });
-        let before = node.0;
-        let reply = execute_mutated(&mut node, served.request, mutants);
-        let state = node.0;
-        let owner = |state: &NodeState| state.lock.map(|(owner, _)| owner);
-        let ttl = match served.request {
-            Request::Acquire { ttl, .. }
-            | Request::AcquireClassic { ttl, .. }
-            | Request::Extend { ttl, .. } => ttl.as_millis(),
-            _ => 0,
+    ) -> Result<Step, Obstacle> {
+        let (data, now) = (&mut self.data, served.millis);
+        let key = data.keys.get(&served.resource).copied();
+        let before = NodeState {
+            record: data.record,
+            number: data.number(&served.resource),
+            lock: key.map(|key| (key.owner, key.end - now)),
+            restarted: self.restarted && data.record != Record::default(),
         };
-        let longest = if owner(&before) == owner(&state) { kept.ttl.max(ttl) } else { ttl };
-        findings.violations.extend(release_safety(served.request, owner(&before), owner(&state)).err());
-        if let Some((_, left)) = state.lock {
-            findings.violations.extend(no_orphan(left, longest.max(1)).err());
-        }
-        if matches!(served.request, Request::Admit { .. }) && state.record.epoch != before.record.epoch {
+        let was_ended = operation.owner().is_some_and(|owner| data.tombstones.contains_key(&owner));
+        let was_quarantined = data.quarantine.is_some();
+        let mut view = View { node: ReferenceNode(before), data, now };
+        let reply = perform(&mut view, operation, mutants)?;
+        let after = view.node.0;
+        let request = Call::Operation(operation).request().expect("an operation has a request");
+        let owner = |state: &NodeState| state.lock.map(|(owner, _)| owner);
+        findings.violations.extend(release_safety(request, owner(&before), owner(&after)).err());
+        if matches!(request, Request::Admit { .. }) && after.record.epoch != before.record.epoch {
             data.numbers.clear();
-            data.floor = state.number;
-        } else if state.number != before.number {
-            data.numbers.insert(Slot::of(&served.resource).index(), state.number);
+            data.floor = after.number;
+        } else if after.number != before.number {
+            data.numbers.insert(Slot::of(&served.resource).index(), after.number);
         }
-        (data.record, self.restarted) = (state.record, state.restarted);
-        if served.owner().is_some() {
-            let lock = state.lock.map(|(owner, left)| (owner, served.millis + left));
-            data.kept.insert(served.resource.clone(), Kept { lock, ttl: longest });
+        (data.record, self.restarted) = (after.record, after.restarted);
+        if let Some((owner, left)) = after.lock {
+            let asked = match request {
+                Request::Acquire { ttl, .. }
+                | Request::AcquireClassic { ttl, .. }
+                | Request::Extend { ttl, .. } => ttl.as_millis(),
+                _ => 0,
+            };
+            let own = key.filter(|key| key.owner == owner);
+            let (ttl, is_copy) = own.map_or((asked, false), |key| (key.ttl.max(asked), key.is_copy));
+            findings.violations.extend(no_orphan(left, ttl.max(1)).err());
+            data.keys.insert(served.resource.clone(), Key { owner, end: now + left, ttl, is_copy });
+        } else {
+            data.keys.remove(&served.resource);
         }
-        (before, state, reply)
+        Ok(Step { operation, request, before, after, reply, was_ended, was_quarantined })
     }
 
     fn answered(&mut self, served: &Served, answer: &Frame, at: u64, host: Host, findings: &mut Findings) {
         let expected = self.expected.remove(&served.number);
-        let fits = match &expected {
-            Some(Expected::Exactly(frame)) => *frame == without_life(answer),
-            Some(Expected::AnError) => matches!(answer, Frame::Error(_)),
-            Some(Expected::Deferral) => is_deferral(answer),
-            None => false,
-        };
-        if fits {
+        if expected.as_ref().is_some_and(|expected| expected.accepts(answer)) {
             findings.answers_checked += 1;
         } else {
             let text =
@@ -236,15 +219,25 @@ impl Node {
     }
 }
 
-/// Which script runs.
-fn script(request: Request) -> &'static str {
-    match request {
-        Request::AcquireClassic { .. } => "classic",
-        Request::Acquire { .. } => "acquire",
-        Request::Confirm { .. } => "confirm",
-        Request::Extend { .. } => "extend",
-        Request::Release { .. } => "release",
-        _ => "join",
+impl Expected {
+    fn accepts(&self, answer: &Frame) -> bool {
+        match (self, answer) {
+            (Self::Exactly(frame), _) => frame == answer,
+            (Self::Record(fields), Frame::Array(told)) => told.starts_with(fields),
+            (Self::Page { quarantine, entries }, Frame::Array(told)) => {
+                let [left, last, Frame::Array(page)] = &told[..] else { return false };
+                let is_due =
+                    |name: &String| !matches!(last, Frame::Bulk(last) if name.as_bytes() > &last[..]);
+                let entry = |(name, (value, life)): (&String, &(String, u64))| {
+                    Frame::Array(vec![text(name), text(value), int(*life)])
+                };
+                let due: Vec<_> = entries.iter().filter(|(name, _)| is_due(name)).map(entry).collect();
+                *left == int(*quarantine) && *page == due
+            }
+            (Self::AnError, Frame::Error(_)) => true,
+            (Self::Deferral, _) => is_deferral(answer),
+            _ => false,
+        }
     }
 }
 
@@ -252,46 +245,41 @@ fn int(number: u64) -> Frame {
     Frame::Int(number.cast_signed())
 }
 
-fn text(number: u64) -> Frame {
-    Frame::Bulk(number.to_string().into_bytes())
-}
-
-/// A greeting ends with the life of the server, which the reference does not name.
-fn without_life(answer: &Frame) -> Frame {
-    match answer {
-        Frame::Array(told) if told.len() == 8 => Frame::Array(told[..7].to_vec()),
-        other => other.clone(),
-    }
+fn text(value: impl ToString) -> Frame {
+    Frame::Bulk(value.to_string().into_bytes())
 }
 
 /// A reply as it goes over the wire.
-fn spell(request: Request, reply: Reply, before: &NodeState) -> Frame {
-    match (request, reply) {
+fn spell(&Step { operation, request, reply, before, .. }: &Step) -> Expected {
+    let code = |code| Frame::Array(vec![Frame::Int(code)]);
+    let is_renewal = matches!(operation, Operation::Renew { .. });
+    Expected::Exactly(match (request, reply) {
         (Request::AcquireClassic { .. }, Reply::Mine(_)) => Frame::Simple("OK".to_owned()),
-        (Request::AcquireClassic { .. }, _) => Frame::Null,
-        (_, Reply::Mine(Stand { number, epoch })) => Frame::Bulk(format!("{number} {epoch}").into_bytes()),
+        (Request::AcquireClassic { .. }, _) | (_, Reply::Refused | Reply::Unknown) => Frame::Null,
+        (_, Reply::Mine(Stand { number, epoch })) => text(format_args!("{number} {epoch}")),
         (_, Reply::Taken { number }) => {
             let own = before.lock.is_some_and(|(owner, _)| Some(owner) == request.owner());
             let left = before.lock.map_or(Frame::Int(-2), |(_, left)| int(left));
             Frame::Array(vec![Frame::Int(0), int(number), left, Frame::Int(own.into())])
         }
-        (Request::Confirm { .. }, Reply::NotMine) => Frame::Array(vec![Frame::Int(0)]),
+        (Request::Acquire { .. } | Request::Confirm { .. }, Reply::NotMine) => code(0),
+        (_, Reply::NotMine) if is_renewal => code(0),
         (_, Reply::NotMine) => Frame::Int(0),
-        (_, Reply::Empty) => Frame::Array(vec![Frame::Int(-1)]),
+        (_, Reply::Empty) => code(-1),
+        (_, Reply::Released) if is_renewal => code(-2),
         (_, Reply::Extended | Reply::Released) => Frame::Int(1),
         (_, Reply::Record(Record { epoch, joining, high, terms })) => {
             let or_null = |number: Option<u64>| number.map_or(Frame::Null, text);
             let restarts = |terms: Terms| if terms.trusts_restarts { "trusted" } else { "checked" };
-            Frame::Array(vec![
+            return Expected::Record(vec![
                 or_null(epoch),
                 or_null(joining),
                 or_null(high),
                 or_null(terms.map(|terms| terms.cluster)),
                 or_null(terms.map(|terms| terms.nodes.into())),
                 or_null(terms.map(|terms| terms.longest)),
-                terms.map_or(Frame::Null, |terms| Frame::Bulk(restarts(terms).into())),
-            ])
+                terms.map(restarts).map_or(Frame::Null, text),
+            ]);
         }
-        (_, Reply::Refused | Reply::Unknown) => Frame::Null,
-    }
+    })
 }

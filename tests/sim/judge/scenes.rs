@@ -160,8 +160,8 @@ impl Scenes {
     }
 
     fn served(&mut self, served: &Served) {
-        let Some(answer) = &served.answer else { return };
-        match (served.request, answer) {
+        let (Some(request), Some(answer)) = (served.call.request(), &served.answer) else { return };
+        match (request, answer) {
             (Request::Acquire { .. }, Frame::Array(parts)) if parts[..] == [Frame::Int(-1)] => {
                 self.mark(Mark::EmptyNodeRefused);
             }

@@ -100,7 +100,7 @@ impl Again {
     }
 
     /// R5 and R12: nobody looks after this attempt any more. Until its keys must have ended by
-    /// themselves, none may be left where no release was ever sent.
+    /// themselves, none that it set may be left where no release was ever sent.
     fn left_behind(&self, now: Timestamp, at: u64, nodes: &Nodes, world: &World) -> Option<String> {
         let longest = self.longest.as_duration() + self.config.drift.margin(self.longest);
         if now >= self.let_go.unwrap_or(now) + longest {
@@ -110,7 +110,7 @@ impl Again {
         let holds = |node: &Host| {
             let (.., lock) = nodes.stand(*node, &self.resource);
             let millis = node_millis_at(world.clock(*node), at);
-            lock.is_some_and(|(signed, end)| signed == owner && end >= millis)
+            lock.is_some_and(|key| key.owner == owner && key.end >= millis && !key.is_copy)
         };
         let untold = self.config.quorum.all().without(self.told);
         let node = untold.iter().map(|id| world.shape.node(self.host, id)).find(holds)?;

@@ -7,9 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use redfence_proto::node::NodeState;
+use redfence_proto::operation::Operation;
 use redfence_proto::{Quorum, Reply, Request};
 
 use crate::world::Host;
+use crate::world::call::Call;
 use crate::world::capture::Served;
 
 /// The first rule that is broken.
@@ -17,13 +19,21 @@ fn first<const N: usize>(rules: [(bool, &'static str); N]) -> Option<&'static st
     rules.into_iter().find_map(|(broken, text)| broken.then_some(text))
 }
 
-/// R8, R10 and R11 at one node: what is wrong with this step.
-pub(super) fn at_one_node(
-    request: Request,
-    before: &NodeState,
-    after: &NodeState,
-    reply: Reply,
-) -> Option<&'static str> {
+/// One operation at one node.
+pub(super) struct Step {
+    pub(super) operation: Operation,
+    pub(super) request: Request,
+    pub(super) before: NodeState,
+    pub(super) after: NodeState,
+    pub(super) reply: Reply,
+    /// The operation's owner had a tombstone.
+    pub(super) was_ended: bool,
+    pub(super) was_quarantined: bool,
+}
+
+/// R8, R10, R11, R15 and R21 at one node: what is wrong with this step.
+pub(super) fn at_one_node(step: &Step) -> Option<&'static str> {
+    let Step { operation, request, ref before, ref after, reply, .. } = *step;
     let (was, is) = (before.record, after.record);
     let signed = |state: &NodeState| state.lock.map(|(owner, _)| owner) == request.owner();
     // What a server remembers from another life may be old: it has no vote, and shows no claim, until
@@ -42,6 +52,21 @@ pub(super) fn at_one_node(
                 (is.high.is_none_or(|high| high < after.number), "its number is above the bound of all"),
                 (!is_new && !signed(before), "it has confirmed a key that is another's"),
                 (!signed(after), "it has granted a key that is not there"),
+                (is_new && step.was_ended, "it has granted a key beside its tombstone"),
+                (
+                    is_new && step.was_quarantined && !matches!(operation, Operation::Restore { .. }),
+                    "it has granted a new lock during its quarantine",
+                ),
+            ])
+        }
+        Request::Extend { .. } if matches!(operation, Operation::Renew { .. }) => {
+            let Reply::Mine(stand) = reply else { return None };
+            first([
+                (was.epoch != Some(stand.epoch), "it has extended in an epoch that it is not in"),
+                (is_late, "it has extended in a new life before it was greeted"),
+                (!signed(before), "it has extended a key that is another's"),
+                (step.was_ended, "it has extended a key beside its tombstone"),
+                (after.lock < before.lock, "it has shortened a key"),
             ])
         }
         Request::Extend { .. } => {
@@ -91,11 +116,11 @@ impl Joins {
         quorum: Quorum,
         node: Host,
         served: &Served,
-        before: &NodeState,
-        after: &NodeState,
-    ) -> Option<String> {
+        &Step { request, ref before, ref after, .. }: &Step,
+    ) -> Option<&'static str> {
         let all = quorum.nodes();
-        let epoch = match served.request {
+        let epoch = match request {
+            _ if !matches!(served.call, Call::Operation(_)) => return None,
             Request::Greet { .. } => {
                 let theirs = self.0.values_mut().filter(|run| run.from == served.from);
                 theirs.filter(|run| run.claimed.len() == all).for_each(|run| {
@@ -111,7 +136,7 @@ impl Joins {
         };
         let run = self.0.entry(epoch).or_insert_with(|| Run { from: served.from, ..Run::default() });
         let entered = before.record.epoch != Some(epoch) && after.record.epoch == Some(epoch);
-        let wrong = match served.request {
+        match request {
             _ if run.from != served.from => Some("two runs have one epoch"),
             Request::Claim { .. } => {
                 if after.record.joining == Some(epoch) && run.asked_to_rise.is_empty() {
@@ -131,8 +156,7 @@ impl Joins {
             Request::Begin { .. } => run.begins(all).err(),
             Request::Admit { floor, .. } if entered => run.admits(quorum, node, floor).err(),
             _ => None,
-        };
-        wrong.map(|text| format!("{node}, {:?}: {text}", served.request))
+        }
     }
 }
 

@@ -9,8 +9,9 @@ use redfence_proto::Drift;
 use redfence_proto::mutant::Mutants;
 use redfence_testing::marks::Mark;
 
+use super::keepers::Keeping;
 use crate::world::pause::PauseOdds;
-use crate::world::worker::LockSettings;
+use crate::world::worker::{CAP, LockSettings};
 use crate::world::{Lists, Shape};
 
 /// What protects the counter.
@@ -80,6 +81,10 @@ pub(crate) struct Drawn {
     pub(crate) max_hold: Duration,
     /// Tasks of every worker that each take the lock of the first counter once.
     pub(crate) crowd: u32,
+    /// If set, every worker also has a task that shares leases with the others.
+    pub(crate) keeping: Option<Keeping>,
+    /// If set, the nodes restart in turn, each at most this long after the one before.
+    pub(crate) rolling: Option<Duration>,
 }
 
 /// Faults that come and go by themselves, for any clocks.
@@ -118,10 +123,45 @@ const WILD: [Mark; 3] = [Mark::NodeClockForward, Mark::NodeClockBack, Mark::Clie
 
 impl Drawn {
     pub(crate) fn new(seed: u64, strategy: Strategy) -> Self {
+        let mut drawn = Self::wide(seed, strategy);
+        // Most of the cost of a run is per step, so a TTL lasts 125 steps at most.
+        let shape = &mut drawn.shape;
+        let tick = shape.tick.max(Duration::from_millis(shape.lock.ttl.as_millis() as u64 / 125));
+        (shape.tick, shape.latency) = (tick, shape.latency + tick - shape.tick);
+        // Updates that are left after the heal meet no fault.
+        let turns = (drawn.trouble * 4).div_duration_f64(shape.lock.ttl * shape.workers as u32);
+        drawn.ops = drawn.ops.min(turns as u64).max(3);
+        if strategy == Strategy::Fenced {
+            drawn.deepen(seed);
+        }
+        drawn
+    }
+
+    /// With short steps, and without what [`deepen`](Self::deepen) adds.
+    pub(crate) fn wide(seed: u64, strategy: Strategy) -> Self {
         let mut drawn = Self::narrow(seed, strategy);
         drawn.widen(seed);
         drawn.vary(seed);
         drawn
+    }
+
+    /// Draws what strains a rejoin: leases longer than the cap, rounds longer than a lease, stateless
+    /// rounds, breaks, old dumps and rolling restarts.
+    fn deepen(&mut self, seed: u64) {
+        let mut dice = fastrand::Rng::with_seed(seed ^ 0xdee9);
+        let (dice, lock) = (&mut dice, &mut self.shape.lock);
+        let ttl = lock.ttl;
+        lock.cap = (*one_of(dice, &[ttl / 2, ttl * 2, CAP])).max(Duration::from_millis(100));
+        if dice.f64() < 0.25 {
+            lock.node_timeout = ttl * *one_of(dice, &[2, 4]);
+        }
+        let keeping =
+            Keeping { longest: *one_of(dice, &[1, 4, 20]), revoking: *one_of(dice, &[0.0, 0.1, 0.3]) };
+        self.keeping = (dice.f64() < 0.6 && self.crowd == 0).then_some(keeping);
+        self.rolling = (dice.f64() < 0.25).then(|| ttl.mul_f64(*one_of(dice, &[0.5, 2.0])));
+        if self.keeping.is_some() && dice.f64() < 0.4 {
+            self.faults.insert(Mark::NodeRestartedOlder, 1.0 + 4.0 * dice.f64());
+        }
     }
 
     /// Draws how workers ask for their locks, again from dice of its own.
@@ -184,6 +224,7 @@ impl Drawn {
                 // succeeds.
                 node_timeout: ttl.div_f64(*one_of(dice, &[2.0, 4.0])).max(millis(60)).max(latency * 5),
                 drift: Drift::default(),
+                cap: CAP,
                 auto_join: true,
                 mutants: Mutants::NONE,
             },
@@ -229,6 +270,8 @@ impl Drawn {
             longer: 1,
             max_hold: Duration::from_secs(3_600),
             crowd: 0,
+            keeping: None,
+            rolling: None,
         }
     }
 
@@ -245,7 +288,7 @@ impl Drawn {
             Mark::KeyEvicted,
             Mark::BothEvicted,
         ];
-        all.iter().any(|fault| self.faults.contains_key(fault))
+        self.rolling.is_some() || all.iter().any(|fault| self.faults.contains_key(fault))
     }
 
     /// What in this run takes away an assumption of Redlock without a fence.
@@ -307,6 +350,7 @@ impl fmt::Display for Drawn {
             "every other TTL times {}, extended to {:?}, held for {:?} at most",
             self.longer, self.extension, self.max_hold
         )?;
+        writeln!(f, "cap {:?}, {:?}, rolling restarts {:?}", lock.cap, self.keeping, self.rolling)?;
         writeln!(f, "trouble for {:?}, each up to {:?}", self.trouble, self.longest)?;
         let faults: Vec<_> = self.faults.iter().map(|(fault, rate)| format!("{fault} {rate:.1}/s")).collect();
         writeln!(f, "faults: {}", faults.join(", "))?;

@@ -21,6 +21,8 @@ enum Next {
     /// The replica takes the node's place.
     Promote(u8),
     Hear(u8),
+    /// A rolling restart reaches this node.
+    Roll(u8),
 }
 
 pub(super) struct Trouble {
@@ -60,6 +62,7 @@ impl Trouble {
         }
         let faults: Vec<Mark> = drawn.faults.keys().copied().collect();
         faults.into_iter().for_each(|fault| trouble.plan_next(0, fault));
+        trouble.plan_roll(0, 0);
         trouble
     }
 
@@ -90,6 +93,31 @@ impl Trouble {
         self.plan(now + micros(Duration::from_secs_f64(wait)), Next::Begin(fault));
     }
 
+    fn plan_roll(&mut self, now: u64, node: u8) {
+        if let Some(gap) = self.drawn.rolling {
+            let at = now + self.dice.u64(micros(gap) / 4..=micros(gap));
+            self.plan(at, Next::Roll(node));
+        }
+    }
+
+    /// Restarts a node at once, with or without its data; false if it has to wait for the others.
+    fn roll(&mut self, world: &mut World, node: u8) -> bool {
+        let host = Host::Node(node);
+        if world.is_down(host) || !self.may_lose_data(world) {
+            return false;
+        }
+        let fault = if self.dice.bool() {
+            world.wipe(node);
+            Mark::NodeRestartedEmpty
+        } else {
+            world.crash(host);
+            Mark::NodeRestartedIntact
+        };
+        world.restart(host);
+        *self.made.entry(fault).or_default() += 1;
+        true
+    }
+
     /// Does what is due.
     pub(super) fn tick(&mut self, world: &mut World) {
         let now = world.time.now();
@@ -102,6 +130,9 @@ impl Trouble {
                 if self.begin(world, fault) {
                     *self.made.entry(fault).or_default() += 1;
                 }
+            } else if let Next::Roll(node) = next {
+                let done = self.roll(world, node);
+                self.plan_roll(now, (node + u8::from(done)) % world.shape.nodes as u8);
             } else {
                 self.end(world, next);
             }
@@ -138,7 +169,7 @@ impl Trouble {
 
     fn end(&mut self, world: &mut World, next: Next) {
         match next {
-            Next::Begin(_) => {}
+            Next::Begin(_) | Next::Roll(_) => {}
             Next::Mend(a, b) => {
                 self.busy.remove(&(a, b));
                 world.mend(a, b);

@@ -3,6 +3,7 @@
 
 pub(crate) mod draw;
 mod faults;
+mod keepers;
 mod others;
 
 use std::collections::BTreeMap;
@@ -13,10 +14,12 @@ use redfence_testing::marks::Mark;
 
 use crate::judge::{self, Findings};
 use crate::world::log::Entry;
+use crate::world::stateless::Caller;
 use crate::world::worker::{Job, Worker};
 use crate::world::{Host, Lists, World};
 use draw::{Drawn, Holding, Strategy};
 use faults::Trouble;
+use keepers::Board;
 use others::{Lent, Others};
 
 /// How long one call waits for the lock before the worker looks around.
@@ -50,11 +53,23 @@ impl Run {
 /// Updates that each worker knows to be done: kept by the worker across crashes.
 type Progress = Arc<Mutex<BTreeMap<Host, u64>>>;
 
-fn counting(drawn: &Drawn, progress: &Progress, others: &Others) -> Job {
+fn counting(drawn: &Drawn, progress: &Progress, others: &Others, board: &Board) -> Job {
+    let board = board.clone();
     let (drawn, progress, others) = (Arc::new(drawn.clone()), Arc::clone(progress), others.clone());
-    Arc::new(move |worker| {
+    Arc::new(move |mut worker| {
+        let keeper = drawn.keeping.map(|keeping| {
+            let caller = Caller::new(&worker, worker.locks.clone());
+            board.clone().keep(caller, keeping, drawn.shape.lock.ttl, worker.dice.fork())
+        });
         let (drawn, progress, others) = (Arc::clone(&drawn), Arc::clone(&progress), others.clone());
-        Box::pin(async move { count(worker, &drawn, &progress, &others).await })
+        Box::pin(async move {
+            let keeping = async {
+                if let Some(keeper) = keeper {
+                    keeper.await
+                }
+            };
+            futures_util::future::join(count(worker, &drawn, &progress, &others), keeping).await;
+        })
     })
 }
 
@@ -121,8 +136,8 @@ pub(crate) fn run(drawn: &Drawn) -> Run {
 /// Does one run, and leaves the world as it is at its end.
 pub(crate) fn run_with_world(drawn: &Drawn) -> (Run, World) {
     let progress = Progress::default();
-    let others = Others::default();
-    let mut world = World::new(drawn.shape, &counting(drawn, &progress, &others));
+    let (others, board) = (Others::default(), Board::default());
+    let mut world = World::new(drawn.shape, &counting(drawn, &progress, &others, &board));
     let mut trouble = Trouble::new(drawn, &world);
     let crowd = if drawn.strategy == Strategy::None { 0 } else { drawn.crowd * drawn.shape.workers as u32 };
     let all_done = |progress: &Progress| {
@@ -134,6 +149,7 @@ pub(crate) fn run_with_world(drawn: &Drawn) -> (Run, World) {
         all_done(&progress)
     });
     trouble.heal(&mut world);
+    board.close();
     let healed = world.time.now();
     let mut problems = Vec::new();
     let limit = SETTLE

@@ -1,19 +1,18 @@
 //! A node's connection, listened to: which requests of ours it has read, when, and what it
 //! answered.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, LazyLock, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll};
 
-use redfence_proto::message::Terms;
-use redfence_proto::scripts::Script;
-use redfence_proto::waitlist::scripts::ACQUIRE_CLASSIC;
-use redfence_proto::{Owner, Request, Ttl};
+use redfence_proto::lua::Script;
+use redfence_proto::{Owner, Request};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::call::{self, Call, Parsed};
 use super::clock::HostClock;
 use super::log::{Log, What};
 use super::resp::{Frame, Frames};
@@ -27,11 +26,11 @@ pub(crate) struct Served {
     pub(crate) millis: u64,
     /// The lock key; empty for requests about the node itself.
     pub(crate) resource: String,
-    pub(crate) request: Request,
+    pub(crate) call: Call,
+    /// `None` for a plain command.
+    pub(crate) script: Option<Script>,
     /// By the digest of its script, which the node may not know.
     pub(crate) by_digest: bool,
-    /// It is a plain command, and no script.
-    pub(crate) plain: bool,
     /// The node refused it because of its wait list, which the reference of one node does not have.
     pub(crate) deferred: bool,
     /// `None`: it is not yet answered; a later entry of the same number has the answer.
@@ -44,104 +43,40 @@ pub(crate) struct Served {
 
 impl Served {
     /// Who signs the request; `None` if it is about the node itself.
-    pub(crate) const fn owner(&self) -> Option<Owner> {
-        self.request.owner()
+    pub(crate) fn owner(&self) -> Option<Owner> {
+        self.call.request()?.owner()
+    }
+
+    /// The epoch in which the node executed an operation on a lock, if its answer names one.
+    pub(crate) fn epoch(&self) -> Option<u64> {
+        let Some(Frame::Bulk(stand)) = &self.answer else { return None };
+        str::from_utf8(stand).ok()?.split_once(' ')?.1.parse().ok().filter(|epoch| *epoch != 0)
     }
 }
 
 impl fmt::Display for Served {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.answer {
-            None => write!(f, "reads {:?} on {:?}", self.request, self.resource),
-            Some(answer) => write!(f, "answers {answer:?} to {:?}", self.request),
+            None => write!(f, "reads {:?} on {:?}", self.call, self.resource),
+            Some(answer) => write!(f, "answers {answer:?} to {:?}", self.call),
         }
     }
 }
-
-static SCRIPTS: LazyLock<BTreeMap<String, Script>> = LazyLock::new(|| {
-    let digest = |script: Script| redis::Script::new(script.with_wait_list()).get_hash().to_owned();
-    Script::ALL.into_iter().map(|script| (digest(script), script)).collect()
-});
-
-static CLASSIC: LazyLock<String> =
-    LazyLock::new(|| redis::Script::new(ACQUIRE_CLASSIC).get_hash().to_owned());
 
 /// Whether this is how a wait list refuses a request.
 pub(crate) fn is_deferral(answer: &Frame) -> bool {
     matches!(answer, Frame::Array(parts) if matches!(parts[..], [Frame::Int(0), Frame::Int(0), Frame::Int(0..), Frame::Int(0)]))
 }
 
-/// The request behind the words of a command, and its lock key; `None` if it is none of ours.
-fn request(words: &[String]) -> Option<(String, Request)> {
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let number = |word: &str| word.parse::<u64>().ok();
-    let ttl = |word: &str| word.parse().ok().and_then(Ttl::from_millis);
-    let classic = match words[..] {
-        ["SET", key, owner, "NX", "PX", life] => Some((key, owner, life)),
-        [_, script, "1", key, owner, life, ..] if script == *CLASSIC || script == ACQUIRE_CLASSIC => {
-            Some((key, owner, life))
-        }
-        _ => None,
-    };
-    if let Some((key, owner, life)) = classic {
-        return Some((
-            key.to_owned(),
-            Request::AcquireClassic { owner: owner.parse().ok()?, ttl: ttl(life)? },
-        ));
-    }
-    let (script, keys, argv) = match words[..] {
-        ["EVALSHA", digest, keys, ref rest @ ..] => (*SCRIPTS.get(digest)?, keys, rest),
-        ["EVAL", text, keys, ref rest @ ..] => {
-            (Script::ALL.into_iter().find(|script| script.with_wait_list() == text)?, keys, rest)
-        }
-        _ => return None,
-    };
-    let (keys, argv) = argv.split_at_checked(keys.parse().ok()?)?;
-    let resource = match script {
-        Script::Join => String::new(),
-        _ => (*keys.first()?).to_owned(),
-    };
-    let request = match (script, argv) {
-        (Script::Acquire, &[owner, life, _, hint, ..]) => {
-            Request::Acquire { owner: owner.parse().ok()?, ttl: ttl(life)?, hint: number(hint)? }
-        }
-        (Script::Confirm, &[owner, to, _]) => {
-            Request::Confirm { owner: owner.parse().ok()?, number: number(to)? }
-        }
-        (Script::Extend, &[owner, life]) => Request::Extend { owner: owner.parse().ok()?, ttl: ttl(life)? },
-        (Script::Release, &[owner, ..]) => Request::Release { owner: owner.parse().ok()? },
-        (Script::Join, &[longest]) => Request::Greet { longest: ttl(longest)? },
-        (Script::Join, &[_, "claim", epoch]) => Request::Claim { epoch: number(epoch)? },
-        (Script::Join, &[_, "begin", epoch]) => Request::Begin { epoch: number(epoch)? },
-        (Script::Join, &[_, "raise", from, epoch]) => {
-            Request::Raise { from: number(from)?, epoch: number(epoch)? }
-        }
-        (Script::Join, &[_, "forget", from]) => Request::Forget { from: number(from)? },
-        (Script::Join, &[_, "admit", epoch, floor, cluster, nodes, longest, restarts]) => {
-            let terms = Terms {
-                cluster: number(cluster)?,
-                nodes: nodes.parse().ok()?,
-                longest: number(longest)?,
-                trusts_restarts: restarts == "trusted",
-            };
-            Request::Admit { epoch: number(epoch)?, floor: number(floor)?, terms }
-        }
-        _ => return None,
-    };
-    Some((resource, request))
-}
-
-/// The epoch that an answer tells, where it tells one or none.
-fn epoch(request: Request, answer: &Frame) -> Option<Option<String>> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    match (request.owner(), answer) {
-        (Some(_), Frame::Bulk(stand)) => Some(text(stand).split_once(' ').map(|(_, epoch)| epoch.to_owned())),
-        (Some(_), Frame::Array(parts)) if parts[..] == [Frame::Int(-1)] => Some(None),
-        (None, Frame::Array(parts)) => match parts.first()? {
-            Frame::Bulk(epoch) => Some(Some(text(epoch))),
+/// What an answer shows of the node's vote, if anything. A refused grant shows nothing, because a voter in
+/// quarantine refuses in the same way.
+fn vote(served: &Served) -> Option<Option<u64>> {
+    match (served.script?, served.answer.as_ref()?) {
+        (Script::Join, Frame::Array(parts)) => match parts.first()? {
+            Frame::Bulk(epoch) => Some(str::from_utf8(epoch).ok()?.parse().ok()),
             _ => Some(None),
         },
-        _ => None,
+        _ => served.epoch().map(Some),
     }
 }
 
@@ -233,12 +168,12 @@ impl<S> Capture<S> {
                 continue;
             }
             self.seen += 1;
-            let served = request(&words).map(|(resource, request)| Served {
+            let served = call::parse(&words).map(|Parsed { resource, script, call }| Served {
                 millis: node_millis(&self.tap.clock),
                 resource,
-                request,
+                call,
+                script,
                 by_digest: words[0] == "EVALSHA",
-                plain: words[0] == "SET",
                 deferred: false,
                 answer: None,
                 number: (self.connection, self.seen),
@@ -272,16 +207,18 @@ impl<S> Capture<S> {
                 continue;
             }
             if let Some(Some(mut served)) = self.open.pop_front() {
-                if let Some(epoch) = epoch(served.request, &frame) {
+                served.answer = Some(frame);
+                if let Some(epoch) = vote(&served) {
                     self.tap.votes.told(self.tap.node, epoch);
                 }
-                if matches!(
-                    served.request,
-                    Request::Claim { .. } | Request::Begin { .. } | Request::Raise { .. }
-                ) {
+                if matches!(served.call, Call::Read { .. } | Call::Write { .. })
+                    || matches!(
+                        served.call.request(),
+                        Some(Request::Claim { .. } | Request::Begin { .. } | Request::Raise { .. })
+                    )
+                {
                     *self.tap.joiner.lock().unwrap_or_else(PoisonError::into_inner) = served.from;
                 }
-                served.answer = Some(frame);
                 self.tap.log.add(self.tap.node, What::Served(Box::new(served)));
             }
         }

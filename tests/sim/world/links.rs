@@ -5,11 +5,12 @@
 //! it by [`World::mend`].
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use turmoil::{Protocol, Segment};
 
-use super::{Host, World};
+use super::{Host, PORT, World};
 
 /// A link on which one old connection is stuck, while everything else passes.
 pub(super) struct Straggle {
@@ -29,6 +30,13 @@ impl World {
     pub(crate) fn cut_one_way(&mut self, from: Host, to: Host) {
         self.fault(from, format!("not heard by {to} any more"));
         self.sim.partition_oneway(from.to_string(), to.to_string());
+    }
+
+    /// A firewall rejects a worker's connections and requests to a node, or stops doing so.
+    pub(crate) fn refuse(&mut self, worker: Host, node: u8, refused: bool) {
+        let node = Host::Node(node);
+        self.fault(worker, format!("{} by {node}", if refused { "refused" } else { "no longer refused" }));
+        self.pauses(worker).refusal(&format!("{node}:{PORT}")).store(refused, Ordering::Relaxed);
     }
 
     /// Everything between them waits until [`mend`](Self::mend), in order.

@@ -71,6 +71,17 @@ pub(crate) enum What {
         owner: Owner,
         outputs: Vec<Output>,
     },
+    /// A stateless round that began at true time `begun` has promised validity until this time on its host's clock.
+    Promised {
+        resource: &'static str,
+        owner: Owner,
+        begun: u64,
+        until: Timestamp,
+    },
+    /// A client has begun to release this owner without its session.
+    Revoking(Owner),
+    /// A portable release of this owner has reported success.
+    Revoked(Owner),
     /// The memory has answered an access.
     Access(Access),
     /// A worker has something to say.
@@ -134,6 +145,11 @@ impl Log {
             // Time would never go on: this ends the task that is to blame.
             panic!("{host} does not come to rest");
         }
+    }
+
+    /// The true time.
+    pub(crate) fn now(&self) -> u64 {
+        self.time.now()
     }
 
     /// A host that had something to do for ever at one moment.
@@ -224,6 +240,11 @@ impl fmt::Display for Entry {
             }
             What::Input { owner, now, input } => write!(f, "{} <- {input:?} at {now}", owner.short()),
             What::Outputs { owner, outputs } => write!(f, "{} -> {outputs:?}", owner.short()),
+            What::Promised { resource, owner, begun, until } => {
+                write!(f, "{} holds {resource} until {until}, by a round begun at {begun}us", owner.short())
+            }
+            What::Revoking(owner) => write!(f, "{} is being revoked", owner.short()),
+            What::Revoked(owner) => write!(f, "{} is revoked", owner.short()),
             What::Access(access) => write!(f, "{access}"),
             What::Note(text) => write!(f, "{text}"),
             What::Done(number) => write!(f, "update {number} is done"),

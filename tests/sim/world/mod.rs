@@ -4,6 +4,7 @@
 //! the marked points of a worker draw. *What* fails and when is said from outside, by a swarm or by
 //! a script: see [`World`]. Everything that happens goes to the [`Log`](log::Log).
 
+pub(crate) mod call;
 pub(crate) mod capture;
 pub(crate) mod clock;
 mod links;
@@ -11,6 +12,7 @@ pub(crate) mod log;
 pub(crate) mod memory;
 pub(crate) mod pause;
 pub(crate) mod resp;
+pub(crate) mod stateless;
 pub(crate) mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,9 +24,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redfence::node::{EmbeddedNode, NodeOptions, Snapshot};
-use redfence_proto::NodeId;
 use redfence_proto::scripts::NODE_RECORD;
-use tokio::io::AsyncWriteExt;
+use redfence_proto::{NodeId, Owner};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::{TcpListener, TcpStream};
 
 use capture::{Capture, Muffle, Muffled, Tap};
@@ -33,6 +35,7 @@ use links::Straggle;
 use log::{Log, What};
 use memory::Store;
 use pause::{PausableStream, PauseSwitch};
+use resp::Frame;
 use worker::{Job, LockSettings, Worker};
 
 /// Where nodes and the memory listen.
@@ -149,7 +152,7 @@ pub(crate) struct Votes(Arc<Mutex<Vec<Vote>>>);
 
 #[derive(Clone, Default)]
 struct Vote {
-    epoch: Option<String>,
+    epoch: Option<u64>,
     /// Its numbers may be gone, and it has not joined since.
     is_lost: bool,
 }
@@ -159,7 +162,7 @@ impl Votes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn told(&self, node: Host, epoch: Option<String>) {
+    fn told(&self, node: Host, epoch: Option<u64>) {
         let Host::Node(index) = node else { return };
         let vote = &mut self.all()[usize::from(index)];
         vote.is_lost &= epoch.is_none();
@@ -381,22 +384,45 @@ impl World {
     pub(crate) fn evict(&mut self, index: u8, lock: Option<&str>, record: bool) {
         let host = Host::Node(index);
         let keys: Vec<&str> = lock.into_iter().chain(record.then_some(NODE_RECORD)).collect();
-        let mut command = format!("*{}\r\n$3\r\nDEL\r\n", keys.len() + 1);
-        keys.iter().for_each(|key| command += &format!("${}\r\n{key}\r\n", key.len()));
-        self.log.add(host, What::Touched(node_millis(self.clock(host))));
+        self.command(index, &[&["DEL"], &keys[..]].concat());
         self.log.add(host, What::Evicted { lock: lock.map(str::to_owned), record });
         if record {
             self.votes.ended(index, true);
         }
-        let (mut ours, theirs) = tokio::io::duplex(1024);
-        let node = &self.nodes[usize::from(index)];
+    }
+
+    /// Runs one command at a node, bypassing the network.
+    pub(crate) fn command(&self, index: u8, words: &[&str]) -> Frame {
+        let host = Host::Node(index);
+        let mut command = format!("*{}\r\n", words.len());
+        words.iter().for_each(|word| command += &format!("${}\r\n{word}\r\n", word.len()));
+        self.log.add(host, What::Touched(node_millis(self.clock(host))));
+        let ((mut ours, theirs), mut answer) = (tokio::io::duplex(1 << 16), Vec::new());
         let done = async {
             ours.write_all(command.as_bytes()).await?;
             ours.shutdown().await?;
-            node.serve(theirs).await
+            self.nodes[usize::from(index)].serve(theirs).await?;
+            ours.read_to_end(&mut answer).await
         };
         // A node in memory waits for nothing but its client.
         done.now_or_never().expect("an answer at once").expect("a connection in memory");
+        Frame::parse(&answer).expect("a whole answer").0
+    }
+
+    /// The owner and the remaining life of a node's lock key.
+    pub(crate) fn key(&self, index: u8, resource: &str) -> Option<(Owner, Duration)> {
+        match (self.command(index, &["GET", resource]), self.command(index, &["PTTL", resource])) {
+            (Frame::Bulk(owner), Frame::Int(left)) => Some((
+                str::from_utf8(&owner).ok()?.parse().ok()?,
+                Duration::from_millis(left.try_into().ok()?),
+            )),
+            _ => None,
+        }
+    }
+
+    /// Whether a node has shown a vote since it last started.
+    pub(crate) fn votes(&self, index: u8) -> bool {
+        self.votes.all()[usize::from(index)].epoch.is_some()
     }
 
     /// What becomes of the notifications of a node from now on.

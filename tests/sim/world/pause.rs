@@ -60,6 +60,8 @@ struct Inner {
     suspended: Mutex<Vec<(u64, u64)>>,
     /// The newest connection to each address: whether a firewall has forgotten it.
     connections: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
+    /// For each address: whether a firewall rejects what is sent to it.
+    refusals: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
     odds: Mutex<(PauseOdds, fastrand::Rng)>,
     clock: Option<HostClock>,
     on_pause: Box<dyn Fn(Pause) + Send + Sync>,
@@ -105,6 +107,7 @@ impl PauseSwitch {
             spans: Mutex::default(),
             suspended: Mutex::default(),
             connections: Mutex::default(),
+            refusals: Mutex::default(),
             odds,
             clock,
             on_pause,
@@ -153,6 +156,12 @@ impl PauseSwitch {
         let connections = self.0.connections.lock().unwrap_or_else(PoisonError::into_inner);
         let open = connections.get(address).filter(|dead| Arc::strong_count(dead) > 1);
         open.is_some_and(|dead| !dead.swap(true, Ordering::Relaxed))
+    }
+
+    /// Whether connections and requests to this address fail at once.
+    pub(super) fn refusal(&self, address: &str) -> Arc<AtomicBool> {
+        let mut refusals = self.0.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(refusals.entry(address.to_owned()).or_default())
     }
 
     fn spans(&self) -> std::sync::MutexGuard<'_, Vec<(u64, u64)>> {
@@ -243,18 +252,25 @@ pub(crate) struct PausableStream<S> {
     switch: PauseSwitch,
     /// What is written goes nowhere, and nothing comes.
     dead: Arc<AtomicBool>,
+    /// Writes fail.
+    refused: Arc<AtomicBool>,
     reading: Option<Pin<Box<Sleep>>>,
     writing: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> PausableStream<S> {
     pub(crate) fn new(stream: S, switch: &PauseSwitch) -> Self {
-        Self { stream, switch: switch.clone(), dead: Arc::default(), reading: None, writing: None }
+        let (dead, refused) = Default::default();
+        Self { stream, switch: switch.clone(), dead, refused, reading: None, writing: None }
     }
 
     /// One to this address, which a firewall may forget.
     pub(super) fn to(address: &str, stream: S, switch: &PauseSwitch) -> Self {
-        Self { dead: switch.connected(address), ..Self::new(stream, switch) }
+        Self {
+            dead: switch.connected(address),
+            refused: switch.refusal(address),
+            ..Self::new(stream, switch)
+        }
     }
 }
 
@@ -278,6 +294,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PausableStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
         let this = self.get_mut();
         match this.switch.poll_pass(cx, &mut this.writing) {
+            Poll::Ready(()) if this.refused.load(Ordering::Relaxed) => {
+                Poll::Ready(Err(std::io::ErrorKind::ConnectionReset.into()))
+            }
             Poll::Ready(()) if this.dead.load(Ordering::Relaxed) => Poll::Ready(Ok(buf.len())),
             Poll::Ready(()) => Pin::new(&mut this.stream).poll_write(cx, buf),
             Poll::Pending => Poll::Pending,

@@ -1,7 +1,7 @@
 //! The Redis protocol as it passes by: enough to tell frames apart.
 
 /// One frame, of a request or an answer.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Frame {
     Bulk(Vec<u8>),
     Int(i64),
@@ -12,6 +12,20 @@ pub(crate) enum Frame {
     Array(Vec<Frame>),
     /// Out of order: a message, or the answer to a subscription.
     Push(Vec<Frame>),
+}
+
+impl std::fmt::Debug for Frame {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Bulk(bytes) => write!(f, "{:?}", String::from_utf8_lossy(bytes)),
+            Self::Int(number) => write!(f, "{number}"),
+            Self::Simple(text) => write!(f, "+{text}"),
+            Self::Error(text) => write!(f, "-{text}"),
+            Self::Null => f.write_str("nil"),
+            Self::Array(items) => write!(f, "{items:?}"),
+            Self::Push(items) => write!(f, ">{items:?}"),
+        }
+    }
 }
 
 impl Frame {

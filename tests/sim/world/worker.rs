@@ -32,6 +32,9 @@ impl Connector for Roads {
     fn connect<'a>(&'a self, address: &'a str) -> ConnectFuture<'a> {
         Box::pin(async move {
             self.0.pass().await;
+            if self.0.refusal(address).load(Ordering::Relaxed) {
+                return Err(std::io::ErrorKind::ConnectionRefused.into());
+            }
             let stream = TcpStream::connect(address).await?;
             Ok(Box::new(PausableStream::to(address, stream, &self.0)) as Box<dyn ByteStream>)
         })
@@ -68,19 +71,8 @@ impl Entropy for Dice {
     }
 }
 
-/// The same with the mark that shipped owner values have.
-#[derive(Debug)]
-struct Marked(Dice);
-
-impl Entropy for Marked {
-    fn owner(&self) -> Owner {
-        self.0.owner().marked(Mode::Fenced)
-    }
-
-    fn chance(&self) -> f64 {
-        self.0.chance()
-    }
-}
+/// The default of `max_rejoin_wait`.
+pub(crate) const CAP: Duration = Duration::from_secs(30);
 
 /// How the lock of a worker is set up.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -89,6 +81,8 @@ pub(crate) struct LockSettings {
     pub(crate) ttl: Duration,
     pub(crate) node_timeout: Duration,
     pub(crate) drift: Drift,
+    /// The client's `max_rejoin_wait`.
+    pub(crate) cap: Duration,
     /// Whether it brings nodes back that do not vote.
     pub(crate) auto_join: bool,
     /// The mutant that the protocol has in it, at workers and at nodes.
@@ -107,6 +101,9 @@ pub(crate) struct Worker {
     pub(crate) votes: Votes,
     pub(crate) dice: fastrand::Rng,
     urls: Vec<String>,
+    owners: Arc<AtomicU64>,
+    #[cfg(feature = "mutants")]
+    mutants: Mutants,
 }
 
 /// A worker's software.
@@ -138,6 +135,7 @@ impl Worker {
                 .auto_join(settings.auto_join)
                 .clock(Arc::clone(clock) as Arc<dyn Clock>)
                 .entropy(Arc::new(dice))
+                .max_rejoin_wait(settings.cap)
                 .connector(Arc::new(Roads(clock.switch.clone())))
                 .recorder(Arc::new(Ear { host, log: log.clone() }))
                 // No operator is there.
@@ -150,16 +148,38 @@ impl Worker {
         let (memory, log) = (Line::new(clock), log.clone());
         let (clock, votes) = (Arc::clone(clock), votes.clone());
         let urls = (0..shape.nodes).map(node).collect();
-        Self { host, locks, outdated, memory, clock, log, votes, dice: fastrand::Rng::with_seed(seed), urls }
+        let (dice, owners) = (fastrand::Rng::with_seed(seed), Arc::clone(owners));
+        Self {
+            host,
+            locks,
+            outdated,
+            memory,
+            clock,
+            log,
+            votes,
+            dice,
+            urls,
+            owners,
+            #[cfg(feature = "mutants")]
+            mutants: shape.lock.mutants,
+        }
     }
 
-    /// A new client on this host, with default settings and with locks that a recovery copies.
+    /// A new client on this host, with default settings.
     pub(crate) fn client(&mut self) -> LockBuilder {
         DistributedLock::builder()
             .nodes(&self.urls)
             .clock(Arc::clone(&self.clock) as Arc<dyn Clock>)
-            .entropy(Arc::new(Marked(Dice::new(&Arc::default(), self.dice.u64(..)))))
+            .entropy(Arc::new(Dice::new(&self.owners, self.dice.u64(..))))
             .connector(Arc::new(Roads(self.clock.switch.clone())))
+    }
+
+    /// The same, with the world's mutant, and with its attempts in the log.
+    pub(crate) fn recorded_client(&mut self) -> LockBuilder {
+        let builder = self.client();
+        #[cfg(feature = "mutants")]
+        let builder = builder.mutants(self.mutants);
+        builder.recorder(Arc::new(Ear { host: self.host, log: self.log.clone() }))
     }
 
     /// Passes time as this process sees it.

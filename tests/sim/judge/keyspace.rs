@@ -1,0 +1,168 @@
+//! The data of one node, with any number of locks, as the protocol's reference changes them.
+
+use std::collections::BTreeMap;
+
+use redfence_proto::lua::TOMBSTONE_PREFIX;
+use redfence_proto::message::Record;
+use redfence_proto::node::{Entries, Obstacle, Store};
+use redfence_proto::operation::Ending;
+use redfence_proto::rejoin::{Entry, Kind};
+use redfence_proto::scripts::Slot;
+use redfence_proto::{Owner, Ttl};
+use redfence_testing::ReferenceNode;
+
+/// A lock key.
+#[derive(Clone, Copy)]
+pub(crate) struct Key {
+    pub(crate) owner: Owner,
+    /// The last millisecond of its life.
+    pub(crate) end: u64,
+    /// The longest life asked for it.
+    pub(super) ttl: u64,
+    /// A rejoin created it, not its owner.
+    pub(super) is_copy: bool,
+}
+
+/// What a node has on its disk. All times are milliseconds of its clock.
+#[derive(Clone, Default)]
+pub(super) struct Keyspace {
+    pub(super) record: Record,
+    /// The number of every slot that has none of its own.
+    pub(super) floor: u64,
+    pub(super) numbers: BTreeMap<usize, u64>,
+    pub(super) keys: BTreeMap<String, Key>,
+    pub(super) tombstones: BTreeMap<Owner, (Ending, u64)>,
+    pub(super) quarantine: Option<u64>,
+}
+
+impl Keyspace {
+    pub(super) fn number(&self, resource: &str) -> u64 {
+        self.numbers.get(&Slot::of(resource).index()).copied().unwrap_or(self.floor)
+    }
+
+    /// Keys whose time has passed are gone, also if the clock steps back later.
+    pub(super) fn pass_to(&mut self, now: u64) {
+        self.keys.retain(|_, key| key.end >= now);
+        self.tombstones.retain(|_, (_, end)| *end >= now);
+        self.quarantine.take_if(|end| *end < now);
+    }
+
+    pub(super) fn evict(&mut self, lock: Option<&str>, record: bool) {
+        self.keys.retain(|name, _| Some(name.as_str()) != lock);
+        if record {
+            (self.record, self.floor, self.numbers) = Default::default();
+        }
+    }
+
+    /// The key, value and remaining life of every lease and tombstone, as a complete index lists them.
+    pub(super) fn entries(&self, now: u64) -> BTreeMap<String, (String, u64)> {
+        let leases =
+            self.keys.iter().map(|(name, key)| (name.clone(), (key.owner.to_string(), key.end - now + 1)));
+        let tombstones = self.tombstones.iter().map(|(owner, (ending, end))| {
+            (format!("{TOMBSTONE_PREFIX}{owner}"), (ending.as_str().to_owned(), end - now + 1))
+        });
+        leases.chain(tombstones).collect()
+    }
+
+    /// An existing tombstone keeps its ending, and is never shortened.
+    fn bury(&mut self, owner: Owner, ending: Ending, end: u64) {
+        let (_, was) = self.tombstones.entry(owner).or_insert((ending, end));
+        *was = end.max(*was);
+    }
+
+    /// Applies one write of a rejoin.
+    pub(super) fn write(&mut self, now: u64, quarantine: u64, entries: &[Entry]) {
+        self.quarantine = self.quarantine.max((quarantine > 0).then_some(now + quarantine));
+        for &Entry { ref kind, owner, life } in entries {
+            let end = now + life;
+            match kind {
+                Kind::Lease(name) if life == 0 => _ = self.keys.remove(name),
+                Kind::Lease(name) => {
+                    let own = self.keys.get(name).filter(|key| key.owner == owner);
+                    let (end, ttl) = own.map_or((end, life), |key| (key.end.max(end), key.ttl.max(life)));
+                    self.keys.insert(name.clone(), Key { owner, end, ttl, is_copy: true });
+                }
+                Kind::Tombstone(ending) => self.bury(owner, *ending, end),
+            }
+        }
+    }
+}
+
+/// One lock of a keyspace at one moment, for the reference to act on.
+pub(super) struct View<'a> {
+    pub(super) node: ReferenceNode,
+    pub(super) data: &'a mut Keyspace,
+    pub(super) now: u64,
+}
+
+impl Entries for View<'_> {
+    fn life(&self) -> u64 {
+        self.node.0.lock.map_or(0, |(_, left)| left)
+    }
+
+    fn is_quarantined(&mut self) -> bool {
+        self.data.quarantine.is_some()
+    }
+
+    fn is_ended(&self, owner: Owner) -> bool {
+        self.data.tombstones.contains_key(&owner)
+    }
+
+    fn end(&mut self, owner: Owner, ending: Ending, life: u64) {
+        self.data.bury(owner, ending, self.now + life);
+    }
+}
+
+impl Store for View<'_> {
+    fn record(&self) -> Result<Record, Obstacle> {
+        self.node.record()
+    }
+
+    fn set_record(&mut self, record: Record) {
+        self.node.set_record(record);
+    }
+
+    fn replace_record(&mut self, record: Record, floor: u64) {
+        self.node.replace_record(record, floor);
+    }
+
+    fn is_of_another_life(&self) -> bool {
+        self.node.is_of_another_life()
+    }
+
+    fn sign_life(&mut self) {
+        self.node.sign_life();
+    }
+
+    fn number(&self) -> u64 {
+        self.node.number()
+    }
+
+    fn set_number(&mut self, number: u64) {
+        self.node.set_number(number);
+    }
+
+    fn is_locked(&self) -> bool {
+        self.node.is_locked()
+    }
+
+    fn lock_obstacle(&self) -> Result<(), Obstacle> {
+        self.node.lock_obstacle()
+    }
+
+    fn is_signed_by(&self, owner: Owner) -> Result<bool, Obstacle> {
+        self.node.is_signed_by(owner)
+    }
+
+    fn set_lock(&mut self, owner: Owner, ttl: Ttl) {
+        self.node.set_lock(owner, ttl);
+    }
+
+    fn extend_lock(&mut self, ttl: Ttl) {
+        self.node.extend_lock(ttl);
+    }
+
+    fn delete_lock(&mut self) {
+        self.node.delete_lock();
+    }
+}
