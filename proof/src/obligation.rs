@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use crate::rules::{Action, Claim, Rules, Symbol};
+use crate::rules::{Action, Argument, Assignment, Claim, Rules, Symbol};
 use crate::term::Term;
 
 /// The part that says that the first state has the invariant.
@@ -96,13 +96,9 @@ impl Rules {
         for parameter in &self.parameters {
             text += &declaration(parameter);
         }
-        let mut effects = Vec::new();
-        for effect in &action.effects {
-            flatten(effect, &mut effects);
-        }
-        for effect in effects {
-            let (name, definition) = writer.effect(effect)?;
-            text += &definition;
+        for assignment in self.assignments(&action.effects)? {
+            let name = &assignment.symbol.name;
+            text += &writer.effect(&assignment)?;
             if !writer.changed.insert(name.clone()) {
                 return Err(format!("`{}` changes `{name}` twice", action.name));
             }
@@ -170,33 +166,25 @@ impl Writer<'_> {
         Ok(format!("(define-fun {name} {} {result} {body})\n", self.binder(variables)?))
     }
 
-    /// The function that an effect changes, and how it is after it.
-    fn effect(&self, effect: &Term) -> Result<(String, String), String> {
-        let odd = || format!("this effect is not understood: {effect}");
-        let Some((kind @ ("set" | "becomes"), [left, value])) = effect.call() else { return Err(odd()) };
-        let (name, points) = match left.word() {
-            Some(name) => (name, &[][..]),
-            None => left.call().ok_or_else(odd)?,
-        };
-        let symbol = self.rules.state.iter().find(|symbol| symbol.name == name).ok_or_else(odd)?;
-        if points.len() != symbol.arguments.len() {
-            return Err(odd());
-        }
-        let value = self.now(value)?;
-        if kind == "becomes" || points.is_empty() {
-            let variables: Option<Vec<_>> =
-                points.iter().map(|point| point.word().map(str::to_owned)).collect();
-            let text = self.define(&primed(name), &variables.ok_or_else(odd)?, &symbol.result, &value)?;
-            return Ok((name.into(), text));
-        }
+    /// The function that an effect changes, as it is afterwards.
+    fn effect(&self, Assignment { symbol, place, value }: &Assignment<'_>) -> Result<String, String> {
         let (mut binder, mut here, mut arguments) = (String::new(), String::new(), String::new());
-        for (index, (point, sort)) in points.iter().zip(&symbol.arguments).enumerate() {
-            binder += &format!("(x{index} {sort})");
-            here += &format!("(= x{index} {}) ", self.now(point)?);
-            arguments += &format!(" x{index}");
+        for (index, (argument, sort)) in place.iter().zip(&symbol.arguments).enumerate() {
+            let variable = match *argument {
+                Argument::Every(variable) => variable.to_owned(),
+                Argument::Only(point) => {
+                    here += &format!("(= x{index} {}) ", self.now(point)?);
+                    format!("x{index}")
+                }
+            };
+            binder += &format!("({variable} {sort})");
+            arguments += &format!(" {variable}");
         }
-        let body = format!("(ite (and {here}true) {value} ({name}{arguments}))");
-        Ok((name.into(), format!("(define-fun {} ({binder}) {} {body})\n", primed(name), symbol.result)))
+        let (name, mut body) = (&symbol.name, self.now(value)?);
+        if !here.is_empty() {
+            body = format!("(ite (and {here}true) {body} ({name}{arguments}))");
+        }
+        Ok(format!("(define-fun {} ({binder}) {} {body})\n", primed(name), symbol.result))
     }
 
     fn now(&self, term: &Term) -> Result<String, String> {
@@ -236,14 +224,6 @@ impl Writer<'_> {
         let bind = |variable: &String| Ok(format!("({variable} {})", self.rules.sort_of(variable)?));
         let bound: Result<String, String> = variables.iter().map(bind).collect();
         Ok(format!("({})", bound?))
-    }
-}
-
-pub(crate) fn flatten<'t>(effect: &'t Term, into: &mut Vec<&'t Term>) {
-    match effect.call() {
-        Some(("both", effects)) => effects.iter().for_each(|effect| flatten(effect, into)),
-        _ if effect.word() == Some("nothing") => {}
-        _ => into.push(effect),
     }
 }
 
@@ -311,6 +291,6 @@ mod tests {
     #[test]
     fn there_are_as_many_obligations_as_the_documents_say() {
         let count = |rules: Rules| rules.obligations().unwrap().len();
-        assert_eq!(count(Rules::version_2().unwrap()), 31 + 2 + 15 * 31);
+        assert_eq!(count(Rules::version_2().unwrap()), 31 + 2 + 16 * 31);
     }
 }

@@ -25,7 +25,7 @@
 //! | `(phrase (name X ..) step ..)` | an abbreviation of steps |
 //!
 //! `(all (n a) formula)` and `(some (n) formula)` are the quantifiers. The effects of a step are
-//! `(set (name N) value)` for one point, `(becomes (name n e) value)` for all of them, and
+//! `(set (name N) value)` for one point, `(becomes (name N e) value)` for every value of `e`, and
 //! `nothing` and `(both effect effect)`. Their values are of the state before. A guard
 //! `(after formula)` is of the state after. `Int` and `Real` are the solver's sorts, and a parameter
 //! can be a function.
@@ -75,6 +75,22 @@ pub struct Action {
     pub words: String,
     pub(crate) guards: Vec<Term>,
     pub(crate) effects: Vec<Term>,
+}
+
+/// One `set` or `becomes`.
+pub(crate) struct Assignment<'r> {
+    pub(crate) symbol: &'r Symbol,
+    pub(crate) place: Vec<Argument<'r>>,
+    pub(crate) value: &'r Term,
+}
+
+/// Where an assignment applies, in one argument of its function.
+#[derive(Clone, Copy)]
+pub(crate) enum Argument<'r> {
+    /// At every value of this variable.
+    Every(&'r str),
+    /// Only at the value of this term.
+    Only(&'r Term),
 }
 
 /// A small change of the rules.
@@ -234,6 +250,33 @@ impl Rules {
     pub(crate) fn sort_of(&self, variable: &str) -> Result<&str, String> {
         let sort = self.sorts.iter().find(|sort| sort.variables.iter().any(|one| one == variable));
         sort.map(|sort| sort.name.as_str()).ok_or_else(|| format!("`{variable}` ranges over no sort"))
+    }
+
+    /// The effects of a step.
+    pub(crate) fn assignments<'r>(&'r self, effects: &'r [Term]) -> Result<Vec<Assignment<'r>>, String> {
+        let mut all = Vec::new();
+        for effect in effects {
+            let odd = || format!("this effect is not understood: {effect}");
+            match effect.call() {
+                None if effect.word() == Some("nothing") => {}
+                Some(("both", effects)) => all.extend(self.assignments(effects)?),
+                Some((kind @ ("set" | "becomes"), [left, value])) => {
+                    let (name, place) =
+                        left.word().map(|name| (name, &[][..])).or(left.call()).ok_or_else(odd)?;
+                    let fits =
+                        |symbol: &&Symbol| symbol.name == name && symbol.arguments.len() == place.len();
+                    let symbol = self.state.iter().find(fits).ok_or_else(odd)?;
+                    let ranges = |word: &&str| kind == "becomes" && self.sort_of(word).is_ok();
+                    let argument = |term: &'r Term| {
+                        term.word().filter(ranges).map_or(Argument::Only(term), Argument::Every)
+                    };
+                    let place = place.iter().map(argument).collect();
+                    all.push(Assignment { symbol, place, value });
+                }
+                _ => return Err(odd()),
+            }
+        }
+        Ok(all)
     }
 
     /// The terms of an axiom, a definition or an action.

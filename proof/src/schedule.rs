@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::obligation::{Obligation, flatten};
-use crate::rules::{Action, Rules, Schedule, Sort, Symbol};
+use crate::obligation::Obligation;
+use crate::rules::{Action, Argument, Assignment, Rules, Schedule, Sort, Symbol};
 use crate::term::Term;
 
 /// The values of variables and parameters.
@@ -105,11 +105,10 @@ impl Execution<'_> {
         let limits = rules.during.iter().filter(|(step, _)| step == name).map(|(_, limit)| limit);
         action.guards.iter().chain(limits).try_for_each(|guard| self.assert(guard, &Bound::new()))?;
 
-        let mut effects = Vec::new();
-        action.effects.iter().for_each(|effect| flatten(effect, &mut effects));
         // Every value refers to the state before the step.
-        let changes: Vec<_> = effects.into_iter().map(|one| self.effect(one)).collect::<Result<_, _>>()?;
-        for (symbol, values) in changes.into_iter().map(|(symbol, values)| (&rules.state[symbol], values)) {
+        let assignments = rules.assignments(&action.effects)?;
+        let values: Vec<_> = assignments.iter().map(|one| self.effect(one)).collect::<Result<_, _>>()?;
+        for (Assignment { symbol, .. }, values) in assignments.iter().zip(values) {
             self.renew(symbol, index);
             for (point, value) in self.points(&symbol.arguments)?.iter().zip(values) {
                 self.text += &format!("(assert (= {} {value}))\n", self.call(&symbol.name, point));
@@ -118,25 +117,20 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// The index of the function that an effect changes, and its new value at every point.
-    fn effect(&self, effect: &Term) -> Result<(usize, Vec<String>), String> {
-        let odd = || format!("this effect is not understood: {effect}");
-        let Some((kind, [left, value])) = effect.call() else { return Err(odd()) };
-        let (name, place) = left.word().map(|name| (name, &[][..])).or(left.call()).ok_or_else(odd)?;
-        let index = self.rules.state.iter().position(|symbol| symbol.name == name).ok_or_else(odd)?;
+    /// The new value of the assigned function at every point.
+    fn effect(&self, Assignment { symbol, place, value }: &Assignment<'_>) -> Result<Vec<String>, String> {
         let at = |point: Vec<String>| {
-            if kind == "becomes" || place.is_empty() {
-                return self.write(value, &place.iter().map(Term::to_string).zip(point).collect());
+            let (mut bound, mut here) = (Bound::new(), String::new());
+            for (argument, constant) in place.iter().zip(&point) {
+                match *argument {
+                    Argument::Every(variable) => drop(bound.insert(variable.into(), constant.clone())),
+                    Argument::Only(term) => here += &format!(" (= {} {constant})", self.write(term, &bound)?),
+                }
             }
-            let none = Bound::new();
-            let mut is_here = String::new();
-            for (term, constant) in place.iter().zip(&point) {
-                is_here += &format!(" (= {} {constant})", self.write(term, &none)?);
-            }
-            Ok(format!("(ite (and true{is_here}) {} {})", self.write(value, &none)?, self.call(name, &point)))
+            let (new, old) = (self.write(value, &bound)?, self.call(&symbol.name, &point));
+            Ok(format!("(ite (and true{here}) {new} {old})"))
         };
-        let points = self.points(&self.rules.state[index].arguments)?;
-        Ok((index, points.into_iter().map(at).collect::<Result<_, _>>()?))
+        self.points(&symbol.arguments)?.into_iter().map(at).collect()
     }
 
     /// Declares a new version of a function.

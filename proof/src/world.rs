@@ -1,27 +1,26 @@
 //! One concrete state, in which the steps of a description happen one by one.
 //!
 //! The same text that is proved is evaluated here, so that a run of the shipped code can be held to
-//! it. Everything is a number: nodes, attempts and epochs by their index, a quorum by the set of its
-//! nodes (bit n: node n), true is 1. Quantifiers range over the nodes, attempts and epochs that the
-//! world is told of; over numbers they range over those that any node has told, which is enough
-//! where they occur in `said` alone. What only the invariant reads is not kept (`UNKEPT`): the
-//! steps do not depend on it, and its tables are large.
+//! it. Everything is a whole number: the members of a sort by their index, a quorum by the set of its
+//! nodes (bit n: node n), true is 1. Quantifiers range over the members that the world is told of;
+//! over `Int` they range over the numbers that any node has told, which is enough where they occur
+//! in `said` alone. What only the invariant reads is not kept (`UNKEPT`): the steps do not depend on
+//! it, and its tables are large. The caller sets fixed functions and parameters that are functions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::rules::Rules;
+use crate::rules::{Argument, Assignment, Rules};
 use crate::term::Term;
 
-/// What no step reads: it is for the invariant, and for T2, which a test can look at directly.
-const UNKEPT: [&str; 3] = ["before", "past", "earlier"];
+/// What no step reads: it is for the invariant and the goals.
+const UNKEPT: [&str; 4] = ["before", "past", "earlier", "later"];
 
 /// A state.
 #[derive(Clone, Debug)]
 pub struct World<'r> {
     rules: &'r Rules,
-    nodes: i64,
-    attempts: i64,
-    epochs: i64,
+    /// The number of members of each sort.
+    sizes: Vec<(&'static str, i64)>,
     /// For each function its points that are not 0.
     state: BTreeMap<&'r str, BTreeMap<Vec<i64>, i64>>,
 }
@@ -29,11 +28,24 @@ pub struct World<'r> {
 type Bound<'t> = Vec<(&'t str, i64)>;
 
 impl<'r> World<'r> {
-    /// Everything is 0 or false.
-    pub fn new(rules: &'r Rules, nodes: usize, attempts: usize, epochs: usize) -> Self {
-        let state = rules.state.iter().map(|symbol| (symbol.name.as_str(), BTreeMap::new())).collect();
-        let count = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
-        Self { rules, nodes: count(nodes), attempts: count(attempts), epochs: count(epochs), state }
+    /// Everything is 0 or false. The quorums are the majorities of the sort `Node`.
+    pub fn new(rules: &'r Rules, sizes: &[(&'static str, usize)]) -> Self {
+        let functions = rules.parameters.iter().filter(|symbol| !symbol.arguments.is_empty());
+        let fixed = rules.fixed.iter().filter(|symbol| symbol.name != "member");
+        let symbols = rules.state.iter().chain(fixed).chain(functions);
+        let state = symbols.map(|symbol| (symbol.name.as_str(), BTreeMap::new())).collect();
+        let sizes = sizes.iter().map(|&(sort, size)| (sort, i64::try_from(size).unwrap_or(i64::MAX)));
+        Self { rules, sizes: sizes.collect(), state }
+    }
+
+    /// Checks that this is a first state in which the axioms hold.
+    pub fn begin(&self) -> Result<(), String> {
+        for formula in self.rules.axioms.iter().map(|axiom| &axiom.formula).chain(&self.rules.start) {
+            if self.evaluate(formula, &mut Vec::new())? == 0 {
+                return Err(format!("the first state violates {formula}"));
+            }
+        }
+        Ok(())
     }
 
     /// The value of a function at a point.
@@ -46,6 +58,8 @@ impl<'r> World<'r> {
         let Some(points) = self.state.get_mut(function) else { return };
         if value == 0 {
             points.remove(point);
+        } else if let Some(known) = points.get_mut(point) {
+            *known = value;
         } else {
             points.insert(point.to_vec(), value);
         }
@@ -76,8 +90,9 @@ impl<'r> World<'r> {
             }
         }
         let mut changes = Vec::new();
-        for effect in &found.effects {
-            self.effect(effect, &mut bound, &mut changes)?;
+        let rules = self.rules;
+        for assignment in rules.assignments(&found.effects)? {
+            self.effect(&assignment, &mut bound, &mut changes)?;
         }
         let before = (!after.is_empty()).then(|| self.clone());
         for (function, point, value) in changes {
@@ -96,36 +111,32 @@ impl<'r> World<'r> {
 
     fn effect<'t>(
         &self,
-        effect: &'t Term,
+        &Assignment { symbol, ref place, value }: &Assignment<'t>,
         bound: &mut Bound<'t>,
         changes: &mut Vec<(&'t str, Vec<i64>, i64)>,
     ) -> Result<(), String> {
-        let odd = || format!("this effect is not understood: {effect}");
-        let Some((kind, [left, value])) = effect.call() else { return Err(odd()) };
-        let (name, points) = match left.word() {
-            Some(name) => (name, &[][..]),
-            None => left.call().ok_or_else(odd)?,
-        };
-        match kind {
-            "becomes" if UNKEPT.contains(&name) => Ok(()),
-            "becomes" => {
-                let variables: Option<Vec<&str>> = points.iter().map(Term::word).collect();
-                let variables = variables.ok_or_else(odd)?;
-                self.each(&variables, bound, &mut |bound| {
-                    let point =
-                        bound[bound.len() - variables.len()..].iter().map(|(_, value)| *value).collect();
-                    changes.push((name, point, self.evaluate(value, bound)?));
-                    Ok(true)
-                })?;
-                Ok(())
-            }
-            _ => {
-                let point: Result<Vec<_>, _> =
-                    points.iter().map(|point| self.evaluate(point, bound)).collect();
-                changes.push((name, point?, self.evaluate(value, bound)?));
-                Ok(())
-            }
+        if UNKEPT.contains(&symbol.name.as_str()) {
+            return Ok(());
         }
+        let every = |argument: &Argument<'t>| match *argument {
+            Argument::Every(variable) => Some(variable),
+            Argument::Only(_) => None,
+        };
+        let variables: Vec<_> = place.iter().filter_map(every).collect();
+        let first = bound.len();
+        self.each(&variables, bound, &mut |bound| {
+            let (mut point, mut next) = (Vec::new(), first);
+            for argument in place {
+                point.push(match argument {
+                    Argument::Every(_) => bound[next].1,
+                    Argument::Only(term) => self.evaluate(term, bound)?,
+                });
+                next += usize::from(every(argument).is_some());
+            }
+            changes.push((&symbol.name, point, self.evaluate(value, bound)?));
+            Ok(true)
+        })?;
+        Ok(())
     }
 
     /// Calls with every value of these variables while it is answered `true`; says whether it
@@ -149,24 +160,25 @@ impl<'r> World<'r> {
     }
 
     fn range(&self, variable: &str) -> Result<Vec<i64>, String> {
-        let sort = self.rules.sorts.iter().find(|sort| sort.variables.iter().any(|one| one == variable));
-        match sort.map(|sort| sort.name.as_str()) {
-            Some("Node") => Ok((0..self.nodes).collect()),
-            Some("Attempt") => Ok((0..self.attempts).collect()),
-            Some("Quorum") => {
-                let is_quorum = |nodes: &i64| i64::from(nodes.count_ones()) * 2 > self.nodes;
-                Ok((0..1 << self.nodes).filter(is_quorum).collect())
+        let size = |sort| {
+            let known = self.sizes.iter().find(|(name, _)| *name == sort);
+            known.map(|(_, size)| *size).ok_or_else(|| format!("`{variable}` has no range here"))
+        };
+        match self.rules.sort_of(variable)? {
+            "Quorum" => {
+                let nodes = size("Node")?;
+                Ok((0..1_i64 << nodes).filter(|set| i64::from(set.count_ones()) * 2 > nodes).collect())
             }
-            Some("Epoch") => Ok((0..self.epochs).collect()),
-            Some("Int") => {
+            "Int" => {
                 let told: BTreeSet<i64> = self.points("said").map(|said| said[2]).collect();
                 Ok(told.into_iter().collect())
             }
-            _ => Err(format!("`{variable}` has no range here")),
+            sort => Ok((0..size(sort)?).collect()),
         }
     }
 
-    fn apply(&self, name: &str, arguments: &[i64]) -> Result<i64, String> {
+    /// The value of a function or an abbreviation.
+    pub fn apply(&self, name: &str, arguments: &[i64]) -> Result<i64, String> {
         if let Some(points) = self.state.get(name) {
             return Ok(points.get(arguments).copied().unwrap_or(0));
         }
@@ -188,7 +200,7 @@ impl<'r> World<'r> {
             return match word {
                 "true" => Ok(1),
                 "false" => Ok(0),
-                _ => word.parse().or_else(|_| self.apply(word, &[])),
+                _ => word.trim_end_matches(".0").parse().or_else(|_| self.apply(word, &[])),
             };
         }
         let (name, terms) = term.call().ok_or_else(|| format!("this is not understood: {term}"))?;
@@ -231,6 +243,8 @@ impl<'r> World<'r> {
             (">", [left, right]) => i64::from(left > right),
             (">=", [left, right]) => i64::from(left >= right),
             ("+", [left, right]) => left + right,
+            ("-", [left, right]) => left - right,
+            ("*", [left, right]) => left * right,
             (name, values) => self.apply(name, values)?,
         })
     }
@@ -243,7 +257,7 @@ mod tests {
     #[test]
     fn a_grant_of_the_description_happens_once() {
         let rules = Rules::version_2().unwrap();
-        let mut world = World::new(&rules, 3, 2, 1);
+        let mut world = World::new(&rules, &[("Node", 3), ("Attempt", 2), ("Epoch", 1)]);
         let grant = [("A", 1), ("N", 2), ("V", 7), ("H", 9)];
         assert!(world.step("grant", &grant).unwrap_err().contains("(begun A)"));
         world.step("begin", &[("A", 1)]).unwrap();
@@ -259,7 +273,7 @@ mod tests {
     #[test]
     fn a_guard_of_the_state_after_forbids_and_changes_nothing() {
         let rules = Rules::version_2().unwrap();
-        let mut world = World::new(&rules, 3, 1, 1);
+        let mut world = World::new(&rules, &[("Node", 3), ("Attempt", 1), ("Epoch", 1)]);
         world.step("begin", &[("A", 0)]).unwrap();
         for node in [0, 1] {
             world.step("grant", &[("A", 0), ("N", node), ("V", 1), ("H", 9)]).unwrap();
@@ -276,16 +290,18 @@ mod tests {
 
     #[test]
     fn no_step_reads_what_is_not_kept() {
-        let rules = Rules::version_2().unwrap();
         let unkept = |term: &Term| term.mentions(&|word| UNKEPT.contains(&word));
-        assert!(rules.definitions.iter().all(|definition| !unkept(&definition.body)));
-        for action in &rules.actions {
-            let changes_kept = |effect: &&Term| {
-                let left = effect.call().map(|(_, terms)| &terms[0]);
-                !left.is_some_and(unkept)
-            };
-            let read = action.guards.iter().chain(action.effects.iter().filter(changes_kept));
-            assert!(!read.into_iter().any(unkept), "{}", action.name);
+        for rules in [Rules::version_2().unwrap(), Rules::exclusion().unwrap()] {
+            // `finality` is a goal.
+            assert!(rules.definitions.iter().all(|one| one.name == "finality" || !unkept(&one.body)));
+            for action in &rules.actions {
+                let changes_kept = |effect: &&Term| {
+                    let left = effect.call().map(|(_, terms)| &terms[0]);
+                    !left.is_some_and(unkept)
+                };
+                let read = action.guards.iter().chain(action.effects.iter().filter(changes_kept));
+                assert!(!read.into_iter().any(unkept), "{}", action.name);
+            }
         }
     }
 }

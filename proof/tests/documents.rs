@@ -1,5 +1,7 @@
 //! The numbers that the documents give are those of the rules.
 
+use std::collections::BTreeSet;
+
 use redfence_proof::rules::Rules;
 
 #[test]
@@ -36,4 +38,14 @@ fn the_wrong_rules_that_the_text_names_exist() {
     ] {
         assert!(rules.edits.iter().any(|edit| edit.breaks && edit.name == name), "{name}");
     }
+}
+
+#[test]
+fn the_text_lists_every_limit_of_the_exclusion_proof() {
+    let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/proof.md")).unwrap();
+    let rules = Rules::exclusion().unwrap();
+    let limits =
+        rules.examples.iter().map(|(name, _)| name.as_str()).filter(|name| name.starts_with("limit-"));
+    let listed = document.split('`').filter(|name| name.starts_with("limit-"));
+    assert_eq!(limits.collect::<BTreeSet<_>>(), listed.collect());
 }

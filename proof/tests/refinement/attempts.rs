@@ -8,7 +8,7 @@ use redfence_proof::rules::Rules;
 use redfence_proof::world::World;
 use redfence_proto::mutant::Mutants;
 use redfence_proto::retry::Backoff;
-use redfence_proto::session::{AutoExtend, Config, Event, Mode};
+use redfence_proto::session::{Config, Event, Mode};
 use redfence_proto::{
     Drift, Input, NodeId, Output, Quorum, Reply, Request, Round, Session, Stand, Timestamp, Ttl,
 };
@@ -19,7 +19,7 @@ use crate::mirror::{ensure, index, number, owner};
 const EPOCHS: [u64; 2] = [1, 2];
 
 /// What every attempt of these tests goes by.
-pub(crate) fn config(quorum: Quorum, mutants: Mutants, extends: bool) -> Config {
+pub(crate) fn config(quorum: Quorum, mutants: Mutants) -> Config {
     let millis = Duration::from_millis;
     Config {
         quorum,
@@ -27,7 +27,7 @@ pub(crate) fn config(quorum: Quorum, mutants: Mutants, extends: bool) -> Config 
         ttl: Ttl::from_millis(50).expect("a TTL"),
         drift: Drift::default(),
         node_timeout: millis(40),
-        extend: extends.then_some(AutoExtend { interval: millis(10), max_hold: millis(500) }),
+        extend: None,
         extend_slack: Duration::ZERO,
         release_backoff: Backoff { initial: millis(1), max: millis(9) },
         release_rounds: 2,
@@ -68,8 +68,8 @@ pub(crate) fn check(rules: &Rules, mutants: Mutants, seed: u64, attempts: usize)
 
 fn check_one(rules: &Rules, mutants: Mutants, dice: &mut Rng) -> Result<bool, String> {
     let quorum = Quorum::of([3, 4, 5, 7][dice.usize(..4)]);
-    let config = config(quorum, mutants, false);
-    let mut world = World::new(rules, quorum.nodes(), 1, 3);
+    let config = config(quorum, mutants);
+    let mut world = World::new(rules, &[("Node", quorum.nodes()), ("Attempt", 1), ("Epoch", 3)]);
     let (mut out, mut won, mut now) = (Vec::new(), false, 0);
     let mut rounds = vec![Round::Grant, Round::Grant, Round::Confirm];
     let mut session: Session = Session::new(&config, owner(0), 0, Timestamp::ORIGIN, &mut out);

@@ -1,29 +1,34 @@
-//! Joins, of which each may die at any moment: many at once in whole runs, and single ones between
-//! whose requests anything happens.
+//! Rejoins, of which each may die at any moment: many at once in whole executions, and single ones
+//! between whose commands anything happens.
 
 use std::time::Duration;
 
 use fastrand::Rng;
 use redfence_proof::rules::Rules;
-use redfence_proto::join::{Join, JoinOutcome, Plan, Start, Step};
+use redfence_proto::join::{JoinOutcome, Plan, Start, Step};
 use redfence_proto::message::{Record, Terms};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, execute_mutated};
-use redfence_proto::{Drift, NodeId, Quorum, Reply, Request, Timestamp, Ttl};
+use redfence_proto::node::NodeState;
+use redfence_proto::rejoin::node::Node;
+use redfence_proto::rejoin::{Command, DEFAULT_CAP, Rejoin, Response, Settings};
+use redfence_proto::{Drift, NodeId, NodeSet, Quorum, Request, Timestamp, Ttl};
 
-use crate::mirror::{Deed, Mirror, ensure, index, number};
-use crate::system::{Asker, Content, Message, System};
+use crate::mirror::{Mirror, ensure, number};
+use crate::system::{Content, Message, System};
+use crate::trace::{Asker, Deed, Fact, Work};
 
-/// Joins in one whole run.
-pub(crate) const RUNS: usize = 12;
+/// Runs in one whole execution.
+pub(crate) const RUNS: usize = 16;
 
-/// One shipped join, and the place that it has in the description.
+/// One shipped rejoin, and the place that it has in the description.
 pub(crate) struct Joiner {
-    join: Join<5>,
-    run: i64,
+    rejoin: Rejoin<5>,
+    run: usize,
     epoch: u64,
-    /// It has claimed all nodes: a first start.
+    nodes: usize,
+    /// It has claimed all nodes: a bootstrap.
     claims_all: bool,
+    is_closed: bool,
     /// Its own clock, on which nobody else's depends.
     now: Timestamp,
     pub(crate) state: State,
@@ -38,18 +43,33 @@ pub(crate) enum State {
 }
 
 impl Joiner {
-    fn new(run: usize, quorum: Quorum, plan: Plan) -> (Self, Step) {
-        let (join, step) = Join::new(quorum, plan);
-        let (run, epoch, now) = (index(run), plan.epoch, Timestamp::ORIGIN);
-        (Self { join, run, epoch, claims_all: false, now, state: State::Asking }, step)
+    fn new(run: usize, settings: Settings, dice: &mut Rng) -> (Self, Step) {
+        let (epoch, nodes, now) = (settings.plan.epoch, settings.quorum.nodes(), Timestamp::ORIGIN);
+        let (mut rejoin, step) = Rejoin::new(settings, now);
+        if dice.bool() {
+            rejoin.observe(dice.u64(1..9), dice.u64(..9));
+        }
+        (
+            Self {
+                rejoin,
+                run,
+                epoch,
+                nodes,
+                claims_all: false,
+                is_closed: false,
+                now,
+                state: State::Asking,
+            },
+            step,
+        )
     }
 
     pub(crate) fn is_under_way(&self) -> bool {
         matches!(self.state, State::Asking | State::Waiting(_))
     }
 
-    fn hear(&mut self, node: NodeId, reply: Reply) -> Option<Step> {
-        let step = self.is_under_way().then(|| self.join.handle(self.now, node, reply));
+    fn hear(&mut self, node: NodeId, response: Response) -> Option<Step> {
+        let step = self.is_under_way().then(|| self.rejoin.handle(self.now, node, response));
         step.flatten()
     }
 
@@ -57,56 +77,67 @@ impl Joiner {
     fn wake(&mut self) -> Option<Step> {
         let State::Waiting(until) = self.state else { return None };
         self.now = until;
-        self.join.wake(until)
+        self.rejoin.wake(until)
     }
 
-    /// Takes the steps of the description that belong to the run and to no node, and says what is
-    /// asked of the nodes.
-    fn go_on(&mut self, mirror: &mut Mirror<'_>, step: Step) -> Result<Vec<(usize, Request)>, String> {
-        self.state = match step {
-            Step::Ask(_) => State::Asking,
-            Step::Wait(until) => State::Waiting(until),
-            Step::Done(outcome) => State::Done(outcome),
+    /// Says what is asked of the nodes, and whether the run closes with it.
+    fn go_on(&mut self, step: Step) -> Result<(Vec<Message>, Option<Fact>), String> {
+        let nodes;
+        (self.state, nodes) = match step {
+            Step::Ask(nodes) => (State::Asking, nodes),
+            Step::Wait(until) => (State::Waiting(until), NodeSet::EMPTY),
+            Step::Done(outcome) => (State::Done(outcome), NodeSet::EMPTY),
         };
-        let asked = match step {
-            Step::Ask(nodes) => nodes.iter().map(|node| (node.index(), self.join.request(node))).collect(),
-            _ => Vec::new(),
-        };
-        for (_, request) in &asked {
-            let own = match *request {
-                Request::Claim { epoch } | Request::Raise { epoch, .. } | Request::Admit { epoch, .. } => {
-                    epoch
-                }
-                _ => self.epoch,
-            };
-            ensure(own == self.epoch, || format!("{request:?} is not of this run's epoch"))?;
-        }
-        let count = |is: fn(&Request) -> bool| asked.iter().filter(|(_, request)| is(request)).count();
-        let is_closed = mirror.world.value("closed", &[self.run]) != 0;
-        if self.is_under_way() && !is_closed {
-            if self.claims_all {
-                mirror.step("claims-of-all-done", &[("R", self.run)])?;
-            } else if count(|request| matches!(request, Request::Raise { .. })) > 0 {
-                mirror.step("claims-done", &[("R", self.run)])?;
+        let (mut asked, mut claims, mut raises) = (Vec::new(), 0, 0);
+        for node in nodes.iter() {
+            let command = self.rejoin.command(node);
+            if let Command::Join {
+                request:
+                    request @ (Request::Claim { epoch }
+                    | Request::Raise { epoch, .. }
+                    | Request::Admit { epoch, .. }),
+                ..
+            } = command
+            {
+                ensure(epoch == self.epoch, || format!("{request:?} is not of this run's epoch"))?;
+                claims += usize::from(matches!(request, Request::Claim { .. }));
+                raises += usize::from(matches!(request, Request::Raise { .. }));
             }
+            asked.push(Message {
+                from: Asker::Join(self.run),
+                node: node.index(),
+                content: Content::Command(command),
+            });
         }
-        let claims = count(|request| matches!(request, Request::Claim { .. }));
-        self.claims_all |= claims == mirror.quorum.nodes();
-        Ok(asked)
+        let closes = self.is_under_way() && !self.is_closed && (self.claims_all || raises > 0);
+        let fact = closes.then_some(Fact::Closes { run: self.run, is_bootstrap: self.claims_all });
+        self.is_closed |= closes;
+        self.claims_all |= claims == self.nodes;
+        Ok((asked, fact))
     }
 }
 
-fn plan(epoch: u64, mutants: Mutants, dice: &mut Rng) -> Plan {
+fn settings(quorum: Quorum, epoch: u64, mutants: Mutants, dice: &mut Rng) -> Settings {
     let is_polite = dice.u8(..6) == 0;
-    Plan {
+    let plan = Plan {
         epoch,
         longest: Ttl::from_millis(50).expect("a TTL"),
         drift: Drift::default(),
         floor: dice.u64(..9),
         courtesy: Duration::from_millis(if is_polite { 20 } else { 0 }),
-        start: if dice.bool() { Start::Always } else { Start::UnlessLost },
+        start: if dice.u8(..4) > 0 { Start::Always } else { Start::UnlessLost },
         trust_restarts: false,
         mutants,
+    };
+    Settings {
+        quorum,
+        plan,
+        cap: DEFAULT_CAP,
+        remembered: 0,
+        exact_floor: dice.bool(),
+        places: Vec::new(),
+        previous: 0,
+        stragglers: NodeSet::EMPTY,
     }
 }
 
@@ -115,24 +146,32 @@ fn plan(epoch: u64, mutants: Mutants, dice: &mut Rng) -> Plan {
 impl System<'_> {
     /// Somebody finds nodes that should join; sometimes where none should.
     pub(crate) fn join_if_called_for(&mut self) -> Result<(), String> {
-        let first = self.nodes[0].record.epoch;
-        let votes = |node: &NodeState| !node.restarted && node.record.epoch == first && first.is_some();
+        let first = self.nodes[0].state.record.epoch;
+        let votes =
+            |Node { state, .. }: &Node| !state.restarted && state.record.epoch == first && first.is_some();
         let is_settled = self.nodes.iter().all(votes);
         let is_under_way = self.joiners.iter().any(Joiner::is_under_way);
         let is_unlikely = is_settled || (is_under_way && !self.rivals);
-        if (is_unlikely && self.dice.u8(..6) > 0) || self.joiners.len() == RUNS {
+        if (is_unlikely && self.dice.u8(..if is_settled { 30 } else { 6 }) > 0) || self.joiners.len() == RUNS
+        {
             return Ok(());
         }
-        self.join().map(drop)
+        // A run that is much faster than the clients overtakes their rounds.
+        if self.dice.u8(..3) == 0 { self.join_at_once().map(drop) } else { self.join().map(drop) }
     }
 
     pub(crate) fn join(&mut self) -> Result<usize, String> {
         let run = self.joiners.len();
         // The order of epochs means nothing.
         let epoch = self.dice.u64(1 << 20..1 << 53);
-        ensure(self.mirror.runs.insert(epoch, index(run)).is_none(), || "an epoch was drawn twice".into())?;
-        let plan = Plan { trust_restarts: self.trusted, ..plan(epoch, self.mutants, &mut self.dice) };
-        let (joiner, step) = Joiner::new(run, self.quorum, plan);
+        let mut settings = settings(self.quorum, epoch, self.mutants, &mut self.dice);
+        settings.plan.trust_restarts = self.trusted;
+        settings.places = (0..self.nodes.len() as u64).collect();
+        if !self.clients.is_empty() && self.dice.bool() {
+            (settings.cap, settings.remembered) = (self.any_ttl(), self.any_ttl().as_millis());
+        }
+        self.record(Fact::Draws(settings.clone()))?;
+        let (joiner, step) = Joiner::new(run, settings, &mut self.dice);
         self.joiners.push(joiner);
         self.joiner_goes_on(run, Some(step))?;
         Ok(run)
@@ -145,8 +184,8 @@ impl System<'_> {
         }
     }
 
-    pub(crate) fn tell_joiner(&mut self, run: usize, node: NodeId, reply: Reply) -> Result<(), String> {
-        let step = self.joiners[run].hear(node, reply);
+    pub(crate) fn tell_joiner(&mut self, run: usize, node: NodeId, response: Response) -> Result<(), String> {
+        let step = self.joiners[run].hear(node, response);
         self.joiner_goes_on(run, step)
     }
 
@@ -163,21 +202,23 @@ impl System<'_> {
 
     fn joiner_goes_on(&mut self, run: usize, step: Option<Step>) -> Result<(), String> {
         let Some(step) = step else { return Ok(()) };
-        let asked = self.joiners[run].go_on(&mut self.mirror, step)?;
-        let from = Asker::Join(run);
-        let message = |(node, request)| Message { from, node, content: Content::Request(request) };
-        self.wire.extend(asked.into_iter().map(message));
-        Ok(())
+        let (asked, fact) = self.joiners[run].go_on(step)?;
+        self.wire.extend(asked);
+        fact.map_or(Ok(()), |fact| self.record(fact))
     }
 
-    /// A join from its beginning to its end, while nothing else happens.
+    /// A run from its beginning to its end, while nothing else happens.
     pub(crate) fn join_at_once(&mut self) -> Result<JoinOutcome, String> {
         let run = self.join()?;
         loop {
             match self.joiners[run].state {
                 State::Done(outcome) => return Ok(outcome),
-                State::Dead => return Err("the join has died".into()),
-                State::Waiting(_) => self.wake_joiner(run)?,
+                State::Dead => return Err("the run has died".into()),
+                State::Waiting(_) if self.joiners[run].rejoin.survey().needs_rejoin() => {
+                    self.wake_joiner(run)?
+                }
+                // It waits for the end of a quarantine.
+                State::Waiting(_) => self.joiners[run].state = State::Done(JoinOutcome::NotNeeded),
                 State::Asking => self.deliver_all(|message| message.from == Asker::Join(run))?,
             }
         }
@@ -206,55 +247,51 @@ fn check_one(rules: &Rules, mutants: Mutants, dice: &mut Rng) -> Result<bool, St
     let quorum = Quorum::of([3, 4, 5][dice.usize(..3)]);
     let mut mirror = Mirror::new(rules, quorum, 0, 5);
     mirror.runs = (1..=OWN).map(|epoch| (epoch, number(epoch))).collect();
-    let mut nodes = vec![NodeState::default(); quorum.nodes()];
+    let mut nodes = vec![Node::default(); quorum.nodes()];
     // Without others the join gets far more often.
     let (disturbance, is_new) = (dice.u8(2..40), dice.u8(..3) == 0);
     for (node, state) in nodes.iter_mut().enumerate().filter(|_| !is_new) {
-        mirror.stand_beside(node, replace(state, dice));
+        mirror.stand_beside(node, replace(&mut state.state, dice));
     }
-    let (mut joiner, step) = Joiner::new(OWN as usize, quorum, plan(OWN, mutants, dice));
-    let mut wire: Vec<Letter> = Vec::new();
+    let (mut joiner, step) = Joiner::new(OWN as usize, settings(quorum, OWN, mutants, dice), dice);
+    let mut wire: Vec<Message> = Vec::new();
     let mut next = Some(step);
     loop {
         if let Some(step) = next.take() {
-            let asked = joiner.go_on(&mut mirror, step)?;
-            wire.extend(asked.into_iter().map(|(node, request)| Letter::Request(node, request)));
+            let (asked, fact) = joiner.go_on(step)?;
+            wire.extend(asked);
+            fact.map_or(Ok(()), |fact| mirror.observe(&fact))?;
         }
         if wire.is_empty() && !matches!(joiner.state, State::Waiting(_)) {
-            return Ok(nodes.iter().any(|node| node.record.epoch == Some(OWN)));
+            return Ok(nodes.iter().any(|node| node.state.record.epoch == Some(OWN)));
         }
         if wire.is_empty() || dice.u8(..20) == 0 {
             next = joiner.wake();
             continue;
         }
-        match wire.swap_remove(dice.usize(..wire.len())) {
-            Letter::Reply(node, reply) => next = joiner.hear(NodeId::new(node), reply),
-            Letter::Request(node, request) if dice.u8(..40) == 0 => {
-                wire.extend([Letter::Late(node, request), Letter::Reply(node, Reply::Unknown)]);
+        let Message { from, node, content } = wire.swap_remove(dice.usize(..wire.len()));
+        match content {
+            Content::Response(response) if from != Asker::Nobody => {
+                next = joiner.hear(NodeId::new(node), response)
             }
-            letter @ (Letter::Request(node, request) | Letter::Late(node, request)) => {
+            // The command is given up, and arrives all the same.
+            Content::Command(_) if dice.u8(..40) == 0 => {
+                wire.push(Message { from: Asker::Nobody, node, content });
+                wire.push(Message { from, node, content: Content::Response(Response::Failed) });
+            }
+            Content::Command(command) => {
                 if dice.u8(..disturbance) == 0 {
-                    mirror.stand_beside(node, replace(&mut nodes[node], dice));
+                    mirror.stand_beside(node, replace(&mut nodes[node].state, dice));
                 }
-                let reply = execute_mutated(&mut nodes[node], request, mutants);
-                let is_heard = matches!(letter, Letter::Request(..));
-                let heard_by = is_heard.then_some(joiner.run);
-                let deed = Deed { node, request, reply, after: nodes[node], heard_by };
-                mirror.follow(&deed).map_err(|rule| format!("{rule}\n  {request:?}\n  {:?}", nodes[node]))?;
-                if is_heard {
-                    wire.push(Letter::Reply(node, reply.unwrap_or(Reply::Refused)));
-                }
+                let response = nodes[node].execute(&command, 1, mutants);
+                let work = Work::Command(command, response.clone());
+                let deed = Deed { node, from, work, after: nodes[node].clone() };
+                mirror.follow(&deed).map_err(|rule| format!("{rule}\n  {deed:?}"))?;
+                wire.push(Message { from, node, content: Content::Response(response) });
             }
+            _ => {}
         }
     }
-}
-
-#[derive(Clone, Copy)]
-enum Letter {
-    Request(usize, Request),
-    /// It was given up, and comes all the same.
-    Late(usize, Request),
-    Reply(usize, Reply),
 }
 
 /// Other runs, losses and restarts have done something to a node: it shows nothing of this run.

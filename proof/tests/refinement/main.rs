@@ -1,67 +1,75 @@
-//! The shipped code keeps to the rules that are proved: every step of its nodes, attempts and joins
-//! is one of `rules/version-2.rules`, which is evaluated here from the same text that the provers are
-//! asked about.
+//! The shipped code keeps to the rules that are proved: every step of its nodes, sessions and rejoins
+//! is one of `rules/version-2.rules` and of `rules/exclusion.rules`, which are evaluated here from the
+//! same text that the provers are asked about.
 //!
-//! The sources are those that ship, built once more with mutants (`model/proto`), so that the last
-//! test can show what a difference is.
+//! The sources are those that ship, built once more with mutants (`model/proto`), so that the tests
+//! can show what a difference is.
 
 mod attempts;
+mod clients;
+mod exclusion;
 mod joins;
 mod mirror;
+mod rounds;
+mod schedules;
 mod steps;
 mod system;
+mod trace;
 mod traces;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use fastrand::Rng;
 use redfence_proof::rules::Rules;
 use redfence_proto::join::JoinOutcome;
 use redfence_proto::mutant::{Mutant, Mutants};
 
+use exclusion::Tally;
 use joins::State;
 use system::System;
 
-/// Things that happen in one run.
-const HAPPENINGS: usize = 400;
+/// Things that happen in one execution.
+const HAPPENINGS: usize = 600;
 
 /// Mutants that take no step which the rules forbid, and why not.
 const SURVIVORS: &[(Mutant, &str)] = &[
-    (Mutant::NoElapsedCheck, "tokens know no time"),
-    (Mutant::ValidityFromEnd, "tokens know no time"),
-    (Mutant::NoDrift, "tokens know no time"),
-    (Mutant::ExtendMinority, "an extension changes no number"),
-    (Mutant::ExtendFromAnswer, "tokens know no time"),
     (Mutant::ReleaseOnlySigned, "a key may stay as long as it likes"),
     (Mutant::NeverConfirms, "an attempt may fail at any time"),
     (Mutant::ForgetAnyEpoch, "a node may be distrusted at any moment"),
-    (Mutant::RestoreExpired, "a node may grant to a holder again at any moment"),
-    (Mutant::RestoreUnanswered, "tokens know no exclusion"),
     (Mutant::RestoreForgotten, "a key may stay as long as it likes"),
-    (Mutant::ExtendShortens, "a key may end at any moment"),
-    (Mutant::RoundsMixed, "an extension changes no number"),
-    (Mutant::CapMoves, "tokens know no time"),
+    (Mutant::CapMoves, "the rules have no maximum hold"),
     (Mutant::LongerLifeForgotten, "a key may stay as long as it likes"),
     (Mutant::AbsentSettles, "a key may stay as long as it likes"),
-    (Mutant::LongestUnnoted, "tokens know no time"),
+    (Mutant::ReplacedNodeRaised, "the rules have one fixed set of nodes"),
 ];
 
 fn rules() -> Rules {
     Rules::version_2().expect("the rules are readable")
 }
 
-fn run<'r>(rules: &'r Rules, mutants: Mutants, seed: u64) -> Result<System<'r>, String> {
-    let mut dice = Rng::with_seed(seed);
-    let mut system = System::new(rules, mutants, [3, 3, 4, 5][dice.usize(..4)], seed);
-    let mut go = |system: &mut System<'_>| {
-        // Most runs begin with nodes that vote.
-        if dice.u8(..6) > 0 {
-            system.join_at_once()?;
-        }
-        (0..HAPPENINGS).try_for_each(|_| system.happen())
-    };
-    go(&mut system).map_err(|error| format!("seed {seed}: {error}"))?;
+fn exclusion_rules() -> Rules {
+    Rules::exclusion().expect("the rules are readable")
+}
+
+fn run(tokens: Option<&Rules>, mutants: Mutants, seed: u64) -> Result<System<'_>, String> {
+    let nodes = [1, 2, 3, 3, 3, 3, 3, 4, 5, 5][Rng::with_seed(!seed).usize(..10)];
+    let mut system = System::new(tokens, mutants, nodes, seed);
+    system.run(HAPPENINGS).map_err(|error| format!("seed {seed}: {error}"))?;
     Ok(system)
+}
+
+/// Replays these executions against the exclusion rules.
+fn excludes(rules: &Rules, mutants: Mutants, seeds: Range<u64>) -> Result<Tally, String> {
+    let mut total = Tally::new();
+    for seed in seeds {
+        let system = run(None, mutants, seed)?;
+        let tally = exclusion::replay(rules, system.quorum, &system.trace);
+        for (what, times) in tally.map_err(|error| format!("seed {seed}: {error}"))? {
+            *total.entry(what).or_default() += times;
+        }
+    }
+    Ok(total)
 }
 
 #[test]
@@ -88,11 +96,12 @@ fn every_run_takes_proved_steps_and_wins_what_is_proved_to_be_a_win() {
     let mut taken: BTreeMap<&str, u64> = BTreeMap::new();
     let (mut wins, mut later, mut restored, mut joined, mut started) = (0, 0, 0, 0, 0);
     for seed in 0..1_500 {
-        let system = run(&rules, Mutants::NONE, seed).unwrap();
-        for (step, times) in system.mirror.taken {
+        let system = run(Some(&rules), Mutants::NONE, seed).unwrap();
+        let mirror = system.tokens.expect("it was given the rules");
+        for (step, times) in mirror.taken {
             *taken.entry(step).or_default() += times;
         }
-        restored += system.restored;
+        restored += system.trace.iter().filter(|fact| fact.is_restoration()).count();
         for joiner in system.joiners {
             match joiner.state {
                 State::Done(JoinOutcome::Joined { .. }) => joined += 1,
@@ -100,8 +109,8 @@ fn every_run_takes_proved_steps_and_wins_what_is_proved_to_be_a_win() {
                 _ => {}
             }
         }
-        wins += system.wins.len();
-        later += system.wins.len().saturating_sub(1);
+        wins += mirror.wins.len();
+        later += mirror.wins.len().saturating_sub(1);
     }
     println!("{wins} wins, {later} of them after another; {restored} keys set again;");
     println!("{joined} joins and {started} first starts that ended well; steps: {taken:?}");
@@ -113,25 +122,52 @@ fn every_run_takes_proved_steps_and_wins_what_is_proved_to_be_a_win() {
 }
 
 #[test]
-fn every_mutant_that_can_break_tokens_takes_a_step_that_is_not_proved() {
-    let rules = rules();
-    let mut survivors = BTreeSet::new();
-    for &mutant in Mutant::REDLOCK {
-        let mutants = Mutants::only(mutant);
-        let found = steps::check(&rules, mutants, 7, 20_000)
-            .and_then(|()| attempts::check(&rules, mutants, 9, 2_000))
-            .and_then(|_| joins::check(&rules, mutants, 3, 2_000))
-            .and_then(|_| (0..100).try_for_each(|seed| run(&rules, mutants, seed).map(|_| ())));
-        match found {
-            Ok(()) => {
-                println!("{:26} survives", mutant.name());
-                survivors.insert(mutant);
-            }
-            Err(error) => println!("{:26} {}", mutant.name(), error.lines().next().unwrap_or_default()),
-        }
+fn every_lease_that_the_code_believes_valid_is_a_valid_round() {
+    let rules = exclusion_rules();
+    let tally = excludes(&rules, Mutants::NONE, 0..400).unwrap();
+    println!("{tally:?}");
+    let wins = ["won grant", "won extension", "won renewal", "won check", "won break"];
+    let copies = ["copied lease", "copied conflict", "copied tombstone", "pruned lease", "partial page"];
+    for what in rules.actions.iter().map(|action| action.name.as_str()).chain(wins).chain(copies) {
+        assert!(tally.get(what).is_some_and(|times| *times >= 10), "too few of `{what}`: {tally:?}");
     }
+}
+
+#[test]
+#[ignore = "takes half a minute"]
+fn many_more_executions_keep_to_the_exclusion_rules() {
+    excludes(&exclusion_rules(), Mutants::NONE, 400..10_000).unwrap();
+}
+
+/// Runs all checks in small batches, and prints the first step of the mutant that is not proved.
+fn survives(mutant: Mutant, batches: u64) -> bool {
+    let (tokens, exclusion, mutants) = (rules(), exclusion_rules(), Mutants::only(mutant));
+    let found = (0..batches).try_for_each(|batch| {
+        let seeds = 3 * batch..3 * batch + 3;
+        steps::check(&tokens, mutants, batch, 500)?;
+        attempts::check(&tokens, mutants, batch, 100)?;
+        joins::check(&tokens, mutants, batch, 50)?;
+        seeds.clone().try_for_each(|seed| run(Some(&tokens), mutants, seed).map(drop))?;
+        excludes(&exclusion, mutants, seeds).map(drop)
+    });
+    let verdict = found.as_ref().err().and_then(|error| error.lines().next());
+    println!("{:26} {}", mutant.name(), verdict.unwrap_or("survives"));
+    found.is_ok()
+}
+
+#[test]
+fn every_mutant_that_can_break_a_theorem_takes_a_step_that_is_not_proved() {
+    let harmful = Mutant::REDLOCK.iter().filter(|mutant| SURVIVORS.iter().all(|(other, _)| other != *mutant));
+    let missed: Vec<_> = harmful.filter(|mutant| survives(**mutant, 300)).collect();
+    assert!(missed.is_empty(), "{missed:?}");
     let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/proof.md")).unwrap();
-    let caught = format!("{} of the {} do", Mutant::REDLOCK.len() - survivors.len(), Mutant::REDLOCK.len());
+    let caught = format!("{} of the {} do", Mutant::REDLOCK.len() - SURVIVORS.len(), Mutant::REDLOCK.len());
     assert!(document.contains(&caught), "docs/proof.md does not say: {caught}");
-    assert_eq!(survivors, SURVIVORS.iter().map(|(mutant, _)| *mutant).collect());
+}
+
+#[test]
+#[ignore = "takes a quarter of a minute"]
+fn every_other_mutant_takes_only_proved_steps() {
+    let found: Vec<_> = SURVIVORS.iter().filter(|(mutant, _)| !survives(*mutant, 70)).collect();
+    assert!(found.is_empty(), "{found:?}");
 }

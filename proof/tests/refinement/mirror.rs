@@ -1,12 +1,21 @@
-//! What a node of the shipped code does, as a step of the proved description.
+//! What the shipped code does, as steps of `rules/version-2.rules`.
 
 use std::collections::BTreeMap;
 
 use redfence_proof::rules::Rules;
 use redfence_proof::world::World;
 use redfence_proto::message::Record;
-use redfence_proto::node::{NodeState, Obstacle};
+use redfence_proto::node::NodeState;
+use redfence_proto::operation::Operation;
+use redfence_proto::rejoin::{Command, Kind, Response};
+use redfence_proto::session::Event;
 use redfence_proto::{Owner, Quorum, Reply, Request, Stand};
+
+use crate::attempts::has_won;
+use crate::trace::{Asker, Deed, Fact, Role, Work};
+
+/// The conflict value is the key of an attempt that has begun and asks for nothing.
+const CONFLICT: i64 = -1;
 
 /// The one assumption of the description about losses, by its name there.
 pub(crate) const ASSUMPTION: &str = "not-all-lost";
@@ -18,26 +27,79 @@ pub(crate) struct Mirror<'r> {
     pub(crate) runs: BTreeMap<u64, i64>,
     /// How often each step was taken.
     pub(crate) taken: BTreeMap<&'static str, u64>,
-    pub(crate) quorum: Quorum,
-}
-
-/// One request, done at a node.
-pub(crate) struct Deed {
-    pub(crate) node: usize,
-    pub(crate) request: Request,
-    pub(crate) reply: Result<Reply, Obstacle>,
-    pub(crate) after: NodeState,
-    /// The run that gets the answer.
-    pub(crate) heard_by: Option<i64>,
+    quorum: Quorum,
+    /// Each client's owner value, and the largest token that was won before it began.
+    clients: Vec<(Owner, u64)>,
+    pub(crate) wins: Vec<u64>,
 }
 
 impl<'r> Mirror<'r> {
     pub(crate) fn new(rules: &'r Rules, quorum: Quorum, attempts: usize, runs: usize) -> Self {
-        let mut world = World::new(rules, quorum.nodes(), attempts, runs);
+        let mut world =
+            World::new(rules, &[("Node", quorum.nodes()), ("Attempt", attempts), ("Epoch", runs)]);
         for node in (0..quorum.nodes()).map(index) {
             world.set("empty", &[node], 1);
         }
-        Self { world, runs: BTreeMap::new(), taken: BTreeMap::new(), quorum }
+        world.set("begun", &[CONFLICT], 1);
+        Self {
+            world,
+            runs: BTreeMap::new(),
+            taken: BTreeMap::new(),
+            quorum,
+            clients: Vec::new(),
+            wins: Vec::new(),
+        }
+    }
+
+    /// Takes the steps that the fact means. An error that ends with [`ASSUMPTION`] has changed nothing.
+    pub(crate) fn observe(&mut self, fact: &Fact) -> Result<(), String> {
+        match *fact {
+            Fact::Begins { role, owner } => {
+                self.clients.push((owner, self.wins.iter().copied().max().unwrap_or(0)));
+                if role == Role::Holder { self.step("begin", &[("A", attempt(owner))]) } else { Ok(()) }
+            }
+            Fact::Reports { client, event: Event::Acquired { token, .. }, .. } => {
+                self.won(client, token.ok_or("won without a token")?.get())
+            }
+            Fact::Sends { .. } | Fact::Reports { .. } => Ok(()),
+            Fact::Draws(ref settings) => {
+                let is_new = self.runs.insert(settings.plan.epoch, index(self.runs.len())).is_none();
+                ensure(is_new, || "an epoch was drawn twice".into())
+            }
+            Fact::Closes { run, is_bootstrap } => self
+                .step(if is_bootstrap { "claims-of-all-done" } else { "claims-done" }, &[("R", index(run))]),
+            Fact::Does(ref deed) => self.follow(deed),
+            Fact::Returns { node, is_intact: false, ref after } => {
+                self.returns("wipe", index(node), &after.state)
+            }
+            Fact::Returns { node, is_intact: true, ref after } => {
+                let is_trusted = after.state.record.terms.is_some_and(|terms| terms.trusts_restarts);
+                if is_trusted { Ok(()) } else { self.returns("distrust", index(node), &after.state) }
+            }
+            Fact::Ticks { ref after, .. } => (0..)
+                .zip(after)
+                .filter(|(_, node)| node.state.lock.is_none())
+                .try_for_each(|(n, _)| self.step("end", &[("N", n)])),
+            Fact::Evicts { node } => self.step("end", &[("N", index(node))]),
+            Fact::Counts { node, ref after } => {
+                let (own, high) = (number(after.state.number), after.state.record.high.map_or(0, number));
+                self.step("neighbour", &[("N", index(node)), ("V", own), ("H", high)])
+            }
+        }
+    }
+
+    /// A win is what the description calls one, and what it claims of wins is true.
+    fn won(&mut self, client: usize, token: u64) -> Result<(), String> {
+        let (owner, before) = self.clients[client];
+        let won =
+            has_won(&self.world, self.quorum, attempt(owner) as usize, token, self.runs.values().copied())?;
+        ensure(won, || {
+            format!("client {client} believes that it has won {token}, which no quorum has told it")
+        })?;
+        ensure(!self.wins.contains(&token), || format!("T1: {token} was won before"))?;
+        ensure(token > before, || format!("T2: {token} after {before}"))?;
+        self.wins.push(token);
+        Ok(())
     }
 
     pub(crate) fn step(&mut self, name: &'static str, parameters: &[(&str, i64)]) -> Result<(), String> {
@@ -70,32 +132,53 @@ impl<'r> Mirror<'r> {
     }
 
     /// The node comes back with this state and notices before it answers: `wipe` or `distrust`.
-    /// Says whether the assumption about losses allows that.
-    pub(crate) fn returns(
-        &mut self,
-        step: &'static str,
-        node: usize,
-        state: &NodeState,
-    ) -> Result<bool, String> {
-        let (locked, key) = state.lock.map_or((0, 0), |(owner, _)| (1, attempt(owner)));
+    fn returns(&mut self, step: &'static str, n: i64, state: &NodeState) -> Result<(), String> {
+        let [locked, key] = key(state);
         let numbers = [("V", number(state.number)), ("H", number(state.record.high.unwrap_or(0)))];
-        let parameters = [("N", index(node)), ("L", locked), ("A", key), numbers[0], numbers[1]];
-        match self.step(step, &parameters) {
-            Err(rule) if rule.ends_with(ASSUMPTION) => Ok(false),
-            other => other.map(|()| true),
-        }
+        self.step(step, &[("N", n), locked, key, numbers[0], numbers[1]])
     }
 
     /// Takes the step that this answer means, or finds that there is none.
     pub(crate) fn follow(&mut self, deed: &Deed) -> Result<(), String> {
-        let (n, high) = (index(deed.node), deed.after.record.high.map_or(0, number));
-        match (deed.request, deed.reply) {
-            (Request::Acquire { owner, .. }, Ok(Reply::Mine(stand))) => {
+        let (n, after) = (index(deed.node), &deed.after.state);
+        match deed.work {
+            Work::Operation(operation, Ok(reply)) => self.performs(n, operation, reply, after)?,
+            Work::Command(ref command, Response::Probed(ref probe)) => {
+                let request = if let Command::Join { request, .. } = *command { Some(request) } else { None };
+                request.map_or(Ok(()), |request| self.joins(n, request, probe.record, after))?;
+                if let Asker::Join(run) = deed.from {
+                    self.hears(index(run), n, request, probe.record)?;
+                }
+            }
+            Work::Command(Command::Write { ref entries, .. }, Response::Written)
+                if entries.iter().any(|entry| matches!(entry.kind, Kind::Lease(_))) =>
+            {
+                let [locked, key] = key(after);
+                self.step("copy", &[("N", n), locked, key])?;
+            }
+            _ => {}
+        }
+        self.compare(deed.node, after)
+    }
+
+    fn performs(
+        &mut self,
+        n: i64,
+        operation: Operation,
+        reply: Reply,
+        after: &NodeState,
+    ) -> Result<(), String> {
+        let high = after.record.high.map_or(0, number);
+        match (operation, reply) {
+            (
+                Operation::Request(Request::Acquire { owner, .. }) | Operation::Restore { owner, .. },
+                Reply::Mine(stand),
+            ) => {
                 self.tells_its_epoch(n, stand)?;
                 let told = number(stand.number);
                 self.step("grant", &[("A", attempt(owner)), ("N", n), ("V", told), ("H", high)])?;
             }
-            (Request::Confirm { owner, number: asked }, Ok(Reply::Mine(stand))) => {
+            (Operation::Request(Request::Confirm { owner, number: asked }), Reply::Mine(stand)) => {
                 self.tells_its_epoch(n, stand)?;
                 // Where it is asked for far more than it knows, it goes only so far, and says it.
                 let asked = number(asked.min(stand.number));
@@ -105,20 +188,17 @@ impl<'r> Mirror<'r> {
             }
             // The description lets anybody end a key and has no extension. Here both need the owner
             // (R5).
-            (Request::Extend { owner, .. }, Ok(Reply::Extended)) => self.signed(n, owner)?,
-            (Request::Release { owner }, Ok(Reply::Released)) => {
+            (Operation::Renew { owner, .. }, Reply::Mine(_)) => self.signed(n, owner)?,
+            (
+                Operation::Request(Request::Release { owner }) | Operation::End { owner, .. },
+                Reply::Released | Reply::Mine(Stand { number: 1.., .. }),
+            ) => {
                 self.signed(n, owner)?;
                 self.step("end", &[("N", n)])?;
             }
-            (request, Ok(Reply::Record(told))) => {
-                self.joins(n, request, told, &deed.after)?;
-                if let Some(run) = deed.heard_by {
-                    self.hears(run, n, request, told)?;
-                }
-            }
             _ => {}
         }
-        self.compare(deed.node, &deed.after)
+        Ok(())
     }
 
     /// One step of a join, if the node went along with it.
@@ -133,10 +213,7 @@ impl<'r> Mirror<'r> {
             Request::Raise { epoch, .. } => self.step("raise", &[("R", self.run(epoch)?), ("N", n)]),
             Request::Admit { epoch, floor, .. } => self.admits(self.run(epoch)?, n, number(floor) - 1),
             // The node is told to distrust itself.
-            Request::Forget { .. } => {
-                let allowed = self.returns("distrust", usize::try_from(n).unwrap_or(0), after)?;
-                ensure(allowed, || format!("forbidden by {ASSUMPTION}"))
-            }
+            Request::Forget { .. } => self.returns("distrust", n, after),
             _ => Ok(()),
         }
     }
@@ -157,16 +234,14 @@ impl<'r> Mirror<'r> {
         self.step("admit", &[("R", run), ("N", n), ("V", floor), ("Q", nodes)])
     }
 
-    /// What a run learns from an answer. It names what it learnt in its raises.
-    fn hears(&mut self, run: i64, n: i64, request: Request, told: Record) -> Result<(), String> {
+    /// What a run learns from the answer to a request or a probe. It names what it learnt in its raises.
+    fn hears(&mut self, run: i64, n: i64, request: Option<Request>, told: Record) -> Result<(), String> {
         let is = |function| self.world.value(function, &[run]) != 0;
         let (closed, first) = (is("closed"), is("first"));
         let claim = told.joining.map(|epoch| self.run(epoch)).transpose()?;
         match request {
-            Request::Greet { .. } if first && claim == Some(run) => {
-                self.step("second-look", &[("R", run), ("N", n)])
-            }
-            Request::Greet { .. } | Request::Claim { .. } | Request::Forget { .. }
+            None if first && claim == Some(run) => self.step("second-look", &[("R", run), ("N", n)]),
+            None | Some(Request::Claim { .. } | Request::Forget { .. })
                 if !closed && told.epoch.is_some() =>
             {
                 self.step("look", &[("R", run), ("N", n)])
@@ -212,7 +287,7 @@ impl<'r> Mirror<'r> {
 }
 
 /// What the node says of itself once it has noticed that it was restarted.
-fn voting(state: &NodeState) -> Record {
+pub(crate) fn voting(state: &NodeState) -> Record {
     let Record { epoch, joining, terms, .. } = state.record;
     let notices = state.restarted && !terms.is_some_and(|terms| terms.trusts_restarts);
     let kept = |value: Option<u64>| value.filter(|_| !notices);
@@ -236,6 +311,14 @@ pub(crate) fn owner(attempt: usize) -> Owner {
     Owner::from_bits(attempt as u128 + 1)
 }
 
-fn attempt(owner: Owner) -> i64 {
+/// The parameters that describe the node's key.
+fn key(state: &NodeState) -> [(&'static str, i64); 2] {
+    [("L", i64::from(state.lock.is_some())), ("A", state.lock.map_or(0, |(owner, _)| attempt(owner)))]
+}
+
+pub(crate) fn attempt(owner: Owner) -> i64 {
+    if owner == Owner::CONFLICT {
+        return CONFLICT;
+    }
     i64::try_from(owner.to_bits()).expect("an owner of this test") - 1
 }

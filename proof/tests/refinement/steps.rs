@@ -4,10 +4,15 @@ use fastrand::Rng;
 use redfence_proof::rules::Rules;
 use redfence_proto::message::{MAX_NUMBER, Record, Terms};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, execute_mutated};
-use redfence_proto::{Quorum, Request, Ttl};
+use redfence_proto::node::{NodeState, perform};
+use redfence_proto::operation::{Ending, Operation, Tombstone};
+use redfence_proto::rejoin::node::{NAME, Node};
+use redfence_proto::rejoin::{Command, Entry, Kind};
+use redfence_proto::{Owner, Quorum, Request, Ttl};
 
-use crate::mirror::{Deed, Mirror, index, number, owner};
+use crate::mirror::{Mirror, index, number, owner};
+use crate::system::Content;
+use crate::trace::{Asker, Deed, Work};
 
 const OWNERS: usize = 3;
 /// Epochs that nodes are in, and one more that runs draw.
@@ -17,32 +22,38 @@ const EPOCHS: u64 = 5;
 pub(crate) fn check(rules: &Rules, mutants: Mutants, seed: u64, steps: usize) -> Result<(), String> {
     let mut dice = Rng::with_seed(seed);
     for step in 0..steps {
-        let (before, request) = (node(&mut dice), request(&mut dice));
+        let (mut before, request) = (Node::new(node(&mut dice)), request(&mut dice));
+        before.quarantine = u64::from(dice.u8(..8) == 0);
+        before.tombstones.extend((dice.u8(..8) == 0).then(|| (owner(0), (Ending::Broken, 9))));
         // Nothing is asked of a server before it is greeted.
-        let before = NodeState { restarted: before.restarted && request.owner().is_none(), ..before };
-        let mut after = before;
-        let reply = execute_mutated(&mut after, request, mutants);
-        let mut mirror = stand_beside(rules, &before, request);
-        let deed = Deed { node: 0, request, reply, after, heard_by: None };
-        mirror.follow(&deed).map_err(|rule| {
-            format!("step {step}: {rule}\n  {before:?}\n  {request:?}\n  {after:?}\n  {reply:?}")
-        })?;
+        before.state.restarted &= matches!(request, Content::Command(_));
+        let mut after = before.clone();
+        let mut mirror = stand_beside(rules, &before.state, &request);
+        let work = match request {
+            Content::Operation(operation) => {
+                Work::Operation(operation, perform(&mut after, operation, mutants))
+            }
+            Content::Command(command) => Work::Command(command.clone(), after.execute(&command, 1, mutants)),
+            Content::Reply(_) | Content::Response(_) => continue,
+        };
+        let deed = Deed { node: 0, from: Asker::Nobody, work, after };
+        mirror.follow(&deed).map_err(|rule| format!("step {step}: {rule}\n  {before:?}\n  {deed:?}"))?;
     }
     Ok(())
 }
 
 /// The state of the description: the run that asks has done what entitles it to.
-fn stand_beside<'r>(rules: &'r Rules, node: &NodeState, request: Request) -> Mirror<'r> {
+fn stand_beside<'r>(rules: &'r Rules, node: &NodeState, request: &Content) -> Mirror<'r> {
     let mut mirror = Mirror::new(rules, Quorum::of(1), OWNERS, EPOCHS as usize + 2);
     mirror.runs = (1..=EPOCHS + 1).map(|epoch| (epoch, number(epoch))).collect();
     let world = &mut mirror.world;
     (0..OWNERS).for_each(|owner| world.set("begun", &[index(owner)], 1));
-    match request {
-        Request::Raise { from, epoch } => {
+    match *request {
+        Content::Command(Command::Join { request: Request::Raise { from, epoch }, .. }) => {
             world.set("closed", &[number(epoch)], 1);
             world.set("looked", &[number(epoch), 0, number(from)], 1);
         }
-        Request::Admit { epoch, floor, .. } => {
+        Content::Command(Command::Join { request: Request::Admit { epoch, floor, .. }, .. }) => {
             world.set("closed", &[number(epoch)], 1);
             world.set("counted", &[number(epoch), 0], 1);
             world.set("raised", &[number(epoch), 0], 1);
@@ -69,22 +80,31 @@ fn node(dice: &mut Rng) -> NodeState {
     NodeState { record: Record { epoch, joining, high, terms }, number: own, lock, restarted }
 }
 
-fn request(dice: &mut Rng) -> Request {
+fn request(dice: &mut Rng) -> Content {
     let owner = owner(dice.usize(..OWNERS));
     let ttl = Ttl::from_millis(dice.u64(1..9)).expect("a TTL");
     let (from, epoch) = (dice.u64(1..=EPOCHS), dice.u64(1..=EPOCHS + 1));
     let number = any_number(dice);
-    match dice.u8(..13) {
-        0..=2 => Request::Acquire { owner, ttl, hint: number },
-        3 | 4 => Request::Confirm { owner, number },
-        5 => Request::Extend { owner, ttl },
-        6 => Request::Release { owner },
-        7 => Request::Greet { longest: ttl },
-        8 => Request::Claim { epoch },
-        9 => Request::Raise { from, epoch },
-        10 => Request::Forget { from },
-        11 => Request::Begin { epoch },
-        _ => Request::Admit { epoch, floor: number, terms: Terms::default() },
+    let tombstone = Tombstone { ending: Ending::Released, ttl, unless: dice.bool().then_some(from) };
+    let value = if dice.u8(..4) == 0 { Owner::CONFLICT } else { owner };
+    let entry = Entry { kind: Kind::Lease(NAME.into()), owner: value, life: dice.u64(..3) };
+    let plain = |request| Content::Operation(Operation::Request(request));
+    let join = |request| Content::Command(Command::Join { request, seating: None });
+    match dice.u8(..17) {
+        0..=2 => plain(Request::Acquire { owner, ttl, hint: number }),
+        3 | 4 => plain(Request::Confirm { owner, number }),
+        5 => plain(Request::Release { owner }),
+        6 => Content::Operation(Operation::Renew { owner, ttl }),
+        7 => Content::Operation(Operation::Restore { owner, ttl }),
+        8 => Content::Operation(Operation::End { owner, tombstone }),
+        9 => Content::Command(Command::Probe),
+        10 => Content::Command(Command::Read { epoch, claimed: dice.bool(), after: None }),
+        11 => Content::Command(Command::Write { epoch, quarantine: 0, entries: vec![entry] }),
+        12 => join(Request::Claim { epoch }),
+        13 => join(Request::Raise { from, epoch }),
+        14 => join(Request::Forget { from }),
+        15 => join(Request::Begin { epoch }),
+        _ => join(Request::Admit { epoch, floor: number, terms: Terms::default() }),
     }
 }
 

@@ -1,272 +1,261 @@
-//! Whole runs: nodes, attempts and joins of the shipped code, messages in any order, late, lost or
-//! done twice.
+//! Whole executions: the shipped sessions, rejoins and reference nodes, with messages in any order,
+//! late, lost or executed twice, and with drifting clocks.
 //!
-//! Servers restart with their data or with older data, and nodes lose everything. What the
-//! description takes for granted, the schedule grants: a server is greeted before anything else is
-//! asked of it, no claim is doubled, a join hears one answer to each request, and not all numbers are
-//! lost (`not-all-lost`).
+//! Servers restart with their data, with an old dump or with nothing. The schedule grants what the
+//! rules assume: a server is greeted before anything else is asked of it, no claim is executed twice,
+//! and a run hears one response to each command.
 
 use fastrand::Rng;
 use redfence_proof::rules::Rules;
 use redfence_proto::mutant::{Mutant, Mutants};
-use redfence_proto::node::{NodeState, execute_mutated};
-use redfence_proto::session::{Config, Event};
-use redfence_proto::{Input, NodeId, Output, Quorum, Reply, Request, Round, Session, Timestamp, Ttl};
+use redfence_proto::node::{NodeState, execute_mutated, perform};
+use redfence_proto::operation::Operation;
+use redfence_proto::rejoin::node::Node;
+use redfence_proto::rejoin::{Command, Response};
+use redfence_proto::{Input, NodeId, Quorum, Reply, Request, Ttl};
 
-use crate::attempts::{config, has_won};
+use crate::clients::{ATTEMPTS, Client};
 use crate::joins::{Joiner, RUNS};
-use crate::mirror::{ASSUMPTION, Deed, Mirror, ensure, index, number, owner};
-
-const ATTEMPTS: usize = 8;
+use crate::mirror::{ASSUMPTION, Mirror, owner};
+use crate::trace::{Asker, Deed, Fact, Work};
 
 pub(crate) struct System<'r> {
-    pub(crate) mirror: Mirror<'r>,
-    pub(crate) wins: Vec<(usize, u64)>,
-    /// How often a holder has set its key again at a node that had forgotten it.
-    pub(crate) restored: usize,
+    /// The token rules, which follow each fact at once and veto the loss of all counters. With them,
+    /// keys are also evicted. Without them, the trace is for the exclusion rules.
+    pub(crate) tokens: Option<Mirror<'r>>,
+    pub(crate) trace: Vec<Fact>,
     pub(crate) dice: Rng,
     pub(crate) mutants: Mutants,
     pub(crate) quorum: Quorum,
-    pub(crate) nodes: Vec<NodeState>,
+    pub(crate) nodes: Vec<Node>,
     /// Older states, with which a node may come back.
-    copies: Vec<(usize, NodeState)>,
+    dumps: Vec<(usize, Node)>,
     /// An operator vouches that restarts lose nothing.
     pub(crate) trusted: bool,
-    /// Every client joins nodes at once, whoever does so already.
+    /// Every client rejoins nodes at once, even if another already does.
     pub(crate) rivals: bool,
-    attempts: Vec<Attempt>,
+    /// Entries in a page.
+    page: usize,
+    /// One message in so many is held up for long.
+    slowness: u8,
+    pub(crate) clients: Vec<Client>,
     pub(crate) joiners: Vec<Joiner>,
     pub(crate) wire: Vec<Message>,
-    now: u64,
+    /// Messages that are held up.
+    parked: Vec<Message>,
 }
 
-struct Attempt {
-    session: Session<5>,
-    config: Config,
-    /// The largest token that was won before it began.
-    won_before: u64,
-}
-
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Message {
     pub(crate) from: Asker,
     pub(crate) node: usize,
     pub(crate) content: Content,
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum Asker {
-    Attempt(usize, Round),
-    Join(usize),
-    /// Nobody waits for the answer any more.
-    Nobody,
-}
-
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Content {
-    Request(Request),
+    Operation(Operation),
     Reply(Reply),
+    Command(Command),
+    Response(Response),
 }
 
 /// What becomes of a request.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Fate {
     Answered,
-    /// Who asked gives up. It may arrive later.
+    /// The sender gives up. The request may arrive later.
     Late,
-    /// It is done, and the answer is lost.
+    /// It is executed, and the answer is lost.
     Unheard,
-    /// It is done again later.
+    /// It is executed again later.
     Twice,
 }
 
 impl<'r> System<'r> {
     /// New nodes.
-    pub(crate) fn new(rules: &'r Rules, mutants: Mutants, nodes: usize, seed: u64) -> Self {
+    pub(crate) fn new(tokens: Option<&'r Rules>, mutants: Mutants, nodes: usize, seed: u64) -> Self {
         let (quorum, mut dice) = (Quorum::of(nodes), Rng::with_seed(seed));
         Self {
-            mirror: Mirror::new(rules, quorum, ATTEMPTS, RUNS),
-            wins: Vec::new(),
-            restored: 0,
-            trusted: dice.u8(..8) == 0,
+            tokens: tokens.map(|rules| Mirror::new(rules, quorum, ATTEMPTS, RUNS)),
+            trace: Vec::new(),
+            trusted: dice.u8(..12) == 0,
             rivals: dice.u8(..3) == 0,
+            page: dice.usize(1..4),
+            slowness: [4, 12, 60][dice.usize(..3)],
             dice,
             mutants,
             quorum,
-            nodes: vec![NodeState::default(); nodes],
-            copies: Vec::new(),
-            attempts: Vec::new(),
+            nodes: vec![Node::default(); nodes],
+            dumps: Vec::new(),
+            clients: Vec::new(),
             joiners: Vec::new(),
             wire: Vec::new(),
-            now: 0,
+            parked: Vec::new(),
         }
     }
 
-    /// One thing happens.
-    pub(crate) fn happen(&mut self) -> Result<(), String> {
+    /// So many things happen, in most executions after a first bootstrap.
+    pub(crate) fn run(&mut self, happenings: usize) -> Result<(), String> {
+        if self.dice.u8(..8) > 0 {
+            self.join_at_once()?;
+        }
+        (0..happenings).try_for_each(|_| self.happen())
+    }
+
+    fn happen(&mut self) -> Result<(), String> {
         let node = self.dice.usize(..self.nodes.len());
         match self.dice.u16(..1_000) {
-            0..25 => self.begin_if_one_more_may(),
-            25..75 => self.join_if_called_for(),
-            75..78 => {
+            0..20 => self.begin_if_one_more_may(),
+            20..35 => self.act_by_owner(),
+            35..55 => self.tell_a_client(Input::Wake),
+            55..59 => self.tell_a_client(Input::Release),
+            59..75 => {
+                let ttl = self.any_ttl();
+                self.tell_a_client(Input::Extend { ttl })
+            }
+            75..115 => self.join_if_called_for(),
+            115..130 => self.wake_a_joiner(),
+            130..132 => {
                 self.a_joiner_dies();
                 Ok(())
             }
-            78..140 => self.wake_a_joiner(),
-            140..155 => self.key_ends(node),
-            155..157 => self.restart(node),
-            157..159 => self.wipe(node),
-            159..162 => self.return_with_a_copy(),
-            162 if node == 0 => (0..self.nodes.len()).try_for_each(|node| self.restart(node)),
-            162..177 => {
-                self.copies.push((node, self.nodes[node]));
+            132..136 => self.restart(node),
+            136..141 => self.wipe(node),
+            141..146 => self.return_with_a_dump(),
+            146..148 => self.power_cut(),
+            148..165 => {
+                self.dumps.push((node, self.nodes[node].clone()));
                 Ok(())
             }
-            177..185 => self.neighbour(node),
-            185..205 => self.tell_attempt(Input::Wake),
-            205..210 => self.tell_attempt(Input::Release),
-            210..220 => self.tell_attempt(Input::Extend { ttl: Ttl::from_millis(60).expect("a TTL") }),
-            _ if self.wire.is_empty() => Ok(()),
-            _ => {
-                // Mostly one of those that have waited for long.
-                let last = self.dice.usize(..self.wire.len());
-                let message = self.wire.remove(self.dice.usize(..=last));
-                let fate = match self.dice.u8(..60) {
-                    0 => Fate::Late,
-                    1 => Fate::Unheard,
-                    2 => Fate::Twice,
-                    _ => Fate::Answered,
-                };
-                self.deliver(message, fate)
+            165..185 => self.any_tick(),
+            185..195 if self.tokens.is_some() => self.key_ends(node),
+            195..203 if self.tokens.is_some() => self.neighbour(node),
+            203..230 if !self.parked.is_empty() => {
+                let message = self.parked.swap_remove(self.dice.usize(..self.parked.len()));
+                self.deliver(message, Fate::Answered)
             }
+            _ => self.deliver_any(),
         }
     }
 
+    fn deliver_any(&mut self) -> Result<(), String> {
+        if self.wire.is_empty() {
+            return Ok(());
+        }
+        // Mostly one of those that have waited for long.
+        let last = self.dice.usize(..self.wire.len());
+        let message = self.wire.remove(self.dice.usize(..=last));
+        // A run sends many messages and waits for each, so it would rarely end.
+        let is_run = matches!(message.from, Asker::Join(_));
+        if self.dice.u8(..self.slowness * if is_run { 4 } else { 1 }) == 0 {
+            self.parked.push(message);
+            return Ok(());
+        }
+        let fate = match self.dice.u8(..if is_run { 100 } else { 30 }) {
+            0 => Fate::Late,
+            1 => Fate::Unheard,
+            2 => Fate::Twice,
+            _ => Fate::Answered,
+        };
+        self.deliver(message, fate)
+    }
+
+    pub(crate) fn record(&mut self, fact: Fact) -> Result<(), String> {
+        if let Some(tokens) = &mut self.tokens {
+            tokens.observe(&fact)?;
+        }
+        self.trace.push(fact);
+        Ok(())
+    }
+
+    /// Records the fact unless it would lose all counters; says which.
+    fn record_if_assumed(&mut self, fact: Fact) -> Result<bool, String> {
+        match self.record(fact) {
+            Err(rule) if rule.ends_with(ASSUMPTION) => Ok(false),
+            other => other.map(|()| true),
+        }
+    }
+
+    fn any_tick(&mut self) -> Result<(), String> {
+        let most = match self.dice.u8(..40) {
+            0 => 100_000,
+            1..12 => 100 * self.dice.u64(1..12),
+            _ => self.dice.u64(1..50),
+        };
+        self.tick(most)
+    }
+
+    /// Most clocks run at the limit of what the rules allow: the nodes' fast, and the clients' slow.
+    fn tick(&mut self, most: u64) -> Result<(), String> {
+        let mut dice = self.dice.fork();
+        let mut slack = || if dice.u8(..8) == 0 { dice.u64(..=most / 8) } else { 0 };
+        self.nodes.iter_mut().for_each(|node| node.advance(most - slack()));
+        let clients: Vec<_> = self.clients.iter().map(|_| (most * 99).div_ceil(100) + slack()).collect();
+        self.clients.iter_mut().zip(&clients).for_each(|(client, millis)| client.now += millis);
+        self.record(Fact::Ticks { most, clients, after: self.nodes.clone() })
+    }
+
     pub(crate) fn key_ends(&mut self, node: usize) -> Result<(), String> {
-        self.nodes[node].expire();
-        self.mirror.step("end", &[("N", index(node))])
+        self.nodes[node].state.expire();
+        self.record(Fact::Evicts { node })
     }
 
     /// The server starts again and has all its data, which nobody can know.
     pub(crate) fn restart(&mut self, node: usize) -> Result<(), String> {
-        let state = NodeState { restarted: true, ..self.nodes[node] };
-        let trusted = state.record.terms.is_some_and(|terms| terms.trusts_restarts);
-        if trusted || self.mirror.returns("distrust", node, &state)? {
-            self.nodes[node] = state;
-        }
-        Ok(())
+        self.comes_back(node, self.nodes[node].clone(), true).map(drop)
     }
 
     pub(crate) fn wipe(&mut self, node: usize) -> Result<(), String> {
-        self.returns_with(node, NodeState::default()).map(drop)
+        self.returns_with(node, Node::default()).map(drop)
+    }
+
+    /// All servers start again, and some or all have lost their data.
+    fn power_cut(&mut self) -> Result<(), String> {
+        let losses = self.dice.u8(..=3);
+        (0..self.nodes.len()).try_for_each(|node| {
+            if self.dice.u8(..3) < losses { self.wipe(node) } else { self.restart(node) }
+        })
     }
 
     /// The server starts again with older data, as from a snapshot or as a replica that was behind.
-    fn return_with_a_copy(&mut self) -> Result<(), String> {
-        if self.copies.is_empty() || self.trusted {
+    fn return_with_a_dump(&mut self) -> Result<(), String> {
+        if self.dumps.is_empty() || self.trusted {
             return Ok(());
         }
-        let (node, copy) = self.copies[self.dice.usize(..self.copies.len())];
-        self.returns_with(node, copy).map(drop)
+        let (node, dump) = self.dumps[self.dice.usize(..self.dumps.len())].clone();
+        self.returns_with(node, dump).map(drop)
     }
 
     /// Says whether the assumption about losses allows it.
-    pub(crate) fn returns_with(&mut self, node: usize, copy: NodeState) -> Result<bool, String> {
-        let state = NodeState { restarted: true, ..copy };
-        let allowed = self.mirror.returns("wipe", node, &state)?;
+    pub(crate) fn returns_with(&mut self, node: usize, dump: Node) -> Result<bool, String> {
+        self.comes_back(node, dump, false)
+    }
+
+    fn comes_back(&mut self, node: usize, mut after: Node, is_intact: bool) -> Result<bool, String> {
+        after.state.restarted = true;
+        let allowed = self.record_if_assumed(Fact::Returns { node, is_intact, after: after.clone() })?;
         if allowed {
-            self.nodes[node] = state;
+            self.nodes[node] = after;
         }
         Ok(allowed)
     }
 
     /// Another resource is granted at the node, of the same slot or of another.
     fn neighbour(&mut self, node: usize) -> Result<(), String> {
-        let own = self.nodes[node];
+        let own = self.nodes[node].state;
         if own.restarted || own.record.epoch.is_none() {
             return Ok(());
         }
         let same_slot = self.dice.bool();
         let number_there = if same_slot { own.number } else { own.record.high.unwrap_or(0) };
         let mut other = NodeState { lock: None, number: number_there, ..own };
-        let ttl = Ttl::from_millis(9).expect("a TTL");
-        let request = Request::Acquire { owner: owner(ATTEMPTS), ttl, hint: self.dice.u64(..9) };
+        let request = Request::Acquire { owner: owner(ATTEMPTS), ttl: Ttl::MIN, hint: self.dice.u64(..9) };
         let _ = execute_mutated(&mut other, request, self.mutants);
-        let own = &mut self.nodes[node];
+        let own = &mut self.nodes[node].state;
         own.record = other.record;
         own.number = if same_slot { other.number } else { own.number };
-        let numbers = [("V", number(own.number)), ("H", number(own.record.high.unwrap_or(0)))];
-        self.mirror.step("neighbour", &[("N", index(node)), numbers[0], numbers[1]])
-    }
-
-    fn begin_if_one_more_may(&mut self) -> Result<(), String> {
-        if self.attempts.len() == ATTEMPTS {
-            return Ok(());
-        }
-        let known = self.attempts.iter().map(|one| one.session.best() + 1).max().unwrap_or(0);
-        let hint = [0, known, self.dice.u64(..9)][self.dice.usize(..3)];
-        self.begin(hint).map(drop)
-    }
-
-    /// An attempt begins.
-    pub(crate) fn begin(&mut self, hint: u64) -> Result<usize, String> {
-        let attempt = self.attempts.len();
-        self.mirror.step("begin", &[("A", index(attempt))])?;
-        let config = config(self.quorum, self.mutants, self.dice.bool());
-        let mut out = Vec::new();
-        let session = Session::new(&config, owner(attempt), hint, Timestamp::from_millis(self.now), &mut out);
-        let won_before = self.wins.iter().map(|(_, token)| *token).max().unwrap_or(0);
-        self.attempts.push(Attempt { session, config, won_before });
-        self.outputs(attempt, out)?;
-        Ok(attempt)
-    }
-
-    /// Some attempt hears this, a little later.
-    fn tell_attempt(&mut self, input: Input) -> Result<(), String> {
-        self.now += self.dice.u64(..8);
-        if self.attempts.is_empty() {
-            return Ok(());
-        }
-        let attempt = self.dice.usize(..self.attempts.len());
-        self.hear(attempt, input)
-    }
-
-    fn hear(&mut self, attempt: usize, input: Input) -> Result<(), String> {
-        let mut out = Vec::new();
-        let Attempt { session, config, .. } = &mut self.attempts[attempt];
-        session.handle(config, Timestamp::from_millis(self.now), input, &mut out);
-        self.outputs(attempt, out)
-    }
-
-    fn outputs(&mut self, attempt: usize, out: Vec<Output>) -> Result<(), String> {
-        for output in out {
-            match output {
-                Output::Send { to, round, request } => {
-                    let from = Asker::Attempt(attempt, round);
-                    let content = Content::Request(request);
-                    self.wire.extend(to.iter().map(|node| Message { from, node: node.index(), content }));
-                }
-                Output::Event(Event::Acquired { token, .. }) => {
-                    let token = token.ok_or("won without a token")?.get();
-                    self.won(attempt, token)?;
-                }
-                Output::Event(_) => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// A win is what the description calls one, and what it claims of wins is true.
-    fn won(&mut self, attempt: usize, token: u64) -> Result<(), String> {
-        let won = has_won(&self.mirror.world, self.quorum, attempt, token, 0..index(RUNS))?;
-        ensure(won, || {
-            format!("attempt {attempt} believes that it has won {token}, which no quorum has told it")
-        })?;
-        ensure(self.wins.iter().all(|(_, other)| *other != token), || format!("T1: {token} was won before"))?;
-        let before = self.attempts[attempt].won_before;
-        ensure(token > before, || format!("T2: {token} after {before}"))?;
-        self.wins.push((attempt, token));
-        Ok(())
+        self.record(Fact::Counts { node, after: self.nodes[node].clone() })
     }
 
     /// Delivers these messages, and what follows of their kind.
@@ -279,65 +268,60 @@ impl<'r> System<'r> {
     }
 
     pub(crate) fn deliver(&mut self, message: Message, fate: Fate) -> Result<(), String> {
-        let Message { from, node, content } = message;
-        let request = match content {
-            Content::Reply(reply) => return self.answer(from, NodeId::new(node), reply),
-            Content::Request(request) => request,
-        };
-        let heard_by = match from {
-            Asker::Join(run) if fate != Fate::Unheard => Some(index(run)),
-            _ => None,
-        };
-        let reply = match fate {
-            Fate::Late => Reply::Unknown,
-            Fate::Unheard => {
-                self.execute(node, request, None)?;
-                Reply::Unknown
+        let Message { from, node, ref content } = message;
+        let silence = match (from, content) {
+            (Asker::Client(client, round), &Content::Reply(reply)) => {
+                return self.hear(client, Input::Reply { node: NodeId::new(node), round, reply });
             }
-            Fate::Answered | Fate::Twice => self.execute(node, request, heard_by)?,
+            (Asker::Join(run), Content::Response(response)) => {
+                return self.tell_joiner(run, NodeId::new(node), response.clone());
+            }
+            (_, Content::Reply(_) | Content::Response(_)) => return Ok(()),
+            (_, Content::Operation(_)) => Content::Reply(Reply::Unknown),
+            (_, Content::Command(_)) => Content::Response(Response::Failed),
         };
-        if fate == Fate::Late || (fate == Fate::Twice && !matches!(request, Request::Claim { .. })) {
-            // A session knows which question an answer belongs to. A join has one answer to each.
-            let from = if matches!(from, Asker::Join(_)) { Asker::Nobody } else { from };
-            self.wire.push(Message { from, ..message });
+        // A session knows which request a reply belongs to. A run hears one response to each.
+        let unheard = if matches!(from, Asker::Join(_)) { Asker::Nobody } else { from };
+        let answer = match fate {
+            Fate::Late => None,
+            Fate::Unheard => self.execute(node, unheard, content)?.and(None),
+            Fate::Answered | Fate::Twice => self.execute(node, from, content)?,
+        };
+        let is_claim =
+            matches!(content, Content::Command(Command::Join { request: Request::Claim { .. }, .. }));
+        if fate == Fate::Late || (fate == Fate::Twice && !is_claim) {
+            self.parked.push(Message { from: unheard, ..message });
         }
-        self.wire.push(Message { content: Content::Reply(reply), ..message });
+        self.wire.push(Message { from, node, content: answer.unwrap_or(silence) });
         Ok(())
     }
 
-    fn answer(&mut self, from: Asker, node: NodeId, reply: Reply) -> Result<(), String> {
-        match from {
-            Asker::Attempt(attempt, round) => {
-                if matches!((round, reply), (Round::Restore(_), Reply::Mine(_))) {
-                    self.restored += 1;
-                }
-                self.hear(attempt, Input::Reply { node, round, reply })
-            }
-            Asker::Join(run) => self.tell_joiner(run, node, reply),
-            Asker::Nobody => Ok(()),
-        }
-    }
-
-    /// Does a request at a node. A run of a join may hear the answer.
-    fn execute(&mut self, node: usize, request: Request, heard_by: Option<i64>) -> Result<Reply, String> {
-        let before = self.nodes[node];
+    /// Executes a request at a node. One that would take the last counters away is lost.
+    fn execute(&mut self, node: usize, from: Asker, request: &Content) -> Result<Option<Content>, String> {
         // A restarted server has no connections. Whoever connects greets it first.
-        let greets = request.owner().is_some() && self.mutants != Mutants::only(Mutant::UngreetedVotes);
-        if before.restarted && greets {
-            self.execute(node, Request::Greet { longest: Ttl::from_millis(50).expect("a TTL") }, None)?;
+        let greets =
+            matches!(request, Content::Operation(_)) && self.mutants != Mutants::only(Mutant::UngreetedVotes);
+        if self.nodes[node].state.restarted && greets {
+            self.execute(node, Asker::Nobody, &Content::Command(Command::Probe))?;
         }
-        let mut after = self.nodes[node];
-        let reply = execute_mutated(&mut after, request, self.mutants);
-        match self.mirror.follow(&Deed { node, request, reply, after, heard_by }) {
-            // It would be the end of the last numbers: the request gets lost.
-            Err(rule) if matches!(request, Request::Forget { .. }) && rule.ends_with(ASSUMPTION) => {
-                return Ok(Reply::Unknown);
+        let mut after = self.nodes[node].clone();
+        let (work, answer) = match *request {
+            Content::Operation(operation) => {
+                let reply = perform(&mut after, operation, self.mutants);
+                (Work::Operation(operation, reply), Content::Reply(reply.unwrap_or(Reply::Refused)))
             }
-            other => other.map_err(|rule| {
-                format!("{rule}\n  node {node}: {before:?}\n  {request:?}\n  {after:?}\n  {reply:?}")
-            })?,
+            Content::Command(ref command) => {
+                let response = after.execute(command, self.page, self.mutants);
+                (Work::Command(command.clone(), response.clone()), Content::Response(response))
+            }
+            Content::Reply(_) | Content::Response(_) => return Ok(None),
+        };
+        let done = self.record_if_assumed(Fact::Does(Deed { node, from, work, after: after.clone() }));
+        let before = &self.nodes[node];
+        if !done.map_err(|rule| format!("{rule}\n  node {node}: {before:?}\n  {request:?}\n  {after:?}"))? {
+            return Ok(None);
         }
         self.nodes[node] = after;
-        Ok(reply.unwrap_or(Reply::Refused))
+        Ok(Some(answer))
     }
 }

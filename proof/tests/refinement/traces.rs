@@ -8,15 +8,20 @@ use redfence_proof::rules::Rules;
 use redfence_proto::join::JoinOutcome;
 use redfence_proto::mutant::{Mutant, Mutants};
 use redfence_proto::node::NodeState;
-use redfence_proto::{Reply, Request, Round};
+use redfence_proto::rejoin::node::Node;
+use redfence_proto::rejoin::{Command, Response};
+use redfence_proto::{Request, Round, Ttl};
 
 use crate::rules;
-use crate::system::{Asker, Content, Fate, Message, System};
+use crate::system::{Content, Fate, Message, System};
+use crate::trace::Asker;
+
+pub(crate) const TTL: Ttl = Ttl::from_millis(1_000).expect("a TTL");
 
 impl<'r> System<'r> {
     /// Nodes that have just been started.
-    fn started(rules: &'r Rules, mutants: Mutants, nodes: usize) -> Result<Self, String> {
-        let mut system = Self::new(rules, mutants, nodes, 1);
+    pub(crate) fn started(tokens: Option<&'r Rules>, mutants: Mutants, nodes: usize) -> Result<Self, String> {
+        let mut system = Self::new(tokens, mutants, nodes, 1);
         system.trusted = false;
         let outcome = system.join_at_once()?;
         assert!(matches!(outcome, JoinOutcome::Started { .. }), "{outcome}");
@@ -24,18 +29,18 @@ impl<'r> System<'r> {
     }
 
     /// An attempt whose requests get to these nodes and to no other; the token, if it wins.
-    fn acquire(&mut self, nodes: &[usize]) -> Result<Option<u64>, String> {
-        let attempt = self.begin(0)?;
+    pub(crate) fn acquire(&mut self, nodes: &[usize]) -> Result<Option<u64>, String> {
+        let attempt = self.begin(TTL, 0)?;
         self.hears(attempt, nodes)
     }
 
-    fn hears(&mut self, attempt: usize, nodes: &[usize]) -> Result<Option<u64>, String> {
+    pub(crate) fn hears(&mut self, attempt: usize, nodes: &[usize]) -> Result<Option<u64>, String> {
         self.deliver_all(|message| {
             let asks =
-                matches!(message.from, Asker::Attempt(a, Round::Grant | Round::Confirm) if a == attempt);
+                matches!(message.from, Asker::Client(a, Round::Grant | Round::Confirm) if a == attempt);
             asks && nodes.contains(&message.node)
         })?;
-        Ok(self.wins.iter().find(|(winner, _)| *winner == attempt).map(|(_, token)| *token))
+        Ok(self.clients[attempt].token)
     }
 
     fn all_keys_end(&mut self) -> Result<(), String> {
@@ -54,8 +59,8 @@ fn refused(trace: Result<(), String>, rule: &str) {
 /// told A's number again, and with node 2 B had won A's token.
 fn back_from_an_old_snapshot(mutants: Mutants) -> Result<(), String> {
     let rules = rules();
-    let mut system = System::started(&rules, mutants, 3)?;
-    let snapshot = system.nodes[0];
+    let mut system = System::started(Some(&rules), mutants, 3)?;
+    let snapshot = system.nodes[0].clone();
     let a = system.acquire(&[0, 1])?.expect("two nodes agree");
     system.all_keys_end()?;
     assert!(system.returns_with(0, snapshot)?);
@@ -78,11 +83,11 @@ fn a_node_that_is_back_from_an_old_snapshot_repeats_no_token() {
 /// resource and keep the record, and the counter began again from the floor. Now both are one key.
 fn evicted_numbers(mutants: Mutants) -> Result<(), String> {
     let rules = rules();
-    let mut system = System::started(&rules, mutants, 3)?;
+    let mut system = System::started(Some(&rules), mutants, 3)?;
     let a = system.acquire(&[0, 1])?.expect("two nodes agree");
-    let evicted = NodeState { lock: system.nodes[0].lock, ..NodeState::default() };
+    let evicted = Node::new(NodeState { lock: system.nodes[0].state.lock, ..NodeState::default() });
     assert!(system.returns_with(0, evicted)?);
-    system.nodes[0].restarted = false;
+    system.nodes[0].state.restarted = false;
     system.all_keys_end()?;
     assert_eq!(system.acquire(&[0, 2])?, None, "node 0 does not vote");
     system.all_keys_end()?;
@@ -103,17 +108,17 @@ fn a_number_that_is_evicted_takes_the_vote_with_it() {
 #[test]
 fn a_lower_number_that_survives_does_not_outlive_the_admission() {
     let rules = rules();
-    let mut system = System::started(&rules, Mutants::NONE, 3).unwrap();
-    let low = system.nodes[0];
+    let mut system = System::started(Some(&rules), Mutants::NONE, 3).unwrap();
+    let low = system.nodes[0].clone();
     let mut last = 0;
     for _ in 0..3 {
         last = system.acquire(&[0, 1]).unwrap().expect("two nodes agree");
         system.all_keys_end().unwrap();
     }
     assert!(system.returns_with(0, low).unwrap());
-    assert!(system.nodes[0].number < last);
+    assert!(system.nodes[0].state.number < last);
     assert!(matches!(system.join_at_once().unwrap(), JoinOutcome::Joined { .. }));
-    assert!(system.nodes[0].number > last, "{:?} after {last}", system.nodes[0]);
+    assert!(system.nodes[0].state.number > last, "{:?} after {last}", system.nodes[0]);
     let next = system.acquire(&[0, 2]).unwrap().expect("it votes again");
     assert!(next > last, "{next} after {last}");
 }
@@ -124,11 +129,15 @@ fn a_lower_number_that_survives_does_not_outlive_the_admission() {
 /// B's token.
 fn late_raise(mutants: Mutants) -> Result<(), String> {
     let rules = rules();
-    let mut system = System::started(&rules, mutants, 5)?;
+    let mut system = System::started(Some(&rules), mutants, 5)?;
     system.restart(4)?;
     let run = system.join()?;
     let raises = |message: &Message| {
-        message.from == Asker::Join(run) && matches!(message.content, Content::Request(Request::Raise { .. }))
+        message.from == Asker::Join(run)
+            && matches!(
+                message.content,
+                Content::Command(Command::Join { request: Request::Raise { .. }, .. })
+            )
     };
     while !system.wire.iter().any(raises) {
         system.deliver_all(|message| message.from == Asker::Join(run) && !raises(message))?;
@@ -136,20 +145,23 @@ fn late_raise(mutants: Mutants) -> Result<(), String> {
     }
     system.deliver_all(|message| raises(message) && message.node == 0)?;
     let late: Vec<Message> = system.wire.extract_if(.., |message| raises(message)).collect();
-    let unknown = |raise: &Message| Message { content: Content::Reply(Reply::Unknown), ..*raise };
+    let unknown = |raise: &Message| Message { content: Content::Response(Response::Failed), ..*raise };
     system.wire.extend(late.iter().map(unknown));
     system.deliver_all(|message| message.from == Asker::Join(run))?;
     assert!(!system.joiners[run].is_under_way(), "one node of five is no quorum");
 
-    let a = system.begin(0)?;
+    let a = system.begin(TTL, 0)?;
     assert_eq!(system.hears(a, &[0])?, None);
     system.wipe(0)?;
     assert!(matches!(system.join_at_once()?, JoinOutcome::Joined { .. }));
     let b = system.acquire(&[0, 3, 4])?.expect("three nodes agree");
 
-    let epoch = system.nodes[1].record.epoch;
+    let epoch = system.nodes[1].state.record.epoch;
     late.into_iter().try_for_each(|raise| system.deliver(raise, Fate::Answered))?;
-    assert!(system.nodes.iter().all(|node| node.record.epoch == epoch), "nobody follows the late raise");
+    assert!(
+        system.nodes.iter().all(|node| node.state.record.epoch == epoch),
+        "nobody follows the late raise"
+    );
     let token = system.hears(a, &[1, 2])?;
     assert!(token != Some(b), "{b} twice");
     Ok(())
@@ -162,17 +174,17 @@ fn a_late_raise_of_a_join_that_has_ended_takes_no_node_back() {
 }
 
 /// Why a host passes one answer for each request to a join, and no second or late one: it would count
-/// for the next question. Here a first start takes an old answer for that of its second look, while
-/// node 2 has lost its claim.
+/// for the next question. Here a first start takes an old answer for that of its second look, which
+/// never reaches node 2.
 #[test]
 fn a_join_that_hears_an_answer_twice_may_skip_its_second_look() {
     let rules = rules();
-    let mut system = System::started(&rules, Mutants::NONE, 3).unwrap();
-    let is_request = |message: &Message| matches!(message.content, Content::Request(_));
+    let mut system = System::started(Some(&rules), Mutants::NONE, 3).unwrap();
+    let is_request = |message: &Message| matches!(message.content, Content::Command(_));
     // New nodes would be asked once more, whether they are still claimed.
     (0..3).try_for_each(|node| system.restart(node)).unwrap();
-    let run = system.join().unwrap();
-    let greeting = system.wire[2];
+    system.join().unwrap();
+    let greeting = system.wire[2].clone();
     system.deliver_all(is_request).unwrap();
     system.deliver_all(|message| !is_request(message)).unwrap();
     system.deliver_all(is_request).unwrap();
@@ -180,8 +192,7 @@ fn a_join_that_hears_an_answer_twice_may_skip_its_second_look() {
     let claimed = system.wire.remove(place);
     system.deliver(greeting, Fate::Answered).unwrap();
     system.deliver_all(|message| !is_request(message)).unwrap();
-    system.wake_joiner(run).unwrap();
-    system.wipe(2).unwrap();
+    system.wire.retain(|message| message.node != 2);
     system.deliver(claimed, Fate::Answered).unwrap();
-    refused(system.deliver_all(|message| message.node != 2), "(seen-again R n)");
+    refused(system.deliver_all(|_| true), "(seen-again R n)");
 }

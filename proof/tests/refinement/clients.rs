@@ -1,0 +1,124 @@
+//! The sessions of a whole execution: holders, and rounds by owner value.
+
+use std::time::Duration;
+
+use redfence_proto::operation::Ending;
+use redfence_proto::session::{AutoExtend, Config, Event};
+use redfence_proto::{Input, Output, Owner, Session, Timestamp, Ttl};
+
+use crate::attempts::config;
+use crate::mirror::owner;
+use crate::system::{Content, Message, System};
+use crate::trace::{Asker, Fact, Role};
+
+/// Acquisitions in one execution.
+pub(crate) const ATTEMPTS: usize = 8;
+
+pub(crate) struct Client {
+    pub(crate) session: Session<5>,
+    config: Config,
+    role: Role,
+    /// Its own clock, in milliseconds.
+    pub(crate) now: u64,
+    /// The token that it has won.
+    pub(crate) token: Option<u64>,
+}
+
+impl System<'_> {
+    pub(crate) fn any_ttl(&mut self) -> Ttl {
+        Ttl::from_millis([300, 1_000, 3_000][self.dice.usize(..3)]).expect("a TTL")
+    }
+
+    fn attempts(&self) -> usize {
+        self.clients.iter().filter(|client| client.role == Role::Holder).count()
+    }
+
+    /// Most attempts wait until they have a chance.
+    pub(crate) fn begin_if_one_more_may(&mut self) -> Result<(), String> {
+        let free = self.nodes.iter().filter(|node| {
+            node.state.record.epoch.is_some() && node.state.lock.is_none() && node.quarantine == 0
+        });
+        if self.attempts() == ATTEMPTS || (!self.quorum.is_reached_by(free.count()) && self.dice.u8(..4) > 0)
+        {
+            return Ok(());
+        }
+        let known = self.clients.iter().map(|one| one.session.best() + 1).max().unwrap_or(0);
+        let hint = [0, known, self.dice.u64(..9)][self.dice.usize(..3)];
+        let ttl = self.any_ttl();
+        self.begin(ttl, hint).map(drop)
+    }
+
+    /// An acquisition begins.
+    pub(crate) fn begin(&mut self, ttl: Ttl, hint: u64) -> Result<usize, String> {
+        self.start(Role::Holder, owner(self.attempts()), ttl, hint)
+    }
+
+    /// Somebody extends, checks, releases or breaks the lease whose key some node has.
+    pub(crate) fn act_by_owner(&mut self) -> Result<(), String> {
+        let Some((owner, _)) = self.nodes[self.dice.usize(..self.nodes.len())].state.lock else {
+            return Ok(());
+        };
+        let role = [Role::Renew, Role::Renew, Role::Check, Role::End][self.dice.usize(..4)];
+        // The conflict value is not a lease. It can only be broken.
+        if owner == Owner::CONFLICT && role != Role::End {
+            return Ok(());
+        }
+        let ttl = self.any_ttl();
+        self.start(role, owner, ttl, 0).map(drop)
+    }
+
+    fn start(&mut self, role: Role, owner: Owner, ttl: Ttl, hint: u64) -> Result<usize, String> {
+        let auto = AutoExtend { interval: ttl.as_duration() / 3, max_hold: Duration::from_secs(6) };
+        let (extend, node_timeout) = (self.dice.bool().then_some(auto), Duration::from_millis(200));
+        let config = Config { ttl, extend, node_timeout, ..config(self.quorum, self.mutants) };
+        let ending = if self.dice.bool() { Ending::Released } else { Ending::Broken };
+        let (now, mut out) = (Timestamp::ORIGIN, Vec::new());
+        let session = match role {
+            Role::Holder => Session::new(&config, owner, hint, now, &mut out),
+            Role::Renew => Session::renew(&config, owner, now, &mut out),
+            Role::Check => Session::check(&config, owner, now, &mut out),
+            Role::End => Session::end(&config, owner, ending, now, &mut out),
+        };
+        let client = self.clients.len();
+        self.clients.push(Client { session, config, role, now: 0, token: None });
+        self.record(Fact::Begins { role, owner })?;
+        self.outputs(client, out)?;
+        Ok(client)
+    }
+
+    pub(crate) fn tell_a_client(&mut self, input: Input) -> Result<(), String> {
+        let active = (0..self.clients.len()).filter(|client| !self.clients[*client].session.is_done());
+        let active: Vec<_> = active.collect();
+        self.dice.choice(active).map_or(Ok(()), |client| self.hear(client, input))
+    }
+
+    pub(crate) fn hear(&mut self, client: usize, input: Input) -> Result<(), String> {
+        let mut out = Vec::new();
+        let Client { session, config, now, .. } = &mut self.clients[client];
+        session.handle(config, Timestamp::from_millis(*now), input, &mut out);
+        self.outputs(client, out)
+    }
+
+    fn outputs(&mut self, client: usize, out: Vec<Output>) -> Result<(), String> {
+        for output in out {
+            let Client { session, config, now, token, .. } = &mut self.clients[client];
+            let fact = match output {
+                Output::Send { to, round, request } => {
+                    let operation = session.operation(config, round, request);
+                    let (from, content) = (Asker::Client(client, round), Content::Operation(operation));
+                    let message = |node| Message { from, node, content: content.clone() };
+                    self.wire.extend(to.iter().map(|node| message(node.index())));
+                    Fact::Sends { client, round, operation }
+                }
+                Output::Event(event) => {
+                    if let Event::Acquired { token: won, .. } = event {
+                        *token = won.map(|won| won.get());
+                    }
+                    Fact::Reports { client, event, now: Timestamp::from_millis(*now) }
+                }
+            };
+            self.record(fact)?;
+        }
+        Ok(())
+    }
+}

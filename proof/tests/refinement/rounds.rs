@@ -1,0 +1,118 @@
+//! The rounds of a trace, with what the exclusion rules fix in advance: quorum, epoch and TTL.
+//!
+//! These are only known afterwards, so the trace is read once before it is replayed. A wrong choice
+//! here cannot hide a fault: the replay checks every reply and every win against the rules.
+
+use std::collections::BTreeMap;
+
+use redfence_proto::operation::{Operation, TOMBSTONE_MARGIN};
+use redfence_proto::session::{Event, ReleaseOutcome};
+use redfence_proto::{Owner, Quorum, Reply, Request, Round, Stand};
+
+use crate::trace::{Asker, Deed, Fact, Role, Work};
+
+/// A grant, extension, check or break. Positions are indices into the trace.
+#[derive(Debug)]
+pub(crate) struct Guess {
+    pub(crate) client: usize,
+    pub(crate) round: Round,
+    pub(crate) role: Role,
+    pub(crate) owner: Owner,
+    pub(crate) ttl: u64,
+    pub(crate) start: usize,
+    /// Where the session reports that it has won.
+    pub(crate) win: Option<usize>,
+    /// The epoch, if any voter has accepted.
+    pub(crate) epoch: Option<u64>,
+    /// Bit n is node n.
+    pub(crate) quorum: i64,
+    /// Where the nodes of the quorum accept.
+    pub(crate) replies: Vec<usize>,
+}
+
+pub(crate) fn guess(trace: &[Fact], quorum: Quorum) -> Vec<Guess> {
+    let (mut roles, mut rounds) = (Vec::new(), Vec::<Guess>::new());
+    for (at, fact) in trace.iter().enumerate() {
+        let find = |rounds: &[Guess], client, round| {
+            rounds.iter().position(|one| (one.client, one.round) == (client, round))
+        };
+        match *fact {
+            Fact::Begins { role, .. } => roles.push(role),
+            Fact::Sends { client, round, operation } if find(&rounds, client, round).is_none() => {
+                let (role, start) = (roles[client], at);
+                let (owner, ttl) = match operation {
+                    Operation::Request(Request::Acquire { owner, ttl, .. })
+                    | Operation::Renew { owner, ttl } => (owner, ttl.as_millis()),
+                    Operation::End { owner, tombstone } if role == Role::End && owner != Owner::CONFLICT => {
+                        (owner, tombstone.ttl.as_millis() + TOMBSTONE_MARGIN)
+                    }
+                    _ => continue,
+                };
+                let (quorum, replies) = ((1 << quorum.nodes()) - 1, Vec::new());
+                rounds.push(Guess {
+                    client,
+                    round,
+                    role,
+                    owner,
+                    ttl,
+                    start,
+                    win: None,
+                    epoch: None,
+                    quorum,
+                    replies,
+                });
+            }
+            Fact::Reports { client, event, .. } => {
+                let round = match event {
+                    Event::Acquired { .. } => Round::Grant,
+                    Event::Extended { round, .. } => Round::Extend(round),
+                    Event::Released(ReleaseOutcome::Released) => Round::Release,
+                    _ => continue,
+                };
+                if let Some(index) = find(&rounds, client, round) {
+                    rounds[index].win = Some(at);
+                }
+            }
+            _ => {}
+        }
+    }
+    rounds.iter_mut().for_each(|round| round.choose(trace, quorum));
+    rounds
+}
+
+impl Guess {
+    /// Takes the epoch in which most nodes accepted. Unless they are a quorum and the session has
+    /// won, the round waits for all nodes. A confirmation only serves the token, and is no reply.
+    fn choose(&mut self, trace: &[Fact], quorum: Quorum) {
+        let mut accepted: BTreeMap<u64, BTreeMap<usize, (usize, u64)>> = BTreeMap::new();
+        for (at, fact) in trace.iter().enumerate().take(self.win.unwrap_or(usize::MAX)).skip(self.start) {
+            if let Fact::Does(Deed { node, from, work: Work::Operation(_, Ok(Reply::Mine(stand))), .. }) =
+                *fact
+                && from == Asker::Client(self.client, self.round)
+                && stand.epoch != 0
+            {
+                let Stand { number, epoch } = stand;
+                let first = accepted.entry(epoch).or_default().entry(node).or_insert((at, number));
+                // Of a check that was executed twice, the session may have heard either reply.
+                if self.role == Role::Check && number > first.1 {
+                    *first = (at, number);
+                }
+            }
+        }
+        let ranked = accepted.into_iter().map(|(epoch, nodes)| {
+            let mut nodes: Vec<_> = nodes.into_iter().collect();
+            nodes.sort_by_key(|(_, (_, number))| u64::MAX - number);
+            (nodes.get(quorum.needed() - 1).map(|(_, (_, number))| *number), nodes.len(), epoch, nodes)
+        });
+        let Some((shortest, _, epoch, mut nodes)) = ranked.max() else { return };
+        if let Some(shortest) = shortest.filter(|_| self.win.is_some()) {
+            // A check is a round whose TTL is the shortest life that its quorum reported.
+            if self.role == Role::Check {
+                nodes.truncate(quorum.needed());
+                self.ttl = shortest;
+            }
+            self.quorum = nodes.iter().map(|(node, _)| 1 << node).sum();
+        }
+        (self.epoch, self.replies) = (Some(epoch), nodes.iter().map(|(_, (at, _))| *at).collect());
+    }
+}
