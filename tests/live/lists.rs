@@ -98,6 +98,7 @@ async fn one_server_under_two_addresses_is_refused() {
         locks.acquire_timeout(NAME, SOON).await.expect("two servers").release().await;
         assert!(locks.drain(SOON).await);
         assert_eq!((lines.of("cannot be used"), lines.warnings()), (1, 1), "{lines:?}");
+        assert_eq!(lines.of("nodes joined"), usize::from(!used_before), "{lines:?}");
 
         other.cut();
         let error = locks.try_acquire(NAME).await.expect_err("one server has one vote");
@@ -155,7 +156,7 @@ async fn the_first_client_that_may_ask_info_makes_the_nodes_join_again_once() {
     next_token(&denied(), &mut last).await;
     // Nobody can tell whether the nodes have restarted since somebody let them vote.
     next_token(&quick(&nodes).build().expect("a lock"), &mut last).await;
-    let epochs = || [0, 1, 2].map(|node: usize| nodes[node].ask::<u64>(&["HGET", NODE_RECORD, "epoch"]));
+    let epochs = || [0, 1, 2].map(|node: usize| nodes[node].ask::<u64>(&["HGET", NODE_RECORD, "vote"]));
     let joined = epochs();
     // Now they know which life they live, and whoever may not ask goes on with it.
     next_token(&denied(), &mut last).await;

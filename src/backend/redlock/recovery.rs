@@ -23,7 +23,11 @@ impl Node {
     /// Executes one command of a rejoin. None is sent twice: a late copy could arrive in a later part of the run.
     pub(super) async fn execute(&self, command: Command) -> Result<Response, NodeError> {
         match command {
-            Command::Probe => Ok(Response::Probed(self.probe().await?.probe)),
+            Command::Probe => match (self.probe().await?.probe, self.objection()) {
+                // One server is one voter, and has one seat.
+                (probe, Some(error @ NodeError::SameServer(_))) if probe.record.epoch.is_some() => Err(error),
+                (probe, _) => Ok(Response::Probed(probe)),
+            },
             Command::Join { request, seating } => {
                 let (name, step) = join_step(request, seating);
                 let span = spans::request("redis", &self.address, name);
