@@ -21,6 +21,7 @@ mod links;
 mod mix;
 mod nodes;
 mod process;
+mod rolling;
 mod run;
 mod store;
 mod strategy;
@@ -32,8 +33,15 @@ fn main() {
     worker::play();
     cables::play();
     // The mix takes longest: begun last it would go on alone.
-    let tests =
-        [mix::tests(), faults::tests(), cables::tests(), contrast::tests(), limits::tests(), bridge::tests()];
+    let tests = [
+        mix::tests(),
+        rolling::tests(),
+        faults::tests(),
+        cables::tests(),
+        contrast::tests(),
+        limits::tests(),
+        bridge::tests(),
+    ];
     let conclusion = support::conclude_live(tests.into_iter().flatten().collect());
     table::print();
     conclusion.exit();

@@ -3,7 +3,7 @@
 use crate::strategy::Strategy;
 use fastrand::Rng;
 
-use redfence_proto::scripts::STOPWATCH;
+use redfence_proto::scripts::NODE_RECORD;
 
 use crate::process::now;
 use crate::run::{NODES, Persistence, Run, ms};
@@ -106,10 +106,6 @@ pub(crate) fn flushed(run: &Run, dice: &mut Rng) {
 
 fn without_data(run: &Run, empty: &[usize], since: Stopwatch) {
     run.expect_votes(since, empty.iter().map(|&node| &run.nodes[node]));
-    // Classic, they vote at once, as if new.
-    if run.plan.strategy == Strategy::Fenced && !run.all_finished() {
-        assert!(since.elapsed() >= run.plan.ttl, "locks that it forgot may be held: {:?}", since.elapsed());
-    }
     let others: Vec<_> = (0..NODES).filter(|node| !empty.contains(node)).take(2).collect();
     // Now it takes them to make a quorum.
     others.iter().for_each(|&node| run.nodes[node].kill());
@@ -120,18 +116,22 @@ fn without_data(run: &Run, empty: &[usize], since: Stopwatch) {
 /// A node forgets everything, and every worker is killed while it brings the node back.
 pub(crate) fn joiners_killed(run: &Run, dice: &mut Rng) {
     let _alone = run.worker_fault.lock().expect("no panic");
-    let (node, watch) = (&run.nodes[dice.usize(..NODES)], Stopwatch::start());
-    node.ask::<()>(&["FLUSHALL"]);
-    for worker in 0..run.plan.workers {
-        let recovering = || node.exists(STOPWATCH) && !node.votes();
-        wait_until(ms(60_000), || recovering() || node.votes() || run.all_finished());
-        if recovering() {
-            run.count("joiners killed", 1);
-        }
-        let mut process = run.worker(worker);
-        process.kill();
-        process.start();
+    let which = some(dice, 2);
+    let (node, silent, watch) = (&run.nodes[which[0]], &run.nodes[which[1]], Stopwatch::start());
+    let is_claimed = || node.ask::<bool>(&["HEXISTS", NODE_RECORD, "claim"]);
+    // A rejoin takes milliseconds, unless it waits for a silent node.
+    silent.stop();
+    let mut interrupted = false;
+    while !interrupted && !run.all_finished() {
+        node.ask::<()>(&["FLUSHALL"]);
+        let is_classic = run.plan.strategy != Strategy::Fenced;
+        wait_until(ms(60_000), || is_classic || is_claimed() || node.votes() || run.all_finished());
+        (0..run.plan.workers).for_each(|worker| run.worker(worker).kill());
+        interrupted = is_classic || is_claimed();
+        (0..run.plan.workers).for_each(|worker| run.worker(worker).start());
     }
+    run.count("joiners killed", u64::from(interrupted));
+    silent.cont();
     run.expect_votes(watch, [node]);
 }
 

@@ -40,6 +40,8 @@ pub(crate) struct Plan {
     pub(crate) operations: u64,
     pub(crate) ttl: Duration,
     pub(crate) node_timeout: Duration,
+    /// A worker's pause before each operation.
+    pub(crate) pace: Duration,
     /// So many nodes have a proxy between them and every worker: those whose links can fail. Each
     /// costs time.
     pub(crate) links: usize,
@@ -88,6 +90,7 @@ impl Plan {
             operations: OPERATIONS,
             ttl: TTL,
             node_timeout: NODE_TIMEOUT,
+            pace: Duration::ZERO,
             links: 0,
             store_link: false,
             keepers: false,
@@ -161,6 +164,7 @@ impl Run {
             mode: mode(plan.strategy),
             ttl: plan.ttl,
             node_timeout: plan.node_timeout,
+            pace: plan.pace,
             store: store_link.as_ref().map_or_else(|| store.url(), Proxy::url),
             nodes: links[worker].iter().map(Proxy::url).chain(urls[plan.links..].iter().cloned()).collect(),
         };

@@ -32,6 +32,7 @@ pub(crate) struct Job {
     pub(crate) mode: Option<Mode>,
     pub(crate) ttl: Duration,
     pub(crate) node_timeout: Duration,
+    pub(crate) pace: Duration,
     pub(crate) store: String,
     pub(crate) nodes: Vec<String>,
 }
@@ -46,7 +47,8 @@ impl Job {
         };
         let (ttl, node_timeout) = (self.ttl.as_millis(), self.node_timeout.as_millis());
         let (worker, operations, store) = (self.worker, self.operations, &self.store);
-        format!("{worker} {operations} {mode} {ttl} {node_timeout} {store} {}", self.nodes.join(","))
+        let (pace, nodes) = (self.pace.as_millis(), self.nodes.join(","));
+        format!("{worker} {operations} {mode} {ttl} {node_timeout} {pace} {store} {nodes}")
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -63,6 +65,7 @@ impl Job {
             },
             ttl: Duration::from_millis(word()?.parse().ok()?),
             node_timeout: Duration::from_millis(word()?.parse().ok()?),
+            pace: Duration::from_millis(word()?.parse().ok()?),
             store: word()?.to_owned(),
             nodes: word()?.split(',').map(str::to_owned).collect(),
         })
@@ -151,6 +154,8 @@ impl Worker {
         for number in first..=self.job.operations {
             if number + RESERVE > self.job.operations && self.orders.reserve.load(Ordering::Acquire) {
                 tokio::time::sleep(Duration::from_millis(100)).await;
+            } else if !self.job.pace.is_zero() {
+                tokio::time::sleep(self.job.pace).await;
             }
             let operation = Operation { worker: self.job.worker, number };
             while !self.attempt(operation).await {}

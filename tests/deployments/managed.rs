@@ -88,7 +88,7 @@ impl Service {
         let seen = first.inspect("x").await.expect("a name").into_iter().next().expect("a node");
         assert_eq!(seen.answer.expect("an answer").server.expect("a Redis server").incarnation, expected);
         self.promote();
-        let epoch = || self.replica.ask::<u64>(&["HGET", "redfence:node", "epoch"]);
+        let epoch = || self.replica.ask::<u64>(&["HGET", "redfence:node", "vote"]);
         let (lost, before) = (first.acquire_timeout("x", SOON).await.expect("free"), epoch());
         self.primary.kill();
         self.address.redirect(&self.replica);

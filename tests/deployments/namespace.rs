@@ -31,11 +31,11 @@ async fn a_namespace_holds_every_key_and_channel_also_through_a_rejoin() {
     .await;
     nodes[2].restart(Restart::Empty);
     let rejoined = async {
-        while nodes[2].ask::<Option<u64>>(&["HGET", "app:redfence:node", "epoch"]).is_none() {
+        while nodes[2].ask::<Option<u64>>(&["HGET", "app:redfence:node", "vote"]).is_none() {
             locks.join(|_| {}).await.expect("Redis nodes");
         }
     };
-    tokio::time::timeout(SOON, rejoined).await.expect("the wait is capped");
+    tokio::time::timeout(SOON, rejoined).await.expect("the node rejoins");
     assert!(nodes[2].exists("app:redfence:lock:held"));
     assert_confined(&nodes[2]);
 }

@@ -121,17 +121,23 @@ pub(crate) fn signed(nodes: &Cluster, guard: &LockGuard) -> usize {
 
 /// Attempts to acquire that came by this proxy.
 pub(crate) fn acquires(proxy: &Proxy) -> usize {
-    count(proxy, |words| matches!(words, [_, "2", _, _, _owner, _ttl, _slot, _hint, ..]))
+    count(
+        proxy,
+        |words| matches!(words, [_, "2", _, _, _owner, _ttl, slot, _hint, ..] if slot.starts_with('n')),
+    )
 }
 
 /// Extensions that came by this proxy.
 pub(crate) fn extends(proxy: &Proxy) -> usize {
-    count(proxy, |words| matches!(words, [_, "1", _, _owner, ttl] if ttl.parse::<u64>().is_ok()))
+    count(
+        proxy,
+        |words| matches!(words, [_, "1", _, _owner, ttl] | [_, "2", _, _, _owner, ttl] if ttl.parse::<u64>().is_ok()),
+    )
 }
 
-/// Releases that came by this proxy.
+/// Releases, with or without a tombstone, that came by this proxy.
 pub(crate) fn releases(proxy: &Proxy) -> usize {
-    count(proxy, |words| matches!(words, [_, "1", _, _owner, _channel, _told]))
+    count(proxy, |words| matches!(words, [_, "1", _, _, _, _] | [.., "released", _]))
 }
 
 /// Script calls, told apart by their keys and arguments.

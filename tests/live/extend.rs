@@ -71,8 +71,7 @@ async fn b29_extend_and_release_after_a_deletion_say_not_held() {
     assert!(!guard.is_held() && guard.remaining() == Duration::ZERO);
     assert!(guard.cancellation_token().is_cancelled());
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
-    // The first node that denied the key was taken for one that had forgotten it.
-    eventually(SOON, || !nodes.exists_anywhere(NAME)).await;
+    assert!(ours.drain(SOON).await && !nodes.exists_anywhere(NAME));
 
     // A release without the extension before it.
     let guard = ours.acquire_timeout(NAME, SOON).await.expect("the lock is free");
@@ -158,7 +157,10 @@ async fn b35_extensions_that_could_not_leave_do_not_pile_up_before_the_release()
     warm(&ours).await;
     let guard = ours.acquire_timeout(NAME, SOON).await.expect("the lock is free");
     eventually(SOON, || signed(&site.nodes, &guard) == 3).await;
-    // Its answer to the grant has come before it says what it knows.
+    // This loads the script. Otherwise its text would follow the release, which is then sent again.
+    guard.extend(LONG * 2).await.expect("all nodes are up");
+    eventually(SOON, || site.nodes.pttl(NAME).iter().all(|left| *left > Some(60_000))).await;
+    // Its answers have come before it says what it knows.
     ours.inspect(NAME).await.expect("a name");
     site.all(|proxy| proxy.forget());
     site.proxies[2].hold_requests();

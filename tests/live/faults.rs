@@ -8,7 +8,7 @@ use redfence::lock::{LostReason, ReleaseOutcome};
 use redfence_proto::Owner;
 
 use crate::live::checker::{Life, places, signed};
-use crate::live::setup::{LONG, NAME, SOON, builder, locks, ms, reach_all, trust_restarts, warm};
+use crate::live::setup::{LONG, NAME, SOON, bootstrap, builder, locks, ms, reach_all, trust_restarts, warm};
 use crate::live::support::{Cluster, Condition, Live, Restart, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -99,6 +99,11 @@ async fn an_extension_lengthens_the_life_of_the_keys() {
     assert!(ours.drain(SOON).await && !nodes.exists_anywhere(NAME));
 }
 
+/// A client that leaves nodes without a vote as they are.
+fn without_joins(nodes: &Cluster) -> DistributedLock {
+    builder(nodes.urls()).auto_join(false).build().expect("a lock")
+}
+
 /// Everything a holder does, on the nodes that are left.
 async fn works(ours: &DistributedLock, nodes: &Cluster, without: &str) {
     // Where every node that is left counts, a grant that came late is released first.
@@ -106,7 +111,7 @@ async fn works(ours: &DistributedLock, nodes: &Cluster, without: &str) {
     let guard = acquired.unwrap_or_else(|error| panic!("{without}: {error}"));
     guard.extend(LONG * 2).await.unwrap_or_else(|error| panic!("{without}: {error}"));
     assert!(guard.remaining() > LONG && signed(nodes, &guard) >= 3, "{without}: {guard:?}");
-    let rival = locks(nodes);
+    let rival = without_joins(nodes);
     let error = rival.try_acquire(NAME).await.expect_err("it is held");
     assert!(matches!(error, AcquireError::Contended { .. }), "{without}: {error}");
     // A late request of the rival would be granted after the release. A frozen node blocks a drain.
@@ -159,13 +164,14 @@ async fn one_and_two_of_five_nodes_hung_do_not_stop_the_lock() {
 
 async fn one_and_two_of_five_nodes_empty_do_not_vote_and_do_not_stop_the_lock() {
     let nodes = Cluster::start(5);
-    let ours = locks(&nodes);
+    bootstrap(&nodes).await;
+    let ours = without_joins(&nodes);
     warm(&ours).await;
     for (place, without) in [(0, "one empty"), (3, "two empty")] {
         nodes[place].restart(Restart::Empty);
         works(&ours, &nodes, without).await;
-        works(&locks(&nodes), &nodes, without).await;
-        assert!(!nodes[place].votes(), "{without}: it votes before the locks that it forgot have ended");
+        works(&without_joins(&nodes), &nodes, without).await;
+        assert!(!nodes[place].votes(), "{without}: it votes without a rejoin");
     }
     reach_all(&ours).await;
     // A quorum is three of five, and not three of those that vote: one more makes it impossible.
@@ -189,11 +195,7 @@ async fn three_of_five_nodes_empty_are_an_error_that_names_them() {
         assert_eq!(places(&error, |said| *said == NodeAnswer::Empty), [1, 2, 4]);
         for place in [1, 2, 4] {
             assert!(error.to_string().contains(&nodes[place].addr().to_string()), "{error}");
-            let fields: std::collections::BTreeSet<String> = nodes[place].ask(&["HKEYS", "redfence:node"]);
-            assert!(
-                fields.iter().eq(["life", "stamp", "version"]),
-                "more than a stamp was written: {fields:?}"
-            );
+            assert!(!nodes[place].exists("redfence:node"), "an empty node is left alone");
         }
         assert!(ours.drain(SOON).await && !nodes.exists_anywhere(NAME));
     }

@@ -54,7 +54,7 @@ async fn no_token_twice(
     forget(&nodes[0]);
     nodes[1].stop();
     nodes[2].cont();
-    let early = next.lock(NAME).timeout(ms(2_500)).acquire().await;
+    let early = next.lock(NAME).timeout(ms(1_500)).acquire().await;
     if let Ok(guard) = early {
         let token = guard.token().expect("fenced").get();
         assert!(token > last, "{token} after {last}");
@@ -111,17 +111,15 @@ async fn a_node_that_lost_its_last_writes_repeats_no_token() {
 
 async fn a_node_whose_keys_were_evicted_repeats_no_token() {
     let evict = |node: &RedisServer| {
-        let ours = || node.keys("redfence:*").len();
-        let before = ours();
         node.ask::<()>(&["CONFIG", "SET", "maxmemory", "4mb"]);
         let data = "x".repeat(10_000);
         for number in 0..100_000 {
-            if ours() < before {
+            if !node.exists(NODE_RECORD) {
                 break;
             }
             node.ask::<()>(&["SET", &format!("data/{number}"), &data]);
         }
-        assert!(ours() < before, "nothing of ours was evicted");
+        assert!(!node.exists(NODE_RECORD), "the record was not evicted");
         node.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]);
     };
     no_token_twice_on(&without_persistence().maxmemory_policy("allkeys-random"), |_| {}, evict).await;

@@ -8,11 +8,12 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::report::NodeAnswer;
 use redfence::lock::{FirstStart, JoinOutcome, JoinStep, ReleaseOutcome};
 use redfence::{DistributedLock, LockBuilder, NodeId};
-use redfence_proto::scripts::{NODE_RECORD, Script};
+use redfence_proto::lua::Script;
+use redfence_proto::scripts::NODE_RECORD;
 use tokio::sync::Notify;
 
 use crate::live::checker::signed;
-use crate::live::setup::{LONG, NAME, SOON, bootstrap, builder, measured, ms, warm};
+use crate::live::setup::{LONG, NAME, NEVER, SOON, bootstrap, builder, hold_everywhere, measured, ms, warm};
 use crate::live::support::log;
 use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, Stopwatch, eventually, live_tests};
 use crate::live::tokens::next_token;
@@ -20,7 +21,7 @@ use crate::live::tokens::next_token;
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
         current_thread:
-            a_node_that_restarted_or_lost_its_data_votes_after_the_longest_ttl_in_use,
+            a_node_that_restarted_or_lost_its_data_votes_while_a_long_lease_is_held,
             a_node_whose_restarts_are_trusted_votes_at_once,
             a_node_that_still_loads_its_data_is_waited_for,
             a_first_start_that_died_half_way_is_completed_by_the_next_client,
@@ -61,17 +62,16 @@ pub(crate) async fn work_until_it_votes(
     watch.elapsed()
 }
 
-async fn a_node_that_restarted_or_lost_its_data_votes_after_the_longest_ttl_in_use() {
+async fn a_node_that_restarted_or_lost_its_data_votes_while_a_long_lease_is_held() {
     for (found, what) in [(Restart::KeepData, "restarted with its data"), (Restart::Empty, "lost its data")] {
         let nodes = Cluster::start(3);
         let locks = quick(&nodes).build().expect("a lock");
-        // Another resource counts as well.
-        locks.lock("longer").ttl(TTL * 2).acquire().await.expect("free").release().await;
+        let held = locks.lock("longer").ttl(NEVER).acquire().await.expect("free");
         let mut last = 0;
         next_token(&locks, &mut last).await;
         nodes[0].restart(found);
         let took = work_until_it_votes(&locks, &nodes[0], &mut last).await;
-        assert!(took >= TTL * 2, "it may have forgotten a lock that is still held: {took:?}");
+        assert_eq!(nodes[0].get("longer"), Some(held.owner().to_string()));
         measured("join", what, took);
         // Now it takes this node to make a quorum.
         nodes[1].kill();
@@ -137,7 +137,7 @@ async fn a_node_that_still_loads_its_data_is_waited_for() {
 
 /// One step of a join at one node, as a client that dies after it sends it.
 fn step(node: &RedisServer, words: &[&str]) {
-    let begin = ["EVAL", Script::Join.text(), "1", NODE_RECORD, "0"];
+    let begin = ["EVAL", Script::Join.text(), "1", NODE_RECORD, "upgrade"];
     node.ask::<redis::Value>(&[&begin, words].concat());
 }
 
@@ -147,7 +147,7 @@ async fn a_first_start_that_died_half_way_is_completed_by_the_next_client() {
     nodes.iter().for_each(|node| step(node, &["begin", "5"]));
     // Above any number that a clock gives.
     let floor = (1_u64 << 52).to_string();
-    let admit = ["admit", "5", &floor, "5", "5", "1000", "checked"];
+    let admit = ["admit", "5", &floor, "5", "5", "1000", "checked", ""];
     nodes.iter().take(2).for_each(|node| step(node, &admit));
     nodes[4].stop();
     let (watch, mut attempts, mut heard) = (Stopwatch::start(), 0, 0);
@@ -180,11 +180,12 @@ async fn a_join_that_ends_at_any_step_is_completed_by_the_next_client() {
     let steps: [(&str, Is); 5] = [
         ("look", |step| matches!(step, JoinStep::Look)),
         ("claim", |step| matches!(step, JoinStep::Claim(_))),
-        ("wait", |step| matches!(step, JoinStep::Wait(_))),
         ("raise", |step| matches!(step, JoinStep::Raise(_))),
+        ("copy", |step| matches!(step, JoinStep::Copy(_))),
         ("admit", |step| matches!(step, JoinStep::Admit(_))),
     ];
     let nodes = Cluster::start(3);
+    let held = hold_everywhere(&quick(&nodes).ttl(NEVER).build().expect("a lock"), &nodes, "held").await;
     let mut last = 0;
     for (name, is_it) in steps {
         // A new client, because a background join from the previous step could finish this one.
@@ -205,6 +206,7 @@ async fn a_join_that_ends_at_any_step_is_completed_by_the_next_client() {
             joined = join => panic!("it ended before {name}: {joined:?}"),
         }
         let took = work_until_it_votes(&locks, &nodes[2], &mut last).await;
+        assert_eq!(signed(&nodes, &held), 3, "after a join that ended at {name}");
         measured("join", &format!("after one that ended at {name}:"), took);
     }
     assert!(nodes.iter().all(RedisServer::votes));
@@ -256,7 +258,7 @@ async fn numbers_that_are_lost_are_left_to_the_operator_if_so_wished() {
     assert!(locks.drain(SOON).await);
     // More than a quorum can spare.
     [0, 1].iter().for_each(|&node: &usize| nodes[node].ask::<()>(&["FLUSHALL"]));
-    let error = locks.lock(NAME).ttl(LONG).timeout(TTL * 3).acquire().await.expect_err("one vote");
+    let error = locks.lock(NAME).ttl(LONG).timeout(TTL).acquire().await.expect_err("one vote");
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
     assert!(locks.drain(SOON).await);
     let refused = locks.join(|_| {}).await.expect("Redis nodes").outcome;
@@ -303,7 +305,7 @@ async fn nodes_that_cannot_join_are_one_line_in_the_log() {
     nodes[0].ask::<()>(&["FLUSHALL"]);
     nodes[1].kill();
     let (watch, mut attempts) = (Stopwatch::start(), 0);
-    while watch.elapsed() < TTL * 4 || (attempts <= 10 && watch.elapsed() < SOON) {
+    while watch.elapsed() < TTL * 2 || (attempts <= 10 && watch.elapsed() < SOON) {
         locks.try_acquire(NAME).await.expect_err("one vote");
         attempts += 1;
     }
@@ -312,7 +314,7 @@ async fn nodes_that_cannot_join_are_one_line_in_the_log() {
     nodes[1].restart(Restart::KeepData);
     next_token(&locks, &mut last).await;
     eventually(SOON, || nodes.iter().all(RedisServer::votes)).await;
-    assert_eq!(warnings(), 1, "{lines:?}");
+    assert_eq!((warnings(), lines.of("no quorum kept its vote")), (2, 1), "{lines:?}");
     measured("log", "attempts and warnings while nodes could not join", (attempts, warnings()));
 }
 
@@ -336,11 +338,10 @@ async fn many_first_attempts_at_once_start_new_nodes_and_all_win() {
     }
 }
 
-/// On nodes that keep nothing: what they knew comes back from the others, and the holder's key from
-/// the holder.
+/// On nodes that keep nothing: what they knew comes back from the others.
 async fn a_lock_that_extends_itself_survives_the_restart_of_all_nodes_one_after_the_other() {
     let nodes = Cluster::with(3, &without_persistence());
-    let client = builder(nodes.urls()).extend_interval(ms(200)).max_rejoin_wait(TTL * 2);
+    let client = builder(nodes.urls()).extend_interval(ms(200));
     let [holder, other] = [(); 2].map(|()| client.clone().build().expect("a lock"));
     warm(&holder).await;
     let guard = holder.lock(NAME).timeout(SOON).auto_extend(true).acquire().await.expect("free");

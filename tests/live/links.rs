@@ -86,8 +86,7 @@ async fn a_balancer_before_two_servers_is_found_out() {
     assert!(held.is_held(), "{refused}");
 
     // Where the others were a cluster of their own before, whoever looks is told.
-    // The second client has left them a wait for the TTL that it knew of.
-    let own = builder(other.urls()).max_rejoin_wait(ms(2_000)).build().expect("a lock");
+    let own = builder(other.urls()).max_rejoin_wait(ms(500)).build().expect("a lock");
     own.acquire_timeout("else", SOON).await.expect("free").release().await;
     let seen = builder(urls()).build().expect("a lock").inspect(NAME).await.expect("a name");
     let strangers = seen.iter().filter(|node| matches!(node.answer, Err(NodeError::OtherCluster))).count();

@@ -17,6 +17,7 @@ mod exclusion;
 mod extend;
 mod faults;
 mod forgotten;
+mod index;
 mod joins;
 mod links;
 mod lists;
@@ -27,7 +28,9 @@ mod order;
 mod orphans;
 mod recorded;
 mod recovery;
+mod rejoin;
 mod release;
+mod replacement;
 mod restoration;
 mod semaphore;
 pub(crate) mod setup;
@@ -50,6 +53,9 @@ pub(crate) fn tests() -> Vec<support::Live> {
         extend::tests(),
         watchdog::tests(),
         recovery::tests(),
+        rejoin::tests(),
+        replacement::tests(),
+        index::tests(),
         release::tests(),
         restoration::tests(),
         orphans::tests(),

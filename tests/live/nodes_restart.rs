@@ -26,7 +26,7 @@ pub(crate) fn tests() -> Vec<Live> {
 
 /// An extension may meet a connection that has just ended; what was promised still holds, and the
 /// next one succeeds.
-async fn extend(guard: &LockGuard, ttl: Duration) {
+pub(crate) async fn extend(guard: &LockGuard, ttl: Duration) {
     let watch = Stopwatch::start();
     while let Err(error) = guard.extend(ttl).await {
         assert!(matches!(error, ExtendError::NoQuorum { .. }), "{error}");

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use redfence::lock::error::AcquireError;
 use redfence::lock::{Mode, Overview};
 use redfence::{DistributedLock, LockBuilder, LockGuard};
-use redfence_proto::scripts::{Keys, Script};
+use redfence_proto::scripts::Keys;
 use redfence_proto::waitlist::scripts::{LIST_PREFIX, TURN_PREFIX};
 use tokio::task::JoinSet;
 
@@ -223,7 +223,8 @@ async fn a_cancelled_waiter_passes_on_its_turn() {
     // Only leaving can end this turn in time.
     eventually(SOON, || site.nodes.iter().all(|node| node.ask(&["PEXPIRE", &key(TURN_PREFIX), "600000"])))
         .await;
-    assert!(matches!(locks(&site.nodes).try_acquire(NAME).await, Err(AcquireError::Contended { .. })));
+    let refused = locks(&site.nodes).try_acquire(NAME).await;
+    assert!(matches!(refused, Err(AcquireError::Contended { .. })), "{refused:?}");
     first.abort();
     site.all(|proxy| proxy.pass());
     assert_eq!(queue.served(1).await, [1]);
@@ -255,7 +256,9 @@ async fn a_client_without_the_list_excludes_and_wakes_waiters() {
     eventually(SOON, || subscribers(&nodes) == 3).await;
     assert!(!waiting.is_finished());
     let channel = Keys::new("", NAME).channel;
-    let release = ["EVAL", Script::Release.text(), "1", NAME, "older", &channel, "0 0"];
+    #[allow(deprecated, reason = "it plays an older client")]
+    let script = redfence_proto::scripts::Script::Release.text();
+    let release = ["EVAL", script, "1", NAME, "older", &channel, "0 0"];
     nodes.each(|node| node.ask::<u64>(&release));
     let guard = waiting.await.expect("no panic").expect("free now");
     assert!(set() < 2, "the older client is excluded");

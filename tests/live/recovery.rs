@@ -1,20 +1,19 @@
-//! Bounded recovery on real servers (R15). The bounds themselves are checked in virtual time, in
+//! The node record and the quarantine on real servers (R15). Durations are checked in virtual time, in
 //! `tests/sim/recovery.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use redfence::lock::clock::{Entropy, SystemEntropy};
-use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, NodeError};
-use redfence::lock::{Availability, FirstStart, JoinStep, Mode};
+use redfence::lock::{Availability, FirstStart};
 use redfence::{DistributedLock, LockBuilder, LockGuard, Owner};
-use redfence_proto::scripts::{NODE_RECORD, STOPWATCH};
-use tokio::sync::Notify;
+use redfence_proto::lua::{INDEX, QUARANTINE};
+use redfence_proto::scripts::NODE_RECORD;
 
 use crate::live::joins::without_persistence;
-use crate::live::setup::{LONG, NAME, SOON, builder, hold_everywhere, ms, warm};
+use crate::live::nodes_restart::extend;
+use crate::live::setup::{LONG, NAME, SOON, assert_held, builder, epoch, hold_everywhere, warm};
 use crate::live::support::{
     Cluster, Live, Options, Proxy, RedisServer, Restart, eventually, live_tests, log,
 };
@@ -25,10 +24,9 @@ pub(crate) fn tests() -> Vec<Live> {
         current_thread:
             day_long_locks_survive_the_loss_of_each_node_and_other_data_is_not_copied,
             a_lock_released_while_a_node_was_down_does_not_come_back,
-            a_slow_scan_keeps_the_turn,
             a_release_reaches_a_copy,
-            an_older_clients_lock_is_waited_for_until_it_is_released,
-            older_clients_are_told_of_long_locks_and_refused_requests_are_not_recorded,
+            held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_no_client,
+            granted_ttls_are_recorded_and_refused_ones_are_not,
             a_ttl_is_recorded_again_after_the_records_were_replaced,
             a_client_that_saw_the_nodes_vote_makes_every_client_wait,
             a_holder_cannot_undo_a_break_that_missed_a_node,
@@ -37,12 +35,12 @@ pub(crate) fn tests() -> Vec<Live> {
             the_floor_is_raised_under_a_held_lock,
             counters_ahead_of_the_clocks_skip_what_old_dumps_lack,
             a_backup_is_named_as_the_cause,
-            an_acl_without_the_stopwatch_or_scan_still_recovers
+            an_acl_without_other_keys_scan_or_time_still_recovers
     ]
 }
 
 const DAY: Duration = Duration::from_secs(86_400);
-const CAP: Duration = Duration::from_secs(2);
+const CAP: Duration = Duration::from_millis(500);
 
 fn capped(nodes: &Cluster) -> LockBuilder {
     builder(nodes.urls()).ttl(DAY).max_rejoin_wait(CAP)
@@ -65,26 +63,22 @@ async fn rejoin(nodes: &Cluster) {
     assert!(nodes.iter().all(RedisServer::votes), "{joined:?}");
 }
 
-async fn assert_held(nodes: &Cluster, name: &str) {
-    let second = client(nodes).try_acquire(name).await;
-    assert!(matches!(second, Err(AcquireError::Contended { .. })), "{second:?}");
-}
-
 fn record(node: &RedisServer) -> BTreeMap<String, String> {
     node.ask(&["HGETALL", NODE_RECORD])
 }
 
 async fn day_long_locks_survive_the_loss_of_each_node_and_other_data_is_not_copied() {
     let nodes = volatile();
-    let _fenced = hold(&client(&nodes), NAME).await;
-    let _classic =
-        hold(&capped(&nodes).mode(Mode::Classic).prefix("other:").build().expect("a lock"), "old").await;
+    let _guard = hold(&client(&nodes), NAME).await;
     // More locks than one page holds.
     let (many, owner) = (
-        "for n = 1, 2500 do redis.call('SET', 'many/' .. n, ARGV[1], 'EX', 9000) end",
+        "for n = 1, 2500 do
+            redis.call('SET', 'many/' .. n, ARGV[1], 'EX', 9000)
+            redis.call('ZADD', KEYS[1], 0, 'many/' .. n)
+        end",
         SystemEntropy::default().owner(),
     );
-    nodes.iter().for_each(|node| node.ask::<()>(&["EVAL", many, "0", &owner.to_string()]));
+    nodes.iter().for_each(|node| node.ask::<()>(&["EVAL", many, "1", INDEX, &owner.to_string()]));
     nodes[2].ask::<()>(&["SET", "checksum", &"a".repeat(32)]);
     for node in &nodes {
         node.restart(Restart::Empty);
@@ -92,7 +86,7 @@ async fn day_long_locks_survive_the_loss_of_each_node_and_other_data_is_not_copi
         assert_eq!((node.keys("many/*").len(), node.exists("checksum")), (2_500, false));
     }
     assert_held(&nodes, NAME).await;
-    assert_held(&nodes, "other:old").await;
+    assert_held(&nodes, "many/2500").await;
 }
 
 async fn a_lock_released_while_a_node_was_down_does_not_come_back() {
@@ -108,29 +102,6 @@ async fn a_lock_released_while_a_node_was_down_does_not_come_back() {
     assert!(!nodes.exists_anywhere(NAME));
 }
 
-/// Without renewal every other client would start the same scan after one second.
-async fn a_slow_scan_keeps_the_turn() {
-    let nodes = volatile();
-    let _guard = hold_everywhere(&client(&nodes), &nodes, NAME).await;
-    nodes[1].ask::<()>(&["EVAL", "for n = 1, 30000 do redis.call('SET', n, n) end", "0"]);
-    nodes[0].restart(Restart::Empty);
-    let links = Proxy::before_each(&nodes);
-    links[1].delay(ms(20), ms(20));
-    let joiner = builder(links.iter().map(Proxy::url)).max_rejoin_wait(CAP).node_timeout(LONG).ttl(DAY);
-    let joiner = joiner.build().expect("a lock");
-    let stall = async {
-        eventually(LONG, || links[1].requests_of("SCAN") > 0).await;
-        links[1].hold_replies();
-        let mut renewals = BTreeSet::<Option<u64>>::new();
-        let renewed = || renewals.insert(nodes[0].ask(&["HGET", STOPWATCH, "since"])) && renewals.len() > 4;
-        eventually(SOON, renewed).await;
-        assert!(!nodes[0].votes());
-        links[1].pass();
-    };
-    let (joined, ()) = tokio::join!(joiner.join(|_| {}), stall);
-    assert!(nodes[0].votes() && nodes[0].exists(NAME), "{joined:?}");
-}
-
 async fn a_release_reaches_a_copy() {
     let nodes = volatile();
     warm(&client(&nodes)).await;
@@ -143,48 +114,48 @@ async fn a_release_reaches_a_copy() {
     assert!(locks.drain(SOON).await && !nodes.exists_anywhere(NAME));
 }
 
-/// Owner values as release 0.2.0 draws them: version 4 UUIDs.
-#[derive(Debug, Default)]
-struct Unmarked(SystemEntropy);
-
-impl Entropy for Unmarked {
-    fn owner(&self) -> Owner {
-        Owner::from_bits(self.0.owner().to_bits() & !(0xf << 76) | 4 << 76)
-    }
-
-    fn chance(&self) -> f64 {
-        self.0.chance()
-    }
-}
-
-async fn an_older_clients_lock_is_waited_for_until_it_is_released() {
-    let nodes = volatile();
-    let older = capped(&nodes).entropy(Arc::new(Unmarked::default())).build().expect("a lock");
-    let guard = hold_everywhere(&older, &nodes, NAME).await;
-    nodes[0].restart(Restart::Empty);
-    let (locks, uncapped) = (client(&nodes), Notify::new());
-    let mut join = Box::pin(locks.join(|step| {
-        if matches!(step, JoinStep::Wait(wait) if wait > DAY) {
-            uncapped.notify_one();
-        }
-    }));
-    tokio::select! {
-        () = uncapped.notified() => assert!(!nodes[0].votes() && !nodes[0].exists(NAME)),
-        joined = &mut join => panic!("it did not wait: {joined:?}"),
-    }
-    let seen = locks.inspect(NAME).await.expect("a name");
-    assert_eq!(seen.count(|node| node.as_ref().is_ok_and(|node| node.rejoin_in > Some(DAY))), 1, "{seen:?}");
+async fn held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_no_client() {
+    let nodes = Cluster::start(3);
+    let connect = || capped(&nodes).max_rejoin_wait(DAY).build().expect("a lock");
+    let holder = connect();
+    let guard = hold(&holder, "guard").await;
+    let portable = holder.lock(NAME).acquire_portable().await.expect("free");
+    nodes.iter().for_each(RedisServer::kill);
+    nodes.iter().for_each(|node| node.restart(Restart::KeepData));
+    extend(&guard, DAY * 2).await;
+    portable.extend(DAY * 2).await.expect("extended during the quarantine");
+    assert!(guard.remaining() > DAY && portable.remaining() > DAY);
+    let token = portable.token();
     guard.release().await;
-    assert!(join.await.expect("Redis nodes").outcome.is_settled() && nodes[0].votes());
+    assert!(holder.drain(SOON).await);
+    drop((portable, holder));
+
+    let assert_refused = async || {
+        let locks = connect();
+        let error = locks.try_acquire("guard").await.expect_err("a forgotten lease may be held");
+        let left = error.report().and_then(|report| report.availability());
+        assert!(matches!(left, Some(Availability::Recovering(left)) if left > DAY - LONG * 5), "{error}");
+        locks.finish_rejoin().await;
+    };
+    assert_refused().await;
+    nodes[0].restart(Restart::Empty);
+    assert_refused().await;
+    assert!(nodes[0].votes() && nodes[0].exists(QUARANTINE), "a rejoin copies the quarantine");
+
+    // The rest of the day passes on the nodes alone.
+    let epochs = nodes.each(epoch);
+    nodes.iter().for_each(|node| assert!(node.ask::<bool>(&["PEXPIRE", QUARANTINE, "50"])));
+    eventually(SOON, || !nodes.exists_anywhere(QUARANTINE)).await;
+    let next = connect().try_acquire("guard").await.expect("the first attempt after the quarantine");
+    assert!(next.token() > token && nodes.each(epoch) == epochs);
+    assert_held(&nodes, NAME).await;
 }
 
-/// Older clients wait for the field `longest`, and accept only version 2.
-async fn older_clients_are_told_of_long_locks_and_refused_requests_are_not_recorded() {
+async fn granted_ttls_are_recorded_and_refused_ones_are_not() {
     let nodes = volatile();
     let locks = builder(nodes.urls()).ttl(DAY).build().expect("a lock");
     let _guard = hold(&locks, NAME).await;
-    let told =
-        || nodes.iter().map(record).all(|record| record["longest"] == "86400000" && record["version"] == "2");
+    let told = || nodes.iter().map(record).all(|record| record["ttl"] == "86400000");
     eventually(SOON, told).await;
     locks.lock(NAME).ttl(DAY * 20).try_acquire().await.expect_err("held");
     locks.extend_owner("nothing", Owner::from_bits(1), DAY * 20).await.expect("a name");
@@ -199,7 +170,7 @@ async fn a_ttl_is_recorded_again_after_the_records_were_replaced() {
     nodes.iter().for_each(|node| node.ask::<()>(&["FLUSHALL"]));
     rejoin(&nodes).await;
     let _guard = hold(&locks, NAME).await;
-    assert!(nodes.iter().filter(|node| record(node)["longest"] == "86400000").count() >= 2);
+    assert!(nodes.iter().filter(|node| record(node)["ttl"] == "86400000").count() >= 2);
 }
 
 async fn a_client_that_saw_the_nodes_vote_makes_every_client_wait() {
@@ -211,11 +182,11 @@ async fn a_client_that_saw_the_nodes_vote_makes_every_client_wait() {
     let is_refused = async |locks: &DistributedLock| {
         let error = locks.try_acquire(NAME).await.expect_err("a forgotten lease may be held");
         let availability = error.report().and_then(|report| report.availability());
-        assert!(matches!(availability, Some(Availability::Recovering(wait)) if wait > DAY), "{error}");
+        assert!(matches!(availability, Some(Availability::Recovering(wait)) if wait > DAY - LONG), "{error}");
         assert!(error.to_string().contains("the nodes can vote again in"), "{error}");
     };
     let afterwards = async {
-        eventually(SOON, || nodes.iter().all(|node| node.exists(STOPWATCH))).await;
+        eventually(SOON, || nodes.iter().all(|node| node.exists(QUARANTINE) && node.votes())).await;
         is_refused(&newcomer).await;
     };
     tokio::join!(is_refused(&veteran), afterwards);
@@ -227,7 +198,7 @@ async fn a_holder_cannot_undo_a_break_that_missed_a_node() {
     let [holder, operator] =
         [&ours, &theirs].map(|links| builder(links.iter().map(Proxy::url)).build().expect("a lock"));
     let guard = hold(&holder, NAME).await;
-    eventually(SOON, || nodes.iter().all(|node| record(node)["longest"] != "1")).await;
+    eventually(SOON, || nodes.iter().all(|node| record(node)["ttl"] != "1")).await;
     ours[0].cut();
     theirs[2].cut();
     assert!(operator.break_lock(NAME, "stuck").await.expect("a name").token > guard.token());
@@ -248,14 +219,14 @@ async fn inspection_writes_nothing_and_shows_the_wait() {
     locks.list().await;
     assert_eq!(nodes.each(RedisServer::snapshot), before);
     let waits: Vec<_> = seen.iter().map(|node| node.answer.as_ref().expect("it answers").rejoin_in).collect();
-    assert_eq!(waits, [Some(ms(2_022)), Some(ms(2_022)), None]);
-    assert_eq!((seen.is_ready(), seen.availability()), (false, Some(Availability::Recovering(ms(2_022)))));
+    assert_eq!(waits, [Some(CAP), Some(CAP), None]);
+    assert_eq!((seen.is_ready(), seen.availability()), (false, Some(Availability::Recovering(CAP))));
 }
 
 async fn a_newer_node_record_is_refused_and_left_untouched() {
     let nodes = volatile();
     warm(&client(&nodes)).await;
-    nodes.iter().for_each(|node| node.ask::<()>(&["HSET", NODE_RECORD, "version", "3"]));
+    nodes.iter().for_each(|node| node.ask::<()>(&["HSET", NODE_RECORD, "version", "4"]));
     let (before, locks) = (nodes.each(RedisServer::snapshot), client(&nodes));
     for _ in 0..2 {
         let error = locks.try_acquire(NAME).await.expect_err("a newer format");
@@ -308,11 +279,10 @@ async fn a_backup_is_named_as_the_cause() {
     assert!(format!("{lines:?}").contains("its replication id changed"), "{lines:?}");
 }
 
-async fn an_acl_without_the_stopwatch_or_scan_still_recovers() {
-    for rules in ["~redfence:node ~warm-up +@all", "~* +@all -scan -time"] {
+async fn an_acl_without_other_keys_scan_or_time_still_recovers() {
+    for rules in ["~redfence:* ~warm-up +@all", "~* +@all -scan -time"] {
         let nodes = Cluster::with(3, &Options::new().user(&format!("app on >secret &* {rules}")));
-        let locks =
-            builder(nodes.iter().map(|node| node.url_as("app", "secret"))).ttl(CAP).build().expect("a lock");
+        let locks = builder(nodes.iter().map(|node| node.url_as("app", "secret"))).build().expect("a lock");
         warm(&locks).await;
         nodes[0].ask::<()>(&["FLUSHALL"]);
         let joined = locks.join(|_| {}).await.expect("Redis nodes");

@@ -1,19 +1,51 @@
-//! A heartbeat repairs a portable lease, and never revives one.
+//! A key that one node lacks is set again, but never for a lease that has ended.
 
 use std::time::Duration;
 
-use crate::live::setup::{NAME, builder, warm};
-use crate::live::support::{Cluster, Live, Proxy, eventually, live_tests};
+use crate::live::checker::{acquires, extends, signed};
+use crate::live::clock::TestClock;
+use crate::live::setup::{NAME, Proxied, SOON, builder, ms, reach_all, warm};
+use crate::live::support::{Cluster, Flow, Live, Proxy, eventually, live_tests};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const TTL: Duration = Duration::from_secs(600);
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![multi_thread: a_node_refuses_a_restoration_after_the_lease_has_ended]
+    live_tests![current_thread:
+        a_new_holder_restores_a_missing_key_without_an_extension,
+        a_node_refuses_a_restoration_after_the_lease_has_ended,
+    ]
+}
+
+async fn a_new_holder_restores_a_missing_key_without_an_extension() {
+    for cause in ["a rival's key", "a cut link"] {
+        let (site, clock) = (Proxied::start(3), TestClock::start());
+        let (nodes, locks) = (&site.nodes, site.builder().clock(clock.clone()).build().expect("a lock"));
+        warm(&locks).await;
+        let acquire = async {
+            match cause {
+                "a cut link" => site.proxies[2].cut(),
+                _ => nodes[2].ask(&["SET", NAME, "a failed attempt", "EX", "600"]),
+            }
+            let guard = locks.try_acquire(NAME).await.expect("two nodes grant");
+            // It follows the grant on the same connection.
+            locks.inspect(NAME).await.expect("a name");
+            assert_eq!(signed(nodes, &guard), 2, "{cause}");
+            site.proxies[2].pass();
+            nodes[2].ask::<()>(&["DEL", NAME]);
+            guard
+        };
+        let guard = clock.paused(acquire).await;
+        clock.skip(ms(1_000));
+        eventually(SOON, || signed(nodes, &guard) == 3).await;
+        assert_eq!(site.proxies.iter().map(extends).sum::<usize>(), 0, "{cause}");
+        nodes[0].kill();
+        guard.extend(TTL).await.expect("the restored key counts");
+    }
 }
 
 async fn a_node_refuses_a_restoration_after_the_lease_has_ended() {
-    for meanwhile in ["nothing", "release", "break", "deadline"] {
+    for meanwhile in ["nothing", "release", "break"] {
         let nodes = Cluster::start(3);
         let proxies = Proxy::before_each(&nodes);
         let client = |urls: Vec<String>| builder(urls).ttl(TTL).node_timeout(LIMIT).build().expect("a lock");
@@ -21,46 +53,33 @@ async fn a_node_refuses_a_restoration_after_the_lease_has_ended() {
         warm(&ours).await;
         let lease = ours.lock(NAME).acquire_portable().await.expect("free");
         eventually(LIMIT, || (0..3).all(|node| nodes[node].exists(NAME))).await;
+        // The first extension loads its script.
+        lease.extend(TTL).await.expect("held");
+        assert!(ours.drain(LIMIT).await);
         nodes[2].ask::<()>(&["DEL", NAME]);
 
-        // Stops the restoration after two nodes have shown it the key.
+        // The third node answers the extension, and its restoration stays in the proxy.
         proxies[2].hold_replies();
+        let executed = nodes[2].calls("get");
         lease.extend(TTL).await.expect("two nodes extend");
-        for node in 0..2 {
-            proxies[node].hold_replies();
-            nodes[node].ask::<()>(&["CONFIG", "RESETSTAT"]);
-        }
-        proxies[2].pass();
-        let looked =
-            |node: usize| nodes[node].ask::<String>(&["INFO", "commandstats"]).contains("cmdstat_pttl");
-        let timers = || nodes[2].keys("redfence:restoring:*");
-        eventually(LIMIT, || !timers().is_empty() && looked(0) && looked(1)).await;
+        eventually(LIMIT, || nodes[2].calls("get") > executed).await;
+        proxies[2].forget();
+        proxies[2].set(Flow::Hold, Flow::Pass);
+        eventually(LIMIT, || acquires(&proxies[2]) > 0).await;
 
         match meanwhile {
             "release" => drop(theirs.resume(NAME, TTL, None, |_| true).await.expect("held").release().await),
             "break" => drop(theirs.break_lock(NAME, "stuck").await.expect("a name")),
-            "deadline" => nodes[2].ask(&["DEL", &timers()[0]]),
             _ => {}
         }
-        if matches!(meanwhile, "release" | "break") {
-            eventually(LIMIT, || !nodes[2].keys("redfence:ended:*").is_empty()).await;
-            // A break acquires the lock once. Its key would block the restoration without a tombstone.
-            assert!(theirs.drain(LIMIT).await);
-        }
-        proxies[2].forget();
-        proxies.iter().for_each(Proxy::pass);
-        let restoring = |argument: &String| argument.starts_with("redfence:restoring:");
-        eventually(LIMIT, || proxies[2].seen().iter().any(|seen| seen.arguments.iter().any(restoring))).await;
-        // This request follows the restoration on the same connection.
-        let seen = ours
-            .inspect(NAME)
-            .await
-            .expect("a name")
-            .into_iter()
-            .nth(2)
-            .expect("three nodes")
-            .answer
-            .expect("an answer");
-        assert_eq!(seen.holder == Some(lease.owner().to_string()), meanwhile == "nothing", "{meanwhile}");
+        // A break acquires the lock once. Its key would block the restoration without a tombstone.
+        assert!(theirs.drain(LIMIT).await);
+        proxies[2].pass();
+        reach_all(&ours).await;
+        assert_eq!(
+            nodes[2].get(NAME) == Some(lease.owner().to_string()),
+            meanwhile == "nothing",
+            "{meanwhile}"
+        );
     }
 }

@@ -4,7 +4,7 @@ use std::panic::Location;
 use std::time::Duration;
 
 use redfence::lock::FirstStart;
-use redfence::{DistributedLock, LockBuilder, LockGuard};
+use redfence::{AcquireError, DistributedLock, LockBuilder, LockGuard};
 use redfence_proto::scripts::{Keys, NODE_RECORD};
 use redfence_proto::waitlist::scripts::LIST_PREFIX;
 
@@ -17,8 +17,8 @@ pub(crate) const NAME: &str = "invoices/42";
 /// Longer than any test: what is gone before was released, and did not expire.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
-/// The bound on everything that should happen at once. It is below [`LONG`] and the default rejoin
-/// wait, so that neither an expiry nor a rejoin can satisfy a condition by accident.
+/// The bound on everything that should happen at once. It is below [`LONG`] and the default
+/// quarantine, so that the end of neither can satisfy a condition by accident.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 
 /// A timeout or pause that outlasts the test. A test that ends has not waited for it.
@@ -82,7 +82,7 @@ pub(crate) async fn warm(locks: &DistributedLock) {
     assert!(locks.drain(SOON).await, "the warm-up left something to do");
 }
 
-/// Gives every new node its vote, and records no TTL. A client with a short node timeout could leave
+/// Gives every node its vote, and records no TTL. A client with a short node timeout could leave
 /// a slow node out.
 pub(crate) async fn bootstrap(nodes: &Cluster) {
     let joined = locks(nodes).join(|_| {}).await.expect("Redis nodes");
@@ -137,12 +137,25 @@ pub(crate) fn listed(nodes: &Cluster) -> u64 {
     nodes.each(|node| node.ask::<u64>(&["ZCARD", &list])).into_iter().flatten().sum()
 }
 
-/// Starts nodes whose restarts lose nothing, as their operator vouches: they vote at once again. The
-/// others wait for the longest TTL in use, which is [`LONG`] in most tests.
+/// Starts nodes whose restarts lose nothing, as their operator vouches: they keep their votes, and
+/// a restart of a majority causes no quarantine.
 pub(crate) async fn trust_restarts(nodes: &Cluster) {
     let first = FirstStart { floor: 0, trust_restarts: true };
     let joined = locks(nodes).init(first).await.expect("Redis nodes");
     assert!(joined.outcome.is_settled(), "{joined:?}");
+}
+
+/// A new client finds the lock taken.
+pub(crate) async fn assert_held(nodes: &Cluster, name: &str) {
+    let rival = locks(nodes);
+    let second = rival.try_acquire(name).await;
+    assert!(matches!(second, Err(AcquireError::Contended { .. })), "{name}: {second:?}");
+    assert!(rival.drain(SOON).await);
+}
+
+/// The epoch in which a node votes.
+pub(crate) fn epoch(node: &RedisServer) -> Option<u64> {
+    node.ask(&["HGET", NODE_RECORD, "vote"])
 }
 
 /// The field of the node record with the number of [`NAME`].

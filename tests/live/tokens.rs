@@ -254,9 +254,12 @@ async fn b77_a_hundred_parallel_acquisitions_use_every_node_once() {
     let held =
         || nodes.keys(&format!("{NAME}/*")).into_iter().flatten().map(|keys| keys.len()).collect::<Vec<_>>();
     eventually(SOON, || held() == [NAMES; 5]).await;
-    // More would be a grant sent twice.
+    // A sweep of the index reads one page and may set its cursor. More would be a grant sent twice.
     let granted: Vec<_> = sets().iter().zip(&before).map(|(after, before)| after - before).collect();
-    assert_eq!(granted, [NAMES as u64; 5]);
+    for (node, sets) in nodes.iter().zip(granted) {
+        let sweeps = node.calls("zrange");
+        assert!((NAMES as u64..=NAMES as u64 + sweeps).contains(&sets), "{sets} with {sweeps} sweeps");
+    }
     drop(guards);
     eventually(SOON, || held() == [0; 5]).await;
 }
@@ -273,7 +276,7 @@ async fn b78_names_leave_numbers_in_one_record_and_no_keys() {
     assert_eq!(nodes.each(|node| node.keys("*")), vec![Some(vec![NODE_RECORD.to_owned()]); 3]);
     let fields = nodes.each(|node| node.ask::<usize>(&["HLEN", NODE_RECORD]));
     assert!(
-        fields.iter().all(|fields| fields.is_some_and(|fields| (50..=60).contains(&fields))),
+        fields.iter().all(|fields| fields.is_some_and(|fields| (50..=61).contains(&fields))),
         "{fields:?}"
     );
 }

@@ -3,17 +3,30 @@
 use std::collections::BTreeSet;
 
 use redfence::LockBuilder;
-use redfence::lock::Overview;
 use redfence::lock::error::AcquireError;
+use redfence::lock::{Overview, ReleaseOutcome};
+use redfence_proto::lua::QUARANTINE;
 
 use crate::live::setup::{
     LONG, NAME, SOON, builder, hold_everywhere, measured, ms, reach_all, subscribers, warm,
 };
 use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, eventually, live_tests};
+use crate::live::tokens::next_token;
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![current_thread: the_documented_user_may_do_what_the_lock_needs_and_nothing_else]
+    live_tests![
+        current_thread:
+            the_documented_user_may_do_what_the_lock_needs_and_nothing_else,
+            the_user_of_release_0_2_0_locks_and_is_safe_through_a_restart
+    ]
 }
+
+/// The rights that release 0.2.0 documented.
+const RIGHTS_0_2_0: &str = "~* &redfence:* -@all +hello +info +eval +evalsha +get +set +del +pttl +pexpire \
+    +type +hmget +hset +hdel +publish +subscribe +unsubscribe +scan +strlen";
+
+/// The rights that release 0.3.0 added to them.
+const ADDED_IN_0_3_0: &str = "+time +zadd +zrem +zrange +zrank";
 
 /// The rights in the line that people copy.
 fn documented() -> String {
@@ -39,6 +52,13 @@ async fn use_everything(nodes: &Cluster, client: LockBuilder) {
     guard.release().await;
     waiting.await.expect("no panic").expect("woken");
     assert_eq!(locks.inspect(NAME).await.expect("a name").count(Result::is_ok), 3);
+    let portable = locks.lock("portable").acquire_portable().await.expect("free");
+    portable.extend(LONG * 2).await.expect("still held");
+    portable.verify().await.expect("still held");
+    assert_eq!(portable.release().await.outcome, ReleaseOutcome::Released);
+    let stuck = locks.try_acquire("stuck").await.expect("free");
+    assert!(locks.break_lock("stuck", "a test").await.expect("a name").token.is_some());
+    drop(stuck);
     // A key that is no lock.
     nodes.iter().for_each(|node| {
         node.ask::<i64>(&["HSET", "data", "a", "b"]);
@@ -46,7 +66,7 @@ async fn use_everything(nodes: &Cluster, client: LockBuilder) {
     assert!(matches!(locks.try_acquire("data").await, Err(AcquireError::NotALock { .. })));
     assert!(locks.drain(SOON).await);
     // A node that has restarted joins again, while a lock is held.
-    let joiner = client.max_rejoin_wait(ms(1_000)).build().expect("a lock");
+    let joiner = client.build().expect("a lock");
     let _held = hold_everywhere(&joiner, nodes, "other").await;
     nodes[2].restart(Restart::KeepData);
     create_user(&nodes[2]);
@@ -71,6 +91,10 @@ fn create_user(node: &RedisServer) {
 }
 
 async fn the_documented_user_may_do_what_the_lock_needs_and_nothing_else() {
+    let released: Vec<_> = RIGHTS_0_2_0.split(' ').chain(ADDED_IN_0_3_0.split(' ')).collect();
+    for right in documented().split(' ') {
+        assert!(released.contains(&right), "the user of release 0.3.0 lacks {right}");
+    }
     let nodes = Cluster::with(3, &Options::new().in_memory());
     nodes.iter().for_each(create_user);
     let urls: Vec<_> = nodes.iter().map(|node| node.url_as("locks", "PASSWORD")).collect();
@@ -94,4 +118,34 @@ async fn the_documented_user_may_do_what_the_lock_needs_and_nothing_else() {
     let idle: Vec<_> = granted.difference(&ran).collect();
     measured("user", "rights that were not used", &idle);
     assert!(idle.is_empty(), "{idle:?} of {ran:?}");
+}
+
+/// Without sorted sets there is no index, so a node that rejoins waits out the leases that it cannot copy.
+async fn the_user_of_release_0_2_0_locks_and_is_safe_through_a_restart() {
+    let nodes = Cluster::with(3, &Options::new().user(&format!("app on >secret {RIGHTS_0_2_0}")));
+    let client = builder(nodes.iter().map(|node| node.url_as("app", "secret")));
+    let [holder, rival] = [(); 2].map(|()| client.clone().build().expect("a lock"));
+    let mut last = 0;
+    next_token(&holder, &mut last).await;
+    let guard = hold_everywhere(&holder, &nodes, "held").await;
+    guard.extend(LONG * 2).await.expect("still held");
+    reach_all(&holder).await;
+
+    // Two nodes are without the key, and would grant it again.
+    nodes[2].ask::<()>(&["DEL", "held"]);
+    nodes[0].restart(Restart::Empty);
+    for _ in 0..2 {
+        rival.try_acquire("held").await.expect_err("two holders");
+        rival.finish_rejoin().await;
+    }
+    assert!(nodes[0].votes() && nodes[0].pttl(QUARANTINE) > 60_000, "it outlasts the extended lease");
+    rival.try_acquire("held").await.expect_err("two holders");
+    next_token(&rival, &mut last).await;
+
+    guard.release().await;
+    assert!(holder.drain(SOON).await && rival.drain(SOON).await);
+    // The quarantine has run out, and now a quorum needs this node.
+    nodes[0].ask::<()>(&["DEL", QUARANTINE]);
+    nodes[1].kill();
+    next_token(&rival, &mut last).await;
 }

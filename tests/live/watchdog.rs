@@ -217,8 +217,6 @@ async fn b39_a_deleted_lock_ends_the_work_and_is_not_made_again() {
     measured("B39", "from the deletion to the end of the work, extending every 300ms", watch.elapsed());
     assert!(matches!(outcome, Err(RunError::Lost { reason: LostReason::QuorumGone, .. })), "{outcome:?}");
     assert!(stopped.load(Ordering::Acquire), "the work goes on");
-    // The first node that denied the key was taken for one that had forgotten it; the release follows.
-    eventually(SOON, || !nodes.exists_anywhere(NAME)).await;
     while watch.elapsed() < ms(1_500) {
         assert!(!nodes.exists_anywhere(NAME), "the key was made again");
         tokio::time::sleep(ms(50)).await;

@@ -539,9 +539,9 @@ fn a_server_comes_back_from_an_older_snapshot() {
 fn a_server_votes_in_the_life_that_its_record_names() {
     let server = RedisServer::start();
     assert!(!server.votes());
-    server.ask::<()>(&["HSET", "redfence:node", "epoch", "1"]);
+    server.ask::<()>(&["HSET", "redfence:node", "vote", "1"]);
     assert!(server.votes(), "no life is named");
-    server.ask::<()>(&["HSET", "redfence:node", "life", "another"]);
+    server.ask::<()>(&["HSET", "redfence:node", "incarnation", "another"]);
     assert!(!server.votes());
     server.ask::<()>(&["HSET", "redfence:node", "restarts", "trusted"]);
     assert!(server.votes());

@@ -500,7 +500,7 @@ impl RedisServer {
 
     /// Whether it votes for fenced locks: it has an epoch, and has had it for as long as it runs.
     pub fn votes(&self) -> bool {
-        let record = ["HMGET", "redfence:node", "epoch", "life", "restarts"];
+        let record = ["HMGET", "redfence:node", "vote", "incarnation", "restarts"];
         let (epoch, life, restarts): (Option<u64>, Option<String>, Option<String>) = self.ask(&record);
         let info = self.ask::<String>(&["INFO", "server"]) + &self.ask::<String>(&["INFO", "replication"]);
         let line = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();

@@ -1,0 +1,81 @@
+//! Nodes without persistence restart in turn while two long leases are held. At full length, one restarts
+//! every three seconds until the work is done.
+
+use std::time::Duration;
+
+use redfence::DistributedLock;
+use redfence::lock::error::ExtendError;
+use redfence_proto::lua::QUARANTINE;
+
+use crate::run::{NODES, OPERATIONS, Persistence, Plan, Run, ms};
+use crate::strategy::Strategy;
+use crate::support::{Live, Restart, Stopwatch, soak};
+
+const LEASE: Duration = Duration::from_secs(3600);
+
+pub(crate) fn tests() -> Vec<Live> {
+    vec![Live::sync("fenced::nodes_without_persistence_restarted_in_turn", restarted_in_turn)]
+}
+
+fn restarted_in_turn() {
+    let mut plan = Plan::new("nodes_without_persistence_restarted_in_turn", Strategy::Fenced);
+    let period = soak(ms(400), ms(3_000));
+    plan.persistence = Persistence::Nothing;
+    // The work outlasts one restart of every node.
+    plan.pace = period * (NODES as u32 + 1) / OPERATIONS as u32;
+    let run = Run::start(plan);
+    std::thread::scope(|scope| {
+        let run = &run;
+        let begin = || {
+            let restarts = scope.spawn(move || restart_in_turn(run, period));
+            move || restarts.is_finished()
+        };
+        run.on_nodes(|locks| hold_throughout(locks, begin));
+    });
+    let end = run.finish();
+    end.assert_injected("nodes emptied", NODES as u64);
+    end.assert_exact();
+    end.assert_without("mutual-exclusion");
+}
+
+fn restart_in_turn(run: &Run, period: Duration) {
+    let reserve = |on| (0..run.plan.workers).for_each(|worker| run.worker(worker).reserve_work(on));
+    reserve(true);
+    for (restarts, node) in run.nodes.iter().cycle().take(soak(NODES * 2, usize::MAX)).enumerate() {
+        if restarts == NODES {
+            reserve(false);
+        }
+        if run.all_finished() {
+            return;
+        }
+        let watch = Stopwatch::start();
+        node.restart(Restart::Empty);
+        run.count("nodes emptied", 1);
+        // The short period can be less than a stall of the machine. The full one waits for nothing.
+        if soak(true, false) {
+            run.expect_votes(watch, [node]);
+        }
+        std::thread::sleep(period.saturating_sub(watch.elapsed()));
+        assert!(!run.nodes.exists_anywhere(QUARANTINE), "the nodes stopped granting locks");
+    }
+}
+
+/// One lease is extended all the time, and the other survives only by being copied. `begin` starts the
+/// faults, and returns a check for their end.
+async fn hold_throughout<Over: Fn() -> bool>(locks: DistributedLock, begin: impl FnOnce() -> Over) {
+    let hold = async |name| locks.lock(name).ttl(LEASE).acquire().await.expect("free");
+    let (idle, busy) = (hold("idle").await, hold("busy").await);
+    let is_over = begin();
+    while !is_over() {
+        let extended = busy.extend(LEASE).await;
+        assert!(matches!(extended, Ok(_) | Err(ExtendError::NoQuorum { .. })), "{extended:?}");
+        for guard in [&idle, &busy] {
+            let rival = locks.try_acquire(guard.resource()).await;
+            assert!(guard.is_held() && rival.is_err(), "{guard:?} and {rival:?}");
+        }
+        tokio::time::sleep(ms(100)).await;
+    }
+    for guard in [idle, busy] {
+        guard.extend(LEASE).await.expect("still held");
+    }
+}
