@@ -1,8 +1,10 @@
 //! Data and programs from earlier releases keep working. `fixtures/README.md` describes the data.
 
 mod aliases;
+mod conversion;
 mod fixture;
 mod nodes;
+mod old_client;
 mod schema_2;
 mod stores;
 
@@ -19,6 +21,7 @@ pub(crate) fn tests() -> Vec<Live> {
         Live::current_thread("aliases::readmit", aliases::readmit).needing(no_server),
         Live::current_thread("aliases::memory", aliases::memory).needing(no_server),
     ];
+    tests.extend(conversion::tests());
     for fixture in Fixture::all() {
         let name = |test: &str| format!("{}::{test}", fixture.release);
         tests.extend([

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redfence::{AcquireError, DistributedLock};
-use redfence_testing::RedisServer;
+use redfence_testing::{RedisServer, eventually};
 
 use crate::upgrade::{Fixture, Result};
 
@@ -27,7 +27,7 @@ pub(crate) async fn running(fixture: Fixture) -> Result {
 }
 
 async fn tokens_continue(fixture: Fixture, nodes: &[RedisServer]) -> Result {
-    // Joining waits for the longest TTL in use, so the first client's is short.
+    // Record 1 has no TTL, so the quarantine lasts for the first client's.
     let client = |ttl| {
         let builder = DistributedLock::builder().nodes(nodes.iter().map(RedisServer::url));
         builder.ttl(Duration::from_secs(ttl)).node_timeout(Duration::from_secs(ttl / 3)).build()
@@ -36,6 +36,11 @@ async fn tokens_continue(fixture: Fixture, nodes: &[RedisServer]) -> Result {
     let token = first.token();
     assert!(token > Some(fixture.token()), "{token:?} follows {:?}", fixture.token());
     first.release().await;
+
+    for node in nodes {
+        let version = || node.ask::<Option<u64>>(&["HGET", "redfence:node", "version"]);
+        eventually(Duration::from_secs(20), || version() == Some(3)).await;
+    }
 
     let second = client(60)?.acquire("value").await?;
     assert!(second.token() > token);

@@ -1,0 +1,220 @@
+//! Converting nodes on which release 0.3.0 holds leases.
+
+use redfence::lock::report::{NodeAnswer, NodeError};
+use redfence::lock::{FirstStart, ReleaseOutcome};
+use redfence::{AcquireError, FencingToken};
+use redfence_proto::lua::{QUARANTINE, Script};
+use redfence_proto::scripts::{NODE_RECORD, Slot};
+use redfence_testing::{Cluster, Live, RedisServer, Restart, eventually, live_tests, log};
+
+use crate::live::setup::{NAME, SOON, assert_held, bootstrap, builder, locks, warm};
+use crate::upgrade::old_client::{self as old, TTL};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![
+        current_thread:
+            the_first_write_converts_the_nodes_says_so_and_stops_old_clients,
+            an_old_lease_is_extended_and_released_by_its_owner_value,
+            an_old_portable_lease_is_resumed,
+            an_application_key_with_an_old_owner_value_is_left_alone,
+            read_only_calls_convert_nothing,
+            a_setting_forbids_the_conversion,
+            an_old_dump_is_converted_when_it_returns,
+            an_interrupted_scan_is_completed_before_a_rejoin_reads_the_node
+    ]
+}
+
+/// Nodes on which the old client holds [`NAME`] as owner 1, and that lease's token.
+fn with_an_old_lease() -> (Cluster, Option<FencingToken>) {
+    let nodes = old::start();
+    let token = old::acquire(&nodes, NAME, old::owner(1));
+    assert!(token.is_some());
+    (nodes, token)
+}
+
+fn field(node: &RedisServer, name: &str) -> Option<String> {
+    node.ask(&["HGET", NODE_RECORD, name])
+}
+
+fn is_converted(node: &RedisServer) -> bool {
+    field(node, "version").as_deref() == Some("3") && field(node, "scan").is_none()
+}
+
+fn assert_old_client_works(nodes: &Cluster) {
+    assert!(nodes.iter().all(|node| old::join(node, &[]).is_ok()));
+    assert_eq!(old::extend(nodes, NAME, old::owner(1)), 3);
+    assert!(old::acquire(nodes, "another", old::owner(2)).is_some());
+}
+
+async fn the_first_write_converts_the_nodes_says_so_and_stops_old_clients() {
+    let (nodes, _) = with_an_old_lease();
+    let (lines, _listening) = log::listen();
+    let client = locks(&nodes);
+    client.try_acquire("new").await.expect("the nodes keep their votes").release().await;
+    eventually(SOON, || nodes.iter().all(is_converted)).await;
+    assert_held(&nodes, NAME).await;
+    assert_eq!((lines.of("converted the node record to version 3"), lines.warnings()), (3, 3), "{lines:?}");
+
+    assert_eq!(old::extend(&nodes, NAME, old::owner(1)), 0);
+    assert_eq!(old::acquire(&nodes, "another", old::owner(2)), None);
+    for node in &nodes {
+        assert_eq!(old::join(node, &[]).expect_err("a newer record").code(), Some("NEWERFORMAT"));
+    }
+    // The lease was indexed, so it survives the loss of each node.
+    for node in &nodes {
+        node.restart(Restart::Empty);
+        bootstrap(&nodes).await;
+    }
+    assert_held(&nodes, NAME).await;
+}
+
+async fn an_old_lease_is_extended_and_released_by_its_owner_value() {
+    for extensions in [0, 2] {
+        let (nodes, token) = with_an_old_lease();
+        let client = locks(&nodes);
+        for _ in 0..extensions {
+            let report = client.extend_owner(NAME, old::owner(1), TTL * 2).await.expect("a name");
+            assert_eq!(report.count(|answer| *answer == NodeAnswer::Extended), 3, "{report}");
+            assert!(nodes.iter().all(|node| node.pttl(NAME) > TTL.as_millis() as i64));
+            assert_held(&nodes, NAME).await;
+        }
+        let report = client.release_owner(NAME, old::owner(1)).await.expect("a name");
+        assert_eq!(report.count(|answer| *answer == NodeAnswer::Released), 3, "{report}");
+        assert!(client.try_acquire(NAME).await.expect("released").token() > token);
+    }
+}
+
+async fn an_old_portable_lease_is_resumed() {
+    let (nodes, token) = with_an_old_lease();
+    let client = locks(&nodes);
+    let resume = |number| client.resume(NAME, TTL, token, move |owner| owner == old::owner(number));
+    assert!(resume(2).await.is_err(), "another owner");
+    resume(1).await.expect("held before the conversion").extend(TTL * 2).await.expect("extended");
+    eventually(SOON, || nodes.iter().all(is_converted)).await;
+    let lease = resume(1).await.expect("held after the conversion");
+    assert!(lease.owner() == old::owner(1) && lease.remaining() > TTL);
+    assert_eq!(lease.release().await.outcome, ReleaseOutcome::Released);
+    assert!(resume(1).await.is_err(), "released");
+    assert!(client.acquire_timeout(NAME, SOON).await.expect("released").token() > token);
+}
+
+async fn an_application_key_with_an_old_owner_value_is_left_alone() {
+    let (nodes, _) = with_an_old_lease();
+    let owner = old::owner(1).to_string();
+    let keys = [("lasting", &[][..]), ("short", &["EX", "500"]), ("long", &["EX", "86400"])];
+    for (key, expiry) in keys {
+        nodes[0].ask::<()>(&[&["SET", key, &owner], expiry].concat());
+    }
+    warm(&locks(&nodes)).await;
+    eventually(SOON, || nodes.iter().all(is_converted)).await;
+    nodes[0].keep_snapshot();
+    nodes[0].restart(Restart::Snapshot);
+    bootstrap(&nodes).await;
+    for (key, _) in keys {
+        assert_eq!(nodes.get(key), [Some(owner.clone()), None, None], "{key}");
+    }
+    assert_held(&nodes, NAME).await;
+}
+
+async fn read_only_calls_convert_nothing() {
+    let (nodes, _) = with_an_old_lease();
+    let (before, client) = (nodes.each(RedisServer::snapshot), locks(&nodes));
+    let seen = client.inspect(NAME).await.expect("a name");
+    let holder = Some(old::owner(1).to_string());
+    let shown = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format && node.holder == holder));
+    assert_eq!(shown, 3, "{seen:?}");
+    assert_eq!(client.list().await.locks.keys().collect::<Vec<_>>(), [NAME]);
+    assert!(client.readiness().await.is_ready());
+    assert!(client.drain(SOON).await);
+    assert_eq!(nodes.each(RedisServer::snapshot), before);
+    assert_old_client_works(&nodes);
+
+    // Without a quorum, a readiness check would otherwise start the nodes.
+    for node in &nodes {
+        node.keep_snapshot();
+        node.restart(Restart::Snapshot);
+    }
+    let (before, client) = (nodes.each(RedisServer::snapshot), locks(&nodes));
+    assert!(!client.readiness().await.is_ready() && client.drain(SOON).await);
+    assert_eq!(nodes.each(RedisServer::snapshot), before);
+}
+
+async fn a_setting_forbids_the_conversion() {
+    let (nodes, _) = with_an_old_lease();
+    let before = nodes.each(RedisServer::snapshot);
+    let client = builder(nodes.urls()).upgrade_nodes(false).build().expect("a lock");
+    let is_refusal = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(NodeError::OlderFormat(_)));
+    let error = client.acquire_timeout("new", SOON).await.expect_err("an older record");
+    let AcquireError::Unusable { report, .. } = &error else { panic!("{error}") };
+    assert!(report.count(is_refusal) >= 2 && error.to_string().contains("upgrade the nodes"), "{error}");
+    let first = FirstStart { floor: 1, trust_restarts: true };
+    for report in [
+        client.extend_owner(NAME, old::owner(1), TTL).await.expect("a name"),
+        client.release_owner(NAME, old::owner(1)).await.expect("a name"),
+        client.join(|_| {}).await.expect("Redis nodes").report,
+        client.init(first).await.expect("Redis nodes").report,
+        client.amend(first).await.expect("Redis nodes"),
+    ] {
+        assert_eq!(report.count(is_refusal), 3, "{report}");
+    }
+    assert_eq!(nodes.each(RedisServer::snapshot), before);
+    assert_old_client_works(&nodes);
+
+    warm(&locks(&nodes)).await;
+    let _guard = client.acquire_timeout("new", SOON).await.expect("another client has converted the nodes");
+}
+
+async fn an_old_dump_is_converted_when_it_returns() {
+    let (nodes, _) = with_an_old_lease();
+    old::acquire(&nodes, "released", old::owner(2)).expect("free");
+    nodes[0].keep_snapshot();
+    let client = locks(&nodes);
+    client.release_owner("released", old::owner(2)).await.expect("a name");
+    let guard = client.acquire_timeout("released", SOON).await.expect("free");
+    let token = guard.token();
+    guard.release().await;
+    assert!(client.drain(SOON).await);
+
+    nodes[0].restart(Restart::Snapshot);
+    assert_eq!(field(&nodes[0], "version").as_deref(), Some("2"));
+    bootstrap(&nodes).await;
+    assert!(is_converted(&nodes[0]) && !nodes.exists_anywhere("released"));
+    assert_eq!(nodes.count_with(NAME, &old::owner(1).converted().to_string()), 3);
+    assert_eq!(old::extend(&nodes, NAME, old::owner(1)), 0);
+    nodes[1].kill();
+    assert!(locks(&nodes).acquire_timeout("released", SOON).await.expect("free").token() > token);
+}
+
+/// What a client does that dies after the first page of the scan.
+fn convert_one_page(node: &RedisServer) {
+    node.ask::<redis::Value>(&["EVAL", Script::Join.text(), "1", NODE_RECORD, "upgrade"]);
+    let (to, names): (String, Vec<String>) = node.ask(&["SCAN", "0", "COUNT", "1000", "TYPE", "string"]);
+    let (keys, slots) = (names.len() + 1, names.iter().map(|name| Slot::of(name).to_string()));
+    let mut convert = redis::cmd("EVAL");
+    convert.arg(Script::Convert.text()).arg(keys).arg(NODE_RECORD).arg(&names).arg(0).arg(&to);
+    convert.arg(slots.collect::<Vec<_>>()).exec(&mut node.connection()).expect("a page");
+    assert!(to != "0" && field(node, "scan") == Some(to));
+}
+
+async fn an_interrupted_scan_is_completed_before_a_rejoin_reads_the_node() {
+    for found in [Restart::Empty, Restart::Snapshot] {
+        let (nodes, leases) = (old::start(), 1..=30);
+        let name = |number| format!("lease/{number}");
+        for number in leases.clone() {
+            old::acquire(&nodes, &name(number), old::owner(number)).expect("free");
+        }
+        for node in &nodes {
+            node.ask::<()>(&["DEBUG", "POPULATE", "4000"]);
+            convert_one_page(node);
+        }
+        // A dump keeps the cursor, which means nothing to the next process.
+        nodes[0].keep_snapshot();
+        nodes[0].restart(found);
+        bootstrap(&nodes).await;
+        assert!(nodes.iter().all(is_converted) && !nodes.exists_anywhere(QUARANTINE));
+        for number in leases {
+            let value = old::owner(number).converted().to_string();
+            assert_eq!(nodes.count_with(&name(number), &value), 3, "{found:?}: lease {number}");
+        }
+    }
+}
