@@ -21,23 +21,30 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Further reservations last for one [`TTL`].
 const MAX_RENEWED: usize = 1_000;
 
+/// The key, the fence and its lock. Two locks can issue equal tokens, and their fences are then equal too.
+type Id = (String, Fence, Option<String>);
+
+fn id(key: &str, fence: &Fence) -> Id {
+    (key.to_owned(), fence.clone(), fence.lock().map(str::to_owned))
+}
+
 /// The renewal tasks. Removing or replacing an entry stops its task.
 #[derive(Default)]
-pub(super) struct Reservations(Mutex<HashMap<(String, Fence), DropGuard>>);
+pub(super) struct Reservations(Mutex<HashMap<Id, DropGuard>>);
 
 impl Reservations {
     pub(super) fn end(&self, key: &str, fence: &Fence) {
-        self.tasks().remove(&(key.to_owned(), fence.clone()));
+        self.tasks().remove(&id(key, fence));
     }
 
     fn begin(&self, key: &str, fence: &Fence, shutdown: &CancellationToken) -> Option<CancellationToken> {
         let mut tasks = self.tasks();
         let stop = (tasks.len() < MAX_RENEWED).then(|| shutdown.child_token())?;
-        tasks.insert((key.to_owned(), fence.clone()), stop.clone().drop_guard());
+        tasks.insert(id(key, fence), stop.clone().drop_guard());
         Some(stop)
     }
 
-    fn tasks(&self) -> MutexGuard<'_, HashMap<(String, Fence), DropGuard>> {
+    fn tasks(&self) -> MutexGuard<'_, HashMap<Id, DropGuard>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
