@@ -48,12 +48,6 @@ pub fn stops(nodes: &[String], embedded: bool) -> Vec<Stop> {
 }
 
 impl Stop {
-    /// Whether to start new embedded nodes for this stop. A restarted node waits for the longest TTL that its
-    /// cluster has seen, and the earlier stops use a long one.
-    pub fn needs_new_nodes(&self) -> bool {
-        self.faults.contains(&Fault::NodeRestart)
-    }
-
     /// Applies this stop's strategy and faults to `base`, which supplies the nodes and the size.
     pub fn experiment(&self, base: &Experiment) -> Experiment {
         let ttl = self.faults.iter().map(|fault| fault.default_ttl()).max().unwrap_or(base.ttl);

@@ -15,7 +15,7 @@ use crate::{nodes, output, telemetry};
 pub(crate) async fn run(global: &Global, args: TourArgs) -> Result<Exit, Failure> {
     global.without_mode("omit --mode: the tour shows both modes; redfence simulate --strategy shows one")?;
     telemetry::serve_metrics(global)?;
-    let (nodes, mut cluster) = nodes::servers(global).await?;
+    let (nodes, cluster) = nodes::servers(global).await?;
     let base = Experiment {
         workers: args.workers,
         ops: args.ops,
@@ -29,9 +29,6 @@ pub(crate) async fn run(global: &Global, args: TourArgs) -> Result<Exit, Failure
     note!("{}", tour::introduction(&base, cluster.is_some()));
     for (number, stop) in stops.iter().enumerate() {
         note!("{} of {}: {} ..", number + 1, stops.len(), stop.title);
-        if stop.needs_new_nodes() {
-            (_, cluster) = nodes::servers(global).await?;
-        }
         let summary = watched(&stop.experiment(&base), cluster.as_ref()).await?;
         note!("        {}", tour.record(stop, summary));
     }

@@ -34,7 +34,7 @@ fn main() -> ExitCode {
 }
 
 async fn run() -> Result<Tour, Box<dyn Error>> {
-    let mut cluster = EmbeddedCluster::start(NODES).await?;
+    let cluster = EmbeddedCluster::start(NODES).await?;
     let seed = (SystemEntropy::default().chance() * f64::from(u32::MAX)) as u64;
     let base = Experiment { seed, ..Experiment::new(Strategy::None, cluster.urls()) };
     let stops = tour::stops(&base.nodes, true);
@@ -42,9 +42,6 @@ async fn run() -> Result<Tour, Box<dyn Error>> {
     writeln!(io::stderr(), "{}", tour::introduction(&base, true))?;
     for (number, stop) in stops.iter().enumerate() {
         writeln!(io::stderr(), "{} of {}: {} ..", number + 1, stops.len(), stop.title)?;
-        if stop.needs_new_nodes() {
-            cluster = EmbeddedCluster::start(NODES).await?;
-        }
         let summary = stop.experiment(&base).run_on(&cluster, &Watch::default()).await?;
         writeln!(io::stderr(), "        {}", tour.record(stop, summary))?;
     }

@@ -19,10 +19,10 @@ pub enum Fault {
     /// machine. Then it continues as if nothing had happened.
     Pause,
     /// The servers of a minority of the nodes restart, with their data. In fenced mode these nodes do
-    /// not vote until they have joined again, a TTL later.
+    /// not vote until a client has made them rejoin.
     NodeRestart,
     /// A minority of the nodes loses its data. In fenced mode these nodes do not vote until they
-    /// join again, a TTL later. In classic mode they vote at once, as if new.
+    /// have rejoined. In classic mode they vote at once, as if new.
     NodeEmpty,
     /// A minority of the nodes does not answer for a while. Connections stay open, and requests are
     /// served late.
