@@ -103,9 +103,9 @@ pub(crate) enum Command {
     Init(InitArgs),
     /// Rejoin nodes that restarted or lost their data, and succeed only when every node votes.
     ///
-    /// Clients also do this in the background. A node waits for the longest TTL granted, at most
-    /// --max-rejoin-wait, and then receives the locks that are still held. Any number of joins may run
-    /// at once.
+    /// Clients also do this in the background. A node receives the locks that are still held, and votes
+    /// at once. If a majority restarted together, the command also waits for their quarantine: the
+    /// longest TTL granted, at most --max-rejoin-wait. Any number of joins may run at once.
     Join(JoinArgs),
     /// Serve an embedded Redis node on a port, for testing.
     Node(NodeArgs),
@@ -283,7 +283,7 @@ pub(crate) struct InitArgs {
     /// Do not wait for this node: you vouch that it is stopped, and not merely unreachable.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) without: Vec<String>,
-    /// Let new or running nodes vote at once after a restart. Only for nodes that run with `appendfsync always` and
+    /// Let new or running nodes keep their vote through a restart. Only for nodes that run with `appendfsync always` and
     /// have no replica that may be promoted: otherwise a token can repeat.
     #[arg(long)]
     pub(crate) trust_restarts: bool,

@@ -19,7 +19,7 @@ use crate::{output, parse};
 const FILE: &str = "REDFENCE_CONFIG";
 
 /// The options that the file may set: those of every command.
-const KEYS: [(&str, Kind); 14] = [
+const KEYS: [(&str, Kind); 15] = [
     ("nodes", Kind::Addresses),
     ("backend", Kind::Addresses),
     ("prefix", Kind::Text),
@@ -34,6 +34,7 @@ const KEYS: [(&str, Kind); 14] = [
     ("node-key", Kind::Path),
     ("store-credentials", Kind::Path),
     ("namespace", Kind::Text),
+    ("no-upgrade-nodes", Kind::Flag),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -247,6 +248,7 @@ pub(crate) fn show(global: &Global, origins: &Origins) -> Result<Exit, Failure> 
         "node-timeout" => Some(humantime::format_duration(global.node_timeout).to_string()),
         "max-rejoin-wait" => Some(humantime::format_duration(global.max_rejoin_wait).to_string()),
         "restart-after-total-loss" => Some(global.restart_after_total_loss.to_string()),
+        "no-upgrade-nodes" => Some(global.no_upgrade_nodes.to_string()),
         "node-credentials" => path(&global.node_credentials),
         "node-ca" => path(&global.node_ca),
         "node-certificate" => path(&global.node_certificate),

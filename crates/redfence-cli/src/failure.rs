@@ -126,6 +126,12 @@ impl From<AcquireError> for Failure {
             }
             _ => (Exit::Internal, "please report this".to_owned()),
         };
-        Self::new(exit, error).next(next)
+        let specific = match &error {
+            AcquireError::NoQuorum { report, .. } | AcquireError::Unusable { report, .. } => {
+                remedy::of_report(report)
+            }
+            _ => None,
+        };
+        Self::new(exit, error).next(specific.map_or(next, str::to_owned))
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
 use redfence::credentials::{CredentialsFile, CredentialsProvider};
 use redfence::lock::Mode;
@@ -43,14 +44,18 @@ pub(crate) struct Global {
     /// option and the next two.
     #[arg(long, global = true, help_heading = HEADING, value_parser = duration, default_value = "500ms", value_name = "DURATION")]
     pub(crate) node_timeout: Duration,
-    /// Maximum time that a restarted node waits before it votes again. Use the same value on
-    /// every client.
+    /// Maximum length of the quarantine, in which no new locks are granted after a majority of the nodes has
+    /// restarted together. Use the same value on every client.
     #[arg(long, global = true, help_heading = HEADING, value_parser = duration, default_value = "30s", value_name = "DURATION")]
     pub(crate) max_rejoin_wait: Duration,
     /// Bootstrap the nodes without an operator after a majority has lost its data. Token order then
     /// depends on the clocks.
     #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) restart_after_total_loss: bool,
+    /// Fail instead of converting Redis nodes that a release before 0.4.0 wrote. The conversion stops the clients
+    /// of those releases.
+    #[arg(long, global = true, help_heading = HEADING, env = "REDFENCE_NO_UPGRADE_NODES", hide_env_values = true, value_parser = BoolishValueParser::new())]
+    pub(crate) no_upgrade_nodes: bool,
     /// File with the password of the Redis nodes or the back end, or with the user and the password on two lines.
     /// This file and the next three are read for each new connection; tour and simulate ignore them.
     #[arg(long, global = true, help_heading = HEADING, value_parser = optional_path(), value_name = "FILE")]

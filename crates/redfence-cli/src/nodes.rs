@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use redfence::lock::error::ConfigError;
+use redfence::lock::report::NodeError;
 use redfence::lock::{LockBuilder, regroup_urls};
 use redfence::node::EmbeddedCluster;
 use redfence::{DistributedLock, NodeId};
@@ -11,7 +12,7 @@ use redfence_proto::tally::MAX_NODES;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::{parse, redact};
+use crate::{parse, redact, remedy};
 
 /// The prefix of `--nodes` for nodes inside this process.
 const EMBEDDED: &str = "embedded:";
@@ -71,6 +72,11 @@ pub(crate) async fn servers(global: &Global) -> Result<(Vec<String>, Option<Embe
             let what = "the demos do not support --namespace, Sentinel or Cluster";
             Err(Failure::new(Exit::Usage, what).next("pass --nodes embedded:5, or independent Redis servers"))
         }
+        Nodes::Urls(urls) if global.no_upgrade_nodes => {
+            // The demos build their own locks, which convert any node that they reach.
+            require_current(global, &lock(global)?).await?;
+            Ok((urls, None))
+        }
         Nodes::Urls(urls) => Ok((urls, None)),
         Nodes::Embedded(number) => {
             let max = MAX_NODES;
@@ -86,6 +92,27 @@ pub(crate) async fn servers(global: &Global) -> Result<(Vec<String>, Option<Embe
             Ok((cluster.urls(), Some(cluster)))
         }
     }
+}
+
+/// For `--no-upgrade-nodes`: fails unless every node responds and needs no conversion.
+pub(crate) async fn require_current(global: &Global, locks: &DistributedLock) -> Result<(), Failure> {
+    for node in &locks.inspect("redfence-start").await? {
+        let failure = match &node.answer {
+            Ok(seen) if !seen.older_format => continue,
+            Err(NodeError::NotALock(_)) => continue,
+            Ok(_) => {
+                let what = "the nodes were written by an older release, and --no-upgrade-nodes forbids converting them";
+                Failure::new(Exit::Configuration, what).next(remedy::ALLOW_UPGRADE)
+            }
+            Err(error) => {
+                let what = format!("cannot tell whether {} would be converted: {error}", node.address);
+                Failure::new(Exit::NoQuorum, what)
+                    .next("start or repair that node, or omit --no-upgrade-nodes")
+            }
+        };
+        return Err(located(failure, global, &["no-upgrade-nodes"]));
+    }
+    Ok(())
 }
 
 /// The URLs of the user's nodes.
@@ -118,6 +145,7 @@ pub(crate) fn lock_with(
         .node_timeout(global.node_timeout)
         .max_rejoin_wait(global.max_rejoin_wait)
         .restart_after_total_loss(global.restart_after_total_loss)
+        .upgrade_nodes(!global.no_upgrade_nodes)
         .allow_weak_quorum(global.allow_weak_quorum);
     if let Some(provider) = global.node_credentials()? {
         builder = builder.credentials(provider);
@@ -234,9 +262,14 @@ pub(crate) fn named(locks: &DistributedLock, names: &[String]) -> Result<redfenc
     names.iter().map(find).collect()
 }
 
-/// How long a command may stay at its end, to deliver releases and to finish a rejoin that is due.
+/// How long a command may stay at its end, to deliver releases and to finish a rejoin or a conversion.
 pub(crate) fn drain_timeout(global: &Global) -> Duration {
     global.node_timeout * 2
+}
+
+/// How long `run`, `join` and `init` may stay for a rejoin or a conversion.
+pub(crate) fn recovery_timeout(global: &Global) -> Duration {
+    global.node_timeout * 60
 }
 
 /// The value of `--backend` as a PostgreSQL URL, if it is one. Its commas separate hosts, not URLs.

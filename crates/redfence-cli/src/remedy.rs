@@ -4,10 +4,35 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
-use redfence::lock::report::NodeAnswer;
+use redfence::lock::report::{NodeAnswer, NodeError, Report};
 use redfence::lock::{Availability, JoinOutcome};
 
 use crate::failure::Failure;
+
+/// For nodes of an older release that this client may not convert.
+pub(crate) const ALLOW_UPGRADE: &str = "stop the clients older than 0.4.0, then run redfence join without \
+    --no-upgrade-nodes, REDFENCE_NO_UPGRADE_NODES and that key in the configuration file";
+
+/// For a list that names a replaced node.
+pub(crate) const CURRENT_LIST: &str =
+    "give this client the current list of nodes, which names the successor of the replaced node";
+
+/// The step for errors that no rejoin removes, if there is one among these.
+pub(crate) fn of_errors<'a>(errors: impl IntoIterator<Item = &'a NodeError>) -> Option<&'static str> {
+    errors.into_iter().find_map(|error| match error {
+        NodeError::OlderFormat(_) => Some(ALLOW_UPGRADE),
+        NodeError::Replaced => Some(CURRENT_LIST),
+        _ => None,
+    })
+}
+
+/// The same for the answers to a request.
+pub(crate) fn of_report(report: &Report) -> Option<&'static str> {
+    of_errors(report.iter().filter_map(|node| match &node.answer {
+        NodeAnswer::Failed(error) => Some(error),
+        _ => None,
+    }))
+}
 
 /// The step that restores the votes.
 pub(crate) fn next(availability: Option<Availability>) -> &'static str {
@@ -19,6 +44,9 @@ pub(crate) fn next(availability: Option<Availability>) -> &'static str {
             "start the unreachable nodes; if a minority is gone for good, run redfence init --without HOST:PORT"
         }
         Some(Availability::Blocked(_)) => "run redfence join, which shows why the nodes cannot rejoin",
+        Some(Availability::Recovering(left)) if !left.is_zero() => {
+            "run redfence join, which returns when the quarantine has ended"
+        }
         _ => "run redfence join, which waits until every node votes",
     }
 }
@@ -28,12 +56,19 @@ pub(crate) fn is_blocked(availability: Option<Availability>) -> bool {
     matches!(availability, Some(Availability::Blocked(_)))
 }
 
-/// Describes a node that has no vote, and has `wait` left of its rejoin wait.
-pub(crate) fn no_vote(wait: Duration, availability: Option<Availability>) -> String {
-    match wait.as_millis().div_ceil(1_000) {
+/// Describes a node that grants no locks. `quarantine` is what it has left, or will have after its rejoin.
+pub(crate) fn no_grants(
+    has_rejoined: bool,
+    quarantine: Duration,
+    availability: Option<Availability>,
+) -> String {
+    match quarantine.as_millis().div_ceil(1_000) {
+        seconds if has_rejoined => {
+            format!("in quarantine for {seconds} s, so it extends locks but grants none")
+        }
         _ if is_blocked(availability) => "not voting, and cannot rejoin".to_owned(),
         0 => "not voting, and can rejoin now".to_owned(),
-        seconds => format!("not voting, and can rejoin in {seconds} s"),
+        seconds => format!("not voting, and can rejoin now, followed by a quarantine of {seconds} s"),
     }
 }
 

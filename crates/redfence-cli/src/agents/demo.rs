@@ -202,6 +202,9 @@ impl AgentLauncher<'_> {
                 .arg(file.clone().filter(|_| self.service.embedded.is_none()).unwrap_or_default());
         }
         telemetry::for_agent(self.global, &mut command, name);
+        if self.global.no_upgrade_nodes {
+            command.arg("--no-upgrade-nodes");
+        }
         if self.global.allow_weak_quorum {
             command.arg("--allow-weak-quorum");
         }

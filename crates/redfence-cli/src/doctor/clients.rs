@@ -1,8 +1,11 @@
 //! Plain Redis clients for the nodes, for questions that the lock does not ask.
 
+use redfence_proto::lua::INDEX;
+use redfence_proto::namespace::Namespace;
+
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::{Global, ModeArg};
 use crate::nodes::{group, urls};
 
 /// For a Sentinel or Cluster URL, the URL of the server at `address`, with the same credentials.
@@ -13,6 +16,18 @@ fn member_url(url: &str, address: &str) -> Option<String> {
     let host =
         if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host.to_owned() };
     Some(format!("{scheme}://{login}{host}:{port}"))
+}
+
+/// The key under which the nodes list their leases. Classic mode and other back ends have none.
+pub(super) fn index_key(global: &Global) -> Result<Option<String>, Failure> {
+    if global.backend.is_some() || global.mode() == ModeArg::Classic {
+        return Ok(None);
+    }
+    let is_cluster = |url: &String| {
+        url.split_once("://").is_some_and(|(scheme, _)| scheme.to_ascii_lowercase().ends_with("+cluster"))
+    };
+    let namespace = Namespace::new(&global.namespace, urls(global)?.iter().any(is_cluster));
+    Ok(namespace.ok().map(|namespace| namespace.own(INDEX)))
 }
 
 /// A plain Redis client for each of the user's nodes, with the lock's credentials and certificates. `servers`

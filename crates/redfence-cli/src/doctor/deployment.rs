@@ -30,7 +30,7 @@ const SINGLE: Deployment = Deployment {
     kind: "redis-single",
     name: "One Redis server",
     guaranteed: "One holder and increasing tokens. After a restart, token order depends on the clocks, and a lost lease can overlap.",
-    failover: "No locks until the restart, and for the rejoin wait after it.",
+    failover: "No locks until the restart, and no new ones during the quarantine after it.",
     tested: REDIS_VERSIONS,
 };
 
@@ -38,7 +38,7 @@ const REPLICATED: Deployment = Deployment {
     kind: "redis-replicated",
     name: "One Redis address with replicas",
     guaranteed: "As one server, if every replica that can be promoted is waited for (wait=N). Otherwise there can be two holders while the old primary accepts writes.",
-    failover: "No locks until the address has moved, and for the rejoin wait after it.",
+    failover: "No locks until the address has moved, and no new ones during the quarantine after it.",
     tested: REDIS_VERSIONS,
 };
 
@@ -54,7 +54,7 @@ const SENTINEL: Deployment = Deployment {
     kind: "redis-sentinel",
     name: "Redis Sentinel",
     guaranteed: "Leases and store writes survive a failover to a replica that was keeping up. Token order then depends on the clocks. A restart without a failover is as with one server.",
-    failover: "No locks until the promotion, and for the rejoin wait after it.",
+    failover: "No locks until the promotion, and no new ones during the quarantine after it.",
     tested: REDIS_VERSIONS,
 };
 
@@ -62,7 +62,7 @@ const CLUSTER: Deployment = Deployment {
     kind: "redis-cluster",
     name: "Redis Cluster",
     guaranteed: "As with Sentinel. A slot migration loses nothing.",
-    failover: "No locks until the promotion or the end of a migration, and for the rejoin wait after it.",
+    failover: "No locks until the promotion or the end of a migration, and no new ones during the quarantine after it.",
     tested: REDIS_VERSIONS,
 };
 

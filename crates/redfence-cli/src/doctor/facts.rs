@@ -24,6 +24,8 @@ pub(super) struct Facts {
     /// The settings of [`SETTINGS`].
     pub(super) config: Option<BTreeMap<String, String>>,
     pub(super) clock: Option<NodeClock>,
+    /// The commands that it refuses on the index of leases.
+    pub(super) denied: Vec<&'static str>,
     round_trips: Vec<Duration>,
 }
 
@@ -102,15 +104,26 @@ impl Facts {
 pub(super) async fn collect(
     seen: Report<Result<Inspection, NodeError>>,
     clients: &[Option<redis::Client>],
+    index: Option<&str>,
     watch: Duration,
     timeout: Duration,
 ) -> Vec<Facts> {
     let ask = async |(place, NodeReport { address, answer: seen, .. }): (usize, NodeReport<_>)| {
-        let mut facts =
-            Facts { address, seen, info: None, config: None, clock: None, round_trips: Vec::new() };
+        let mut facts = Facts {
+            address,
+            seen,
+            info: None,
+            config: None,
+            clock: None,
+            denied: Vec::new(),
+            round_trips: Vec::new(),
+        };
         if let Some(Some(client)) = clients.get(place)
             && let Some(mut connection) = connect(client, timeout).await
         {
+            if let Some(index) = index {
+                facts.denied = denied(&mut connection, index).await;
+            }
             facts.ask(&mut connection, watch).await;
         }
         facts
@@ -177,6 +190,23 @@ struct Moment {
 #[expect(clippy::cast_precision_loss, reason = "a microsecond of today needs 51 bits")]
 fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
+}
+
+/// Tries each command that maintains the index, with a reserved name that is never in it. None changes anything.
+async fn denied(connection: &mut MultiplexedConnection, index: &str) -> Vec<&'static str> {
+    const NAME: &str = "redfence:doctor";
+    let commands: [(_, &[&str]); 4] =
+        [("ZADD", &["XX", "0", NAME]), ("ZREM", &[NAME]), ("ZRANK", &[NAME]), ("ZRANGE", &["0", "0"])];
+    let mut denied = Vec::new();
+    for (name, arguments) in commands {
+        let answer = redis::cmd(name).arg(index).arg(arguments).exec_async(connection).await;
+        if answer.is_err_and(|error| {
+            error.code() == Some("NOPERM") || error.to_string().contains("unknown command")
+        }) {
+            denied.push(name);
+        }
+    }
+    denied
 }
 
 async fn settings(connection: &mut MultiplexedConnection) -> Result<BTreeMap<String, String>, RedisError> {

@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::{Global, ModeArg};
 use crate::nodes::Service;
 use crate::parse::{duration, ttl};
 use crate::{nodes, output};
@@ -28,6 +28,7 @@ use deployment::Deployment;
 use facts::Facts;
 use members::Member;
 use rules::{Finding, Severity, Wanted};
+use trial::Trial;
 
 const SCHEMA: &str = "redfence.doctor/1";
 
@@ -42,7 +43,8 @@ Examples:
   redfence doctor --json | jq -r '.findings[].next'
 
 Exit codes: 0 no findings, 1 warnings, 2 problems. It acquires and releases a lock of its own, named \
-redfence-doctor, and changes nothing else.")]
+redfence-doctor, and changes nothing else. It takes no lock on the nodes of an older release, which that would \
+convert.")]
 pub(crate) struct DoctorArgs {
     /// The shortest TTL that your locks use: the nodes must be fast enough for it.
     #[arg(long, value_parser = ttl, default_value = "10s")]
@@ -107,10 +109,10 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
             },
         );
     }
-    // Redis nodes record the longest TTL granted, and wait for as long after a restart.
+    // Redis nodes record the longest TTL granted, which sets the length of a quarantine.
     let ttl = if global.backend.is_some() { args.ttl } else { args.ttl.min(global.node_timeout * 2) };
-    // A join would repair what is to be found.
-    let locks = nodes::lock_with(global, |builder| builder.auto_join(false).ttl(ttl))?;
+    // A join would repair what is to be found, and a conversion would stop older clients.
+    let locks = nodes::lock_with(global, |builder| builder.auto_join(false).upgrade_nodes(false).ttl(ttl))?;
     if let Some(server) = postgres::examine(&locks).await {
         let trial = trial::run(&locks, ttl).await;
         locks.drain(nodes::drain_timeout(global)).await;
@@ -127,11 +129,14 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
         None => clients::clients(global, &servers.collect::<Vec<_>>()).await?,
     };
     let timeout = global.node_timeout.max(MIN_TIMEOUT);
-    let asking = facts::collect(seen, &clients, args.watch, timeout);
+    let is_current = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format)) == 0;
+    let index = clients::index_key(global)?;
+    let asking = facts::collect(seen, &clients, index.as_deref(), args.watch, timeout);
     let facts = output::patiently("probing the nodes and measuring their clocks", asking).await;
-    let trial = trial::run(&locks, ttl).await;
+    let trial = if is_current { trial::run(&locks, ttl).await } else { Trial::default() };
     locks.drain(nodes::drain_timeout(global)).await;
-    let wanted = Wanted { quorum: locks.quorum(), ttl: args.ttl };
+    let may_upgrade = !global.no_upgrade_nodes || global.mode() == ModeArg::Classic;
+    let wanted = Wanted { quorum: locks.quorum(), ttl: args.ttl, may_upgrade };
     let members = match &global.backend {
         Some(backend) => members::collect(global, &Service::parse(backend)?, timeout).await,
         None => Vec::new(),
@@ -185,7 +190,11 @@ impl<'a> NodeLine<'a> {
             // Adding zero turns -0 into 0.
             clock_ahead_ms: facts.clock.as_ref().map(|clock| (clock.ahead * 1e4).round() / 10.0 + 0.0),
             persistence: facts.persistence(),
-            votes: facts.seen.as_ref().ok().map(|seen| seen.record.epoch.is_some()),
+            votes: facts
+                .seen
+                .as_ref()
+                .ok()
+                .map(|seen| seen.record.epoch.is_some() && seen.rejoin_in.is_none()),
         }
     }
 

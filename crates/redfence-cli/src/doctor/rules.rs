@@ -53,6 +53,8 @@ pub(super) struct Finding {
 pub(super) struct Wanted {
     pub(super) quorum: Quorum,
     pub(super) ttl: Duration,
+    /// Whether other commands with these settings can use the nodes of an older release.
+    pub(super) may_upgrade: bool,
 }
 
 /// The same thing at several nodes is one finding.
@@ -78,7 +80,7 @@ pub(super) fn judge(
 ) -> Vec<Finding> {
     let mut findings = Findings::default();
     for node in facts {
-        let rules = [usable, speed];
+        let rules = [usable, format, speed];
         rules
             .iter()
             .filter_map(|rule| rule(node, wanted))
@@ -89,6 +91,7 @@ pub(super) fn judge(
         if node.seen.is_ok() {
             let rules = [
                 restarts_seen,
+                index,
                 replicas,
                 lagging,
                 volatile,
@@ -146,6 +149,10 @@ fn refused(what: String) -> Finding {
 
 fn usable(node: &Facts, _: &Wanted) -> Option<Finding> {
     let error = node.seen.as_ref().err()?;
+    if *error == NodeError::Replaced {
+        let why = "this list of nodes is out of date, so this client tolerates fewer failures (R22)";
+        return Some(finding(Severity::Problem, "replaced", error.to_string(), why, remedy::CURRENT_LIST));
+    }
     let why = "it does not vote, so fewer further failures are tolerated";
     let next = match error.is_permanent() {
         true => "do what the message says",
@@ -153,6 +160,24 @@ fn usable(node: &Facts, _: &Wanted) -> Option<Finding> {
     };
     let check = if error.is_permanent() { "unusable" } else { "unreachable" };
     Some(finding(Severity::Problem, check, error.to_string(), why, next))
+}
+
+fn format(node: &Facts, wanted: &Wanted) -> Option<Finding> {
+    let what = "written by a release before 0.4.0, so no test lock was acquired";
+    let (severity, why, next) = match wanted.may_upgrade {
+        true => (
+            Severity::Warning,
+            "the first write of this release converts the node for good. Tokens continue and held locks stay \
+             taken, but older clients can no longer acquire or extend a lock",
+            "upgrade all clients together; --no-upgrade-nodes prevents the conversion until then",
+        ),
+        false => (
+            Severity::Problem,
+            "--no-upgrade-nodes forbids the conversion, so this client cannot use the node",
+            remedy::ALLOW_UPGRADE,
+        ),
+    };
+    node.seen.as_ref().ok()?.older_format.then(|| finding(severity, "older-format", what, why, next))
 }
 
 fn speed(node: &Facts, wanted: &Wanted) -> Option<Finding> {
@@ -167,15 +192,19 @@ fn speed(node: &Facts, wanted: &Wanted) -> Option<Finding> {
 
 fn votes(node: &Facts, availability: Option<Availability>) -> Option<Finding> {
     let seen = node.seen.as_ref().ok()?;
-    let check = if seen.rejoining { "joining" } else { "empty" };
-    let why = "it is new, has restarted or has lost its data, and must not issue a token twice (R10)";
-    Some(finding(
-        Severity::Warning,
-        check,
-        remedy::no_vote(seen.rejoin_in?, availability),
-        why,
-        remedy::next(availability),
-    ))
+    let has_rejoined = seen.record.epoch.is_some();
+    let what = remedy::no_grants(has_rejoined, seen.rejoin_in?, availability);
+    let (check, why) = match has_rejoined {
+        true => (
+            "quarantine",
+            "a majority restarted together, and may have forgotten locks that are still held (R15)",
+        ),
+        false => (
+            if seen.rejoining { "joining" } else { "empty" },
+            "it is new, has restarted or has lost its data, and must not issue a token twice (R10)",
+        ),
+    };
+    Some(finding(Severity::Warning, check, what, why, remedy::next(availability)))
 }
 
 /// No quorum votes, and not merely because the nodes are new.
@@ -196,6 +225,16 @@ fn restarts_seen(node: &Facts) -> Option<Finding> {
     let unseen = !node.seen.as_ref().ok()?.restarts_seen;
     unseen.then(|| {
         finding(Severity::Warning, "restarts", "its restarts cannot be seen: INFO is denied", why, next)
+    })
+}
+
+fn index(node: &Facts) -> Option<Finding> {
+    (!node.denied.is_empty()).then(|| {
+        let what = format!("it cannot keep the index of leases: this user may not run {}", node.denied.join(", "));
+        let why = "held locks are then not copied to a node that restarts, which stays in quarantine for their TTL \
+                   instead (R15)";
+        let next = "grant the sorted-set commands: ACL SETUSER NAME +zadd +zrem +zrank +zrange";
+        finding(Severity::Warning, "index", what, why, next)
     })
 }
 

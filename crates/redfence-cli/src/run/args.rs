@@ -33,7 +33,7 @@ pub(crate) struct RunArgs {
     /// Like --timeout, but a plain number means seconds, and 0 means --nowait.
     #[arg(short, long, value_parser = seconds, conflicts_with_all = ["timeout", "nowait"], value_name = "SECONDS")]
     wait: Option<Duration>,
-    /// Fail instead of waiting if the lock is held. Still waits for nodes about to rejoin.
+    /// Fail instead of waiting if the lock is held. Still waits for a rejoin or a quarantine.
     #[arg(short, long, aliases = ["nonblock", "nb"], conflicts_with = "timeout")]
     pub(super) nowait: bool,
     /// Exit with this code if the lock is held [default: 75]. 0 also suppresses the message.

@@ -81,13 +81,13 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     ended
 }
 
-/// Cron jobs may be the only clients, so a run stays for a rejoin that it has begun.
+/// Cron jobs may be the only clients, so a run stays for a rejoin or a conversion that it has begun.
 async fn finish_rejoin(global: &Global, locks: &DistributedLock, signals: &mut Signals) {
     tokio::select! {
         biased;
         () = locks.finish_rejoin() => {}
         _ = signals.stop() => {}
-        () = tokio::time::sleep(global.node_timeout * 60) => note!("warning: a node has not rejoined yet; run redfence join"),
+        () = tokio::time::sleep(nodes::recovery_timeout(global)) => note!("warning: a node has not rejoined or been converted yet; run redfence join"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! `--nowait`: does not wait for a holder, but does wait for nodes that are about to vote again.
+//! `--nowait`: does not wait for a holder, but does wait for a rejoin or a quarantine.
 
 use std::time::Duration;
 
@@ -35,7 +35,10 @@ pub(super) async fn acquire(
         match availability {
             Some(Availability::Recovering(wait)) if wait <= cap + MARGIN && clock.now() + wait < deadline => {
                 if !wait.is_zero() && !std::mem::replace(&mut announced, true) {
-                    note!("waiting {:.1} s for restarted nodes to vote again", wait.as_secs_f64());
+                    let seconds = wait.as_secs_f64();
+                    note!(
+                        "waiting {seconds:.1} s for restarted nodes to vote again, when their quarantine ends"
+                    );
                 }
                 clock.sleep(PAUSE).await;
             }

@@ -35,6 +35,9 @@ pub(super) async fn open(
     (global.nodes, global.backend) = (Some(format!("redis://:{password}@{}", node.address())), None);
     global.allow_weak_quorum = true;
     let (locks, _) = nodes::lock_or_embedded(&global, None, clock).await?;
+    if global.no_upgrade_nodes {
+        nodes::require_current(&global, &locks).await?;
+    }
     // The node syncs every change before it replies, so it may vote at once after a restart. The
     // amendment covers a node that the lock's monitor bootstrapped first.
     let first = FirstStart { floor: clock.unix_micros(), trust_restarts: true };

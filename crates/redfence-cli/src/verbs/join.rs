@@ -13,7 +13,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::note;
-use crate::{nodes, output};
+use crate::{nodes, output, remedy};
 
 #[derive(Debug, Serialize)]
 struct JoinReport {
@@ -47,6 +47,7 @@ pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure
         let hopeless =
             joined.outcome.is_permanent() || !failed(&joined.report, NodeError::is_permanent).is_empty();
         if complete || hopeless || clock.now() >= deadline {
+            finish_conversion(global, &locks).await;
             all_vote(&joined, Nodes::EMPTY, &addresses)?;
             return report(global, &locks, &joined, None);
         }
@@ -65,6 +66,7 @@ pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<Exit, Failur
         }
     };
     let joined = locks.init_without(first, lost, tell).await?;
+    finish_conversion(global, &locks).await;
     let change = FirstStart { floor: args.floor.unwrap_or(0), ..first };
     let running = joined.outcome.is_settled() && !matches!(joined.outcome, JoinOutcome::Started { .. });
     if !running || change == FirstStart::default() {
@@ -88,6 +90,15 @@ pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<Exit, Failur
     report(global, &locks, &joined, Some(change))
 }
 
+/// The leases of an older release are converted in the background.
+async fn finish_conversion(global: &Global, locks: &DistributedLock) {
+    if !locks.drain(nodes::recovery_timeout(global)).await {
+        note!(
+            "warning: the leases of older clients are not all converted yet; run redfence join to continue"
+        );
+    }
+}
+
 fn failed(report: &Report, test: fn(&NodeError) -> bool) -> Nodes {
     let matching =
         report.iter().filter(|node| matches!(&node.answer, NodeAnswer::Failed(error) if test(error)));
@@ -108,7 +119,8 @@ fn all_vote(joined: &Joined, lost: Nodes, addresses: &[String]) -> Result<(), Fa
         "start or repair {}, and run it again. join --timeout waits for a node, and init --without skips one",
         named(missing, addresses)
     );
-    Err(Failure::new(Exit::NoQuorum, what).next(next))
+    Err(Failure::new(Exit::NoQuorum, what)
+        .next(remedy::of_report(&joined.report).map_or(next, str::to_owned)))
 }
 
 /// The nodes that failed, in brackets.
@@ -124,7 +136,9 @@ fn words(step: JoinStep, addresses: &[String]) -> String {
         JoinStep::Claim(nodes) => format!("starting the rejoin of {}", named(nodes, addresses)),
         JoinStep::Wait(pause) => {
             let pause = Duration::from_millis(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
-            format!("waiting {pause:?}: a restarted node may have forgotten locks that are still held")
+            format!(
+                "waiting {pause:?} for the quarantine: the nodes may have forgotten locks that are still held"
+            )
         }
         JoinStep::Begin(nodes) => format!("{} are new: they have issued no token", named(nodes, addresses)),
         JoinStep::Copy(nodes) => format!("copying held locks to {}", named(nodes, addresses)),
@@ -198,7 +212,13 @@ fn report(
 /// Why no node joined, and what to do.
 fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failure {
     let named = |nodes| named(nodes, addresses);
+    let is_older = |error: &NodeError| matches!(error, NodeError::OlderFormat(_));
     let (exit, what, next) = match outcome {
+        JoinOutcome::Unanswered { .. } if !failed(&joined.report, is_older).is_empty() => (
+            Exit::Configuration,
+            "the nodes may not be converted; nothing was changed".to_owned(),
+            remedy::ALLOW_UPGRADE,
+        ),
         JoinOutcome::Unanswered { silent } => (
             Exit::NoQuorum,
             format!("too few nodes vote, and {} did not respond; nothing was changed", named(silent)),
@@ -231,5 +251,6 @@ fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failu
         ),
         other => (Exit::Configuration, format!("no node joined: {other}"), "use new nodes"),
     };
-    Failure::new(exit, what + &reasons(&joined.report)).next(next)
+    Failure::new(exit, what + &reasons(&joined.report))
+        .next(remedy::of_report(&joined.report).unwrap_or(next))
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::remedy;
 
 /// One node and its answer.
 #[derive(Debug, Serialize)]
@@ -79,7 +80,11 @@ impl Outcome {
             }
             Self::Refused => {
                 let what = format!("the nodes cannot serve {resource:?} with their configuration");
-                (Exit::Configuration, what, "fix what the nodes report, then try again")
+                (
+                    Exit::Configuration,
+                    what,
+                    remedy::of_report(report).unwrap_or("fix what the nodes report, then try again"),
+                )
             }
             Self::Unknown => (Exit::NoQuorum, format!("{} {resource:?}", unknown.0), unknown.1),
         };

@@ -17,7 +17,7 @@ Examples:
   redfence ready --node 10.0.0.2:6379
 
 Exit codes: 0 ready, 69 not ready. It writes nothing, so it does not make a node rejoin: a running server, \
-any client or redfence join does that.")]
+any client or redfence join does that. A node in quarantine counts as not voting.")]
 pub(crate) struct ReadyArgs {
     /// Also require this Redis node to vote with the quorum.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
@@ -58,7 +58,9 @@ pub(crate) async fn run(global: &Global, args: ReadyArgs) -> Result<Exit, Failur
         let rejoin_in = report.answer.as_ref().ok().and_then(|node| node.rejoin_in);
         let reason = match (&report.answer, rejoin_in) {
             (Err(error), _) => Some(error.to_string()),
-            (_, Some(wait)) => Some(remedy::no_vote(wait, seen.availability())),
+            (Ok(node), Some(left)) => {
+                Some(remedy::no_grants(node.record.epoch.is_some(), left, seen.availability()))
+            }
             (Ok(node), _) if seen.availability().is_some() && !locks.quorum().is_reached_by(peers(node)) => {
                 Some("not voting with a quorum, because a rejoin is incomplete".to_owned())
             }
@@ -84,5 +86,6 @@ pub(crate) async fn run(global: &Global, args: ReadyArgs) -> Result<Exit, Failur
         0 => "run redfence doctor",
         _ => remedy::next(seen.availability()),
     };
+    let next = remedy::of_errors(seen.iter().filter_map(|node| node.answer.as_ref().err())).unwrap_or(next);
     Err(Failure::new(Exit::NoQuorum, format!("not ready [{}]", reasons.join("; "))).next(next))
 }

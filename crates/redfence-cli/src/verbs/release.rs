@@ -22,6 +22,7 @@ struct ReleaseReport {
 pub(crate) async fn run(global: &Global, args: ReleaseArgs) -> Result<Exit, Failure> {
     let locks = nodes::lock(global)?;
     let report = locks.release_owner(&args.resource, args.owner).await?;
+    locks.drain(nodes::drain_timeout(global)).await;
     let outcome = Outcome::of(&report, locks.quorum(), &NodeAnswer::Released);
     match (global.json, outcome) {
         (true, _) => output::json(&ReleaseReport {

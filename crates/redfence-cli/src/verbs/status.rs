@@ -31,9 +31,9 @@ struct NodeStatus {
     /// The node is new, has restarted, or has lost its data: it answers, and does not vote for fenced
     /// locks before it has joined.
     empty: bool,
-    /// A client is bringing it back.
+    /// A client is bringing it back, or it is in quarantine.
     joining: bool,
-    /// How long it must still wait before it can vote again.
+    /// For a node that grants no locks: the quarantine that it has left, or will have after its rejoin.
     rejoin_in_ms: Option<u64>,
     /// Whether the node loses its vote when it restarts. If not, it votes whatever it has lost.
     restarts_seen: bool,
@@ -76,6 +76,7 @@ pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failu
     let broken = known.filter_map(|node| node.broken.as_ref()).max_by_key(|reason| reason.since);
     let broken = broken.map(|reason| Holder::of(Some(reason)));
     let (advice, availability) = (seen.advice(), seen.availability());
+    let remedy = remedy::of_errors(seen.iter().filter_map(|node| node.answer.as_ref().err()));
     let mut nodes: Vec<_> = seen.into_iter().map(node_status).collect();
     if locks.backend_name() != "redlock" {
         // Only Redis nodes have an epoch, and so can lack one.
@@ -134,7 +135,7 @@ pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failu
                 false if silent == 0 => remedy::next(availability),
                 false => "start the unreachable nodes",
             };
-            Err(Failure::new(Exit::NoQuorum, what).next(next))
+            Err(Failure::new(Exit::NoQuorum, what).next(remedy.unwrap_or(next)))
         }
         _ => Ok(Exit::Ok),
     }
@@ -199,6 +200,7 @@ fn print(status: &Status, mode: ModeArg, availability: Option<Availability>) {
             (None, true) if mode == ModeArg::Fenced => {
                 format!("{}; {}", node.state, if node.joining { "joining" } else { "empty" })
             }
+            (None, false) if node.rejoin_in_ms.is_some() => format!("{}; quarantine", node.state),
             (None, _) => node.state.to_owned(),
         };
         let left = node.remaining_ms.map_or("-".to_owned(), |left| format!("{left} ms"));
@@ -242,9 +244,9 @@ fn explain(nodes: &[NodeStatus], availability: Option<Availability>) {
         let unseen = "votes after a restart even if it lost data, because restarts cannot be seen. Grant INFO to this user \
                       in the node's ACL";
         let waiting = node.rejoin_in_ms.map(|wait| {
-            let vote = remedy::no_vote(Duration::from_millis(wait), availability);
+            let vote = remedy::no_grants(!node.empty, Duration::from_millis(wait), availability);
             match node.joining {
-                _ if remedy::is_blocked(availability) => vote,
+                _ if !node.empty || remedy::is_blocked(availability) => vote,
                 true => format!("{vote}. Any client completes the rejoin, as does redfence join"),
                 false => format!(
                     "{vote}. The next client that wants a lock starts the rejoin; redfence join does it now"

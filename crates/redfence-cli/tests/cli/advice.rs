@@ -41,7 +41,7 @@ impl Case {
     }
 }
 
-/// Restarted nodes wait for the longest TTL that was requested, so these ask for less than the default.
+/// A quarantine lasts for the longest TTL that was requested, so these ask for less than the default.
 const TRY: &str = "acquire r --ttl 4s --nowait";
 const WAIT: &str = "acquire r --ttl 4s --timeout 60s";
 

@@ -131,8 +131,38 @@ fn nodes_that_do_not_belong_together_are_found() {
         found["findings"][0]["what"].as_str().is_some_and(|what| what.contains("this list has 5")),
         "{found}"
     );
-    nodes[0].ask::<u64>(&["HINCRBY", "redfence:node", "epoch", "-1"]);
+    nodes[0].ask::<u64>(&["HINCRBY", "redfence:node", "vote", "-1"]);
     finds(&urls, &[], 1, &[("epochs", &[])]);
+}
+
+#[test]
+fn a_replaced_node_is_found_with_the_old_list() {
+    let Some(nodes) = with_one(sane()) else { return };
+    let (old, successor) = (urls(&nodes), sane().start());
+    let new = [&old[..2], &[successor.url()]].concat();
+    let on =
+        |list: &[String], args: &[&str]| finish(command(&[args, &["--nodes", &list.join(",")]].concat()));
+    on(&old, &["init"]).expect(0);
+    on(&new, &["join"]).expect(0);
+    finds(&new, &[], 0, &[]);
+    finds(&old, &[], 2, &[("replaced", &[2])]);
+    assert!(on(&old, &["status", "r"]).expect(0).stdout.contains("was replaced"));
+    for args in [&["ready", "--all"][..], &["join"]] {
+        on(&old, args).expect(69).reports("was replaced").reports("next: give this client the current list");
+    }
+}
+
+#[test]
+fn an_acl_without_sorted_sets_is_found() {
+    let Some(nodes) = with_one(sane().user("agent on >secret ~app:* &* +@all -@sortedset")) else { return };
+    let (mut list, namespace) = (urls(&nodes), ["--namespace", "app:"]);
+    list[0] = nodes[0].url_as("agent", "secret");
+    finish(command(&["init", "--namespace", "app:", "--nodes", &list.join(",")])).expect(0);
+    let found = finds(&list, &namespace, 1, &[("index", &[0])]);
+    let advice = found["findings"][0]["next"].as_str().and_then(|next| next.split_once("NAME ")).unwrap().1;
+    nodes[0].ask::<()>(&["ACL", "SETUSER", "agent"].into_iter().chain(advice.split(' ')).collect::<Vec<_>>());
+    finds(&list, &namespace, 0, &[]);
+    assert!(nodes.iter().all(|node| !node.exists("app:redfence:index:{redfence:node}")));
 }
 
 #[test]

@@ -42,23 +42,41 @@ fn status(urls: &[String]) -> Vec<Value> {
 }
 
 #[test]
-fn a_join_may_be_interrupted_and_three_may_run_at_once() {
+fn a_quarantine_is_shown_and_outlasts_an_interrupted_join() {
     let Some(nodes) = nodes(3, &Options::new()) else { return };
     let urls = nodes.urls();
-    redfence(&urls, &["acquire", "r", "--ttl", "4s"]).expect(0);
-    nodes[2].restart(Restart::Empty);
+    redfence(&urls, &["init"]).expect(0);
+    let handle = redfence(&urls, &["acquire", "r", "--ttl", "10m"]).expect(0).json();
+    nodes.iter().for_each(|node| node.restart(Restart::KeepData));
+    redfence(&urls, &["ready"]).expect(69).reports("can rejoin now, followed by a quarantine of 30 s");
 
-    let mut join = on(&urls, &["join"]);
+    let mut join = on(&urls, &["join", "--max-rejoin-wait", "10m"]);
     let mut join = KillOnDrop::spawn(join.stderr(Stdio::piped()).stdout(Stdio::null())).expect("it starts");
-    let said = BufReader::new(join.child().stderr.take().expect("piped")).lines().map_while(Result::ok);
-    let waits = said.take_while(|line| !line.starts_with("waiting")).collect::<Vec<_>>();
-    assert_eq!(waits, ["probing all nodes"], "nothing is claimed during the wait");
+    let mut said = BufReader::new(join.child().stderr.take().expect("piped")).lines().map_while(Result::ok);
+    assert!(said.any(|line| line.starts_with("waiting") && line.contains("for the quarantine")));
     let pid = rustix::process::Pid::from_raw(i32::try_from(join.id()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     wait_until(SOON, || join.has_ended());
-    let left = &status(&urls)[2];
-    assert_eq!((&left["empty"], &left["joining"]), (&true.into(), &true.into()), "{left}");
 
+    for node in status(&urls) {
+        assert_eq!((&node["empty"], &node["joining"]), (&false.into(), &true.into()), "{node}");
+        assert!(node["rejoin_in_ms"].as_u64() > Some(300_000), "{node}");
+    }
+    let table = redfence(&urls, &["status", "r"]).expect(0).stdout;
+    assert!(table.contains("held; quarantine") && table.contains("in quarantine for"), "{table}");
+    redfence(&urls, &["ready"]).expect(69).reports("in quarantine for");
+    let found = redfence(&urls, &["doctor", "--json", "--watch", "1ms"]).expect(2).json();
+    assert!(found["findings"].as_array().unwrap().iter().any(|one| one["check"] == "quarantine"), "{found}");
+    redfence(&urls, &["acquire", "another", "--nowait"]).expect(69).reports("quarantine");
+    redfence(&urls, &["extend", "r", "--owner", handle["owner"].as_str().unwrap()]).expect(0);
+}
+
+#[test]
+fn three_joins_may_run_at_once() {
+    let Some(nodes) = nodes(3, &Options::new()) else { return };
+    let urls = nodes.urls();
+    redfence(&urls, &["acquire", "r", "--ttl", "10m"]).expect(0);
+    nodes[2].restart(Restart::Empty);
     wait_until(SOON * 2, || {
         let three = [(); 3].map(|()| {
             let mut join = on(&urls, &["join"]);
@@ -71,6 +89,7 @@ fn a_join_may_be_interrupted_and_three_may_run_at_once() {
         }
         nodes[2].votes()
     });
+    assert!(nodes[2].exists("r"));
     redfence(&urls, &["acquire", "another"]).expect(0);
 }
 

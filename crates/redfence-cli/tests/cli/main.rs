@@ -32,6 +32,7 @@ mod servers;
 mod small_tokens;
 mod stalls;
 mod terminal;
+mod upgrades;
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
@@ -80,7 +81,13 @@ fn command(args: &[&str]) -> Command {
 /// The same for another program, such as a shell that starts `redfence`.
 fn program(name: impl AsRef<std::ffi::OsStr>, args: &[&str]) -> Command {
     let mut command = Command::new(name);
-    for name in ["REDFENCE_NODES", "REDFENCE_NODE_PASSWORD", "REDFENCE_NAMESPACE", "RUST_LOG"] {
+    for name in [
+        "REDFENCE_NODES",
+        "REDFENCE_NODE_PASSWORD",
+        "REDFENCE_NAMESPACE",
+        "REDFENCE_NO_UPGRADE_NODES",
+        "RUST_LOG",
+    ] {
         command.env_remove(name);
     }
     command.env("REDFENCE_CONFIG", CONFIG);
@@ -161,6 +168,7 @@ fn settings_come_from_a_file_the_environment_and_the_command_line_and_the_last_w
         ["node-key", "", "default"],
         ["store-credentials", "", "default"],
         ["namespace", "", "default"],
+        ["no-upgrade-nodes", "false", "default"],
     ];
     let expected =
         expected.map(|parts| parts.map(|part| Some(part.to_owned()).filter(|part| !part.is_empty())));

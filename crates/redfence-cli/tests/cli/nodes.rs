@@ -25,7 +25,7 @@ fn new_nodes_start_by_themselves_or_by_the_operator_but_only_once() {
 }
 
 #[test]
-fn an_empty_node_is_shown_and_joins_when_a_client_wants_a_lock() {
+fn an_empty_node_is_shown_with_the_next_step() {
     let mut nodes = Servers::initialized(3);
     nodes.redfence(&["acquire", "r", "--ttl", "10m"]).expect(0);
     nodes.0[2] = Server::start(&[]);
@@ -35,16 +35,30 @@ fn an_empty_node_is_shown_and_joins_when_a_client_wants_a_lock() {
     let table = nodes.redfence(&["status", "r"]).expect(0).stdout;
     assert!(table.contains("free; empty") && table.contains("r: held on 2 of 3 nodes"), "{table}");
     assert!(table.contains("redfence join does it now"), "{table}");
+}
 
-    // Its client is gone before the node may vote: the claim stays.
-    nodes.redfence(&["acquire", "another"]).expect(0);
-    let claimed = || {
-        nodes.redfence(&["acquire", "third", "--nowait"]);
-        nodes.redfence(&["status", "r", "--json"]).expect(0).json()["nodes"][2]["joining"] == true
-    };
-    wait_until(Duration::from_secs(20), claimed);
-    let table = nodes.redfence(&["status", "r"]).expect(0).stdout;
-    assert!(table.contains("free; joining") && table.contains("can rejoin in"), "{table}");
+#[test]
+fn a_short_command_finishes_the_rejoin_that_it_starts() {
+    let nodes = Servers::initialized(3);
+    let [held, other] = ["held", "other"].map(|name| {
+        let handle = nodes.redfence(&["acquire", name, "--ttl", "10m"]).expect(0).json();
+        handle["owner"].as_str().unwrap().to_owned()
+    });
+    for (turn, line) in [
+        "acquire third --ttl 10m".to_owned(),
+        format!("extend other --owner {other} --ttl 10m"),
+        format!("release other --owner {other}"),
+        "break third --reason stuck --yes".to_owned(),
+        "run job -- true".to_owned(),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        nodes.ask::<()>(turn % 3, &["FLUSHALL"]);
+        nodes.redfence(&line.split(' ').collect::<Vec<_>>()).expect(0);
+        nodes.redfence(&["ready", "--all"]).expect(0);
+        assert_eq!(nodes.ask::<Option<String>>(turn % 3, &["GET", "held"]).as_ref(), Some(&held), "{line}");
+    }
 }
 
 #[test]
@@ -54,11 +68,10 @@ fn a_node_that_lost_its_data_comes_back_above_every_number() {
     let first = nodes.redfence(&["acquire", "r", "--ttl", "1s"]).expect(0).json();
     nodes.0[2] = Server::start(&[]);
     let joined = nodes.redfence(&["join", "--json"]).expect(0);
-    for step in
-        ["probing all nodes", "starting the rejoin", "waiting", "reading the token counters", "admitting"]
-    {
+    for step in ["probing all nodes", "starting the rejoin", "reading the token counters", "admitting"] {
         joined.reports(step);
     }
+    assert!(!joined.stderr.contains("waiting"), "{}", joined.stderr);
     let done = joined.json();
     assert_fields(&done, &["schema", "outcome", "nodes", "epoch", "floor"]);
     assert_eq!(done["outcome"], "joined");

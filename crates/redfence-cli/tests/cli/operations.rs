@@ -95,7 +95,7 @@ fn every_procedure_of_the_operations_page_works_as_written() {
         site.sh("redfence join").expect(69).reports("not every node");
         site.nodes[node].restart(Restart::Empty);
         site.follow("Restart a node", 0, "").expect(69);
-        site.follow("Restart a node", 2, &name).expect(69).reports("can rejoin in");
+        site.follow("Restart a node", 2, &name).expect(69).reports("can rejoin now");
         site.follow("Restart a node", 1, "").expect(0);
         site.follow("Restart a node", 2, &name).expect(0);
     }
@@ -148,7 +148,7 @@ fn cron_jobs_alone_bring_the_nodes_back() {
     let Some(mut site) = Site::start(&Options::new().in_memory()) else { return };
     site.tick("");
     site.nodes.iter().take(2).for_each(|node| node.restart(Restart::KeepData));
-    // Only a wait that outlasts the node timeout is announced.
+    // Only a quarantine that outlasts the node timeout is announced.
     site.tick("--node-timeout 1500ms --max-rejoin-wait 6s").reports("for restarted nodes to vote again");
     site.nodes.iter().take(2).for_each(|node| node.restart(Restart::Empty));
     site.tick("--restart-after-total-loss");
@@ -190,14 +190,9 @@ fn nodes_that_refuse_writes_are_not_ready_and_a_quorum_can_raise_the_floor() {
 #[test]
 fn a_short_job_stays_for_the_rejoin_of_a_distant_node() {
     let scenario = || -> Option<(Site, CommandOutput, bool)> {
-        let mut site = Site::start(&Options::new().in_memory())?;
+        let site = Site::start(&Options::new().in_memory())?;
         site.sh("redfence acquire held --ttl 1h").expect(0);
         site.nodes[0].restart(Restart::Empty);
-        // This run starts the wait, and must not see its end.
-        site.tick("--max-rejoin-wait 10m");
-        crate::support::wait_until(crate::joins::SOON, || {
-            site.sh("redfence ready --all").stderr.contains("rejoin now")
-        });
         let far = crate::support::Proxy::before_each(&site.nodes);
         far.iter().for_each(|link| link.delay(Duration::ZERO, Duration::from_millis(300)));
         let urls = far.iter().map(|link| link.url()).collect::<Vec<_>>().join(",");
@@ -226,7 +221,7 @@ fn break_can_wait_for_the_old_lease() {
 fn doctor_does_not_lengthen_a_recovery() {
     let Some(site) = Site::start(&Options::new().in_memory()) else { return };
     site.sh("redfence init; redfence doctor --ttl 6h --node-timeout 5s --watch 100ms").expect(0);
-    assert!(site.nodes.iter().all(|node| node.ask::<u64>(&["HGET", "redfence:node", "longest"]) <= 10_000));
+    assert!(site.nodes.iter().all(|node| node.ask::<u64>(&["HGET", "redfence:node", "ttl"]) <= 10_000));
 }
 
 #[cfg(feature = "serve")]

@@ -68,6 +68,7 @@ fn no_setting_reveals_its_secret() {
             | "mode"
             | "node-timeout"
             | "max-rejoin-wait"
+            | "no-upgrade-nodes"
             | "restart-after-total-loss" => continue,
             _ => panic!("add {name} to this test"),
         };
@@ -93,7 +94,9 @@ fn no_help_page_reveals_a_variable_or_the_file() {
         listed.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
     let others = ["-h", "--help", "help agents work", "man", "completions zsh", "config", "config --json"];
     let documented = include_str!("../../README.md").split('`').filter(|word| {
-        word.starts_with("REDFENCE_") && !word.contains([' ', '=']) && *word != "REDFENCE_METRICS"
+        word.starts_with("REDFENCE_")
+            && !word.contains([' ', '='])
+            && !["REDFENCE_METRICS", "REDFENCE_NO_UPGRADE_NODES"].contains(word)
     });
     for line in names.map(|name| format!("help {name}")).chain(others.map(str::to_owned)) {
         let mut command = words(&line);
@@ -115,6 +118,9 @@ fn a_rejected_argument_is_not_quoted_with_its_secret() {
             assert_ne!(searched(command).code, 0);
         }
     }
+    let mut flag = words("config");
+    flag.env("REDFENCE_NO_UPGRADE_NODES", &addresses("redis", &port)[0]);
+    searched(flag).expect(2).reports("--no-upgrade-nodes");
     searched(words(&format!("list --node-credentials {MARKER}"))).expect(78).reports("no such file");
 }
 
