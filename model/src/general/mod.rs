@@ -5,7 +5,8 @@
 //! quorum has answered with one epoch. A client that follows the winning rule can only do less of
 //! this, or later; so where the order of tokens holds here, it holds for every such client, those
 //! included that nobody has written yet. Nodes are the shipped reference, and joiners the shipped
-//! [`redfence_proto::Join`]: any number at once, each of which may stop anywhere.
+//! [`redfence_proto::rejoin::Rejoin`]: any number at once, each of which may stop anywhere. Their copies
+//! are empty here; the keys that a copy can leave are in [`world`].
 //!
 //! What takes no step, because the worst moment for it is known:
 //!
@@ -28,10 +29,11 @@ mod state;
 
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::execute_mutated;
+use redfence_proto::rejoin::Command;
 use redfence_proto::{Quorum, Reply, Request, Stand, Ttl};
 
 use crate::check::System;
-use crate::world::{self, JoinTask, Joiner, JoinerAction, Node, Signer, Time};
+use crate::world::{self, JoinTask, Joiner, JoinerAction, Node, Reduction, Signer, Time};
 
 pub use order::Property;
 pub use state::State;
@@ -105,10 +107,10 @@ pub enum Twice {
 }
 
 impl Twice {
-    fn includes(self, request: Request) -> bool {
-        match request {
-            Request::Admit { .. } => self >= Self::Admissions,
-            Request::Raise { .. } => self >= Self::RaisesAndAdmissions,
+    fn includes(self, command: &Command) -> bool {
+        match command {
+            Command::Join { request: Request::Admit { .. }, .. } => self >= Self::Admissions,
+            Command::Join { request: Request::Raise { .. }, .. } => self >= Self::RaisesAndAdmissions,
             _ => false,
         }
     }
@@ -198,7 +200,12 @@ impl<const N: usize, const A: usize> General<N, A> {
     /// If numbers may exceed [`MAX_NUMBER`].
     pub const fn new(settings: Settings) -> Self {
         assert!(settings.max <= MAX_NUMBER, "answers are kept as bits");
-        let world = world::Settings { nodes: N, mutants: settings.mutants, ..world::Settings::BASIC };
+        let world = world::Settings {
+            nodes: N,
+            mutants: settings.mutants,
+            reduction: Reduction::PartialOrder,
+            ..world::Settings::BASIC
+        };
         Self { settings, world }
     }
 
@@ -352,8 +359,7 @@ impl<const N: usize, const A: usize> General<N, A> {
         state.nodes[usize::from(node)].restarted = true;
         // Whatever is asked of it next, a greeting comes first: it might as well come now.
         if self.settings.mutants.name() != Some("ungreeted-votes") {
-            let longest = self.world.config().ttl;
-            state.done_for_joiner(node, Request::Greet { longest }, self.settings.mutants);
+            state.nodes[usize::from(node)].obey(&self.world, &Command::Probe);
         }
     }
 

@@ -2,11 +2,10 @@
 
 use std::hash::{Hash, Hasher};
 
-use redfence_proto::mutant::Mutants;
-use redfence_proto::node::execute_mutated;
-use redfence_proto::{ByNode, NodeId, Quorum, Reply, Request, Stand};
+use redfence_proto::rejoin::Command;
+use redfence_proto::{ByNode, NodeId, Quorum, Request, Stand};
 
-use crate::world::{self, Joiner, JoinerAction, Node, Time, each_order, mix};
+use crate::world::{self, Joiner, JoinerAction, Node, each_order, mix};
 
 use super::{MAX_NUMBER, Settings};
 
@@ -109,8 +108,8 @@ impl<const N: usize, const A: usize> State<N, A> {
                 self.ask(world, id, node);
             }
             JoinerAction::ArriveLate(node) => {
-                if let Some(request) = joiner.take_stale(usize::from(node)) {
-                    self.done_for_joiner(node, request, world.mutants);
+                if let Some(command) = joiner.take_stale(usize::from(node)) {
+                    self.nodes[usize::from(node)].obey(world, &command);
                 }
             }
             // Never enabled.
@@ -120,17 +119,9 @@ impl<const N: usize, const A: usize> State<N, A> {
 
     fn ask(&mut self, world: &world::Settings, joiner: u8, node: u8) {
         let (index, at) = (usize::from(joiner), usize::from(node));
-        let Some(request) = self.joiners[index].call(at) else { return };
-        let reply = self.done_for_joiner(node, request, world.mutants);
-        self.joiners[index].hear(world, at, reply);
-    }
-
-    pub(super) fn done_for_joiner(&mut self, node: u8, request: Request, mutants: Mutants) -> Reply {
-        let node = &mut self.nodes[usize::from(node)];
-        let mut reference = node.reference();
-        let reply = execute_mutated(&mut reference, request, mutants).unwrap_or(Reply::Refused);
-        node.take(&reference, Time::Untimed);
-        reply
+        let Some(command) = self.joiners[index].call(at) else { return };
+        let response = self.nodes[at].obey(world, command);
+        self.joiners[index].hear(world, at, response);
     }
 
     /// Lets a joiner that works alone begin, look and claim: no client can tell when.
@@ -141,8 +132,12 @@ impl<const N: usize, const A: usize> State<N, A> {
             if open.next().is_some() {
                 return;
             }
-            let unseen = |request| {
-                matches!(request, Request::Greet { .. } | Request::Claim { .. } | Request::Begin { .. })
+            let unseen = |command: &Command| {
+                matches!(
+                    command,
+                    Command::Probe
+                        | Command::Join { request: Request::Claim { .. } | Request::Begin { .. }, .. }
+                )
             };
             let next = match joiner.has_begun() {
                 false => self.calls_for_a_join().then_some(JoinerAction::Begin),

@@ -78,6 +78,7 @@ fn section(name: &str) -> &'static str {
         Some("l") => "Liveness failures",
         Some("f") => "Fencing failures",
         Some("v" | "j") => "Token protocol and joins",
+        Some("r") => "Leases across restarts",
         Some("m") => "Mutants",
         Some("h") => "Harmless mutants",
         _ => "Other scenarios",

@@ -98,27 +98,52 @@ pub fn assumptions(settings: &Settings) -> Vec<(&'static str, String)> {
         list.push(("restarts", "trusted to lose nothing".into()));
     }
     if !settings.joiners.is_empty() {
-        let task = |&JoinTask { epoch, floor, list }: &JoinTask| {
+        let task = |task @ &JoinTask { epoch, floor, list }: &JoinTask| {
             let floor = if floor > 0 { format!(", bootstrap above {floor}") } else { String::new() };
-            let list = if list > 0 { format!(", with a list of {list} nodes") } else { String::new() };
+            let list = if list > 0 {
+                let nodes = task.nodes(settings.nodes).map(|node| node.to_string());
+                format!(", with the list {}", nodes.collect::<Vec<_>>().join(","))
+            } else {
+                String::new()
+            };
             format!("epoch {epoch}{floor}{list}")
         };
         let tasks = settings.joiners.iter().map(task).collect::<Vec<_>>().join("; ");
         let looks = if settings.snapshots { "; each probes all nodes atomically" } else { "" };
-        let waits = if settings.hasty { "; none waits for locks to expire" } else { "" };
-        list.push(("joiners", format!("joiners at any time: {tasks}{looks}{waits}")));
+        let reads = if settings.atomic_reads { "; each reads all nodes atomically" } else { "" };
+        let when = if settings.in_turn { "one after the other" } else { "at any time" };
+        list.push(("joiners", format!("joiners {when}: {tasks}{looks}{reads}")));
     }
+    list.extend(recovery(settings));
     match settings.topology {
         Topology::OneNodeEach => {}
         Topology::OneNodeTwice => list.push(("nodes", "two addresses refer to the same node".into())),
         Topology::OwnLists => {
             list.push(("nodes", "each client has its own list of three; they share one".into()))
         }
+        Topology::Replaced => list.push(("nodes", "A lists nodes 0,1,2, and B lists 0,1,3".into())),
     }
     if settings.two_steps {
         list.push(("set", "key first, TTL in a second step".into()));
     }
     list
+}
+
+/// What is assumed of agents, prefixes and copies.
+fn recovery(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
+    let Settings { agents, prefix, ticks, page, cap, .. } = *settings;
+    let lease = if settings.portable { "portable lease" } else { "lease" };
+    let all = [
+        ("agents", agents > 0, format!("clients that act on A's {lease} by its owner value: {agents}")),
+        ("prefix", !prefix.is_empty(), "a scripted prefix".into()),
+        ("ticks", ticks == 0, "no time passes".into()),
+        ("ticks", (1..UNLIMITED).contains(&ticks), format!("at most {ticks} ticks pass")),
+        ("page", page > 0, format!("page size {page}")),
+        ("cap", cap > 0, format!("longest quarantine {cap}")),
+        ("loss", settings.total_loss, "any number of nodes may lack their data at once".into()),
+        ("roster", settings.roster, "membership is tracked".into()),
+    ];
+    all.into_iter().filter(|(_, applies, _)| *applies).map(|(name, _, value)| (name, value))
 }
 
 /// What a replay outside the model must know of them, as data.
@@ -154,7 +179,7 @@ pub fn bounds(settings: &Settings) -> Vec<(&'static str, String)> {
                     "what a client does after its last attempt; releases (a key may expire anyway)"
                 }
                 Reduction::PartialOrder => {
-                    "what a client does after its last attempt; releases; refused grants; key expiry that no request observes"
+                    "what a client does after its last attempt; releases; refused grants; key expiry that no request observes; a rejoin's copy (an admitted node may have any key)"
                 }
             }
             .into(),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::Message;
 use super::RESOURCE;
 use super::moment::{client_lane, node_lane};
-use crate::world::{Action, JoinerAction, Link, Slot, State, asked, heard, joiner_name};
+use crate::world::{Action, JoinerAction, Link, Slot, State, asked, commanded, heard, joiner_name};
 
 /// Follows the connections.
 pub(super) struct Post<const N: usize, const C: usize> {
@@ -208,7 +208,7 @@ impl<const N: usize, const C: usize> Post<N, C> {
                     Action::Joiner(joiner, JoinerAction::AskTwice(node)) if here(joiner, node) => {
                         if let Some(request) = old {
                             let from = joiner_name(joiner);
-                            let copy = self.send(from, node_lane(at), request.to_string(), number);
+                            let copy = self.send(from, node_lane(at), commanded(request), number);
                             self.messages[copy].late = true;
                             self.stale_calls[index][at].push_back(copy);
                         }
@@ -238,7 +238,7 @@ impl<const N: usize, const C: usize> Post<N, C> {
                 }
                 if let Some(request) = new.filter(|_| arrived || new != old) {
                     let from = joiner_name(joiner);
-                    self.calls[index][at] = Some(self.send(from, node_lane(at), request.to_string(), number));
+                    self.calls[index][at] = Some(self.send(from, node_lane(at), commanded(request), number));
                 }
             }
         }

@@ -31,9 +31,15 @@ pub(super) fn moment<const N: usize, const C: usize>(
     let violated = asked
         .filter(|asked| asked.kind() == Kind::Always && !asked.is_true(settings, state))
         .map(|p| p.name());
+    let mut clients: Vec<_> =
+        (0u8..).zip(&state.clients).map(|(id, actor)| client(id, actor, timed)).collect();
+    if let (Some(holder), left @ 1..) = (clients.first_mut(), u64::from(state.lease.promised)) {
+        (holder.in_validity, holder.validity_left) = (true, holder.validity_left.max(Some(left)));
+        holder.words += &format!(", lease promised for {left}ms");
+    }
     Moment {
         at,
-        clients: (0u8..).zip(&state.clients).map(|(id, actor)| client(id, actor, timed)).collect(),
+        clients,
         nodes: state.nodes.iter().enumerate().map(|(at, keeper)| node(at, keeper, timed)).collect(),
         operators: (0u8..)
             .zip(&state.joiners)

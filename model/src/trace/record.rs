@@ -8,7 +8,8 @@ use super::moment::{client_lane, moment, node_lane};
 use super::{Assumption, Clock, Lane, LaneKind, Mark, MarkKind, Moment, SCHEMA, Step, Trace, Unit};
 use crate::scenario::{Scenario, assumptions, replayed};
 use crate::world::{
-    Action, App, Client, Fault, JoinerAction, Kind, State, Time, Workload, World, joiner_name, sentence,
+    Action, App, Client, Fault, JoinerAction, Kind, State, Stateless, Time, Workload, World, joiner_name,
+    sentence,
 };
 
 /// A run under way.
@@ -132,6 +133,7 @@ pub(super) fn fault(action: Action) -> Option<Fault> {
         Action::Die(_) => Fault::Crash,
         Action::SetBack(_) => Fault::ClockBack,
         Action::Repeat { .. } => Fault::Repeat,
+        Action::Stateless { round: Stateless::Break, .. } => Fault::Break,
         Action::Neighbour(_) => Fault::Neighbour,
         Action::Slot(_) => Fault::Slot,
         Action::Joiner(_, JoinerAction::Die) => Fault::JoinerCrash,
@@ -154,7 +156,9 @@ fn struck(action: Action) -> String {
         | Action::Neighbour(node)
         | Action::Slot(node) => node_lane(usize::from(node)),
         Action::Joiner(joiner, _) => joiner_name(joiner),
-        Action::GiveUp { client, .. } | Action::Repeat { client, .. } => client_lane(client),
+        Action::GiveUp { client, .. } | Action::Repeat { client, .. } | Action::Stateless { client, .. } => {
+            client_lane(client)
+        }
         Action::Pause(client)
         | Action::Stop(client)
         | Action::Delay(client)
@@ -181,6 +185,7 @@ fn marks<const N: usize, const C: usize>(
                 let token = new.token.map_or("has the lock".into(), |token| format!("token {token}"));
                 add(&new.lane, MarkKind::Wins, token);
             }
+            (true, false) if matches!(change.action, Action::HandOver(_)) => {}
             (true, false) => add(&new.lane, MarkKind::Ends, "no longer holds".into()),
             _ if new.attempt > old.attempt => add(&new.lane, MarkKind::Begins, "starts".into()),
             _ if is.app == App::Failed && was.app != App::Failed => {
@@ -225,6 +230,8 @@ fn harm(property: &str) -> &str {
         "orphan" => "a key outlives its TTL",
         "lock-order" => "an older holder comes last",
         "no-expired-grant" => "acquired after expiry",
+        "no-free-quorum" => "a rival could acquire",
+        "finality" => "an ended lease is extended",
         other => other,
     }
 }

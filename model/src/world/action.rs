@@ -1,15 +1,17 @@
 //! What may happen next.
 
-use redfence_proto::node::execute_mutated;
+use redfence_proto::rejoin::Command;
 use redfence_proto::session::{Config, Mode};
-use redfence_proto::{Owner, Reply, Request, Session, Ttl};
+use redfence_proto::{Request, Session};
 use serde::{Deserialize, Serialize};
 
 use super::delivery::Deliveries;
 use super::joiner::{Joiner, JoinerAction};
 use super::link::{Ask, Slot};
+use super::prefix::Move;
 use super::settings::{Fault, Hint, Reduction, Settings, Time, Workload};
-use super::state::{App, Client, ETERNAL, Node, Pace, State};
+use super::state::{App, Client, ETERNAL, Node, Pace, Signer, State};
+use super::stateless::{LEASE, Stage, Stateless};
 
 /// One step of the world.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -151,6 +153,17 @@ pub enum Action {
     SetBack(u8),
     /// A key that was set without a TTL gets it.
     Arm(u8),
+    /// The holder hands its lease over to the agents.
+    HandOver(u8),
+    /// An agent begins a round by owner value.
+    Stateless {
+        /// The agent, by its number among the clients.
+        client: u8,
+        /// What it asks.
+        round: Stateless,
+        /// Its clock will miss this many ticks.
+        slow: u8,
+    },
 }
 
 fn ids(count: usize) -> impl Iterator<Item = (usize, u8)> {
@@ -177,7 +190,10 @@ pub(super) fn enabled<const N: usize, const C: usize>(
     for (index, id) in ids(C) {
         let client = &state.clients[index];
         if client.pace == Pace::Running && client.app != App::Dead {
-            client_steps(settings, state, client, id, actions);
+            match settings.is_agent(index) {
+                true => agent_steps(settings, state, client, id, actions),
+                false => client_steps(settings, state, client, id, actions),
+            }
         }
         if settings.reduction >= Reduction::PartialOrder {
             let deliveries = Deliveries::new(config, client, &state.links[index]);
@@ -198,7 +214,7 @@ pub(super) fn enabled<const N: usize, const C: usize>(
     for (at, id) in ids(N) {
         node_faults(settings, state, at, id, actions);
     }
-    if matches!(settings.time, Time::Timed { .. }) && time_may_pass(state) {
+    if matches!(settings.time, Time::Timed { .. }) && state.ticks > 0 && time_may_pass(state) {
         actions.push(Action::Tick);
     }
 }
@@ -245,6 +261,32 @@ fn client_steps<const N: usize, const C: usize>(
     }
     if left(state, Fault::Extend) && sure && client.session.as_ref().is_some_and(may_extend) {
         actions.push(Action::Extend(id));
+    }
+    if settings.portable && Signer::new(id, client.attempt) == LEASE && client.in_validity() {
+        actions.push(Action::HandOver(id));
+    }
+}
+
+/// A packet has room for so many rounds of one agent.
+const MAX_ROUNDS: u8 = 7;
+
+fn agent_steps<const N: usize, const C: usize>(
+    settings: &Settings,
+    state: &State<N, C>,
+    agent: &Client<N>,
+    client: u8,
+    actions: &mut Vec<Action>,
+) {
+    let Time::Timed { ttl, slow: slowest, .. } = settings.time else { return };
+    if state.lease.stage == Stage::Unknown || !agent.is_idle() || agent.attempt == MAX_ROUNDS {
+        return;
+    }
+    let other = Some(settings.extended_ttl).filter(|other| ![0, ttl].contains(other));
+    let rounds = [Stateless::Renew(ttl), Stateless::Check, Stateless::Release, Stateless::Break];
+    for round in rounds.into_iter().chain(other.map(Stateless::Renew)) {
+        if left(state, round.budget()) {
+            actions.extend((0..=slowest).map(|slow| Action::Stateless { client, round, slow }));
+        }
     }
 }
 
@@ -331,8 +373,8 @@ fn undisturbed<const N: usize, const C: usize>(state: &State<N, C>) -> Option<Ac
     // One that dies may leave a claim unsent.
     let claims = !left(state, Fault::JoinerCrash);
     let asked = ids(N).filter(|(at, _)| match joiner.call(*at) {
-        Some(Request::Greet { .. }) => true,
-        Some(Request::Claim { .. } | Request::Begin { .. }) => claims,
+        Some(Command::Probe) => true,
+        Some(Command::Join { request: Request::Claim { .. } | Request::Begin { .. }, .. }) => claims,
         _ => false,
     });
     // By what the node is, not by its number: states that are counted once must go on alike.
@@ -347,13 +389,9 @@ fn is_needed<const N: usize, const C: usize>(state: &State<N, C>) -> bool {
     state.nodes.iter().any(|node| node.epoch == 0 || node.epoch != one)
 }
 
-/// Whether this node grants when no key is there: asked of the node itself, so that its mutants are
-/// seen.
+/// Whether this node grants when no key is there.
 fn grants(settings: &Settings, at: &Node) -> bool {
-    let mut reference = at.reference();
-    reference.expire();
-    let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MAX, hint: 0 };
-    matches!(execute_mutated(&mut reference, request, settings.mutants), Ok(Reply::Mine(_)))
+    Node { signer: Signer::NOBODY, ..*at }.would_grant(settings.mutants).is_some()
 }
 
 /// What becomes of a request where refusals are not heard.
@@ -368,7 +406,7 @@ fn reduced_steps(
     match ask {
         Ask::Grant if at.epoch == 0 && !grants(settings, at) => {}
         Ask::Grant if at.signer.is_somebody() => actions.push(Action::ExecuteEnded { client, node }),
-        Ask::Confirm if at.signer.client() == Some(client) => {
+        Ask::Confirm if at.signer.client() == Some(client) || at.signer == Signer::ANYBODY => {
             actions.extend([now, Action::ExecuteEnded { client, node }]);
         }
         _ => actions.push(now),
@@ -387,12 +425,13 @@ fn joiner_steps<const N: usize, const C: usize>(
 ) {
     let mut add = |action| actions.push(Action::Joiner(id, action));
     if !joiner.has_begun() {
-        if is_needed(state) {
+        let is_next = !settings.in_turn || state.joiners[..id.into()].iter().all(Joiner::has_ended);
+        if is_next && is_needed(state) {
             add(JoinerAction::Begin);
         }
         return;
     }
-    let at_once = settings.snapshots && joiner.is_looking();
+    let at_once = settings.asks_at_once(joiner);
     if at_once {
         add(JoinerAction::Look);
     }
@@ -401,7 +440,11 @@ fn joiner_steps<const N: usize, const C: usize>(
             if !at_once {
                 add(JoinerAction::Ask(node));
             }
-            if !joiner.is_looking() && left(state, Fault::JoinerRepeat) && joiner.has_room(at) {
+            if !joiner.is_looking()
+                && !joiner.is_reading()
+                && left(state, Fault::JoinerRepeat)
+                && joiner.has_room(at)
+            {
                 add(JoinerAction::AskTwice(node));
             }
             if left(state, Fault::JoinerLoss) && joiner.has_room(at) {
@@ -495,7 +538,11 @@ fn node_faults<const N: usize, const C: usize>(
         && saved[at] != *node
         && left(state, Fault::Rollback)
     {
-        actions.push(Action::Save(id));
+        // A prefix that saves a node decides which old copy there is.
+        let saves = |step: &Move| matches!(step, Move::Do(Action::Save(_)));
+        if !settings.prefix[..state.cue.into()].iter().any(saves) {
+            actions.push(Action::Save(id));
+        }
         if forgets {
             actions.push(Action::Rollback(id));
         }
@@ -506,7 +553,7 @@ fn node_faults<const N: usize, const C: usize>(
 /// more than a minority forgets is gone.
 fn may_forget<const N: usize, const C: usize>(settings: &Settings, state: &State<N, C>, at: usize) -> bool {
     let others = state.nodes.iter().enumerate().filter(|(other, node)| *other != at && !node.lost);
-    state.joiners.is_empty() || settings.config().quorum.is_reached_by(others.count())
+    state.joiners.is_empty() || settings.total_loss || settings.config().quorum.is_reached_by(others.count())
 }
 
 /// Time passes only when something depends on it, and never while a running client is about to
@@ -521,7 +568,7 @@ fn time_may_pass<const N: usize, const C: usize>(state: &State<N, C>) -> bool {
             && client.pace != Pace::Stopped
             && client.session.as_ref().is_some_and(|session| !session.is_done())
     };
-    state.nodes.iter().any(|node| node.left > 0 || node.silent > 0)
+    state.nodes.iter().any(|node| node.left > 0 || node.silent > 0 || node.entries.quarantine > 0)
         || state.clients.iter().any(counts)
-        || state.joiners.iter().any(Joiner::is_waiting)
+        || state.lease.promised > 0
 }

@@ -14,7 +14,9 @@ use std::hash::{Hash, Hasher};
 use ahash::{AHasher, RandomState};
 use redfence_proto::{ByNode, NodeId};
 
-use super::state::{Client, Common, Node, Resource, Signer, State};
+use super::entries::Entries;
+use super::state::{Client, Common, Node, Resource, State};
+use super::stateless::Lease;
 
 fn hasher() -> AHasher {
     use std::hash::BuildHasher;
@@ -75,8 +77,8 @@ impl<const N: usize, const C: usize> State<N, C> {
     #[inline(never)]
     pub fn fingerprint(&self) -> u64 {
         let identity: [usize; C] = std::array::from_fn(|index| index);
-        if !self.symmetric {
-            return self.numbered(&identity, false);
+        if !self.symmetric || !self.alike {
+            return self.numbered(&identity, self.symmetric);
         }
         let rank: [u64; C] = std::array::from_fn(|index| self.digests.rank(index));
         let mut order = identity;
@@ -98,7 +100,7 @@ impl<const N: usize, const C: usize> State<N, C> {
                 client.app as u8,
                 client.token,
                 client.before,
-                u8::from(client.outdated),
+                u8::from(client.outdated) | u8::from(client.too_late) << 1,
             ];
             h.write_u64(u64::from_le_bytes(small));
             match &client.session {
@@ -135,10 +137,12 @@ impl<const N: usize, const C: usize> State<N, C> {
                 h.write_u8(saved.map_or(0, signature));
             })
         });
-        clients.sort_unstable();
+        if self.alike {
+            clients.sort_unstable();
+        }
         mix(|h| {
             for node in [Some(node), saved].into_iter().flatten() {
-                h.write_u64(Node { signer: Signer::NOBODY, ..*node }.word(&[]));
+                h.write_u64(node.word(&[0; C]));
             }
             clients.iter().for_each(|&client| h.write_u64(client));
             self.joiners.iter().for_each(|joiner| joiner.hash_node(NodeId::new(at), h));
@@ -153,9 +157,9 @@ impl<const N: usize, const C: usize> State<N, C> {
         }
         let mut columns: [u64; N] = std::array::from_fn(|at| {
             mix(|h| {
-                h.write_u64(self.nodes[at].word(&place));
+                self.nodes[at].feed(&place, h);
                 if let Some(saved) = &self.saved {
-                    h.write_u64(saved[at].word(&place));
+                    saved[at].feed(&place, h);
                 }
                 order.iter().for_each(|&index| h.write_u64(cells[index][at]));
                 self.joiners.iter().for_each(|joiner| joiner.hash_node(NodeId::new(at), h));
@@ -181,18 +185,27 @@ impl<const N: usize, const C: usize> State<N, C> {
                 Resource { mark, .. } => mark,
             };
             let [low, high] = self.breaches.bits().to_le_bytes();
-            h.write_u32(u32::from_le_bytes([mark, self.resource.claimed, low, high]));
+            let (claimed, Lease { stage, promised }) = (self.resource.claimed, self.lease);
+            let small = [mark, claimed, low, high, stage as u8, promised, self.ticks, self.cue];
+            h.write_u64(u64::from_le_bytes(small));
             h.write(&self.budget);
         })
     }
 }
 
 impl Node {
-    /// Everything in one word; the signer's client by its place.
+    /// Everything, with clients by their places.
+    fn feed(&self, place: &[u8], hasher: &mut AHasher) {
+        hasher.write_u64(self.word(place));
+        if self.entries != Entries::default() {
+            hasher.write_u32(self.entries.word(|owner| owner.placed(place)));
+            hasher.write_u64(self.entries.seating_word());
+        }
+    }
+
+    /// All but its other entries in one word; the signer's client by its place.
     pub(crate) fn word(&self, place: &[u8]) -> u64 {
-        let signer = self.signer.client().map_or(0, |client| {
-            (u64::from(place[usize::from(client)]) + 1) << 4 | u64::from(self.signer.attempt())
-        });
+        let signer = u64::from(self.signer.placed(place).bits());
         let Common { cluster, nodes, longest, trusted } = self.terms;
         let parts = [
             // Apart from its lower bits: where clients tie, this word decides which of them comes first,

@@ -1,11 +1,13 @@
 //! Steps, messages and moments in words.
 
+use redfence_proto::rejoin::{self, Command, Entry};
 use redfence_proto::{Request, Session};
 
 use super::action::Action;
 use super::joiner::JoinerAction;
 use super::link::{Answer, Ask, Link, Packet, Slot};
 use super::state::{App, Client, Node, Pace, Signer, State};
+use super::stateless::{Stage, Stateless};
 
 /// The client's name.
 pub fn name(client: u8) -> char {
@@ -14,6 +16,8 @@ pub fn name(client: u8) -> char {
 
 fn whose(signer: Signer) -> String {
     match signer.client() {
+        None if signer == Signer::CONFLICT => "the conflict value".into(),
+        None if signer == Signer::ANYBODY => "any client".into(),
         None => "nobody".into(),
         Some(client) if signer.attempt() <= 1 => name(client).to_string(),
         Some(client) => format!("{} (attempt {})", name(client), signer.attempt()),
@@ -128,6 +132,17 @@ pub fn sentence<const N: usize, const C: usize>(
             format!("{}'s clock is set back by a TTL{}", name(client), outcome(before, after, client))
         }
         Action::Arm(node) => format!("the key at node {node} gets its TTL"),
+        Action::HandOver(client) => format!("{} hands its lease over as a portable lease", name(client)),
+        Action::Stateless { client, round, slow } => {
+            let asks = match round {
+                Stateless::Renew(ttl) => format!("asks every node to extend A's lease to {ttl} ticks"),
+                Stateless::Check => "asks every node how long A's lease is valid".into(),
+                Stateless::Release => "releases A's lease by its owner value".into(),
+                Stateless::Break => "BREAKS A's lease".into(),
+            };
+            let slow = if slow > 0 { format!("; its clock will miss {slow} ticks") } else { String::new() };
+            format!("{} {asks}{slow}", name(client))
+        }
     }
 }
 
@@ -148,6 +163,7 @@ fn join<const N: usize, const C: usize>(
     match action {
         JoinerAction::Begin => format!("{who} probes every node"),
         JoinerAction::Ask(node) => done(node, joiner.call(usize::from(node))) + &then,
+        JoinerAction::Look if joiner.is_reading() => format!("{who} reads all nodes atomically{then}"),
         JoinerAction::Look => format!("{who} probes all nodes atomically{then}"),
         JoinerAction::AskTwice(node) => {
             let done = done(node, joiner.call(usize::from(node)));
@@ -167,12 +183,38 @@ fn joiner_asks<const N: usize, const C: usize>(
     before: &State<N, C>,
     after: &State<N, C>,
     (who, node): (&str, u8),
-    call: Option<Request>,
+    call: Option<&Command>,
 ) -> String {
     let at = usize::from(node);
     let changed = before.nodes[at] != after.nodes[at];
     let high = after.nodes[at].high.unwrap_or(0);
-    let Some(request) = call else { return String::new() };
+    let (old, new) = (&before.nodes[at], &after.nodes[at]);
+    let request = match call {
+        None => return String::new(),
+        Some(&Command::Join { request, .. }) => request,
+        Some(Command::Probe) if old.epoch == 0 => {
+            return format!("node {node} tells {who} that it is non-voting");
+        }
+        Some(Command::Probe) => return format!("node {node} reports its state to {who}"),
+        Some(Command::Read { epoch, after, .. }) => {
+            let page = if after.is_some() { "the next page of " } else { "" };
+            let is_foreign = ![old.epoch, old.joining].map(u64::from).contains(epoch);
+            let foreign =
+                if is_foreign { format!(", which is outside epoch {epoch}") } else { String::new() };
+            return format!("{who} reads {page}node {node}{foreign}");
+        }
+        Some(Command::Write { quarantine: 0, entries, .. }) if entries.is_empty() => {
+            return format!("{who} checks its claim on node {node}");
+        }
+        Some(write @ Command::Write { epoch, .. }) => {
+            let effect = match (u64::from(old.joining) == *epoch, changed) {
+                (true, _) => "",
+                (false, true) => ", although its claim is gone",
+                (false, false) => "; its claim is gone, and nothing changes",
+            };
+            return format!("{who} asks node {node} to {}{effect}", commanded(write));
+        }
+    };
     match (request, changed) {
         (Request::Claim { epoch }, true) => format!("{who} claims node {node} for epoch {epoch}"),
         (Request::Claim { .. }, false) => format!("node {node} refuses {who}'s claim"),
@@ -187,13 +229,36 @@ fn joiner_asks<const N: usize, const C: usize>(
             format!("node {node} is not in epoch {from}, and refuses {who}'s raise")
         }
         (Request::Admit { epoch, floor, .. }, true) => {
-            format!("{who} admits node {node} into epoch {epoch}, counters from {floor}")
+            let copy = if new.signer == Signer::ANYBODY { "; it may have a copy of any key" } else { "" };
+            format!("{who} admits node {node} into epoch {epoch}, counters from {floor}{copy}")
         }
         (Request::Admit { .. }, false) => format!("node {node} is not admitted by {who}"),
         (Request::Forget { from }, true) => format!("node {node} leaves epoch {from} for {who}"),
         (Request::Forget { .. }, false) => format!("node {node} does not leave its epoch for {who}"),
-        _ if before.nodes[at].epoch == 0 => format!("node {node} tells {who} that it is non-voting"),
         _ => format!("node {node} reports its state to {who}"),
+    }
+}
+
+/// A joiner's request, in words.
+pub fn commanded(command: &Command) -> String {
+    let entry = |Entry { kind, owner, life }: &Entry| {
+        let owner = whose(Signer::from_owner(*owner));
+        match kind {
+            rejoin::Kind::Lease(_) if *life == 0 => "delete the key".into(),
+            rejoin::Kind::Lease(_) => format!("hold the key for {owner} with life {life}"),
+            rejoin::Kind::Tombstone(_) => format!("keep a tombstone of {owner}"),
+        }
+    };
+    match command {
+        Command::Probe => "probe".into(),
+        Command::Join { request, .. } => request.to_string(),
+        Command::Read { after: None, .. } => "read entries".into(),
+        Command::Read { .. } => "read the next page".into(),
+        Command::Write { quarantine: 0, entries, .. } if entries.is_empty() => "check the claim".into(),
+        Command::Write { quarantine, entries, .. } => {
+            let quarantine = (*quarantine > 0).then(|| format!("refuse new locks for {quarantine}"));
+            entries.iter().map(entry).chain(quarantine).collect::<Vec<_>>().join(" and ")
+        }
     }
 }
 
@@ -203,11 +268,14 @@ fn joiner_then<const N: usize, const C: usize>(
     after: &State<N, C>,
     joiner: u8,
 ) -> String {
-    let asked = |state: &State<N, C>, at: usize| state.joiners[usize::from(joiner)].call(at);
-    let fresh = (0..N).filter(|&at| asked(after, at).is_some() && asked(before, at) != asked(after, at));
-    let nodes: Vec<usize> = fresh.collect();
-    let Some(request) = nodes.first().and_then(|&at| asked(after, at)) else { return String::new() };
-    let nodes = nodes.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
+    let (old, new) = (&before.joiners[usize::from(joiner)], &after.joiners[usize::from(joiner)]);
+    // New requests leave only with the last answer.
+    if old.calls().count() > 1 && (0..N).all(|at| new.call(at).is_none() || new.call(at) == old.call(at)) {
+        return String::new();
+    }
+    let Some(request) = new.calls().next().map(commanded) else { return String::new() };
+    let nodes = (0..N).filter(|&at| new.call(at).is_some_and(|call| commanded(call) == request));
+    let nodes = nodes.map(|at| at.to_string()).collect::<Vec<_>>().join(", ");
     format!("; asks node {nodes}: {request}")
 }
 
@@ -221,10 +289,27 @@ fn done_at<const N: usize, const C: usize>(
     let at = before.meant(usize::from(client), usize::from(node));
     let (old, new) = (&before.nodes[at], &after.nodes[at]);
     let node = at;
+    // An agent acts for client A.
+    let client = if before.is_agent(client.into()) { 0 } else { client };
     let who = name(client);
     let mine = new.signer.client() == Some(client);
+    let is_ended = |node: &Node| node.entries.ended().any(|owner| owner.client() == Some(client));
     let number = new.number;
     match packet.ask {
+        Ask::Grant if old == new && old.epoch > 0 && old.entries.quarantine > 0 => {
+            format!("node {node} is in quarantine and refuses {who}")
+        }
+        Ask::Grant | Ask::Restore | Ask::Extend if old == new && !mine && is_ended(old) => {
+            format!("node {node} has a tombstone of {who}, and refuses")
+        }
+        Ask::Extend if old.epoch == 0 && old.high.is_some() => {
+            format!("node {node} is non-voting when the extension of {who}'s key arrives")
+        }
+        Ask::Extend if mine && packet.is_check() => format!("node {node} has {who}'s key for {}", new.left),
+        Ask::End if is_ended(new) => {
+            let deletes = if old.signer == new.signer { "" } else { "deletes the key and " };
+            format!("node {node} {deletes}leaves a tombstone of {who}")
+        }
         Ask::Grant if mine && old.signer != new.signer => match new.number > old.number {
             true => format!("node {node} grants {who}, counter {number}"),
             false => format!("node {node} grants {who}"),
@@ -244,10 +329,10 @@ fn done_at<const N: usize, const C: usize>(
         Ask::Confirm => format!("node {node} does not confirm {who}: the key is {}'s", whose(new.signer)),
         Ask::Extend if mine => format!("node {node} extends {who}'s key"),
         Ask::Extend => format!("node {node} does not extend: the key is {}'s", whose(new.signer)),
-        Ask::Release if old.signer != new.signer => {
+        Ask::Release | Ask::End if old.signer != new.signer => {
             format!("node {node} executes {who}'s release: deletes {}'s key", whose(old.signer))
         }
-        Ask::Release => format!("node {node} executes {who}'s release: not the owner"),
+        Ask::Release | Ask::End => format!("node {node} executes {who}'s release: not the owner"),
     }
 }
 
@@ -257,6 +342,13 @@ pub fn heard(packet: Packet, answer: Answer) -> String {
         (Ask::Grant, Answer::Mine(0, _)) => "granted".into(),
         (Ask::Grant, Answer::Mine(number, _)) => format!("granted, counter {number}"),
         (Ask::Restore, Answer::Mine(..)) => "restored".into(),
+        (Ask::Extend, Answer::Mine(life, epoch)) if packet.is_check() => {
+            format!("key for {life}, epoch {epoch}")
+        }
+        (Ask::Extend, Answer::Mine(_, epoch)) => format!("extended, epoch {epoch}"),
+        (Ask::Extend, Answer::Released) => "tombstone".into(),
+        (Ask::End, Answer::Mine(_, 0)) => "tombstone left, non-voting".into(),
+        (Ask::End, Answer::Mine(_, epoch)) => format!("tombstone left, epoch {epoch}"),
         (_, Answer::Mine(number, _)) => format!("confirmed, counter {number}"),
         (_, Answer::Taken(0)) => "taken".into(),
         (_, Answer::Taken(number)) => format!("taken, counter {number}"),
@@ -277,6 +369,14 @@ fn outcome<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N
     let confirms = |links: &[Link; N]| links.iter().map(confirm).max().unwrap_or(0);
     let (was, is) = (confirms(&before.links[index]), confirms(&after.links[index]));
     match (held(old), held(new)) {
+        _ if (old.app, new.app) == (App::Acting, App::Failed) => format!("; {who}'s round fails"),
+        _ if (old.app, new.app) == (App::Acting, App::Over) => match after.lease {
+            lease if lease.promised > 0 => format!("; {who} reports A's lease valid for {}", lease.promised),
+            lease if (before.lease.stage, lease.stage) == (Stage::Ending, Stage::Ended) => {
+                format!("; {who} reports that A's lease has ended")
+            }
+            _ => format!("; {who}'s round succeeds"),
+        },
         (None, Some((Some(token), _))) => format!("; {who} has the lock with token {token}"),
         (None, Some((None, _))) => format!("; {who} has the lock"),
         (Some((_, until)), Some((_, later))) if later > until => format!("; {who}'s lease is extended"),
@@ -334,7 +434,9 @@ pub fn asked(packet: Packet) -> String {
         (Ask::Grant, 0) => "lock?".into(),
         (Ask::Grant, hint) => format!("lock? hint {hint}"),
         (Ask::Confirm, number) => format!("confirm {number}"),
+        (Ask::Extend, _) if packet.is_check() => "check".into(),
         (Ask::Extend, _) => "extend".into(),
+        (Ask::End, _) => "release with tombstone".into(),
         (Ask::Release, _) => "release".into(),
         (Ask::Restore, _) => "restore key".into(),
     }
@@ -352,6 +454,7 @@ pub fn node_words(node: &Node) -> String {
         String::new()
     };
     let key = match node.signer.is_somebody() {
+        true if node.signer == Signer::CONFLICT => format!("conflict value for {}", node.left),
         true => format!("key {}'s for {}", whose(node.signer), node.left),
         false => "no key".into(),
     };
@@ -360,7 +463,13 @@ pub fn node_words(node: &Node) -> String {
         epoch => format!(", claimed for epoch {epoch}"),
     };
     let restarted = if node.restarted { ", restarted, no handshake yet" } else { "" };
-    format!("{key}, counter {number}{epoch}{claim}{restarted}{silent}")
+    let ended: Vec<_> =
+        node.entries.ended().map(|owner| format!(", tombstone of {}", whose(owner))).collect();
+    let quarantine = match node.entries.quarantine {
+        0 => String::new(),
+        ticks => format!(", quarantine {ticks}"),
+    };
+    format!("{key}, counter {number}{epoch}{claim}{restarted}{silent}{}{quarantine}", ended.concat())
 }
 
 /// What a client is doing, in words.
@@ -377,6 +486,7 @@ pub fn doing(app: App) -> &'static str {
         App::Over => "done",
         App::Failed => "failed",
         App::Dead => "dead",
+        App::Acting => "acting by owner value",
     }
 }
 

@@ -1,14 +1,16 @@
-//! Somebody who joins nodes: the shipped [`Join`], with connections of its own.
+//! Somebody who joins nodes: one run of the shipped [`Rejoin`], with connections of its own.
 
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 use std::time::Duration;
 
 use redfence_proto::join::{Plan, Start, Step};
-use redfence_proto::{ByNode, Join, NodeId, NodeSet, Quorum, Reply, Request, Timestamp};
+use redfence_proto::rejoin::{self, Command, DEFAULT_CAP, Page, Rejoin, Response};
+use redfence_proto::{ByNode, NodeId, NodeSet, Quorum, Timestamp, Ttl};
 use serde::{Deserialize, Serialize};
 
-use super::link::small;
-use super::settings::{Settings, Time};
+use super::canon::mix;
+use super::settings::Settings;
 
 /// What tells one joiner from another.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -17,7 +19,7 @@ pub struct JoinTask {
     pub epoch: u8,
     /// A first start by it begins above this number.
     pub floor: u8,
-    /// Its list has only so many of the nodes, the first ones; 0: all.
+    /// The nodes in its list, one bit each; 0: all.
     pub list: u8,
 }
 
@@ -33,7 +35,7 @@ pub enum JoinerAction {
     AskTwice(u8),
     /// It gives up waiting for this node; its request may still arrive.
     GiveUp(u8),
-    /// All nodes that it looks at answer at one moment. Only where joiners take snapshots.
+    /// All nodes that it probes or reads answer at one moment. Only where the scenario says so.
     Look,
     /// A request that it has given up, or sent twice, arrives at this node.
     ArriveLate(u8),
@@ -46,26 +48,40 @@ impl JoinTask {
     pub const fn new(epoch: u8) -> Self {
         Self { epoch, floor: 0, list: 0 }
     }
+
+    /// The nodes in its list, in a world of so many.
+    pub fn nodes(self, count: usize) -> impl Iterator<Item = usize> {
+        (0..count).filter(move |node| self.list == 0 || self.list >> node & 1 == 1)
+    }
+
+    /// The node's place in its list.
+    fn id(self, node: usize) -> Option<NodeId> {
+        self.nodes(node + 1).position(|listed| listed == node).map(NodeId::new)
+    }
 }
 
-/// One joiner.
+/// One joiner. Most steps leave it unchanged, so states share it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Joiner<const N: usize> {
+pub struct Joiner<const N: usize>(Arc<Inner<N>>);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Inner<const N: usize> {
     task: JoinTask,
     run: Run<N>,
-    /// Nodes that its request has not reached. Answers arrive at once: a joiner only waits for all
+    /// Requests that have not reached their nodes. Answers arrive at once: a joiner only waits for all
     /// of them, and what it asks next may take any time to arrive.
-    asked: NodeSet,
+    calls: [Option<Command>; N],
     /// Requests that it has given up, or sent a second time; they may still arrive, in this order.
-    stale: [[Option<Request>; 2]; N],
-    /// Ticks until it goes on.
-    waits: u8,
+    stale: [Vec<Command>; N],
+    /// Digests of the rest: of what concerns no node, and of what concerns each.
+    digests: (u64, [u64; N]),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "the joiner is on the heap already")]
 enum Run<const N: usize> {
     Idle,
-    Working(Join<N>),
+    Working(Rejoin<N>),
     /// It has ended, or died.
     Over,
 }
@@ -73,22 +89,25 @@ enum Run<const N: usize> {
 impl<const N: usize> Joiner<N> {
     /// One that has not begun.
     pub fn new(task: JoinTask) -> Self {
-        Self { task, run: Run::Idle, asked: NodeSet::EMPTY, stale: [[None; 2]; N], waits: 0 }
+        let (calls, stale) = ([const { None }; N], [const { Vec::new() }; N]);
+        let mut inner = Inner { task, run: Run::Idle, calls, stale, digests: (0, [0; N]) };
+        inner.digest();
+        Self(Arc::new(inner))
     }
 
     /// What tells it from others.
     pub fn task(&self) -> JoinTask {
-        self.task
+        self.0.task
     }
 
     /// Whether it has begun.
     pub fn has_begun(&self) -> bool {
-        !matches!(self.run, Run::Idle)
+        !matches!(self.0.run, Run::Idle)
     }
 
     /// Whether it has ended or died.
     pub fn has_ended(&self) -> bool {
-        matches!(self.run, Run::Over)
+        matches!(self.0.run, Run::Over)
     }
 
     /// Whether nothing comes of it any more.
@@ -98,155 +117,188 @@ impl<const N: usize> Joiner<N> {
 
     /// Whether a request that it has given up, or sent twice, may still arrive.
     pub fn has_stale(&self) -> bool {
-        self.stale.iter().flatten().any(Option::is_some)
+        self.0.stale.iter().any(|stale| !stale.is_empty())
     }
 
-    /// Whether it is looking at nodes.
+    /// Whether it is probing nodes.
     pub fn is_looking(&self) -> bool {
-        (0..N).any(|node| matches!(self.call(node), Some(Request::Greet { .. })))
+        self.calls().any(|call| matches!(call, Command::Probe))
     }
 
-    /// Whether it waits for time to pass.
-    pub fn is_waiting(&self) -> bool {
-        self.waits > 0
+    /// Whether it is reading the nodes' entries.
+    pub fn is_reading(&self) -> bool {
+        self.calls().any(|call| matches!(call, Command::Read { .. }))
+    }
+
+    /// All requests that have not reached their nodes.
+    pub fn calls(&self) -> impl Iterator<Item = &Command> {
+        self.0.calls.iter().flatten()
     }
 
     /// What it asks of a node.
-    pub fn call(&self, node: usize) -> Option<Request> {
-        match &self.run {
-            Run::Working(join) if self.asked.contains(NodeId::new(node)) => {
-                Some(join.request(NodeId::new(node)))
-            }
-            _ => None,
-        }
+    pub fn call(&self, node: usize) -> Option<&Command> {
+        self.0.calls[node].as_ref()
     }
 
-    /// Asks every node what it is.
+    /// The first request given up or sent twice, on its way.
+    pub fn stale(&self, node: usize) -> Option<&Command> {
+        self.0.stale[node].first()
+    }
+
+    /// Whether another request can be given up or sent twice.
+    pub(crate) fn has_room(&self, node: usize) -> bool {
+        self.0.stale[node].len() < 2
+    }
+
+    /// Probes every node in its list.
     pub(crate) fn begin(&mut self, settings: &Settings) {
-        let config = settings.config();
+        let (config, task) = (settings.config(), self.task());
         let plan = Plan {
-            epoch: u64::from(self.task.epoch),
+            epoch: u64::from(task.epoch),
             longest: config.ttl,
             drift: config.drift,
-            floor: u64::from(self.task.floor),
+            floor: u64::from(task.floor),
             courtesy: Duration::ZERO,
             start: Start::Always,
             trust_restarts: settings.trusted,
             mutants: settings.mutants,
         };
-        let nodes = if self.task.list > 0 { usize::from(self.task.list) } else { N };
-        let (join, step) = Join::new(Quorum::of(nodes), plan);
-        self.run = Run::Working(join);
-        self.obey(settings, step);
+        let run = rejoin::Settings {
+            quorum: Quorum::of(task.nodes(N).count()),
+            plan,
+            cap: Ttl::from_millis(settings.cap.into()).unwrap_or(DEFAULT_CAP),
+            remembered: if settings.total_loss { config.ttl.as_millis() } else { 0 },
+            exact_floor: false,
+            places: task.nodes(N).filter(|_| settings.roster).map(|node| node as u64 + 1).collect(),
+            previous: 0,
+            stragglers: NodeSet::EMPTY,
+        };
+        let (rejoin, step) = Rejoin::new(run, Timestamp::ORIGIN);
+        self.change(|inner| {
+            inner.run = Run::Working(rejoin);
+            inner.obey(step);
+        });
     }
 
     /// Dies; what it has sent may still arrive.
     pub(crate) fn die(&mut self) {
-        for node in 0..N {
-            if self.has_room(node) {
-                self.repeat(node);
+        self.change(|inner| {
+            for node in 0..N {
+                if inner.stale[node].len() < 2 {
+                    inner.repeat(node);
+                }
             }
-        }
-        self.end();
+            inner.end();
+        });
     }
 
-    fn end(&mut self) {
-        (self.run, self.asked, self.waits) = (Run::Over, NodeSet::EMPTY, 0);
-    }
-
-    /// A node has done what it was asked.
-    pub(crate) fn hear(&mut self, settings: &Settings, node: usize, reply: Reply) {
-        let node = NodeId::new(node);
-        self.asked.remove(node);
-        let Run::Working(join) = &mut self.run else { return };
-        if let Some(step) = join.handle(Timestamp::ORIGIN, node, reply) {
-            self.obey(settings, step);
-        }
-    }
-
-    /// A tick has passed.
-    pub(crate) fn tick(&mut self, settings: &Settings) {
-        if self.waits > 0 {
-            self.waits -= 1;
-            if self.waits == 0 {
-                self.wake(settings);
+    /// Takes one node's response.
+    pub(crate) fn hear(&mut self, settings: &Settings, node: usize, response: Response) {
+        self.change(|inner| {
+            inner.hear(node, response);
+            if settings.abstracts_copies() {
+                inner.pass_copy();
             }
-        }
+        });
     }
 
     /// Its request is on its way still, but it waits no longer.
     pub(super) fn give_up(&mut self, settings: &Settings, node: usize) {
         self.repeat(node);
-        self.hear(settings, node, Reply::Unknown);
+        self.hear(settings, node, Response::Failed);
     }
 
-    /// A copy of its request may arrive later. Who only looks changes nothing by it.
+    /// A copy of its request may arrive later.
     pub(crate) fn repeat(&mut self, node: usize) {
-        let call = self.call(node).filter(|request| !matches!(request, Request::Greet { .. }));
-        let [first, second] = &mut self.stale[node];
-        *(if first.is_none() { first } else { second }) = call;
+        self.change(|inner| inner.repeat(node));
     }
 
-    /// Whether another request can be given up or sent twice.
-    pub(crate) fn has_room(&self, node: usize) -> bool {
-        self.stale[node][1].is_none()
-    }
-
-    /// The first request given up or sent twice, on its way.
-    pub fn stale(&self, node: usize) -> Option<Request> {
-        self.stale[node][0]
-    }
-
-    /// It arrives.
-    pub(crate) fn take_stale(&mut self, node: usize) -> Option<Request> {
-        let [first, second] = &mut self.stale[node];
-        std::mem::replace(first, second.take())
+    /// The first request given up or sent twice arrives.
+    pub(crate) fn take_stale(&mut self, node: usize) -> Option<Command> {
+        self.stale(node)?;
+        Some(self.change(|inner| inner.stale[node].remove(0)))
     }
 
     /// The node's server has ended, and its connections with it.
     pub(super) fn disconnect(&mut self, settings: &Settings, node: usize) {
-        self.stale[node] = [None; 2];
+        while self.take_stale(node).is_some() {}
         if self.call(node).is_some() {
-            self.hear(settings, node, Reply::Unknown);
+            self.hear(settings, node, Response::Failed);
         }
     }
 
-    fn wake(&mut self, settings: &Settings) {
-        let Run::Working(join) = &mut self.run else { return };
-        let step = join.waits_until().and_then(|until| join.wake(until));
-        if let Some(step) = step {
-            self.obey(settings, step);
+    fn change<T>(&mut self, change: impl FnOnce(&mut Inner<N>) -> T) -> T {
+        let inner = Arc::make_mut(&mut self.0);
+        let result = change(inner);
+        inner.digest();
+        result
+    }
+}
+
+impl<const N: usize> Inner<N> {
+    fn hear(&mut self, node: usize, response: Response) {
+        self.calls[node] = None;
+        let (Run::Working(rejoin), Some(id)) = (&mut self.run, self.task.id(node)) else { return };
+        if let Some(step) = rejoin.handle(Timestamp::ORIGIN, id, response) {
+            self.obey(step);
         }
     }
 
-    fn obey(&mut self, settings: &Settings, step: Step) {
-        match (step, settings.time) {
-            (Step::Ask(nodes), _) => self.asked = nodes,
-            // It may end at any moment, and what it asks then may take any time to arrive.
-            (Step::Wait(_), Time::Untimed) => self.wake(settings),
-            (Step::Wait(_), _) if settings.hasty => self.wake(settings),
-            (Step::Wait(until), Time::Timed { .. }) => {
-                self.waits = small(until.as_micros().div_ceil(1_000));
+    fn obey(&mut self, step: Step) {
+        // A run waits only before it has changed anything, which is the same as beginning later.
+        let (Step::Ask(nodes), Run::Working(rejoin)) = (step, &self.run) else { return self.end() };
+        self.calls = std::array::from_fn(|node| {
+            self.task.id(node).filter(|id| nodes.contains(*id)).map(|id| rejoin.command(id))
+        });
+    }
+
+    /// Lets the copy succeed at once, without entries; see [`Settings::abstracts_copies`].
+    fn pass_copy(&mut self) {
+        let response = |(node, call): (usize, &Option<Command>)| match call {
+            Some(Command::Read { .. }) => Some((node, Response::Page(Page::default()))),
+            Some(Command::Write { .. }) => Some((node, Response::Written)),
+            _ => None,
+        };
+        while let Some((node, response)) = self.calls.iter().enumerate().find_map(response) {
+            self.hear(node, response);
+        }
+    }
+
+    /// A late probe or read changes nothing.
+    fn repeat(&mut self, node: usize) {
+        let writes = |call: &&Command| matches!(call, Command::Join { .. } | Command::Write { .. });
+        self.stale[node].extend(self.calls[node].as_ref().filter(writes).cloned());
+    }
+
+    fn end(&mut self) {
+        (self.run, self.calls) = (Run::Over, [const { None }; N]);
+    }
+
+    fn digest(&mut self) {
+        let shared = mix(|h| {
+            (self.task, std::mem::discriminant(&self.run)).hash(h);
+            if let Run::Working(rejoin) = &self.run {
+                rejoin.hash_shared(h);
             }
-            (Step::Done(_), _) => self.end(),
-        }
+        });
+        let of_node = |node: usize| {
+            mix(|h| {
+                self.stale[node].hash(h);
+                if let (Run::Working(rejoin), Some(id)) = (&self.run, self.task.id(node)) {
+                    rejoin.hash_node(id, h);
+                }
+            })
+        };
+        self.digests = (shared, std::array::from_fn(of_node));
     }
 }
 
 impl<const N: usize> ByNode for Joiner<N> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        (self.task, self.waits).hash(state);
-        match &self.run {
-            Run::Idle => state.write_u8(0),
-            Run::Working(join) => join.hash_shared(state),
-            Run::Over => state.write_u8(1),
-        }
+        state.write_u64(self.0.digests.0);
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        self.stale[node.index()].hash(state);
-        if let Run::Working(join) = &self.run {
-            join.hash_node(node, state);
-        }
+        state.write_u64(self.0.digests.1[node.index()]);
     }
 }

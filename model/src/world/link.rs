@@ -5,6 +5,7 @@
 //! bytes are read late, or never.
 
 use redfence_proto::message::{MAX_NUMBER, Record};
+use redfence_proto::operation::{Ending, Operation, Tombstone};
 use redfence_proto::session::Mode;
 use redfence_proto::{Owner, Reply, Request, Round, Stand, Ttl};
 
@@ -25,6 +26,8 @@ pub enum Ask {
     Release,
     /// Set the key again, as part of the n-th extension.
     Restore,
+    /// Delete the key and leave a tombstone.
+    End,
 }
 
 /// A request, small: everything else follows from the settings and from who sends it.
@@ -34,8 +37,10 @@ pub struct Packet {
     pub attempt: u8,
     /// What is asked.
     pub ask: Ask,
-    /// Hint, number to rise to, or number of the extension.
+    /// Hint, number to rise to, number of the extension, or the epoch in which no tombstone is left.
     pub number: u8,
+    /// The TTL of an extension or a restoration, ticks. An extension to 1 is a check.
+    pub ttl: u8,
 }
 
 /// A reply, small.
@@ -92,29 +97,56 @@ fn packets(mut row: u128) -> impl Iterator<Item = Packet> {
 
 impl Packet {
     /// From what a session sends.
-    pub fn new(attempt: u8, round: Round, request: Request) -> Self {
-        let (ask, number) = match (round, request) {
-            (Round::Restore(n), _) => (Ask::Restore, small(u64::from(n))),
-            (_, Request::Acquire { hint, .. }) => (Ask::Grant, small(hint)),
-            (_, Request::Confirm { number, .. }) => (Ask::Confirm, small(number)),
-            (Round::Extend(n), _) => (Ask::Extend, small(u64::from(n))),
-            (Round::Release, _) => (Ask::Release, 0),
-            _ => (Ask::Grant, 0),
+    pub fn new(attempt: u8, round: Round, operation: Operation) -> Self {
+        let count = match round {
+            Round::Extend(count) | Round::Restore(count) => u64::from(count),
+            Round::Grant | Round::Confirm | Round::Release => 0,
         };
-        Self { attempt, ask, number }
+        let (ask, number, ttl) = match operation {
+            Operation::Restore { ttl, .. } => (Ask::Restore, count, ttl.as_millis()),
+            Operation::Renew { ttl, .. } | Operation::Request(Request::Extend { ttl, .. }) => {
+                (Ask::Extend, count, ttl.as_millis())
+            }
+            Operation::End { tombstone, .. } => (Ask::End, tombstone.unless.unwrap_or(0), 0),
+            Operation::Request(Request::Acquire { hint, .. }) => (Ask::Grant, hint, 0),
+            Operation::Request(Request::Confirm { number, .. }) => (Ask::Confirm, number, 0),
+            Operation::Request(Request::Release { .. }) => (Ask::Release, 0, 0),
+            Operation::Request(_) => (Ask::Grant, 0, 0),
+        };
+        assert!(ttl < 16 && count < 16, "{operation:?} of {round:?} does not fit a packet");
+        Self { attempt, ask, number: small(number), ttl: small(ttl) }
     }
 
-    /// What the node is asked.
+    /// What the session asked. `ttl` is that of an acquisition.
     pub fn request(self, owner: Owner, mode: Mode, ttl: Ttl) -> Request {
-        let number = u64::from(self.number);
+        let (number, ttl) = (u64::from(self.number), Ttl::from_millis(self.ttl.into()).unwrap_or(ttl));
         match (self.ask, mode) {
             (Ask::Grant, Mode::Fenced) => Request::Acquire { owner, ttl, hint: number },
             (Ask::Grant, Mode::Classic) => Request::AcquireClassic { owner, ttl },
             (Ask::Confirm, _) => Request::Confirm { owner, number },
             (Ask::Extend, _) => Request::Extend { owner, ttl },
-            (Ask::Release, _) => Request::Release { owner },
+            (Ask::Release | Ask::End, _) => Request::Release { owner },
             (Ask::Restore, _) => Request::Acquire { owner, ttl, hint: 0 },
         }
+    }
+
+    /// What the node executes: the operation that it was made from, except for a tombstone's life and
+    /// ending, which [`Entries`](super::Entries) does not keep.
+    pub fn operation(self, owner: Owner, mode: Mode, ttl: Ttl) -> Operation {
+        match (self.ask, self.request(owner, mode, ttl)) {
+            (Ask::Restore, Request::Acquire { ttl, .. }) => Operation::Restore { owner, ttl },
+            (_, Request::Extend { ttl, .. }) if mode == Mode::Fenced => Operation::Renew { owner, ttl },
+            (Ask::End, _) => {
+                let unless = (self.number > 0).then_some(self.number.into());
+                Operation::End { owner, tombstone: Tombstone { ending: Ending::Released, ttl, unless } }
+            }
+            (_, request) => Operation::Request(request),
+        }
+    }
+
+    /// Whether it only reads the key's remaining life.
+    pub const fn is_check(self) -> bool {
+        matches!(self.ask, Ask::Extend) && self.ttl == 1
     }
 
     /// Under which name the session waits for the answer.
@@ -123,21 +155,29 @@ impl Packet {
             Ask::Grant => Round::Grant,
             Ask::Confirm => Round::Confirm,
             Ask::Extend => Round::Extend(u32::from(self.number)),
-            Ask::Release => Round::Release,
+            Ask::Release | Ask::End => Round::Release,
             Ask::Restore => Round::Restore(u32::from(self.number)),
         }
     }
 
     /// Never 0.
     fn word(self) -> u16 {
-        u16::from(self.attempt) | (self.ask as u16) << 3 | u16::from(self.number) << 6 | 1 << 14
+        u16::from(self.attempt)
+            | (self.ask as u16) << 3
+            | u16::from(self.number | self.ttl << 4) << 6
+            | 1 << 14
     }
 
     /// The first of a row, if there is any.
     fn from_word(row: u128) -> Option<Self> {
-        const ASKS: [Ask; 5] = [Ask::Grant, Ask::Confirm, Ask::Extend, Ask::Release, Ask::Restore];
+        const ASKS: [Ask; 6] = [Ask::Grant, Ask::Confirm, Ask::Extend, Ask::Release, Ask::Restore, Ask::End];
         let part = |from: u32, bits: u32| small((row >> from) as u64 & ((1 << bits) - 1));
-        let packet = || Self { attempt: part(0, 3), ask: ASKS[usize::from(part(3, 3))], number: part(6, 8) };
+        let packet = || {
+            let ask = ASKS[usize::from(part(3, 3))];
+            let has_ttl = matches!(ask, Ask::Extend | Ask::Restore);
+            let (number, ttl) = if has_ttl { (part(6, 4), part(10, 4)) } else { (part(6, 8), 0) };
+            Self { attempt: part(0, 3), ask, number, ttl }
+        };
         (row != 0).then(packet)
     }
 }
@@ -275,7 +315,7 @@ mod tests {
 
     #[test]
     fn the_next_packet_leaves_when_the_line_is_free() {
-        let packet = |number| Packet { attempt: 1, ask: Ask::Confirm, number };
+        let packet = |number| Packet { attempt: 1, ask: Ask::Confirm, number, ttl: 0 };
         let mut link = Link::default();
         for number in 1..=8 {
             link.send(packet(number));
@@ -289,7 +329,7 @@ mod tests {
 
     #[test]
     fn late_requests_arrive_in_any_order_and_count_once() {
-        let packet = |number| Packet { attempt: 1, ask: Ask::Confirm, number };
+        let packet = |number| Packet { attempt: 1, ask: Ask::Confirm, number, ttl: 0 };
         let delayed = |numbers: [u8; 2]| {
             let mut link = Link::default();
             numbers.into_iter().for_each(|number| link.delay(packet(number)));
@@ -308,6 +348,7 @@ mod tests {
             attempt: 1,
             ask,
             number: 3,
+            ttl: 0,
         });
         let mut seen = std::collections::BTreeSet::new();
         let mut lines = 0;

@@ -1,34 +1,40 @@
 //! The world around the shipped machines: clients, connections, nodes, a guarded resource, and what
 //! can go wrong.
 //!
-//! Nothing of the protocol is written here. A client *is* a [`redfence_proto::Session`], a node
-//! answers by [`redfence_proto::node::execute`], and what is safe is said by
-//! [`redfence_proto::invariants`].
+//! Nothing of the protocol is written here. A client *is* a [`redfence_proto::Session`], a joiner is a
+//! [`redfence_proto::rejoin::Rejoin`], a node answers as [`redfence_proto::rejoin::node::Node`] does,
+//! and what is safe is said by [`redfence_proto::invariants`].
 
 mod action;
 mod canon;
 mod delivery;
 mod describe;
+mod entries;
 mod joiner;
 mod link;
+mod prefix;
 mod property;
 mod settings;
 mod state;
+mod stateless;
 mod step;
 mod takeover;
 
 pub use action::Action;
 pub use canon::Digests;
 pub(crate) use canon::{each_order, mix};
-pub use describe::{asked, client_words, doing, heard, joiner_name, name, node_words, sentence};
+pub use describe::{asked, client_words, commanded, doing, heard, joiner_name, name, node_words, sentence};
+pub use entries::Entries;
 pub use joiner::{JoinTask, Joiner, JoinerAction};
 pub use link::{Answer, Ask, Link, Packet, Slot};
+pub use prefix::Move;
 pub use property::{Kind, Property};
 pub use settings::{
     Automatic, FAULTS, Fault, Faults, Guard, Hint, MAX_NODES, Owners, Reduction, Rejoin, Settings, Time,
     Topology, Workload,
 };
 pub use state::{App, Breaches, Client, Common, Node, Pace, Resource, Signer, State};
+pub use stateless::{LEASE, Lease, Stage, Stateless};
 pub use step::UNLIMITED;
 pub use takeover::Takeovers;
 
@@ -68,6 +74,9 @@ impl<const N: usize, const C: usize> World<N, C> {
     #[inline(never)]
     pub fn enabled(&self, state: &State<N, C>, actions: &mut Vec<Action>) {
         action::enabled(&self.settings, &self.config, state, actions);
+        if let Some(scripted) = prefix::scripted(&self.settings, state) {
+            actions.retain(|action| *action == scripted);
+        }
     }
 
     /// What comes of it.
@@ -81,6 +90,7 @@ impl<const N: usize, const C: usize> World<N, C> {
     #[inline(never)]
     fn change(&self, state: &State<N, C>, action: Action, next: &mut State<N, C>) {
         step::Stepper { settings: &self.settings, config: &self.config, state: next }.take(action);
+        prefix::advance(&self.settings, next);
         next.digest(Some(state));
     }
 }

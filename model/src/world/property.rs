@@ -3,9 +3,11 @@
 use redfence_proto::Owner;
 use redfence_proto::invariants;
 
+use super::joiner::{JoinTask, Joiner};
 use super::link::{Answer, Ask, Slot};
-use super::settings::{Fault, Settings};
-use super::state::{App, Client, ETERNAL, Node, State};
+use super::settings::{Fault, Settings, Topology};
+use super::state::{App, Client, ETERNAL, Node, Signer, State};
+use super::stateless::Stage;
 
 /// Whether a property is about every state or about some.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -44,6 +46,15 @@ pub enum Property {
     QuorumLocked,
     /// Nobody considers itself the holder for longer than the longest hold.
     HoldBounded,
+    /// While a lease is valid, no quorum of one epoch would grant the lock to another owner. This stands
+    /// for a rival that reaches all nodes at one moment.
+    NoFreeQuorum,
+    /// No extension or check wins that began after a break, or a release by owner value, had succeeded.
+    Finality,
+    /// Once a holder has completed its release, no quorum has its key.
+    StaysReleased,
+    /// One undisturbed rejoin would make all nodes vote in one epoch, without waiting.
+    Recoverable,
     /// Somebody wins.
     Win,
     /// Every client has won at least once.
@@ -77,6 +88,18 @@ pub enum Property {
     Restored,
     /// All nodes vote in one epoch that a joiner has given them, and no joiner is at work.
     Joined,
+    /// An agent's round has won, and the lease is valid.
+    Promised,
+    /// A break, or a release by owner value, has succeeded.
+    Ended,
+    /// After all restarts and rejoins, every node has the key of a valid lease.
+    Survives,
+    /// A voter has the conflict value.
+    Conflict,
+    /// A voter is in quarantine.
+    Quarantined,
+    /// Every step of the scenario's prefix was possible.
+    PastPrefix,
     /// The fault happened.
     Happens(Fault),
 }
@@ -106,6 +129,16 @@ impl Property {
             Self::NoWakeUpLoop => "no-wake-up-loop",
             Self::QuorumLocked => "quorum-locked",
             Self::HoldBounded => "hold-bounded",
+            Self::NoFreeQuorum => "no-free-quorum",
+            Self::Finality => "finality",
+            Self::StaysReleased => "stays-released",
+            Self::Recoverable => "recoverable",
+            Self::Promised => "promised",
+            Self::Ended => "ended",
+            Self::Survives => "survives",
+            Self::Conflict => "conflict",
+            Self::Quarantined => "quarantined",
+            Self::PastPrefix => "past-prefix",
             Self::Extended => "extended",
             Self::HeldToTheEnd => "held-to-the-end",
             Self::Win => "win",
@@ -140,6 +173,10 @@ impl Property {
             | Self::NoRevival
             | Self::NoWakeUpLoop
             | Self::QuorumLocked
+            | Self::NoFreeQuorum
+            | Self::Finality
+            | Self::StaysReleased
+            | Self::Recoverable
             | Self::HoldBounded => Kind::Always,
             _ => Kind::Sometimes,
         }
@@ -148,7 +185,7 @@ impl Property {
     /// Whether it is true here.
     #[inline(never)]
     pub fn is_true<const N: usize, const C: usize>(self, settings: &Settings, state: &State<N, C>) -> bool {
-        let clients = &state.clients;
+        let clients = &state.clients[..C - settings.agents];
         match self {
             Self::MutualExclusion => {
                 invariants::exclusion(state.valid_holders().map(|index| Owner::from_bits(index as u128)))
@@ -195,7 +232,7 @@ impl Property {
                     client.session.as_ref().is_some_and(|session| session.is_done())
                 })
             }),
-            Self::DeadHolder => (0..C).any(|index| {
+            Self::DeadHolder => (0..clients.len()).any(|index| {
                 let held =
                     state.nodes.iter().filter(|node| node.signer.client().map(usize::from) == Some(index));
                 clients[index].app == App::Dead && held.count() > N / 2
@@ -207,7 +244,7 @@ impl Property {
                     state.nodes.iter().filter(mine).count()
                 };
                 let stuck = |index: usize| clients[index].app == App::Waiting && keys(index) <= N / 2;
-                (0..C).all(stuck) && state.nodes.iter().all(|node| node.signer.is_somebody())
+                (0..clients.len()).all(stuck) && state.nodes.iter().all(|node| node.signer.is_somebody())
             }
             Self::HeldPastTtl => {
                 let ttl = settings.config().ttl.as_millis();
@@ -223,16 +260,82 @@ impl Property {
                 let last = automatic.max_hold.cast_signed() - 1;
                 state.valid_holders().any(|index| clients[index].clock == last)
             }),
-            Self::Restored => state.links.iter().flatten().any(|link| {
-                matches!(link.slot, Slot::Answered(packet, Answer::Mine(..)) if packet.ask == Ask::Restore)
+            Self::Restored => (0..C).any(|index| {
+                state.links[index].iter().zip(&state.nodes).any(|(link, node)| match link.slot {
+                    Slot::Answered(packet, Answer::Mine(..)) => packet.ask == Ask::Restore,
+                    // An agent's session does not wait for the reply.
+                    Slot::Asked(packet) if packet.ask == Ask::Restore && state.is_agent(index) => {
+                        node.would_grant(settings.mutants).is_some()
+                    }
+                    _ => false,
+                })
             }),
-            Self::Joined => {
-                let epoch = state.nodes[0].epoch;
-                epoch > 1
-                    && state.nodes.iter().all(|node| node.epoch == epoch)
-                    && state.joiners.iter().all(|joiner| !joiner.has_begun() || joiner.has_ended())
+            Self::Joined => is_joined(state),
+            Self::NoFreeQuorum => state.valid_holders().next().is_none() || !has_free_quorum(settings, state),
+            Self::Finality => !state.breaches.finality,
+            Self::StaysReleased => clients.iter().enumerate().all(|(index, client)| {
+                let is_done = client.session.as_ref().is_some_and(|session| session.is_done());
+                !is_done || keys(state, index) <= N / 2
+            }),
+            Self::Recoverable => is_recoverable(settings, state.nodes),
+            Self::Promised => {
+                state.lease.promised > 0
+                    && state.clients[clients.len()..].iter().any(|agent| agent.app == App::Over)
             }
+            Self::Ended => state.lease.stage == Stage::Ended,
+            Self::Survives => {
+                [Fault::Wipe, Fault::Restart, Fault::Rollback]
+                    .iter()
+                    .all(|fault| state.budget[*fault as usize] == 0)
+                    && is_joined(state)
+                    && state.valid_holders().any(|index| keys(state, index) == N)
+            }
+            Self::Conflict => {
+                state.nodes.iter().any(|node| node.epoch > 0 && node.signer == Signer::CONFLICT)
+            }
+            Self::Quarantined => state.nodes.iter().any(|node| node.epoch > 0 && node.entries.quarantine > 0),
+            Self::PastPrefix => usize::from(state.cue) == settings.prefix.len(),
             Self::Happens(fault) => state.budget[fault as usize] < settings.faults.counts()[fault as usize],
         }
     }
+}
+
+/// How many nodes have a key of this client.
+fn keys<const N: usize, const C: usize>(state: &State<N, C>, client: usize) -> usize {
+    state.nodes.iter().filter(|node| node.signer.client().map(usize::from) == Some(client)).count()
+}
+
+fn is_joined<const N: usize, const C: usize>(state: &State<N, C>) -> bool {
+    let epoch = state.nodes[0].epoch;
+    let is_replaced = |at: usize| (state.topology, at) == (Topology::Replaced, 2);
+    epoch > 1
+        && (0..N).all(|at| (state.nodes[at].epoch == epoch) != is_replaced(at))
+        && state.joiners.iter().all(|joiner| !joiner.has_begun() || joiner.has_ended())
+}
+
+/// Whether a quorum of some client's list would grant in one epoch.
+fn has_free_quorum<const N: usize, const C: usize>(settings: &Settings, state: &State<N, C>) -> bool {
+    let quorum = settings.config().quorum;
+    let grants = state.nodes.map(|node| node.would_grant(settings.mutants));
+    (0..C).any(|client| {
+        let epochs = || (0..quorum.nodes()).filter_map(|at| grants[state.meant(client, at)]);
+        epochs().any(|epoch| quorum.is_reached_by(epochs().filter(|other| *other == epoch).count()))
+    })
+}
+
+/// Lets one more joiner run alone, while no time passes.
+fn is_recoverable<const N: usize>(settings: &Settings, mut nodes: [Node; N]) -> bool {
+    const UNUSED_EPOCH: u8 = 15;
+    let is_united =
+        |nodes: &[Node; N]| nodes.iter().all(|node| node.epoch > 0 && node.epoch == nodes[0].epoch);
+    if is_united(&nodes) {
+        return true;
+    }
+    let mut joiner = Joiner::<N>::new(JoinTask::new(UNUSED_EPOCH));
+    joiner.begin(settings);
+    while let Some((at, command)) = (0..N).find_map(|at| Some((at, joiner.call(at)?))) {
+        let response = nodes[at].obey(settings, command);
+        joiner.hear(settings, at, response);
+    }
+    is_united(&nodes)
 }

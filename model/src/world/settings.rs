@@ -7,7 +7,9 @@ use redfence_proto::retry::Backoff;
 use redfence_proto::session::{AutoExtend, Config, Mode};
 use redfence_proto::{Drift, Quorum, Ttl};
 
-use super::joiner::JoinTask;
+use super::joiner::{JoinTask, Joiner};
+use super::prefix::Move;
+use super::step::UNLIMITED;
 
 /// The most nodes a world has.
 pub const MAX_NODES: usize = 5;
@@ -19,6 +21,15 @@ pub struct Settings {
     pub nodes: usize,
     /// How many clients.
     pub clients: usize,
+    /// So many of the clients, the last ones, acquire nothing: they run rounds by owner value on the
+    /// first lease of client A.
+    pub agents: usize,
+    /// Client A may hand that lease over to the agents, and then neither extends nor releases it.
+    pub portable: bool,
+    /// The steps that every run begins with.
+    pub prefix: &'static [Move],
+    /// How many ticks may pass.
+    pub ticks: u8,
     /// How often each client tries to acquire.
     pub attempts: u8,
     /// Fenced or classic.
@@ -42,6 +53,7 @@ pub struct Settings {
     /// How long a session waits for nodes, ticks; 0: for a whole TTL.
     pub node_timeout: u8,
     /// The TTL that a holder asks for when it extends by hand, ticks; 0: that of the acquisition.
+    /// An agent asks for either.
     pub extended_ttl: u8,
     /// Automatic extension.
     pub automatic: Option<Automatic>,
@@ -63,8 +75,18 @@ pub struct Settings {
     pub snapshots: bool,
     /// Records do not say how many nodes every list has.
     pub unsaid: bool,
-    /// Joiners do not wait until the locks that nodes forgot have ended.
-    pub hasty: bool,
+    /// A joiner reads a page of all nodes at one moment.
+    pub atomic_reads: bool,
+    /// A joiner begins only once those before it have ended.
+    pub in_turn: bool,
+    /// Entries in one page of a node's index; 0: all.
+    pub page: u8,
+    /// The longest quarantine, ticks; 0: the default, which is above every TTL here.
+    pub cap: u8,
+    /// Any number of nodes may be without their data at once. Joiners then know the TTL.
+    pub total_loss: bool,
+    /// Joiners track the membership. Seats tell nodes apart, so this needs a [`plain`](Self::plain) world.
+    pub roster: bool,
     /// A client that goes on after a pause may hear an answer before it looks at its clock.
     pub late_wake: bool,
     /// Keep in mind who took over from whom.
@@ -167,6 +189,7 @@ pub enum Reduction {
     ///   proxy that keeps connections. More can happen than where connections close.
     /// * A client may begin its next attempt at any moment. So it does all that one does which
     ///   failed or released.
+    /// * A joiner's copy takes no step; see [`Settings::abstracts_copies`].
     /// * When no client can win any more, nothing happens any more.
     PartialOrder,
 }
@@ -200,6 +223,8 @@ pub enum Topology {
     OneNodeTwice,
     /// Each client has a list of three nodes of its own; two lists share one node.
     OwnLists,
+    /// Client A lists nodes 0, 1 and 2. The others list the new node 3 in place of node 2.
+    Replaced,
 }
 
 /// Declares the faults once: field, name, what happens.
@@ -292,6 +317,14 @@ faults! {
     joiner_loss JoinerLoss "joiner-loss";
     /// A request of a joiner arrives twice, the second time at any later moment.
     joiner_repeat JoinerRepeat "joiner-repeat";
+    /// An agent extends a lease by its owner value.
+    renew Renew "stateless-extension";
+    /// An agent asks how long a lease is valid.
+    verify Verify "stateless-check";
+    /// An agent releases a lease by its owner value.
+    end End "stateless-release";
+    /// An agent breaks a lease.
+    breaks Break "break";
 }
 
 impl Settings {
@@ -300,6 +333,10 @@ impl Settings {
     pub const BASIC: Self = Self {
         nodes: 3,
         clients: 2,
+        agents: 0,
+        portable: false,
+        prefix: &[],
+        ticks: UNLIMITED,
         attempts: 1,
         mode: Mode::Fenced,
         time: Time::Untimed,
@@ -322,7 +359,12 @@ impl Settings {
         joiners: &[],
         snapshots: false,
         unsaid: false,
-        hasty: false,
+        atomic_reads: false,
+        in_turn: false,
+        page: 0,
+        cap: 0,
+        total_loss: false,
+        roster: false,
         late_wake: false,
         takeovers: false,
         faults: Faults::NONE,
@@ -359,7 +401,10 @@ impl Settings {
             max_hold: ticks(automatic.max_hold),
         };
         Config {
-            quorum: Quorum::of(if self.topology == Topology::OwnLists { 3 } else { self.nodes }),
+            quorum: Quorum::of(match self.topology {
+                Topology::OwnLists | Topology::Replaced => 3,
+                Topology::OneNodeEach | Topology::OneNodeTwice => self.nodes,
+            }),
             mode: self.mode,
             ttl: Ttl::from_millis(u64::from(ttl)).unwrap_or(Ttl::MAX),
             drift: Drift { rate_ppm: 0, fixed: ticks(margin) },
@@ -370,6 +415,32 @@ impl Settings {
             release_rounds: self.release_rounds,
             mutants: self.mutants,
         }
+    }
+
+    /// Whether this client is an agent.
+    pub const fn is_agent(&self, client: usize) -> bool {
+        client + self.agents >= self.clients
+    }
+
+    /// Whether clients may be renamed. Prefixes and agents name clients, and so do the entries that a
+    /// joiner copies.
+    pub fn has_alike_clients(&self) -> bool {
+        self.prefix.is_empty() && self.agents == 0 && (self.joiners.is_empty() || self.abstracts_copies())
+    }
+
+    /// Whether a joiner's copy is replaced by its worst case for tokens.
+    ///
+    /// A copy changes no counter and no epoch. It either stops the run, which may stop anywhere, or leaves
+    /// entries at a node that does not vote yet. Of these only a lock key lets anybody do more: its owner
+    /// can confirm there. So the copy always succeeds, and each admitted node has a key that belongs to
+    /// whoever confirms first.
+    pub fn abstracts_copies(&self) -> bool {
+        self.reduction >= Reduction::PartialOrder
+    }
+
+    /// Whether all of the joiner's present requests arrive at one moment.
+    pub(super) fn asks_at_once<const N: usize>(&self, joiner: &Joiner<N>) -> bool {
+        self.snapshots && joiner.is_looking() || self.atomic_reads && joiner.is_reading()
     }
 
     /// The TTL of an extension by hand.

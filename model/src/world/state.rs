@@ -5,9 +5,11 @@ use redfence_proto::node::NodeState;
 use redfence_proto::{Owner, Session, Timestamp};
 
 use super::canon::Digests;
+use super::entries::Entries;
 use super::joiner::Joiner;
 use super::link::{Link, small};
 use super::settings::{FAULTS, MAX_NODES, Settings, Time, Topology};
+use super::stateless::{LEASE, Lease, Stage};
 use super::takeover::Takeovers;
 
 /// Remaining life of a key without a TTL.
@@ -36,6 +38,8 @@ pub struct Node {
     pub left: u8,
     /// Ticks of silence to come.
     pub silent: u8,
+    /// Its tombstones, quarantine and seat.
+    pub entries: Entries,
 }
 
 /// What all nodes of one cluster have in common, small.
@@ -59,6 +63,12 @@ impl Signer {
     /// Nobody.
     pub const NOBODY: Self = Self(0);
 
+    /// The conflict value, which a rejoin writes where two owners may hold the lock.
+    pub const CONFLICT: Self = Self(15);
+
+    /// Whoever confirms first; see [`Settings::abstracts_copies`].
+    pub const ANYBODY: Self = Self(14);
+
     /// The `attempt`-th attempt of `client`.
     pub const fn new(client: u8, attempt: u8) -> Self {
         Self((client + 1) << 4 | attempt)
@@ -81,12 +91,21 @@ impl Signer {
 
     /// As the protocol knows it.
     pub const fn owner(self) -> Owner {
-        Owner::from_bits(self.0 as u128)
+        if self.0 == Self::CONFLICT.0 { Owner::CONFLICT } else { Owner::from_bits(self.0 as u128) }
     }
 
-    fn from_owner(owner: Owner) -> Self {
+    pub(super) fn from_owner(owner: Owner) -> Self {
         #[allow(clippy::cast_possible_truncation)]
-        Self(owner.to_bits() as u8)
+        if owner == Owner::CONFLICT { Self::CONFLICT } else { Self(owner.to_bits() as u8) }
+    }
+
+    /// The same attempt of the client that has this one's place.
+    pub(super) fn placed(self, place: &[u8]) -> Self {
+        self.client().map_or(self, |client| Self::new(place[usize::from(client)], self.attempt()))
+    }
+
+    pub(super) const fn bits(self) -> u8 {
+        self.0
     }
 }
 
@@ -116,6 +135,8 @@ pub enum App {
     Failed,
     /// Dead.
     Dead,
+    /// An agent waits for the outcome of its round.
+    Acting,
 }
 
 /// Whether a client runs.
@@ -151,6 +172,8 @@ pub struct Client<const N: usize> {
     pub before: u8,
     /// Somebody has written since it read.
     pub outdated: bool,
+    /// Its latest extension or check began after the lease was ended by owner value.
+    pub too_late: bool,
 }
 
 impl<const N: usize> Default for Client<N> {
@@ -165,6 +188,7 @@ impl<const N: usize> Default for Client<N> {
             token: 0,
             before: 0,
             outdated: false,
+            too_late: false,
         }
     }
 }
@@ -234,6 +258,8 @@ pub struct Breaches {
     pub revival: bool,
     /// A session wanted to be woken again and again, for nothing.
     pub wake_up_loop: bool,
+    /// A round won although it began after its lease was ended by owner value.
+    pub finality: bool,
 }
 
 impl Breaches {
@@ -249,9 +275,20 @@ impl Breaches {
             expired_grant,
             revival,
             wake_up_loop,
+            finality,
         } = self;
-        let all =
-            [token, takeover, lost_update, release, orphan, order, expired_grant, revival, wake_up_loop];
+        let all = [
+            token,
+            takeover,
+            lost_update,
+            release,
+            orphan,
+            order,
+            expired_grant,
+            revival,
+            wake_up_loop,
+            finality,
+        ];
         all.into_iter().fold(0, |bits, broken| bits << 1 | u16::from(broken))
     }
 }
@@ -277,10 +314,20 @@ pub struct State<const N: usize, const C: usize> {
     pub takeovers: Option<Box<Takeovers<N>>>,
     /// Faults that may still happen.
     pub budget: [u8; FAULTS],
+    /// Ticks that may still pass.
+    pub ticks: u8,
+    /// Moves of the prefix that are complete.
+    pub cue: u8,
+    /// The lease that agents know.
+    pub lease: Lease,
     /// What has gone wrong.
     pub breaches: Breaches,
     /// Hash the canonical form.
     pub symmetric: bool,
+    /// In the canonical form, clients are renamed too.
+    pub alike: bool,
+    /// How many of the clients are agents.
+    pub agents: u8,
     /// Which node a client means by a number.
     pub topology: Topology,
     /// Of what is hashed and seldom changes.
@@ -299,6 +346,11 @@ impl<const N: usize, const C: usize> Clone for State<N, C> {
             issued: self.issued,
             takeovers: self.takeovers.clone(),
             budget: self.budget,
+            ticks: self.ticks,
+            cue: self.cue,
+            lease: self.lease,
+            alike: self.alike,
+            agents: self.agents,
             breaches: self.breaches,
             symmetric: self.symmetric,
             topology: self.topology,
@@ -317,6 +369,11 @@ impl<const N: usize, const C: usize> Clone for State<N, C> {
         self.issued = other.issued;
         self.takeovers.clone_from(&other.takeovers);
         self.budget = other.budget;
+        self.ticks = other.ticks;
+        self.cue = other.cue;
+        self.lease = other.lease;
+        self.alike = other.alike;
+        self.agents = other.agents;
         self.breaches = other.breaches;
         self.symmetric = other.symmetric;
         self.topology = other.topology;
@@ -329,7 +386,8 @@ impl<const N: usize, const C: usize> State<N, C> {
     pub fn new(settings: &Settings) -> Self {
         let node = |index: usize| {
             let number = settings.numbers[index.min(MAX_NODES - 1)];
-            if settings.fresh { Node::default() } else { Node::member(settings, number) }
+            let is_new = settings.fresh || (settings.topology, index) == (Topology::Replaced, 3);
+            if is_new { Node::default() } else { Node::member(settings, number) }
         };
         let nodes = std::array::from_fn(node);
         let mut state = Self {
@@ -342,6 +400,11 @@ impl<const N: usize, const C: usize> State<N, C> {
             issued: 0,
             takeovers: settings.takeovers.then(Box::default),
             budget: settings.faults.counts(),
+            ticks: settings.ticks,
+            cue: 0,
+            lease: Lease::default(),
+            alike: settings.has_alike_clients(),
+            agents: small(settings.agents as u64),
             breaches: Breaches::default(),
             symmetric: settings.symmetric,
             topology: settings.topology,
@@ -357,7 +420,15 @@ impl<const N: usize, const C: usize> State<N, C> {
             Topology::OneNodeEach => at,
             Topology::OneNodeTwice => at.min(N - 2),
             Topology::OwnLists => at + 2 * client,
+            // The last two change places; no request is sent to the last.
+            Topology::Replaced if client > 0 && at >= 2 => 5 - at,
+            Topology::Replaced => at,
         }
+    }
+
+    /// Whether this client is an agent.
+    pub fn is_agent(&self, client: usize) -> bool {
+        client + usize::from(self.agents) >= C
     }
 
     /// The largest token won, 0 if none.
@@ -369,9 +440,17 @@ impl<const N: usize, const C: usize> State<N, C> {
         }
     }
 
-    /// The clients that consider themselves the holder.
+    /// The clients that consider themselves the holder, or were promised so by a stateless round.
+    ///
+    /// A lease does not count once its release or break has been sent, unless a round has won that began
+    /// after the success of that.
     pub fn valid_holders(&self) -> impl Iterator<Item = usize> {
-        self.clients.iter().enumerate().filter(|(_, client)| client.in_validity()).map(|(index, _)| index)
+        let is_protected = self.lease.stage <= Stage::Granted || self.breaches.finality;
+        (0..C).filter(move |&index| {
+            let client = &self.clients[index];
+            let is_known = index == 0 && client.attempt == LEASE.attempt();
+            client.in_validity() && (is_protected || !is_known) || index == 0 && self.lease.promised > 0
+        })
     }
 }
 
@@ -380,7 +459,7 @@ impl Node {
     pub fn member(settings: &Settings, number: u8) -> Self {
         let terms = Common {
             cluster: 1,
-            nodes: if settings.unsaid { 0 } else { small(settings.nodes as u64) },
+            nodes: if settings.unsaid { 0 } else { small(settings.config().quorum.nodes() as u64) },
             longest: small(settings.config().ttl.as_millis()),
             trusted: settings.trusted,
         };

@@ -4,15 +4,19 @@ use std::cell::RefCell;
 
 use redfence_proto::invariants;
 use redfence_proto::node::{NodeState, execute_mutated};
-use redfence_proto::session::{Config, Event, Mode};
-use redfence_proto::{FencingToken, Input, NodeId, Output, Owner, Reply, Request, Round, Session};
+use redfence_proto::operation::Operation;
+use redfence_proto::rejoin::{Command, Response};
+use redfence_proto::session::{Config, Event, Mode, ReleaseOutcome};
+use redfence_proto::{FencingToken, Input, NodeId, Output, Owner, Reply, Request, Round, Session, Timestamp};
 
 use super::action::Action;
 use super::delivery::Deliveries;
+use super::entries::Entries;
 use super::joiner::JoinerAction;
 use super::link::{Answer, Ask, Packet, Slot, small};
 use super::settings::{Fault, Guard, Hint, Owners, Reduction, Rejoin, Settings, Time, Workload};
 use super::state::{App, Client, ETERNAL, Node, Pace, Signer, State};
+use super::stateless::{LEASE, Stage, Stateless};
 
 /// A count that is never used up.
 pub const UNLIMITED: u8 = u8::MAX;
@@ -91,7 +95,8 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                 self.spend(Fault::Unrecord);
                 let lost = self.state.nodes[usize::from(node)].high.is_some();
                 self.change(node, |node| *node = NodeState { lock: node.lock, ..NodeState::default() });
-                self.state.nodes[usize::from(node)].lost |= lost;
+                let node = &mut self.state.nodes[usize::from(node)];
+                (node.lost, node.entries) = (node.lost || lost, node.entries.without_record());
             }
             Action::Restart(node) => {
                 self.spend(Fault::Restart);
@@ -146,6 +151,8 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             Action::Arm(node) => {
                 self.state.nodes[usize::from(node)].left = small(self.config.ttl.as_millis())
             }
+            Action::HandOver(client) => self.hand_over(client),
+            Action::Stateless { client, round, slow } => self.begin_stateless(client, round, slow),
         }
     }
 
@@ -198,6 +205,37 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.settle(id);
     }
 
+    fn begin_stateless(&mut self, id: u8, round: Stateless, slow: u8) {
+        self.spend(round.budget());
+        let agent = &mut self.state.clients[usize::from(id)];
+        let (attempt, clock) = (agent.attempt + 1, -slow.cast_signed());
+        *agent = Client { attempt, clock, app: App::Acting, ..Client::default() };
+        let mut outputs = OUTPUTS.take();
+        agent.session = Some(round.begin(self.config, agent.now(), &mut outputs));
+        self.obey(id, outputs);
+        self.settle(id);
+    }
+
+    /// The holder's session ends without a release. What it has promised still counts.
+    fn hand_over(&mut self, id: u8) {
+        let client = &mut self.state.clients[usize::from(id)];
+        let held = client.session.take().and_then(|session| session.held());
+        client.app = App::Over;
+        if let Some((_, until)) = held {
+            self.promise(id, until);
+        }
+        self.state.clients[usize::from(id)].clock = 0;
+        self.settle(id);
+    }
+
+    /// Promises the lease until this time of the client's clock.
+    fn promise(&mut self, id: u8, until: Timestamp) {
+        let client = &self.state.clients[usize::from(id)];
+        if self.state.lease.stage == Stage::Granted || client.too_late {
+            self.state.lease.promise(i16::from(small(until.as_micros() / 1_000)) - i16::from(client.clock));
+        }
+    }
+
     /// Tells a session something and does what it says.
     fn tell(&mut self, id: u8, input: Input) {
         let client = &mut self.state.clients[usize::from(id)];
@@ -212,21 +250,24 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
 
     fn obey(&mut self, id: u8, mut outputs: Vec<Output>) {
         let mut lost = false;
-        let attempt = self.state.clients[usize::from(id)].attempt;
         for output in outputs.drain(..) {
             match output {
                 Output::Send { round: Round::Release, .. }
                     if self.settings.reduction >= Reduction::LoseReleases => {}
                 Output::Send { to, round, request } => {
-                    let packet = Packet::new(attempt, round, request);
+                    let packet = self.packet(id, round, request);
                     for node in to.iter().take(N) {
                         self.state.links[usize::from(id)][node.index()].send(packet);
                     }
                 }
+                Output::Event(event) if self.settings.is_agent(id.into()) => self.reported(id, event),
                 Output::Event(Event::Acquired { token, .. }) => self.won(id, token),
                 Output::Event(Event::Failed(_)) => self.state.clients[usize::from(id)].app = App::Failed,
                 Output::Event(Event::Lost(_)) => lost = true,
-                Output::Event(Event::Extended { .. } | Event::NotExtended { .. } | Event::Released(_)) => {}
+                Output::Event(Event::Extended { .. }) => {
+                    self.state.breaches.finality |= self.state.clients[usize::from(id)].too_late;
+                }
+                Output::Event(Event::NotExtended { .. } | Event::Released(_)) => {}
             }
         }
         OUTPUTS.set(outputs);
@@ -235,9 +276,44 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         }
     }
 
+    /// What a session sends, as its host would send it.
+    fn packet(&mut self, id: u8, round: Round, request: Request) -> Packet {
+        let (client, lease) = (&mut self.state.clients[usize::from(id)], &mut self.state.lease);
+        let session = client.session.as_ref().expect("the session that sends");
+        let (owner, operation) = (session.owner(), session.operation(self.config, round, request));
+        match round {
+            Round::Extend(_) if owner == LEASE.owner() => client.too_late = lease.stage == Stage::Ended,
+            Round::Release if owner == LEASE.owner() => lease.give_up(),
+            _ => {}
+        }
+        let packet = Packet::new(client.attempt, round, operation);
+        let is_exact = packet.operation(owner, self.settings.mode, self.config.ttl) == operation;
+        assert!(is_exact || matches!(operation, Operation::End { .. }), "{operation:?} is not {packet:?}");
+        packet
+    }
+
+    /// An agent learns the outcome of its round.
+    fn reported(&mut self, id: u8, event: Event) {
+        self.state.clients[usize::from(id)].app = match event {
+            Event::Extended { valid_until, .. } => {
+                self.state.breaches.finality |= self.state.clients[usize::from(id)].too_late;
+                self.promise(id, valid_until);
+                App::Over
+            }
+            Event::Released(ReleaseOutcome::Released) => {
+                self.state.lease.stage = Stage::Ended;
+                App::Over
+            }
+            _ => App::Failed,
+        };
+    }
+
     fn won(&mut self, id: u8, token: Option<FencingToken>) {
         let issued = self.state.issued;
         let client = &mut self.state.clients[usize::from(id)];
+        if self.settings.agents > 0 && Signer::new(id, client.attempt) == LEASE {
+            self.state.lease.stage = Stage::Granted;
+        }
         client.app = App::Holding;
         self.state.breaches.expired_grant |= !client.in_validity();
         let Some(token) = token else { return };
@@ -271,7 +347,13 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             true => client.app == App::Holding || client.is_idle(),
             false => client.is_idle() && last,
         };
-        if done && self.settings.reduction >= Reduction::Leave {
+        if self.settings.is_agent(index) {
+            // Its session goes on after the outcome: it restores keys, and completes a release.
+            client.session.take_if(|session| session.is_done());
+            if client.session.is_none() {
+                (client.clock, client.too_late) = (0, false);
+            }
+        } else if done && self.settings.reduction >= Reduction::Leave {
             let seen = client.session.as_ref().map_or(0, |session| small(session.best()));
             let best = if last || self.settings.hint != Hint::Best { 0 } else { client.best.max(seen) };
             let Client { attempt, app, token, .. } = *client;
@@ -302,9 +384,13 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             let key = self.state.nodes[meant].signer;
             let Client { attempt, session, .. } = &self.state.clients[index];
             let (attempt, waits) = (*attempt, session.is_some());
+            // A rejoin may have given the node any key, or may yet.
+            let is_copy = key == Signer::ANYBODY
+                || self.state.nodes[meant].epoch == 0 && !self.state.joiners.is_empty();
             let link = &mut self.state.links[index][at];
             let idle = |packet: Packet| {
                 packet.ask == Ask::Confirm
+                    && !is_copy
                     && !(waits && packet.attempt == attempt)
                     && key != signer(self.settings, id, packet.attempt)
             };
@@ -329,10 +415,11 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     fn listens(&self, index: usize, attempt: u8) -> bool {
         let client = &self.state.clients[index];
         // A holder that makes no further attempt and never extends learns nothing more from any
-        // answer.
+        // answer, unless it repairs missing keys, which it does after the node timeout.
         let content = client.attempt == self.settings.attempts
             && self.settings.faults.extend == 0
             && self.settings.automatic.is_none()
+            && self.settings.node_timeout == 0
             && self.settings.reduction >= Reduction::Leave
             && client.session.as_ref().is_some_and(|session| session.held().is_some());
         match self.settings.owners {
@@ -353,27 +440,28 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
 
     /// Does a request at a node.
     fn run(&mut self, id: u8, at: usize, packet: Packet, early: u8) -> Reply {
-        let owner = signer(self.settings, id, packet.attempt).owner();
-        let ttl = match packet.ask {
-            Ask::Extend | Ask::Restore => self.settings.extended_ttl(),
-            _ => self.config.ttl,
-        };
-        let request = packet.request(owner, self.settings.mode, ttl);
+        let (by, Settings { mode, .. }) = (signer(self.settings, id, packet.attempt), *self.settings);
         let at = self.state.meant(usize::from(id), at);
         let node = &mut self.state.nodes[at];
-        let mut reference = node.reference();
-        let before = reference.lock;
-        let reply = execute_mutated(&mut reference, request, self.settings.mutants).unwrap_or(Reply::Refused);
-        let signed = |lock: Option<(redfence_proto::Owner, u64)>| lock.map(|(owner, _)| owner);
-        let safe = invariants::release_safety(request, signed(before), signed(reference.lock));
+        if node.signer == Signer::ANYBODY && packet.ask == Ask::Confirm {
+            node.signer = by;
+        }
+        let signed = |node: &Node| node.signer.is_somebody().then(|| node.signer.owner());
+        let (before, had) = (signed(node), if node.signer == by { node.left } else { 1 });
+        let reply = node.perform(self.settings, packet.operation(by.owner(), mode, self.config.ttl));
+        let safe = invariants::release_safety(
+            packet.request(by.owner(), mode, self.config.ttl),
+            before,
+            signed(node),
+        );
         self.state.breaches.release |= safe.is_err();
-        node.take(&reference, self.settings.time);
         if let (Reply::Mine(_), Ask::Grant, Some(takeovers)) = (reply, packet.ask, &mut self.state.takeovers)
         {
             takeovers.granted(at, Signer::new(id, packet.attempt));
         }
-        if matches!(reply, Reply::Mine(_) | Reply::Extended) && packet.ask != Ask::Confirm {
-            node.left = node.left.saturating_sub(early).max(1);
+        let sets_life = matches!(packet.ask, Ask::Grant | Ask::Restore | Ask::Extend) && !packet.is_check();
+        if matches!(reply, Reply::Mine(_) | Reply::Extended) && sets_life {
+            node.left = node.left.saturating_sub(early).max(had.min(node.left));
             if self.settings.two_steps {
                 node.left = ETERNAL;
             }
@@ -402,8 +490,8 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             }
             JoinerAction::ArriveLate(node) => {
                 let at = usize::from(node);
-                if let Some(request) = joiner.take_stale(at) {
-                    self.done_for_joiner(at, request);
+                if let Some(command) = joiner.take_stale(at) {
+                    self.done_for_joiner(at, &command);
                 }
             }
             JoinerAction::Die => {
@@ -415,16 +503,19 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
 
     fn ask(&mut self, joiner: usize, node: u8) {
         let at = usize::from(node);
-        let Some(request) = self.state.joiners[joiner].call(at) else { return };
-        let reply = self.done_for_joiner(at, request);
-        self.state.joiners[joiner].hear(self.settings, at, reply);
+        let Some(command) = self.state.joiners[joiner].call(at).cloned() else { return };
+        let response = self.done_for_joiner(at, &command);
+        self.state.joiners[joiner].hear(self.settings, at, response);
     }
 
-    fn done_for_joiner(&mut self, at: usize, request: Request) -> Reply {
-        let mut reference = self.state.nodes[at].reference();
-        let reply = execute_mutated(&mut reference, request, self.settings.mutants).unwrap_or(Reply::Refused);
-        self.state.nodes[at].take(&reference, self.settings.time);
-        reply
+    fn done_for_joiner(&mut self, at: usize, command: &Command) -> Response {
+        let node = &mut self.state.nodes[at];
+        let had_vote = node.epoch > 0;
+        let response = node.obey(self.settings, command);
+        if self.settings.abstracts_copies() && !had_vote && node.epoch > 0 {
+            (node.signer, node.left) = (Signer::ANYBODY, 1);
+        }
+        response
     }
 
     fn refuse(&mut self, id: u8, node: u8) {
@@ -544,11 +635,15 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         for node in self.state.nodes.iter_mut().chain(self.state.saved.iter_mut().flat_map(|s| s.iter_mut()))
         {
             node.silent = node.silent.saturating_sub(1);
+            node.entries.quarantine = node.entries.quarantine.saturating_sub(1);
             if node.signer.is_somebody() && node.left != ETERNAL {
                 node.with(self.settings.time, |node| node.advance(1));
             }
         }
-        self.state.joiners.iter_mut().for_each(|joiner| joiner.tick(self.settings));
+        self.state.lease.promised = self.state.lease.promised.saturating_sub(1);
+        if self.state.ticks != UNLIMITED {
+            self.state.ticks -= 1;
+        }
         // Past this no session waits for anything, however often it was extended.
         let longest = ttl.max(self.settings.extended_ttl);
         let held = self.settings.automatic.map_or(0, |automatic| automatic.max_hold);
@@ -601,7 +696,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.change(node, |node| node.restarted = true);
         // Whatever is asked of it next, a greeting comes first: it might as well come now.
         if self.settings.mutants.name() != Some("ungreeted-votes") {
-            self.done_for_joiner(usize::from(node), Request::Greet { longest: self.config.ttl });
+            self.done_for_joiner(usize::from(node), &Command::Probe);
         }
     }
 
@@ -609,11 +704,16 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     fn disconnect(&mut self, node: u8) {
         let at = usize::from(node);
         for id in (0u8..).take(C) {
-            let link = &mut self.state.links[usize::from(id)][at];
-            link.break_off();
-            let (Slot::Asked(packet) | Slot::Answered(packet, _)) = link.slot else { continue };
-            link.advance();
-            self.hear(id, node, packet, Reply::Unknown);
+            for listed in (0u8..).take(N) {
+                if self.state.meant(id.into(), listed.into()) != at {
+                    continue;
+                }
+                let link = &mut self.state.links[usize::from(id)][usize::from(listed)];
+                link.break_off();
+                let (Slot::Asked(packet) | Slot::Answered(packet, _)) = link.slot else { continue };
+                link.advance();
+                self.hear(id, listed, packet, Reply::Unknown);
+            }
         }
         self.state.joiners.iter_mut().for_each(|joiner| joiner.disconnect(self.settings, at));
     }
@@ -624,6 +724,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let lost = self.state.nodes[at].lost || self.state.nodes[at].high.is_some();
         self.change(node, |node| node.wipe());
         let node = &mut self.state.nodes[at];
+        node.entries = Entries::default();
         match self.settings.rejoin {
             Rejoin::AsItIs => node.lost = lost,
             Rejoin::AsIfNew => *node = Node::member(self.settings, 0),
@@ -647,6 +748,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
 
 fn signer(settings: &Settings, client: u8, attempt: u8) -> Signer {
     match settings.owners {
+        _ if settings.is_agent(client.into()) => LEASE,
         Owners::PerAttempt => Signer::new(client, attempt),
         Owners::PerClient => Signer::new(client, 0),
     }

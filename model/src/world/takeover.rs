@@ -57,19 +57,15 @@ impl<const N: usize> Takeovers<N> {
 
     /// What happened at a node, with the clients by their places.
     pub(super) fn hash_node<H: Hasher>(&self, node: usize, place: &[u8], state: &mut H) {
-        self.grants[node].iter().for_each(|signer| placed(*signer, place).hash(state));
+        self.grants[node].iter().for_each(|signer| signer.placed(place).hash(state));
     }
 
     /// The rest.
     pub(super) fn hash_shared<H: Hasher>(&self, place: &[u8], state: &mut H) {
-        let mut won: Vec<_> = self.won.iter().map(|(who, token)| (placed(*who, place), *token)).collect();
+        let mut won: Vec<_> = self.won.iter().map(|(who, token)| (who.placed(place), *token)).collect();
         won.sort_unstable();
         won.hash(state);
     }
-}
-
-fn placed(signer: Signer, place: &[u8]) -> Signer {
-    signer.client().map_or(signer, |client| Signer::new(place[usize::from(client)], signer.attempt()))
 }
 
 #[cfg(test)]

@@ -20,13 +20,13 @@ macro_rules! claims {
 }
 
 claims! {
-    exclusion_holds_under_clock_drift: "s2-both-drift-repaired", MutualExclusion Holds;
-    exclusion_fails_with_too_small_a_drift_margin: "s2-both-drift", MutualExclusion Violated;
+    exclusion_holds_under_clock_drift_and_a_gc_pause: "fact8-drift-and-pause", MutualExclusion Holds;
+    exclusion_fails_with_too_small_a_drift_margin: "fact8-small-margin", MutualExclusion Violated;
+    exclusion_fails_if_the_clock_stops_during_the_pause: "fact8-stopped-clock", MutualExclusion Violated;
+    exclusion_holds_when_nodes_and_clients_both_drift: "fact8-both-drift", MutualExclusion Holds;
 
-    exclusion_holds_under_a_gc_pause: "s8p-honest-clock", MutualExclusion Holds;
-    exclusion_fails_if_the_clock_stops_during_the_pause: "s8-stopped-clock", MutualExclusion Violated;
-
-    exclusion_holds_in_the_fenced_protocol: "fact7-fenced", MutualExclusion Holds;
+    exclusion_holds_when_an_extension_spans_a_rejoin: "r2-longer-ttl-repaired", MutualExclusion Holds;
+    exclusion_fails_if_that_extension_ignores_epochs: "r2-longer-ttl", MutualExclusion Violated;
 
     tokens_are_ordered_without_clocks: "fact3-tokens", TokenOrder Holds;
     tokens_repeat_without_write_back: "f3-no-write-back", TokenOrder Violated;

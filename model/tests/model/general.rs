@@ -103,7 +103,7 @@ fn tokens_are_in_order_with_any_number_of_clients() {
     holds::<3, 2>(among_others(numbers_to(4)), 277_539);
     holds::<7, 2>(among_others(numbers_to(2)), 35_508);
     holds::<9, 2>(among_others(numbers_to(2)), 202_120);
-    holds::<3, 2>(among_others(joined(2, 2, ONE, Twice::Never)), 75_931);
+    holds::<3, 2>(among_others(joined(2, 2, ONE, Twice::Never)), 82_239);
     holds::<3, 2>(among_others(clock(1, Clock::EveryNumber, 3)), 102_454);
 }
 
@@ -160,14 +160,14 @@ fn tokens_are_in_order_with_any_client_while_nodes_stay_empty() {
 
 #[test]
 fn tokens_are_in_order_with_any_client_while_a_node_joins() {
-    holds::<3, 2>(joined(2, 2, ONE, Twice::RaisesAndAdmissions), 227_359);
+    holds::<3, 2>(joined(2, 2, ONE, Twice::RaisesAndAdmissions), 230_511);
     holds::<3, 2>(joined(1, 3, ONE, Twice::Never), 615_518);
     holds::<3, 2>(restarted(1, 3, ONE), 835_521);
 }
 
 #[test]
 fn tokens_are_in_order_with_any_client_while_two_start_new_nodes() {
-    holds::<3, 2>(Settings { fresh: true, ..at_once(1, 3, TWO) }, 237_807);
+    holds::<3, 2>(Settings { fresh: true, ..at_once(1, 3, TWO) }, 237_683);
 }
 
 #[test]

@@ -96,7 +96,7 @@ fn states_with_one_fingerprint_lead_to_the_same() {
     let max = std::env::var("REDFENCE_SYMMETRY_STATES").map_or(6_000, |max| max.parse().expect("a number"));
     let mut compared = 0;
     // Not with mutants: they may be partial to a node.
-    for scenario in scenario::all().into_iter().filter(|scenario| scenario.mutant().is_none()) {
+    for scenario in scenario::all().into_iter().filter(|s| s.mutant().is_none() && s.settings.symmetric) {
         let settings = scenario.settings;
         compared += match (settings.nodes, settings.clients) {
             (2, 2) => compare_futures(scenario.name, &World::<2, 2>::new(settings), max),

@@ -2,10 +2,11 @@
 //! possible, and the last one does the harm.
 
 use redfence_model::world::{
-    Action, Faults, Hint, JoinTask, JoinerAction, Property, Reduction, Rejoin, Settings, State, Workload,
-    World,
+    Action, Faults, Hint, JoinTask, JoinerAction, Property, Reduction, Rejoin, Settings, Signer, State,
+    Workload, World,
 };
 use redfence_proto::mutant::Mutants;
+use redfence_proto::rejoin::Command;
 
 const TOKENS: Settings = Settings {
     workload: Workload::Nothing,
@@ -55,7 +56,10 @@ impl<const N: usize> Tale<N> {
 
     /// The node does what the client asks; the answer is on its way.
     fn does(&mut self, client: u8, node: u8) -> &mut Self {
-        self.step(Action::Execute { client, node, early: 0 })
+        match self.state.nodes[usize::from(node)].signer {
+            Signer::ANYBODY => self.step(Action::ExecuteEnded { client, node }),
+            _ => self.step(Action::Execute { client, node, early: 0 }),
+        }
     }
 
     fn hears(&mut self, client: u8, node: u8) -> &mut Self {
@@ -83,12 +87,21 @@ impl<const N: usize> Tale<N> {
         self.asks(joiner, &nodes)
     }
 
-    /// What the joiner asks of these nodes arrives, one after the other.
+    /// What the joiner asks of these nodes arrives, one after the other. A copy runs undisturbed.
     fn asks(&mut self, joiner: u8, nodes: &[u8]) -> &mut Self {
         nodes.iter().for_each(|&node| {
             self.step(Action::Joiner(joiner, JoinerAction::Ask(node)));
+            while let Some(node) = self.copies_at(joiner) {
+                self.step(Action::Joiner(joiner, JoinerAction::Ask(node)));
+            }
         });
         self
+    }
+
+    fn copies_at(&self, joiner: u8) -> Option<u8> {
+        let joiner = &self.state.joiners[usize::from(joiner)];
+        let copies = |call| matches!(call, Some(&Command::Read { .. } | &Command::Write { .. }));
+        (0u8..).take(N).find(|node| copies(joiner.call(usize::from(*node))))
     }
 
     fn holds(&self) -> bool {

@@ -2,9 +2,10 @@
 
 use redfence_model::walk::walk;
 use redfence_model::world::Property::{
-    MutualExclusion, NoLostUpdate, NoWakeUpLoop, ReleaseSafety, TokenOrder,
+    Finality, MutualExclusion, NoFreeQuorum, NoLostUpdate, NoWakeUpLoop, ReleaseSafety, TokenOrder,
 };
-use redfence_model::world::{Faults, JoinTask, Property, Reduction, Settings, Time, World};
+use redfence_model::world::{Action, Faults, JoinTask, Move, Property, Reduction, Settings, Time, World};
+use redfence_proto::mutant::Mutants;
 
 const LARGE: Settings = Settings {
     nodes: 5,
@@ -21,7 +22,11 @@ const TIMED: Settings =
     Settings { time: Time::Timed { ttl: 8, margin: 2, fast: 1, slow: 1 }, abandon: false, ..LARGE };
 
 fn safe(settings: Settings, properties: &[Property]) {
-    let seen = walk(&World::<5, 3>::new(settings), 0..3_000, 400, properties);
+    safe_in(&World::<5, 3>::new(settings), 3_000, properties);
+}
+
+fn safe_in(world: &World<5, 3>, walks: u64, properties: &[Property]) {
+    let seen = walk(world, 0..walks, 400, properties);
     println!("{seen:?}");
     assert_eq!(seen.wrong, None, "a seed to walk again");
     assert!(seen.contended > 100, "two clients often win in one walk: {seen:?}");
@@ -46,7 +51,8 @@ fn tokens_are_safe_while_nodes_lose_their_data_and_join_again() {
         slot: 1,
         ..Faults::NONE
     };
-    safe(Settings { faults, joiners: JOINERS, ..LARGE }, &[TokenOrder, NoLostUpdate, ReleaseSafety]);
+    let world = World::<5, 3>::new(Settings { faults, joiners: JOINERS, ..LARGE });
+    safe_in(&world, 6_000, &[TokenOrder, NoLostUpdate, ReleaseSafety]);
 }
 
 #[test]
@@ -56,6 +62,50 @@ fn exclusion_holds_with_clocks_within_their_drift() {
         Settings { faults, ..TIMED },
         &[MutualExclusion, TokenOrder, NoLostUpdate, ReleaseSafety, NoWakeUpLoop],
     );
+}
+
+/// Two contenders and an agent, with every step of every rejoin, under drift.
+const RECOVERING: Settings = Settings {
+    agents: 1,
+    portable: true,
+    joiners: JOINERS,
+    roster: true,
+    page: 1,
+    time: Time::Timed { ttl: 12, margin: 2, fast: 1, slow: 1 },
+    extended_ttl: 15,
+    faults: Faults {
+        loss: 2,
+        extend: 2,
+        wipe: 2,
+        restart: 1,
+        joiner_loss: 1,
+        renew: 3,
+        verify: 1,
+        breaks: 1,
+        ..Faults::NONE
+    },
+    ..TIMED
+};
+
+#[test]
+fn exclusion_holds_through_rejoins_and_stateless_rounds() {
+    let properties = [MutualExclusion, NoFreeQuorum, Finality, TokenOrder, NoWakeUpLoop];
+    safe(RECOVERING, &properties);
+
+    // Few of those walks depend on a copy. Here the lease needs a node that has lost its data.
+    const LOST: &[Move] = &[
+        Move::Do(Action::Begin { client: 1, hint: 0, slow: 0 }),
+        Move::Serve(1, &[2]),
+        Move::Do(Action::Begin { client: 0, hint: 0, slow: 0 }),
+        Move::Serve(0, &[2, 0, 1]),
+        Move::Do(Action::Wipe(0)),
+    ];
+    let faults = Faults { restart: 0, breaks: 0, ..RECOVERING.faults };
+    let settings = Settings { nodes: 3, prefix: LOST, in_turn: true, release: false, faults, ..RECOVERING };
+    assert_eq!(walk(&World::<3, 3>::new(settings), 0..3_000, 400, &properties).wrong, None);
+    let mutants = Mutants::named("no-copy").expect("a mutant");
+    let seen = walk(&World::<3, 3>::new(Settings { mutants, ..settings }), 0..3_000, 400, &properties);
+    assert!(seen.wrong.is_some(), "no walk depends on a copy: {seen:?}");
 }
 
 #[test]

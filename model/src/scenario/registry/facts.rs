@@ -1,12 +1,22 @@
 //! What the design rests on.
 
-use super::{FENCED, TOKENS, faults, guard, holds, long, open, reached, reached_in, scenario, violated};
+use super::{
+    FENCED, TOKENS, drift, faults, guard, holds, long, open, reached, reached_in, scenario, violated,
+};
 use crate::scenario::Scenario;
 use crate::world::Property::{
     AllWin, Confirm, Failure, FenceRefuses, MutualExclusion, NoExpiredGrant, NoLostUpdate, NoWakeUpLoop,
     Orphan, ReleaseSafety, TokenOrder, Win,
 };
-use crate::world::{Faults, Guard, Rejoin, Settings, Time, UNLIMITED};
+use crate::world::{Faults, Guard, Rejoin, Settings, Time, UNLIMITED, Workload};
+
+/// Two clients that may pause at any step, on nodes whose clocks may run fast.
+const PAUSED: Settings = Settings {
+    time: Time::Timed { ttl: 2, margin: 1, fast: 1, slow: 0 },
+    workload: Workload::Nothing,
+    node_timeout: 1,
+    ..faults(FENCED, Faults { pause: 1, ..Faults::NONE })
+};
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     vec![
@@ -65,7 +75,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             Settings {
                 rejoin: Rejoin::AfterSilence(2),
                 time: Time::Timed { ttl: 2, margin: 0, fast: 0, slow: 0 },
-                workload: crate::world::Workload::Nothing,
+                workload: Workload::Nothing,
                 ..faults(FENCED, Faults { wipe: 1, ..Faults::NONE })
             },
             0,
@@ -117,6 +127,40 @@ pub(super) fn scenarios() -> Vec<Scenario> {
                 reached(AllWin),
                 reached(Confirm),
             ],
+        ),
+        scenario(
+            "fact8-drift-and-pause",
+            "the fenced protocol with clock drift and a GC pause together: exclusion and token order hold",
+            PAUSED,
+            696_866,
+            &[
+                holds(MutualExclusion),
+                holds(TokenOrder),
+                holds(NoExpiredGrant),
+                reached(AllWin),
+                reached(Confirm),
+            ],
+        ),
+        scenario(
+            "fact8-small-margin",
+            "the same with a margin below the drift: two holders",
+            Settings { time: Time::Timed { ttl: 2, margin: 0, fast: 1, slow: 0 }, ..PAUSED },
+            0,
+            &[violated(MutualExclusion, 11)],
+        ),
+        scenario(
+            "fact8-stopped-clock",
+            "the same if the client's clock stops during the pause: two holders",
+            faults(PAUSED, Faults { stop: 1, ..Faults::NONE }),
+            0,
+            &[violated(MutualExclusion, 12)],
+        ),
+        scenario(
+            "fact8-both-drift",
+            "the fenced protocol with fast nodes and slow clients, and a margin for both",
+            drift(FENCED, 2, 1, 1),
+            373_528,
+            &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(AllWin)],
         ),
     ]
 }

@@ -34,7 +34,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "f4-lost-counter-repaired",
             "the wiped node does not vote: token order holds",
             Settings { abandon: true, ..faults(TOKENS, Faults { wipe: 1, ..NONE }) },
-            767_696,
+            775_633,
             &[holds(TokenOrder)],
         ),
         scenario(

@@ -43,6 +43,9 @@ const fn by_hand(extended_ttl: u8) -> Settings {
     Settings { extended_ttl, ..faults(ALONE, EXTENSION) }
 }
 
+/// An extension to one tick would be a check.
+const SHORTER: Settings = Settings { time: timed(3, 0), ..by_hand(2) };
+
 pub(super) fn scenarios() -> Vec<Scenario> {
     [extensions(), timeouts(), releases(), evictions(), joins()].concat()
 }
@@ -54,7 +57,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-automatic",
             "automatic extension: a quorum stays locked while the lease is valid, at most for the maximum hold",
             AUTOMATIC,
-            19_184,
+            25_735,
             &[&locked[..], &[holds(HoldBounded), reached(HeldToTheEnd)]].concat(),
         ),
         long(scenario(
@@ -87,8 +90,8 @@ fn extensions() -> Vec<Scenario> {
         scenario(
             "s17-shorter",
             "an extension with a shorter TTL does not shorten the lease",
-            by_hand(1),
-            504,
+            SHORTER,
+            1_465,
             &[holds(QuorumLocked), reached(AllWin)],
         ),
         with(
@@ -96,12 +99,12 @@ fn extensions() -> Vec<Scenario> {
             scenario(
                 "s17-shortened",
                 "an extension with a shorter TTL makes the key expire earlier",
-                by_hand(1),
+                SHORTER,
                 0,
-                &[violated(QuorumLocked, 8)],
+                &[violated(QuorumLocked, 9)],
             ),
         ),
-        scenario("s17-longer", "an extension with a longer TTL", by_hand(5), 822, &locked),
+        scenario("s17-longer", "an extension with a longer TTL", by_hand(5), 984, &locked),
         long(scenario(
             "s17-fenced",
             "an extension of a fenced lock while the holder accesses the resource",
@@ -124,7 +127,7 @@ fn timeouts() -> Vec<Scenario> {
         "s8p-short-timeout",
         "the node timeout is shorter than the TTL, and an abandoned request arrives late",
         Settings { node_timeout: 1, ..faults(PAIR, LOSS) },
-        276_743,
+        631_308,
         &[holds(MutualExclusion), holds(TokenOrder), holds(ReleaseSafety), reached(AllWin)],
     )]
 }
@@ -159,7 +162,7 @@ fn releases() -> Vec<Scenario> {
                 reduction: Reduction::None,
                 ..faults(PAIR, LOSS)
             },
-            978_933,
+            1_377_197,
             &[holds(ReleaseSafety), holds(MutualExclusion), reached(AllWin)],
         ),
     ]
@@ -174,7 +177,7 @@ fn evictions() -> Vec<Scenario> {
             "s7-record-evicted",
             "a node's record is evicted: the node does not vote; exclusion and token order hold",
             faults(FENCED, record),
-            706_644,
+            728_291,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(AllWin)],
         ),
         long(scenario(
@@ -213,13 +216,13 @@ fn joins() -> Vec<Scenario> {
                 numbers(joined(ONE, Faults { joiner_loss: 1, ..wipe }), [3, 3, 0, 0, 0]),
             ),
         ),
-        with(
+        long(with(
             "part-of-answers",
             broken(
                 "m-part-of-answers",
                 "a bootstrap proceeds when one reply to its second probe is missing",
                 Settings { fresh: true, ..joined(TWO, wipe) },
             ),
-        ),
+        )),
     ]
 }

@@ -20,10 +20,10 @@ const AHEAD: [u8; 5] = [1, 0, 0, 0, 0];
 
 pub(super) const ONE: &[JoinTask] = &[JoinTask::new(2)];
 pub(super) const TWO: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3)];
-const THREE: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3), JoinTask::new(4)];
+pub(super) const THREE: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3), JoinTask::new(4)];
 const ALIKE: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(2)];
 /// With the first two nodes only.
-const SHORT: &[JoinTask] = &[JoinTask { list: 2, ..JoinTask::new(2) }];
+const SHORT: &[JoinTask] = &[JoinTask { list: 0b011, ..JoinTask::new(2) }];
 
 pub(super) const fn joined(joiners: &'static [JoinTask], all: Faults) -> Settings {
     Settings { joiners, ..faults(LONE, all) }
@@ -47,6 +47,8 @@ const TIMED: Settings = Settings {
     workload: Workload::Nothing,
     reduction: Reduction::Leave,
     release: true,
+    atomic_reads: true,
+    ticks: 0,
     ..pair(at_once(ONE, WIPE))
 };
 
@@ -63,19 +65,19 @@ fn one() -> Vec<Scenario> {
     vec![
         safe(
             "j1-lost-data",
-            219_698,
+            247_301,
             "a node loses its data and rejoins above every counter, between and during two attempts",
             numbers(joined(ONE, WIPE), AHEAD),
         ),
         safe(
             "j1-lost-data-twice",
-            168_291,
+            202_458,
             "the same with two data losses, including on a node that is still joining",
             joined(ONE, Faults { wipe: 2, ..NONE }),
         ),
         safe(
             "j1-restart",
-            323_855,
+            294_507,
             "a node restarts with its data, including the lock key: it does not vote until it has rejoined",
             numbers(joined(ONE, Faults { restart: 1, ..NONE }), AHEAD),
         ),
@@ -87,13 +89,13 @@ fn one() -> Vec<Scenario> {
         )),
         safe(
             "j1-old-copy",
-            361_294,
+            400_070,
             "a node restarts with older data, which may bring a lock key back",
             joined(ONE, Faults { rollback: 1, ..NONE }),
         ),
         safe(
             "j1-late-requests",
-            362_651,
+            434_008,
             "the joiner gives up waiting for a node, and its request arrives at any later time",
             joined(ONE, Faults { wipe: 2, joiner_loss: 1, ..NONE }),
         ),
@@ -105,13 +107,13 @@ fn one() -> Vec<Scenario> {
         )),
         safe(
             "j1-other-slot",
-            573_169,
+            684_042,
             "counters of other slots increase: slots share only the upper bound on all counters",
             joined(ONE, Faults { wipe: 1, neighbour: 2, ..NONE }),
         ),
         safe(
             "j1-same-slot",
-            558_208,
+            619_642,
             "another lock in the same slot is acquired: they share a counter",
             joined(ONE, Faults { wipe: 1, slot: 1, ..NONE }),
         ),
@@ -126,7 +128,7 @@ fn one() -> Vec<Scenario> {
 fn several() -> Vec<Scenario> {
     let two_losses = Faults { wipe: 2, ..NONE };
     vec![
-        safe("j2-two-joiners", 1_676_866, "two joiners at once", at_once(TWO, WIPE)),
+        safe("j2-two-joiners", 1_878_248, "two joiners at once", at_once(TWO, WIPE)),
         long(safe(
             "j2-two-joiners-every-look",
             7_295_686,
@@ -180,13 +182,13 @@ fn starts() -> Vec<Scenario> {
             "new nodes bootstrap while two clients are already acquiring",
             pair(fresh(joined(ONE, NONE))),
         ),
-        safe("j3-two-first-starts", 265_279, "two bootstraps at once", fresh(joined(TWO, NONE))),
-        safe(
+        safe("j3-two-first-starts", 429_563, "two bootstraps at once", fresh(joined(TWO, NONE))),
+        long(safe(
             "j3-late-first-start",
-            1_588_580,
+            2_225_888,
             "a bootstrap that began before a grant reaches its node after it was wiped, and races with a join",
             fresh(at_once(TWO, WIPE)),
-        ),
+        )),
     ]
 }
 
@@ -197,7 +199,7 @@ fn lists() -> Vec<Scenario> {
             "j4-shorter-list",
             "a joiner lists only two of the three nodes: it detects the mismatch in their records, and stops",
             short,
-            53_820,
+            54_195,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
         ),
         scenario(
@@ -205,7 +207,7 @@ fn lists() -> Vec<Scenario> {
             "the same where records do not say how many nodes there are: a token repeats",
             Settings { unsaid: true, ..short },
             0,
-            &[violated(TokenOrder, 25)],
+            &[violated(TokenOrder, 26)],
         ),
     ]
 }
@@ -214,17 +216,20 @@ fn exclusion() -> Vec<Scenario> {
     vec![
         long(scenario(
             "j5-forgotten-lock",
-            "a node loses a lock key and joins after the longest TTL: never two holders",
+            "a node loses a lock key, and its rejoin copies the key back: never two holders",
             TIMED,
             4_348_126,
             &[holds(MutualExclusion), holds(TokenOrder), reached(AllWin), reached(Joined)],
         )),
-        long(scenario(
-            "j5-forgotten-lock-no-wait",
-            "the same without waiting: two holders",
-            Settings { hasty: true, ..TIMED },
-            0,
-            &[violated(MutualExclusion, 20)],
+        long(with(
+            "no-copy",
+            scenario(
+                "j5-forgotten-lock-no-wait",
+                "the same if the rejoin neither waits nor copies: two holders",
+                TIMED,
+                0,
+                &[violated(MutualExclusion, 23)],
+            ),
         )),
     ]
 }
@@ -237,8 +242,8 @@ fn mutants() -> Vec<Scenario> {
     let found = |mutant, name, shows, settings| long(with(mutant, broken(name, shows, settings)));
     let old_copy = faults(LONE, Faults { rollback: 1, ..NONE });
     vec![
-        mutated("epoch-ignored", "m-epoch-ignored", "votes from different epochs count as equal", lost, 24),
-        mutated("raise-keeps-epoch", "m-raise-keeps-epoch", "a join begins no new epoch", lost, 24),
+        mutated("epoch-ignored", "m-epoch-ignored", "votes from different epochs count as equal", lost, 25),
+        mutated("raise-keeps-epoch", "m-raise-keeps-epoch", "a join begins no new epoch", lost, 25),
         mutated("raise-minority", "m-raise-minority", "a join proceeds with only one raised node", lost, 23),
         mutated(
             "floor-not-largest",
@@ -252,7 +257,7 @@ fn mutants() -> Vec<Scenario> {
             "m-high-not-kept",
             "grants do not raise the upper bound on all counters",
             lost,
-            24,
+            25,
         ),
         mutated(
             "life-ignored",
@@ -305,7 +310,7 @@ fn mutants() -> Vec<Scenario> {
             "forget-any-epoch",
             safe(
                 "h-forget-any-epoch",
-                265_279,
+                429_563,
                 "a node leaves its epoch even if the joiner saw another: as safe for tokens as a restart, but it undoes a join",
                 fresh(joined(TWO, NONE)),
             ),

@@ -1,7 +1,7 @@
 //! Every scenario.
 //!
 //! Named after the rows of the failure list: `s` safety, `l` liveness, `f` fencing, `v` variants of
-//! the token protocol, `j` nodes that join, `fact` what the design rests on; `-repaired` marks the same world with what
+//! the token protocol, `j` nodes that join, `r` leases across restarts, `fact` what the design rests on; `-repaired` marks the same world with what
 //! removes the failure. Numbers are exact: a change of any of them is a change of the protocol or
 //! of the model.
 
@@ -9,9 +9,11 @@ mod facts;
 mod fencing;
 mod holding;
 mod joins;
+mod leases;
 mod liveness;
 mod mutants;
 mod safety;
+mod schedules;
 mod tokens;
 
 use super::{Expect, Scenario, Size, Verdict};
@@ -28,6 +30,8 @@ pub fn everything() -> Vec<Scenario> {
     all.extend(joins::scenarios());
     all.extend(mutants::scenarios());
     all.extend(holding::scenarios());
+    all.extend(schedules::scenarios());
+    all.extend(leases::scenarios());
     all
 }
 
@@ -69,6 +73,9 @@ fn scenario(
         if count > 0 && count != crate::world::UNLIMITED {
             expect.push(reached(Property::Happens(*fault)));
         }
+    }
+    if !settings.prefix.is_empty() {
+        expect.push(reached(Property::PastPrefix));
     }
     let states = (states > 0).then_some(states);
     Scenario { name, shows, settings, expect, states, size: Size::Quick }

@@ -3,6 +3,7 @@
 use redfence_proto::mutant::Mutants;
 use redfence_proto::session::Mode;
 
+use super::leases::{A, begin};
 use super::{
     FENCED, TOKENS, drift, faults, holds, long, numbers, reached, reached_in, scenario, unreached, violated,
 };
@@ -11,7 +12,9 @@ use crate::world::Property::{
     AllWin, KeyLeftBehind, MutualExclusion, NoExpiredGrant, NoRevival, NoWakeUpLoop, NobodyWins, Orphan,
     ReleaseSafety, Restored, TokenOrder, Win,
 };
-use crate::world::{Faults, Hint, Owners, Reduction, Rejoin, Settings, Time, Topology, Workload};
+use crate::world::{
+    Action, Faults, Hint, Move, Owners, Reduction, Rejoin, Settings, Time, Topology, Workload,
+};
 
 const CLASSIC: Settings = Settings::CLASSIC;
 const NONE: Faults = Faults::NONE;
@@ -20,6 +23,10 @@ const NONE: Faults = Faults::NONE;
 const CLASSIC_TWICE: Settings = Settings { topology: Topology::OneNodeTwice, ..CLASSIC };
 
 const TWO_TICKS: Time = Time::Timed { ttl: 2, margin: 0, fast: 0, slow: 0 };
+
+/// Client A wins, and its request to node 2 may never arrive.
+const WITHOUT_NODE_2: &[Move] =
+    &[begin(A), Move::Serve(A, &[0, 1]), Move::Do(Action::GiveUp { client: A, node: 2 })];
 
 /// With this mutant in force.
 pub(super) fn with(mutant: &'static str, scenario: Scenario) -> Scenario {
@@ -278,10 +285,10 @@ fn extensions() -> Vec<Scenario> {
             "restore-unanswered",
             scenario(
                 "s17-restore-unanswered",
-                "a key that a node has lost counts before the node has restored it",
-                faults(fenced, extend),
+                "a key that a node lacks counts before the node has restored it",
+                Settings { prefix: WITHOUT_NODE_2, ..faults(fenced, Faults { loss: 1, ..extend }) },
                 0,
-                &[violated(MutualExclusion, 21)],
+                &[violated(MutualExclusion, 20)],
             ),
         ),
         with(
@@ -318,14 +325,14 @@ fn extensions() -> Vec<Scenario> {
                 "a restored key is not released where the reply was lost",
                 tidy,
                 0,
-                &[reached_in(KeyLeftBehind, 24)],
+                &[reached_in(KeyLeftBehind, 21)],
             ),
         ),
         scenario(
             "l3-restore-forgotten-repaired",
             "a release is retried where a key may have been restored",
             tidy,
-            18_946,
+            23_061,
             &[unreached(KeyLeftBehind), reached(Restored)],
         ),
         scenario(

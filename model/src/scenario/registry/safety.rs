@@ -100,7 +100,7 @@ fn data() -> Vec<Scenario> {
             "s3-empty-restart-fenced",
             "a wiped node does not vote: exclusion and token order hold without waiting",
             faults(FENCED, wipe),
-            450_723,
+            465_154,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(AllWin)],
         ),
         scenario(
@@ -188,13 +188,13 @@ fn clients() -> Vec<Scenario> {
             0,
             &[violated(MutualExclusion, 14), violated(NoLostUpdate, 21)],
         ),
-        scenario(
+        long(scenario(
             "s8p-honest-clock",
             "S8': a pause while replies are in flight, but the clock keeps running: never two holders",
             guard(faults(CLASSIC, pause), Guard::Open),
             1_784_787,
             &[holds(MutualExclusion), reached(AllWin)],
-        ),
+        )),
         long(scenario(
             "s8-stopped-clock-fenced",
             "the fence keeps the data safe",

@@ -76,7 +76,7 @@ fn hints_and_repeats() -> Vec<Scenario> {
             "v2-repeated-request",
             "a grant or a confirm is duplicated, and executed again at any later time",
             faults(NO_HINT, Faults { repeat: 1, ..NONE }),
-            352_885,
+            353_721,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
         ),
         open(scenario(

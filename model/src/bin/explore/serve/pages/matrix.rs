@@ -13,7 +13,7 @@ use super::shell;
 const COLUMNS: [Property; 5] = Property::SAFETY;
 
 /// Parts of the table: title, and what the names in it begin with.
-const PARTS: [(&str, &[&str]); 6] = [
+const PARTS: [(&str, &[&str]); 7] = [
     (
         "Faults of nodes and clients",
         &["s1-", "s2-", "s3-", "s4-", "s5-", "s6-", "s7-", "s8", "s9-", "s10-", "s11-"],
@@ -21,6 +21,7 @@ const PARTS: [(&str, &[&str]); 6] = [
     ("Design assumptions", &["fact"]),
     ("Tokens and fences", &["f1-", "f2-", "f3-", "f4-", "f5-", "f6-", "v"]),
     ("Nodes that join", &["j1-", "j2-", "j3-", "j4-", "j5-"]),
+    ("Leases across restarts", &["r"]),
     ("Impossible guarantees", &["l1-", "l2-", "l3-late", "l4-", "l5-", "l6-"]),
     (
         "Mutants: errors in an implementation",

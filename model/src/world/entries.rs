@@ -1,0 +1,124 @@
+//! What a node has besides its lock key and counters: tombstones, the quarantine and its seat.
+
+use redfence_proto::mutant::Mutants;
+use redfence_proto::node::perform;
+use redfence_proto::operation::{Ending, Operation, TOMBSTONE_MARGIN};
+use redfence_proto::rejoin::{self, Command, Response, Seat, Seating};
+use redfence_proto::{Owner, Reply, Request, Ttl};
+
+use super::link::small;
+use super::settings::{MAX_NODES, Settings, Time};
+use super::state::{Node, Signer};
+
+/// Attempts of one client that can have a tombstone, counted from 0.
+const ATTEMPTS: u8 = 4;
+
+/// A node's other entries, small.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Entries {
+    /// The owners that have a tombstone, one bit each. A tombstone outlives every search, and no
+    /// decision depends on its ending.
+    tombstones: u16,
+    /// Ticks until the node grants new locks again.
+    pub quarantine: u8,
+    /// Its own seat, counted from 1; 0: none.
+    seat: u8,
+    /// Each seat's generation and place, four bits each; 0 after the last.
+    roster: [u8; MAX_NODES],
+}
+
+impl Entries {
+    /// The owners that have a tombstone.
+    pub fn ended(self) -> impl Iterator<Item = Signer> {
+        let bits = (0..16 - small(self.tombstones.leading_zeros().into()))
+            .filter(move |bit| self.tombstones >> bit & 1 == 1);
+        bits.map(|bit| Signer::new(bit / ATTEMPTS, bit % ATTEMPTS))
+    }
+
+    /// Tombstones and the quarantine in one word; clients by their places.
+    pub(super) fn word(self, place: impl Fn(Signer) -> Signer) -> u32 {
+        u32::from(bits(self.ended().map(place))) << 8 | u32::from(self.quarantine)
+    }
+
+    /// The seating in one word.
+    pub(super) fn seating_word(self) -> u64 {
+        self.roster.into_iter().fold(self.seat.into(), |word, seat| word << 8 | u64::from(seat))
+    }
+
+    /// The seating is part of the node record.
+    pub(super) fn without_record(self) -> Self {
+        Self { seat: 0, roster: [0; MAX_NODES], ..self }
+    }
+
+    fn seating(self) -> Option<Seating> {
+        let seat = usize::from(self.seat.checked_sub(1)?);
+        let roster = self.roster.into_iter().take_while(|seat| *seat != 0);
+        let roster = roster.map(|seat| Seat { generation: (seat >> 4).into(), place: (seat & 15).into() });
+        Some(Seating { seat, roster: roster.collect() })
+    }
+
+    fn of(node: &rejoin::node::Node, time: Time) -> Self {
+        let mut entries = Self {
+            tombstones: bits(node.tombstones.keys().map(|owner| Signer::from_owner(*owner))),
+            // Without time it may end at any moment, and until then it only refuses grants.
+            quarantine: if time == Time::Untimed { 0 } else { small(node.quarantine) },
+            ..Self::default()
+        };
+        if let Some(Seating { seat, roster }) = &node.seating {
+            entries.seat = small(*seat as u64 + 1);
+            for (packed, seat) in entries.roster.iter_mut().zip(roster) {
+                *packed = small(seat.generation << 4 | seat.place);
+            }
+        }
+        entries
+    }
+}
+
+fn bits(owners: impl Iterator<Item = Signer>) -> u16 {
+    owners.fold(0, |bits, owner| {
+        let client = owner.client().filter(|_| owner.attempt() < ATTEMPTS);
+        bits | 1 << (client.expect("a tombstone of an early attempt") * ATTEMPTS + owner.attempt())
+    })
+}
+
+impl Node {
+    /// Executes a session's operation on the reference node.
+    pub fn perform(&mut self, settings: &Settings, operation: Operation) -> Reply {
+        self.as_whole(settings.time, |node| {
+            perform(node, operation, settings.mutants).unwrap_or(Reply::Refused)
+        })
+    }
+
+    /// Executes a rejoin's command on the reference node.
+    pub fn obey(&mut self, settings: &Settings, command: &Command) -> Response {
+        let page = if settings.page == 0 { usize::MAX } else { settings.page.into() };
+        self.as_whole(settings.time, |node| node.execute(command, page, settings.mutants))
+    }
+
+    /// The epoch in which the node would grant the lock to a new owner. The reference decides, so that
+    /// its mutants are seen.
+    pub(super) fn would_grant(&self, mutants: Mutants) -> Option<u64> {
+        let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MIN, hint: 0 };
+        match perform(&mut self.whole(), Operation::Request(request), mutants) {
+            Ok(Reply::Mine(stand)) => Some(stand.epoch),
+            _ => None,
+        }
+    }
+
+    fn whole(&self) -> rejoin::node::Node {
+        let mut node = rejoin::node::Node::new(self.reference());
+        (node.quarantine, node.seating) = (self.entries.quarantine.into(), self.entries.seating());
+        for owner in self.entries.ended() {
+            node.tombstones.insert(owner.owner(), (Ending::Released, TOMBSTONE_MARGIN));
+        }
+        node
+    }
+
+    fn as_whole<T>(&mut self, time: Time, change: impl FnOnce(&mut rejoin::node::Node) -> T) -> T {
+        let mut node = self.whole();
+        let result = change(&mut node);
+        self.take(&node.state, time);
+        self.entries = Entries::of(&node, time);
+        result
+    }
+}

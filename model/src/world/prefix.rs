@@ -1,0 +1,78 @@
+//! The scripted steps with which a scenario may begin.
+//!
+//! Until the prefix is over, only its next step is enabled. Its steps are ordinary ones: they must be
+//! possible, they count against the budgets, and traces show them.
+
+use redfence_proto::rejoin::Command;
+
+use super::action::Action;
+use super::joiner::JoinerAction;
+use super::link::Slot;
+use super::settings::Settings;
+use super::state::State;
+
+/// One or more steps of a prefix.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Move {
+    /// This step.
+    Do(Action),
+    /// These nodes execute a client's requests, and it receives the replies, until none is left.
+    Serve(u8, &'static [u8]),
+    /// A joiner runs to its end.
+    Join(u8),
+    /// A joiner runs until it has sent a write with entries.
+    JoinUntilWrite(u8),
+}
+
+impl Move {
+    /// Its next step; `None` once it is complete.
+    fn next<const N: usize, const C: usize>(
+        self,
+        settings: &Settings,
+        state: &State<N, C>,
+    ) -> Option<Action> {
+        match self {
+            Self::Do(action) => Some(action),
+            Self::Serve(client, nodes) => nodes.iter().find_map(|&node| {
+                match state.links[usize::from(client)][usize::from(node)].slot {
+                    Slot::Idle => None,
+                    Slot::Asked(_) => Some(Action::Execute { client, node, early: 0 }),
+                    Slot::Answered(..) => Some(Action::Deliver { client, node }),
+                }
+            }),
+            Self::Join(id) | Self::JoinUntilWrite(id) => {
+                let joiner = &state.joiners[usize::from(id)];
+                let writes =
+                    |call: &Command| matches!(call, Command::Write { entries, .. } if !entries.is_empty());
+                let action = match () {
+                    () if !joiner.has_begun() => JoinerAction::Begin,
+                    () if self != Self::Join(id) && joiner.calls().any(writes) => return None,
+                    () if settings.asks_at_once(joiner) => JoinerAction::Look,
+                    () => {
+                        JoinerAction::Ask((0u8..).take(N).find(|node| joiner.call((*node).into()).is_some())?)
+                    }
+                };
+                Some(Action::Joiner(id, action))
+            }
+        }
+    }
+}
+
+/// The only step that may be taken, until the prefix is over.
+pub(super) fn scripted<const N: usize, const C: usize>(
+    settings: &Settings,
+    state: &State<N, C>,
+) -> Option<Action> {
+    settings.prefix.get(usize::from(state.cue))?.next(settings, state)
+}
+
+/// Moves on after a step.
+pub(super) fn advance<const N: usize, const C: usize>(settings: &Settings, state: &mut State<N, C>) {
+    let current = |state: &State<N, C>| settings.prefix.get(usize::from(state.cue)).copied();
+    if matches!(current(state), Some(Move::Do(_))) {
+        state.cue += 1;
+    }
+    while current(state).is_some_and(|next| next.next(settings, state).is_none()) {
+        state.cue += 1;
+    }
+}

@@ -1,0 +1,96 @@
+//! Rounds by owner value: heartbeats, checks, portable releases and breaks.
+//!
+//! They are run by *agents*, the last [`Settings::agents`](super::Settings::agents) clients, and all
+//! concern one lease: the first of client A. Each round is a new session.
+
+use redfence_proto::operation::Ending;
+use redfence_proto::session::Config;
+use redfence_proto::{Output, Session, Timestamp, Ttl};
+use serde::{Deserialize, Serialize};
+
+use super::settings::Fault;
+use super::state::Signer;
+
+/// The owner of the lease that agents know.
+pub const LEASE: Signer = Signer::new(0, 1);
+
+/// A round by owner value.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stateless {
+    /// Extends the lease to this many ticks.
+    Renew(u8),
+    /// Asks how long the lease is valid.
+    Check,
+    /// Releases the lease.
+    Release,
+    /// Breaks the lease.
+    Break,
+}
+
+impl Stateless {
+    /// The budget that it counts against.
+    pub const fn budget(self) -> Fault {
+        match self {
+            Self::Renew(_) => Fault::Renew,
+            Self::Check => Fault::Verify,
+            Self::Release => Fault::End,
+            Self::Break => Fault::Break,
+        }
+    }
+
+    pub(super) fn begin<const N: usize>(
+        self,
+        config: &Config,
+        now: Timestamp,
+        out: &mut Vec<Output>,
+    ) -> Session<N> {
+        let owner = LEASE.owner();
+        match self {
+            Self::Renew(ticks) => {
+                let ttl = Ttl::from_millis(ticks.into()).unwrap_or(config.ttl);
+                Session::renew(&Config { ttl, ..*config }, owner, now, out)
+            }
+            Self::Check => Session::check(config, owner, now, out),
+            Self::Release => Session::end(config, owner, Ending::Released, now, out),
+            Self::Break => Session::end(config, owner, Ending::Broken, now, out),
+        }
+    }
+}
+
+/// What callers have been told about the lease that agents know.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Lease {
+    /// How far it has come.
+    pub stage: Stage,
+    /// Ticks for which a stateless round, or the holder that handed it over, has promised it.
+    pub promised: u8,
+}
+
+/// The life of a lease.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub enum Stage {
+    /// It has not been won, or there are no agents.
+    #[default]
+    Unknown,
+    /// Its owner value is known to the agents.
+    Granted,
+    /// A release or a break has been sent, so its owner is unprotected.
+    Ending,
+    /// A release or a break by owner value has succeeded.
+    Ended,
+}
+
+impl Lease {
+    /// Takes a promise for so many ticks from now.
+    pub(super) fn promise(&mut self, ticks: i16) {
+        self.promised = self.promised.max(u8::try_from(ticks).unwrap_or(0));
+    }
+
+    /// A release or a break is sent: nothing that was promised holds any longer.
+    pub(super) fn give_up(&mut self) {
+        if self.stage == Stage::Granted {
+            *self = Self { stage: Stage::Ending, promised: 0 };
+        }
+    }
+}
