@@ -237,7 +237,7 @@ impl Entries for Resource<'_> {
         if self.space.end(&key).flatten().is_none_or(|old| old < end) {
             let first = self.space.string(&key).ok().flatten().cloned();
             self.space.put_string(&key, first.as_deref().unwrap_or(ending.as_str().as_bytes()), Some(end));
-            self.list(&key);
         }
+        self.list(&key);
     }
 }

@@ -7,8 +7,7 @@ if vote == ARGV[6] then return release() end
 local left = redis.call('PTTL', KEYS[1])
 left = release() == 1 and math.max(left, 1) or 0
 local tombstone, life = ENDED .. ARGV[1], math.max(left, tonumber(ARGV[4])) + 90000
-if redis.call('PTTL', tombstone) < life then
-  redis.call('SET', tombstone, redis.call('GET', tombstone) or ARGV[5], 'PX', string.format('%.0f', life))
-  if ARGV[6] ~= 'classic' then list(tombstone, life) end
-end
+life = math.max(life, redis.call('PTTL', tombstone))
+redis.call('SET', tombstone, redis.call('GET', tombstone) or ARGV[5], 'PX', string.format('%.0f', life))
+if ARGV[6] ~= 'classic' then list(tombstone, life) end
 return string.format('%.0f', left) .. ' ' .. (vote or '0')
