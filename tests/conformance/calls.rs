@@ -117,14 +117,16 @@ impl Call {
                     *told = format!("{} {epoch}", life.parse().map_or(-1, rounded)).into_bytes();
                 }
             }
-            (Some(Script::Join), Answer::Array(told)) if told.len() == 14 => {
-                if let Answer::Bulk(incarnation) = &mut told[7] {
+            (Some(Script::Join), Answer::Array(told)) => {
+                if let Some(Answer::Bulk(incarnation)) = told.get_mut(7) {
                     incarnation.fill(b'x');
                 }
-                round(&mut told[11]);
-                if let Answer::Int(micros @ 1..) = &mut told[12] {
+                told.get_mut(11).into_iter().for_each(round);
+                if let Some(Answer::Int(micros @ 1..)) = told.get_mut(12) {
                     let now = std::time::UNIX_EPOCH.elapsed().expect("a time").as_micros();
-                    *micros = (u128::from(micros.unsigned_abs()).abs_diff(now) < 60_000_000).into();
+                    if u128::from(micros.unsigned_abs()).abs_diff(now) < 60_000_000 {
+                        *micros = i64::MAX;
+                    }
                 }
             }
             _ => {}

@@ -24,7 +24,7 @@ pub(crate) fn tests() -> Vec<Live> {
 }
 
 /// Sequences for each edit, at most.
-const SEQUENCES: u64 = 10_000;
+const SEQUENCES: u64 = 6_000;
 
 /// What a slip of the hand does.
 const SLIPS: [(&str, &str); 17] = [
@@ -47,31 +47,8 @@ const SLIPS: [(&str, &str); 17] = [
     (" 0", " 1"),
 ];
 
-/// Edits that the sequences cannot see, and why.
-const UNSEEN: [(&str, &str); 10] = [
-    ("Acquire: if hint >= raised and hint - raised <= 4294967296 then raised = hint end", "the same number"),
-    (
-        "Extend: if redis.call('PTTL', KEYS[1]) <= tonumber(ARGV[2]) then redis.call('PEXPIRE', KEYS[1], ARGV[2]) end",
-        "the same TTL again",
-    ),
-    ("Release: without redis.pcall('PUBLISH', ARGV[2], ARGV[3])", "a_release_is_published_by_both listens"),
-    ("Join: local life = true", "these servers allow INFO; tests/live/lists.rs denies it"),
-    (
-        "Join: if type(server) == 'string' or type(replication) == 'string' then",
-        "a user may ask both or neither",
-    ),
-    ("Join: life = run and data and run .. '.' .. data or true", "every server tells both"),
-    (
-        "Join: if life or told[8] ~= life then redis.call('HSET', key, 'life', life) end",
-        "these servers allow INFO; tests/live/lists.rs denies it",
-    ),
-    ("Join: if told[6] and tonumber(told[6]) <= tonumber(ARGV[1]) then", "the same TTL again"),
-    (
-        "Join: if life and told[8] then redis.call('HSET', key, 'life', life or told[8]) end",
-        "the claim before has left a life",
-    ),
-    ("Join: without step = nil", "the record is read again, and is the same"),
-];
+/// Edits that the sequences cannot see, under comments that say why.
+const UNSEEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/conformance/unseen-edits.txt");
 
 /// A file of Lua by its name, and its text.
 macro_rules! lua {
@@ -141,7 +118,19 @@ fn without_an_edit_nothing_is_found() {
 /// the latest one foremost, because neighbouring edits often need the same rare state.
 fn difference(pair: &mut Pair, scripts: &[Script], known: &[u64]) -> Option<u64> {
     let is_edited = |call: &Call| matches!(call, Call::Script(script, ..) if scripts.contains(script));
-    let mut compare = |calls: &[Call]| if calls.iter().any(is_edited) { run(pair, calls) } else { Ok(()) };
+    let mut compare = |calls: &[Call]| {
+        if !calls.iter().any(is_edited) || run(pair, calls).is_ok() {
+            return Ok(());
+        }
+        // A difference of one millisecond is seen only by chance.
+        if (0..3).any(|_| run(pair, calls).is_ok()) {
+            return Ok(());
+        }
+        let edit = pair.edit.take();
+        assert_eq!(run(pair, calls), Ok(()), "without the edit");
+        pair.edit = edit;
+        Err(String::new())
+    };
     let again = known.iter().rev().copied().find(|&seed| compare(&draw(&mut Rng::with_seed(seed))).is_err());
     again.or_else(|| first_difference(SEQUENCES, draw, compare))
 }
@@ -155,7 +144,8 @@ fn run(pair: &mut Pair, calls: &[Call]) -> Result<(), String> {
 fn find_edits(files: &[(&str, &'static str)]) {
     let mut pair = Pair::start(Resp::V2);
     let (mut found, mut survivors) = (0, Vec::new());
-    let mut unseen: Vec<_> = UNSEEN.iter().map(|(edit, _)| *edit).collect();
+    let listed = std::fs::read_to_string(UNSEEN).expect("the list of unseen edits");
+    let mut unseen: Vec<_> = listed.lines().collect();
     unseen.retain(|edit| files.iter().any(|(name, _)| edit.starts_with(&format!("{name}: "))));
     for &(file, shipped) in files {
         let scripts: Vec<_> =
@@ -184,7 +174,7 @@ fn find_edits(files: &[(&str, &'static str)]) {
             }
         }
     }
-    assert!(survivors.is_empty(), "not found in {SEQUENCES} sequences each: {survivors:#?}");
+    assert!(survivors.is_empty(), "found by no sequence: {survivors:#?}");
     assert!(unseen.is_empty(), "no such edits: {unseen:#?}");
     println!("{found} edits found");
     assert!(found > 50, "{found} edits");

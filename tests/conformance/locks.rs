@@ -26,6 +26,9 @@ const B: &str = "0000000000000000000000000000000b";
 pub(crate) const LEGACY: &str = "1111111172668e601111111111111111";
 const CONFLICT: &str = "0000000072668e600000000000000000";
 
+/// Lives of keys that no grant has set. They equal no TTL, so that real time decides no comparison.
+const LIVES: [&str; 2] = ["570000", "1170000"];
+
 const GARBAGE: [&str; 13] = [
     "abc",
     "_",
@@ -76,18 +79,26 @@ pub(crate) fn draw(rng: &mut Rng) -> Vec<Call> {
         2..5 => {
             let terms = format!("cluster {} nodes 3 longest 900000 restarts {restarts}", rng.u8(1..3));
             let old = record(&format!("epoch 1 floor 4 high 7 version 2 life x stamp 1 {terms}"));
-            let lease = format!("SET {LOCK} {} PX 600000", pick(rng, &[LEGACY, LEGACY, CONFLICT]));
+            let lease =
+                format!("SET {LOCK} {} PX {}", pick(rng, &[LEGACY, LEGACY, CONFLICT]), pick(rng, &LIVES));
             let label = format!("SET redfence:label:{LEGACY} host PX 600000");
             [old, Call::command(&lease), join(""), Call::command(&label)][..rng.usize(2..5)].to_vec()
         }
-        5..7 => vec![join("claim 1")],
+        5 => vec![join("claim 1")],
+        6 => vec![join("claim 1"), Call::command(&format!("SET {LOCK} {A} PX {}", LIVES[1]))],
         _ => {
             let admit = join(&format!("admit 1 4 1 3 600000 {restarts} _"));
-            vec![join("claim 1"), admit, record(&format!("high {}", pick(rng, &[4, 5, 7])))]
+            let high = record(&format!("high {}", pick(rng, &[4, 5, 7])));
+            let held = Call::command(&format!("SET {LOCK} {A} PX {}", LIVES[0]));
+            [join("claim 1"), admit, high, held][..rng.usize(3..5)].to_vec()
         }
     };
+    if rng.bool() {
+        calls.push(Call::command(&format!("ZADD {INDEX} 0 {LOCK} 0 other")));
+    }
     // Some defects show only when one script runs again and again.
-    let favourite = pick(rng, &Script::ALL);
+    let any = pick(rng, &Script::ALL);
+    let favourite = pick(rng, &[any, any, any, Script::Join, Script::Copy, Script::Convert]);
     for _ in 0..rng.usize(3..25) {
         let script = if rng.bool() { favourite } else { pick(rng, &Script::ALL) };
         calls.push(if rng.u8(0..3) == 0 { draw_command(rng) } else { draw_script(rng, script) });
@@ -110,11 +121,11 @@ fn draw_value(rng: &mut Rng) -> &'static str {
 fn draw_command(rng: &mut Rng) -> Call {
     let (key, value, garbage) = (draw_key(rng), draw_value(rng), pick(rng, &GARBAGE));
     let any = pick(rng, &[&key, &key, NODE_RECORD, INDEX]);
-    let life = pick(rng, &[600_000, 1_200_000]);
-    let field = pick(
-        rng,
-        &["vote", "claim", "floor", "high", "longest", "version", "restarts", "incarnation", "scan", SLOT],
-    );
+    let life = pick(rng, &LIVES);
+    let field =
+        pick(rng, &["vote", "claim", "floor", "high", "version", "restarts", "incarnation", "scan", SLOT]);
+    // These two become the life of a key, which must not be so short that it ends during the test.
+    let ttl = pick(rng, &["ttl", "ttl", "longest"]);
     Call::command(&match rng.u8(0..24) {
         0 => format!("HSET {any} f {garbage}"),
         1 | 2 => format!("DEL {any}"),
@@ -122,9 +133,9 @@ fn draw_command(rng: &mut Rng) -> Call {
         4 | 5 => format!("HSET {NODE_RECORD} {SLOT} {garbage}"),
         6..11 => format!("SET {key} {value} PX {life}"),
         11 | 12 => format!("HSET {NODE_RECORD} {field} {garbage}"),
-        13 => format!("HDEL {NODE_RECORD} {}", pick(rng, &[field, "ttl"])),
-        14 => format!("HSET {NODE_RECORD} ttl {}", pick(rng, &["abc", "0", "1"])),
-        15 => format!("PEXPIRE {any} {}", pick(rng, &["-1", "600000"])),
+        13 => format!("HDEL {NODE_RECORD} {}", pick(rng, &[field, field, ttl])),
+        14 => format!("HSET {NODE_RECORD} {ttl} {}", pick(rng, &["abc", "0", "1"])),
+        15 => format!("PEXPIRE {any} {}", pick(rng, &["-1", life])),
         16..19 => format!("ZADD {INDEX} 0 {key} 0 {}", draw_key(rng)),
         19 => format!("SET {} 1 PX {life}", pick(rng, &[QUARANTINE, UNLISTED])),
         20 => format!("HSET {NODE_RECORD} quarantine 1"),
@@ -166,7 +177,7 @@ fn draw_script(rng: &mut Rng, script: Script) -> Call {
             format!("1 {NODE_RECORD} {mode} {step}")
         }
         Script::Copy if rng.u8(0..3) == 0 => {
-            let life = |rng: &mut Rng| pick(rng, &["0", "600000", "1200000"]);
+            let life = |rng: &mut Rng| pick(rng, &["0", LIVES[0], LIVES[1]]);
             let entry = |rng: &mut Rng| format!("{} {} {}", draw_key(rng), draw_value(rng), life(rng));
             format!("1 {NODE_RECORD} {mode} write {epoch} {} {} {}", life(rng), entry(rng), entry(rng))
         }

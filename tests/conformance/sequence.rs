@@ -33,7 +33,8 @@ pub(crate) fn first_difference<S>(
     mut draw: impl FnMut(&mut Rng) -> Vec<S>,
     mut run: impl FnMut(&[S]) -> Result<(), String>,
 ) -> Option<u64> {
-    (1..=runs).find(|seed| run(&draw(&mut Rng::with_seed(*seed))).is_err())
+    (1..=setting("REDFENCE_CONFORMANCE_RUNS").unwrap_or(runs))
+        .find(|seed| run(&draw(&mut Rng::with_seed(*seed))).is_err())
 }
 
 /// Leaves out steps, the last first, as long as what is left still fails.
