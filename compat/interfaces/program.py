@@ -26,10 +26,18 @@ class Program:
     environment: dict[str, str] = field(default_factory=dict)
 
     @contextmanager
-    def start(self, *args: str, stdout: int = subprocess.PIPE) -> Iterator[subprocess.Popen[str]]:
+    def start(
+        self, *args: str, stdout: int = subprocess.PIPE, stderr: int | None = None
+    ) -> Iterator[subprocess.Popen[str]]:
         env = {"PATH": os.environ["PATH"], "HOME": str(self.folder), **self.environment}
         with subprocess.Popen(
-            [self.binary, *args], cwd=self.folder, env=env, text=True, stdin=subprocess.PIPE, stdout=stdout
+            [self.binary, *args],
+            cwd=self.folder,
+            env=env,
+            text=True,
+            stdin=subprocess.PIPE,
+            stdout=stdout,
+            stderr=stderr,
         ) as process:
             watchdog = threading.Timer(TIMEOUT, process.kill)
             watchdog.start()

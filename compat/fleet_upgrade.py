@@ -1,0 +1,264 @@
+"""Clients of release 0.3.0 and of this build meet on three Redis nodes, which the first new write converts.
+
+`scripts/test long fleet` runs this file. Its name keeps it out of `pytest compat`, because it builds that release.
+"""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from interfaces.program import PATIENT, TIMEOUT, Program, next_document
+from released import binary, history
+
+CHECKOUT = Path(__file__).resolve().parents[1]
+
+# The last release with node record 2.
+OLD_VERSION = "0.3.0"
+
+UPGRADE = "upgrade this client"
+CONVERTED = "converted the node record to version 3"
+NO_QUORUM, HELD, CONFIGURATION, LOST = 69, 75, 78, 79
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.05)
+
+
+class Node:
+    """A Redis server that keeps only the dumps that a test asks for."""
+
+    def __init__(self, folder: Path) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as probe:
+            self.port = str(probe.getsockname()[1])
+        self.folder = folder
+        folder.mkdir()
+        self.start()
+
+    def start(self) -> None:
+        command = ["redis-server", "--bind", "127.0.0.1", "--port", self.port, "--save", ""]
+        self.process = subprocess.Popen(command, cwd=self.folder, stdout=subprocess.DEVNULL)
+        wait_until(lambda: self.ask("PING") == "PONG")
+
+    def stop(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def crash(self) -> None:
+        self.stop()
+        self.start()
+
+    def ask(self, *words: str) -> str:
+        command = ["redis-cli", "-p", self.port, *words]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+
+    def field(self, name: str) -> str:
+        return self.ask("HGET", "redfence:node", name)
+
+    def writes(self) -> str:
+        """Changes whenever the data does."""
+        return next(line for line in self.ask("INFO", "persistence").split() if line.startswith("rdb_changes_since"))
+
+
+@dataclass
+class Client:
+    """One release's binary, with the list of nodes."""
+
+    program: Program
+
+    def run(self, *args: str, code: int | tuple[int, ...] = 0) -> subprocess.CompletedProcess[str]:
+        with self.program.start(PATIENT, *args, stderr=subprocess.PIPE) as process:
+            stdout, stderr = process.communicate()
+        assert process.returncode in ([code] if isinstance(code, int) else code), f"{args}: {stdout}{stderr}"
+        return subprocess.CompletedProcess(args, process.returncode, stdout, stderr)
+
+    def acquire(self, resource: str, *args: str) -> Any:
+        return json.loads(self.run("acquire", resource, "--ttl=1h", *args).stdout)
+
+    @contextmanager
+    def serve(self, *args: str) -> Iterator[httpx.Client]:
+        with (
+            self.program.start("serve", "--listen=127.0.0.1:0", "--json", PATIENT, *args) as server,
+            httpx.Client(base_url=next_document(server)["url"], timeout=TIMEOUT, trust_env=False) as http,
+        ):
+            yield http
+
+
+@pytest.fixture(scope="session")
+def old_binary() -> Path:
+    if named := os.environ.get("REDFENCE_OLD_BIN"):
+        return Path(named).resolve()
+    [release] = [each for each in history.releases(CHECKOUT) if each.version == OLD_VERSION]
+    return binary.build(CHECKOUT, release)
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[list[Node]]:
+    with ExitStack() as stack:
+        started = []
+        for number in range(3):
+            started.append(Node(tmp_path / f"node-{number}"))
+            stack.callback(started[-1].stop)
+        yield started
+
+
+@pytest.fixture
+def old(old_binary: Path, nodes: list[Node], tmp_path: Path) -> Client:
+    urls = ",".join(f"redis://127.0.0.1:{node.port}" for node in nodes)
+    client = Client(Program(old_binary, tmp_path, {"REDFENCE_NODES": urls}))
+    # With a floor above the clock, only the counters of the nodes can supply larger tokens.
+    client.run("init", f"--floor={time.time_ns() // 500}")
+    assert [node.field("version") for node in nodes] == ["2"] * 3
+    return client
+
+
+@pytest.fixture
+def new(old: Client) -> Client:
+    current = Path(os.environ.get("REDFENCE_BIN") or CHECKOUT / "target/debug/redfence")
+    return Client(replace(old.program, binary=current.resolve()))
+
+
+def lease(http: httpx.Client, resource: str) -> httpx.Response:
+    return http.post("/v1/leases", json={"resource": resource, "ttl_ms": 300_000})
+
+
+def test_a_running_job_is_stopped_before_the_next_holder_starts(old: Client, new: Client, tmp_path: Path) -> None:
+    log, work = tmp_path / "log", 'echo "$REDFENCE_TOKEN" >>log; sleep 0.02'
+    job = ("run", "job", "--ttl=6s", "-c", f"while :; do {work}; done")
+    with old.program.start(*job, stderr=subprocess.PIPE) as running:
+        wait_until(log.exists)
+        successor = new.run("run", "job", "-c", f"for i in $(seq 50); do {work}; done")
+        said = running.communicate()[1]
+
+    # The old extension reads only the lock key, so the message to upgrade comes with the next acquisition.
+    assert running.returncode == LOST and "the command was stopped" in said, said
+    assert UPGRADE in old.run(*job, code=CONFIGURATION).stderr
+    assert successor.stderr.count(CONVERTED) == 3, successor.stderr
+    tokens = [int(line) for line in log.read_text().split()]
+    assert tokens == sorted(tokens) and len(set(tokens)) == 2, "the jobs overlapped"
+
+
+def test_an_old_client_is_refused_with_a_message_to_upgrade(old: Client, new: Client, nodes: list[Node]) -> None:
+    handle = old.acquire("held")
+    new.run("join")
+    writes = [node.writes() for node in nodes]
+    for args in (["acquire", "free"], ["run", "free", "--", "true"], ["extend", "held", "--owner", handle["owner"]]):
+        assert UPGRADE in old.run(*args, code=CONFIGURATION).stderr
+    assert [node.writes() for node in nodes] == writes
+
+
+def test_a_running_server_stops_granting_and_a_new_one_continues_its_leases(old: Client, new: Client) -> None:
+    with old.serve() as before, new.serve() as after:
+        held = lease(before, "held").raise_for_status().json()
+        path = f"/v1/leases/{held['lease_id']}"
+        before.post(f"{path}/heartbeat").raise_for_status()
+        new.run("join")
+
+        refused = lease(before, "free")
+        assert refused.status_code == 503 and UPGRADE in refused.text, refused.text
+        assert before.post(f"{path}/heartbeat").status_code in (410, 503)
+
+        assert lease(after, "held").status_code == 409
+        assert after.post(f"{path}/heartbeat").raise_for_status().json()["validity_ms"] > 250_000
+        after.put("/v1/memory/key", content="value", headers={"redfence-lease": held["lease_id"]}).raise_for_status()
+        assert after.delete(path).raise_for_status().json()["outcome"] == "released"
+        assert after.post(f"{path}/heartbeat").status_code == 410
+        assert lease(after, "held").raise_for_status().json()["token"] > held["token"]
+
+
+@pytest.mark.parametrize("first", ["heartbeat", "release"])
+def test_an_old_lease_id_can_be_the_first_write(old: Client, new: Client, first: str) -> None:
+    with old.serve() as before:
+        held = lease(before, "held").raise_for_status().json()
+    path = f"/v1/leases/{held['lease_id']}"
+    with new.serve() as after:
+        if first == "heartbeat":
+            after.post(f"{path}/heartbeat").raise_for_status()
+        assert after.delete(path).raise_for_status().json()["outcome"] == "released"
+        assert lease(after, "held").raise_for_status().json()["token"] > held["token"]
+
+
+def test_an_old_handle_extends_and_releases_through_the_loss_of_every_node(
+    old: Client, new: Client, nodes: list[Node]
+) -> None:
+    handle, untouched = old.acquire("held"), old.acquire("untouched")
+    owned = ("held", "--owner", handle["owner"])
+    assert CONVERTED in new.run("extend", *owned, "--ttl=2h").stderr
+    assert all(int(node.ask("PTTL", "held")) > 3_600_000 for node in nodes)
+    for node in nodes:
+        node.crash()
+        new.run("join")
+    for resource in ("held", "untouched"):
+        new.run("acquire", resource, "--nowait", code=HELD)
+    new.run("extend", *owned, "--ttl=2h")
+    new.run("release", *owned)
+    new.run("extend", *owned, code=LOST)
+    new.run("release", "untouched", "--owner", untouched["owner"])
+    assert new.acquire("held", "--nowait")["token"] > handle["token"]
+
+
+def test_a_node_that_returns_with_an_old_dump_is_converted_again(old: Client, new: Client, nodes: list[Node]) -> None:
+    before = old.acquire("job")
+    nodes[0].ask("SAVE")
+    new.run("release", "job", "--owner", before["owner"])
+    after = new.acquire("job", "--nowait")
+    nodes[0].crash()
+    assert nodes[0].field("version") == "2"
+    # The exit code depends on which two nodes answer first.
+    assert UPGRADE in old.run("acquire", "other", "--nowait", code=(NO_QUORUM, CONFIGURATION)).stderr
+
+    assert new.run("join").stderr.count(CONVERTED) == 1
+    assert after["token"] > before["token"] and nodes[0].ask("GET", "job") == after["owner"]
+
+
+def test_reading_and_the_flag_leave_old_clients_running(old: Client, new: Client, nodes: list[Node]) -> None:
+    handle = old.acquire("held")
+    owned = ("held", "--owner", handle["owner"])
+    writes = [node.writes() for node in nodes]
+
+    assert json.loads(new.run("status", "held", "--json").stdout)["owner"] == handle["owner"]
+    assert "held" in new.run("list").stdout
+    new.run("ready", "--all")
+    assert "the first write" in new.run("doctor", "--watch=300ms", code=1).stdout
+    with new.program.start("watch", "held", "--json", PATIENT) as watch:
+        assert next_document(watch)["state"] == "held"
+        watch.send_signal(signal.SIGTERM)
+    with new.serve() as idle:
+        idle.get("/readyz").raise_for_status()
+
+    for args in (["acquire", "free"], ["run", "free", "--", "true"], ["extend", *owned], ["release", *owned], ["join"]):
+        assert "older release" in new.run("--no-upgrade-nodes", *args, code=CONFIGURATION).stderr
+    with new.serve("--no-upgrade-nodes") as forbidden:
+        assert forbidden.get("/readyz").status_code == 503
+        refused = lease(forbidden, "free")
+        assert refused.status_code == 503 and "older release" in refused.text, refused.text
+
+    assert [node.writes() for node in nodes] == writes
+    old.run("extend", *owned, "--ttl=1h")
+    old.acquire("free", "--nowait")
+
+
+def test_a_data_directory_continues_through_the_upgrade_and_a_crash(old: Client, new: Client, tmp_path: Path) -> None:
+    directory = f"--data-dir={tmp_path / 'data'}"
+    with old.serve(directory) as http:
+        held = lease(http, "held").raise_for_status().json()
+    path = f"/v1/leases/{held['lease_id']}"
+    for _ in range(2):
+        with new.serve(directory) as http:
+            assert lease(http, "held").status_code == 409
+            http.post(f"{path}/heartbeat").raise_for_status()
+    with new.serve(directory) as http:
+        assert http.delete(path).raise_for_status().json()["outcome"] == "released"
+        assert lease(http, "held").raise_for_status().json()["token"] > held["token"]
