@@ -1,34 +1,66 @@
 //! What went over the wire, as requests and replies of `proto`.
 
-use redfence_proto::scripts::Script;
+use redfence_proto::lua::Script;
+use redfence_proto::operation::{Ending, Operation, Tombstone};
 use redfence_proto::{Owner, Reply, Request, Stand, Ttl};
 use redis_protocol::resp3::types::BytesFrame;
 
 /// The script of this digest.
 fn script(digest: &str) -> Option<Script> {
-    Script::ALL.into_iter().find(|script| redis::Script::new(script.with_wait_list()).get_hash() == digest)
+    Script::ALL.into_iter().find(|script| redis::Script::new(script.text()).get_hash() == digest)
 }
 
 /// Whether this command is a step of a trace: not a greeting, not a look at the node record.
 pub(crate) fn is_lock_request(words: &[String]) -> bool {
-    request(words).is_some()
+    operation(words).is_some()
 }
 
-/// The request that a command is.
-pub(crate) fn request(words: &[String]) -> Option<Request> {
+/// The operation that a command is.
+pub(crate) fn operation(words: &[String]) -> Option<Operation> {
     let owner = |at: usize| words.get(at)?.parse::<Owner>().ok();
     let number = |at: usize| words.get(at)?.parse::<u64>().ok();
     let ttl = |at: usize| Ttl::from_millis(number(at)?);
-    match words.first()?.as_str() {
-        "SET" => Some(Request::AcquireClassic { owner: owner(2)?, ttl: ttl(5)? }),
+    let request = match words.first()?.as_str() {
+        "SET" => Request::AcquireClassic { owner: owner(2)?, ttl: ttl(5)? },
         "EVALSHA" => match script(words.get(1)?)? {
-            Script::Acquire => Some(Request::Acquire { owner: owner(5)?, ttl: ttl(6)?, hint: number(8)? }),
-            Script::Confirm => Some(Request::Confirm { owner: owner(5)?, number: number(6)? }),
-            Script::Extend => Some(Request::Extend { owner: owner(4)?, ttl: ttl(5)? }),
-            Script::Release => Some(Request::Release { owner: owner(4)? }),
-            Script::Inspect | Script::Join => None,
+            Script::Acquire if words.get(8)? == "-1" => {
+                return Some(Operation::Restore { owner: owner(5)?, ttl: ttl(6)? });
+            }
+            Script::Acquire => Request::Acquire { owner: owner(5)?, ttl: ttl(6)?, hint: number(8)? },
+            Script::Confirm => Request::Confirm { owner: owner(5)?, number: number(6)? },
+            Script::Extend => Request::Extend { owner: owner(4)?, ttl: ttl(5)? },
+            Script::Release => Request::Release { owner: owner(4)? },
+            Script::Renew => return Some(Operation::Renew { owner: owner(5)?, ttl: ttl(6)? }),
+            Script::End => {
+                let is_break = words.get(9)? == Ending::Broken.as_str();
+                let ending = if is_break { Ending::Broken } else { Ending::Released };
+                let tombstone = Tombstone { ending, ttl: ttl(8)?, unless: number(10) };
+                return Some(Operation::End { owner: owner(5)?, tombstone });
+            }
+            _ => return None,
         },
-        _ => None,
+        _ => return None,
+    };
+    Some(Operation::Request(request))
+}
+
+/// The session's request that an operation carries out.
+pub(crate) const fn request(operation: Operation) -> Request {
+    match operation {
+        Operation::Request(request) => request,
+        Operation::Restore { owner, ttl } => Request::Acquire { owner, ttl, hint: 0 },
+        Operation::Renew { owner, ttl } => Request::Extend { owner, ttl },
+        Operation::End { owner, .. } => Request::Release { owner },
+    }
+}
+
+/// A reply without the key's exact remaining life, which the reference node does not count down.
+pub(crate) fn timeless(request: Request, reply: Reply) -> Reply {
+    match (request, reply) {
+        (Request::Extend { .. } | Request::Release { .. }, Reply::Mine(stand)) => {
+            Reply::Mine(Stand { number: stand.number.min(1), ..stand })
+        }
+        _ => reply,
     }
 }
 
@@ -47,7 +79,7 @@ pub(crate) fn reply(request: Request, answer: &BytesFrame) -> Result<Reply, Stri
     };
     let natural = |number: i64| u64::try_from(number).map_err(|_| strange());
     match (request, answer) {
-        (Request::Acquire { .. } | Request::Confirm { .. }, BytesFrame::BlobString { data, .. }) => {
+        (_, BytesFrame::BlobString { data, .. }) => {
             let text = std::str::from_utf8(data).ok().and_then(|text| text.split_once(' '));
             let stand = text.and_then(|(number, epoch)| {
                 Some(Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? })
@@ -58,10 +90,11 @@ pub(crate) fn reply(request: Request, answer: &BytesFrame) -> Result<Reply, Stri
         (Request::AcquireClassic { .. }, BytesFrame::SimpleString { data, .. }) if data.as_ref() == b"OK" => {
             Ok(Reply::Mine(Stand::CLASSIC))
         }
-        (Request::Acquire { .. } | Request::Confirm { .. }, _) => match numbers()?.as_slice() {
-            [0, number, _, 0] => Ok(Reply::Taken { number: natural(*number)? }),
+        (_, BytesFrame::Array { .. }) => match numbers()?.as_slice() {
+            [0, number, _, _] => Ok(Reply::Taken { number: natural(*number)? }),
             [0] => Ok(Reply::NotMine),
             [-1] => Ok(Reply::Empty),
+            [-2] => Ok(Reply::Released),
             _ => Err(strange()),
         },
         (Request::Extend { .. }, BytesFrame::Number { data: 1, .. }) => Ok(Reply::Extended),

@@ -4,7 +4,8 @@
 //! The proxies of `tests/support` hold a direction; a replay lets exactly one message of many pass.
 //! The client's side of a connection stays open while its node restarts, as with any proxy that
 //! pools connections: a request that was on its way then arrives at the node that came back.
-//! Greetings and looks at the node record are not steps of any trace and pass at once.
+//! Greetings, looks at the node record and sweeps are not steps of any trace and pass at once. Their
+//! answers keep their places on the connection.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -58,6 +59,8 @@ struct Held {
 struct Line {
     client: Mutex<TcpStream>,
     node: Mutex<Upstream>,
+    /// The answers that the client waits for, in order; `None` for that of a lock request.
+    owed: Mutex<VecDeque<Option<Bytes>>>,
 }
 
 /// The node's side of it.
@@ -129,7 +132,7 @@ impl Interceptor {
     pub(crate) fn deliver(&self) {
         let answer = self.shared.state().answers.pop_front();
         let (line, bytes) = answer.expect("an answer waits");
-        line.send(&bytes);
+        line.send(bytes);
     }
 
     /// The node's side of every connection is gone.
@@ -144,10 +147,10 @@ impl Interceptor {
         let mut state = self.shared.state();
         state.open = true;
         for (line, answer) in state.answers.drain(..) {
-            line.send(&answer);
+            line.send(answer);
         }
         for Held { line, frame, .. } in state.held.drain(..) {
-            line.send(&line.ask(&frame).expect("the node answers").0);
+            line.send(line.ask(&frame).expect("the node answers").0);
         }
     }
 }
@@ -192,7 +195,8 @@ impl Shared {
         let upstream =
             Upstream { node: self.node, stream: None, unread: BytesMut::new(), greeting: Vec::new() };
         let writer = client.try_clone().ok()?;
-        let line = Arc::new(Line { client: Mutex::new(writer), node: Mutex::new(upstream) });
+        let line =
+            Arc::new(Line { client: Mutex::new(writer), node: Mutex::new(upstream), owed: Mutex::default() });
         self.state().lines.push(Arc::clone(&line));
         let mut unread = BytesMut::new();
         let mut piece = [0; 16 * 1024];
@@ -212,6 +216,7 @@ impl Shared {
             let mut state = self.state();
             state.arrived += 1;
             if !state.open {
+                lock(&line.owed).push_back(None);
                 state.held.push_back(Held { line: Arc::clone(line), words, frame });
                 self.changed.notify_all();
                 return Some(());
@@ -221,7 +226,9 @@ impl Shared {
         if matches!(words[0].as_str(), "HELLO" | "CLIENT" | "SELECT") {
             lock(&line.node).greeting.push(frame);
         }
-        line.send(&answer);
+        let mut owed = lock(&line.owed);
+        owed.push_back(Some(answer));
+        line.flush(&mut owed);
         Some(())
     }
 }
@@ -231,9 +238,19 @@ impl Line {
         lock(&self.node).ask(frame)
     }
 
+    /// Sends the answer to the oldest lock request, and those that waited behind it.
+    fn send(&self, answer: Bytes) {
+        let mut owed = lock(&self.owed);
+        *owed.front_mut().expect("a lock request that was held") = Some(answer);
+        self.flush(&mut owed);
+    }
+
     /// A client that is gone hears nothing.
-    fn send(&self, bytes: &[u8]) {
-        let _ = lock(&self.client).write_all(bytes);
+    fn flush(&self, owed: &mut VecDeque<Option<Bytes>>) {
+        while let Some(answer) = owed.front_mut().and_then(Option::take) {
+            owed.pop_front();
+            let _ = lock(&self.client).write_all(&answer);
+        }
     }
 }
 

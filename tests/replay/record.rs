@@ -247,7 +247,7 @@ impl Recorder {
         let field = Keys::new("", NAME).slot.to_string();
         let mut look = redis::pipe();
         look.cmd("GET").arg(NAME).cmd("PTTL").arg(NAME);
-        look.cmd("HMGET").arg(NODE_RECORD).arg(&[field.as_str(), "epoch", "floor", "high"]);
+        look.cmd("HMGET").arg(NODE_RECORD).arg(&[field.as_str(), "vote", "floor", "high"]);
         type Looked = (Option<String>, i64, (Option<u64>, Option<u64>, Option<u64>, Option<u64>));
         let (owner, left, (own, epoch, floor, high)): Looked =
             look.query(&mut server.connection()).expect("the node answers");

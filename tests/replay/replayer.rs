@@ -9,14 +9,17 @@ use std::time::Duration;
 use redfence::DistributedLock;
 use redfence::lock::{FirstStart, JoinOutcome, Mode};
 use redfence_proto::invariants::{Violation, exclusion, release_safety, token_order};
-use redfence_proto::node::{NodeState, execute};
-use redfence_proto::scripts::{NODE_RECORD, Script};
-use redfence_proto::{Drift, FencingToken, Owner, Request};
+use redfence_proto::lua::Script;
+use redfence_proto::mutant::Mutants;
+use redfence_proto::node::{NodeState, perform};
+use redfence_proto::rejoin::node::Node;
+use redfence_proto::scripts::NODE_RECORD;
+use redfence_proto::{Drift, FencingToken, Operation, Owner, Request};
 use redfence_testing::counterexample::{Action, Counterexample};
 use redfence_testing::trace::{Fence, Moment, Protocol, Trace, Unit};
 
 use crate::replay::client::{Client, NAME, Seen, StoppingClock};
-use crate::replay::decode::{answered, asked, reply, request};
+use crate::replay::decode::{answered, asked, operation, reply, request, timeless};
 use crate::replay::guarded::{Access, Shared};
 use crate::replay::interceptor::Interceptor;
 use crate::replay::record::{Recorder, StepReport};
@@ -107,7 +110,7 @@ struct Replayer<'a> {
     clients: Vec<Client>,
     guarded: Shared,
     /// The reference nodes, which must answer as the real ones do.
-    reference: Vec<NodeState>,
+    reference: Vec<Node>,
     compared: usize,
     writes: u64,
     refusals: u64,
@@ -156,7 +159,7 @@ impl<'a> Replayer<'a> {
         let clients: Vec<Client> = clients.collect();
         let count = clients.len();
         let fence = play.fence.unwrap_or(settings.fence);
-        let reference = nodes.iter().map(|node| if fenced { member_of(node) } else { NodeState::default() });
+        let reference = nodes.iter().map(|node| if fenced { member_of(node) } else { Node::default() });
         let reference = reference.collect();
         Self {
             model,
@@ -235,8 +238,8 @@ impl<'a> Replayer<'a> {
                 self.before[client] = self.won.iter().copied().flatten().max();
                 self.clients[client].begin();
                 for interceptor in &self.interceptors[client] {
-                    let owner = request(&interceptor.next_request())
-                        .and_then(Request::owner)
+                    let owner = operation(&interceptor.next_request())
+                        .and_then(Operation::owner)
                         .expect("a request for the lock");
                     self.recorder.signs(owner, client);
                 }
@@ -318,21 +321,27 @@ impl<'a> Replayer<'a> {
             heard = true;
         }
         let words = interceptor.next_request();
-        let asks = request(&words).expect("a request about the lock");
+        let operation = operation(&words).expect("a request about the lock");
+        let asks = request(operation);
         let lane = &self.model.start.clients[client].lane;
         let before = signed(&self.nodes[node]);
         if before.is_none() {
-            self.reference[node].expire();
+            self.reference[node].state.expire();
         }
         let plain = self.play.plain_delete && matches!(asks, Request::Release { .. });
         let exchange = interceptor.execute(plain.then_some(["DEL", NAME].as_slice()));
         assert_eq!(exchange.words, words, "the request that was looked at");
         let says = reply(asks, &exchange.answer).unwrap_or_else(|strange| panic!("{strange}"));
         if plain {
-            self.reference[node].expire();
+            self.reference[node].state.expire();
         } else {
-            let expected = execute(&mut self.reference[node], asks).expect("a request without an obstacle");
-            assert_eq!(says, expected, "node {node} answers {asks:?} otherwise than the reference");
+            let expected = perform(&mut self.reference[node], operation, Mutants::NONE)
+                .expect("a request without an obstacle");
+            assert_eq!(
+                timeless(asks, says),
+                timeless(asks, expected),
+                "node {node} answers {operation:?} otherwise than the reference"
+            );
             self.compared += 1;
         }
         let after = signed(&self.nodes[node]);
@@ -354,21 +363,21 @@ impl<'a> Replayer<'a> {
         self.offsets[node] += left + 1_000;
         self.nodes[node].shift_clock(self.offsets[node]);
         wait_until(SOON, || signed(&self.nodes[node]).is_none());
-        self.reference[node].expire();
+        self.reference[node].state.expire();
     }
 
     fn wipe(&mut self, node: usize) {
         let server = &self.nodes[node];
-        let epoch: Option<u64> = server.ask(&["HGET", NODE_RECORD, "epoch"]);
+        let epoch: Option<u64> = server.ask(&["HGET", NODE_RECORD, "vote"]);
         server.restart(Restart::Empty);
         load_scripts(server);
         self.interceptors.iter().for_each(|interceptors| interceptors[node].node_restarted());
-        self.reference[node].wipe();
+        self.reference[node] = Node::default();
         if let Some(epoch) = epoch.filter(|_| self.play.wiped_votes) {
             // No greeting takes the vote of a node that is trusted.
             let record =
-                ["floor", "0", "high", "0", "version", "2", "restarts", "trusted", "life", "another"];
-            server.ask::<u64>(&[&["HSET", NODE_RECORD, "epoch", &epoch.to_string()], &record[..]].concat());
+                ["floor", "0", "high", "0", "version", "3", "restarts", "trusted", "incarnation", "another"];
+            server.ask::<u64>(&[&["HSET", NODE_RECORD, "vote", &epoch.to_string()], &record[..]].concat());
             self.reference[node] = member_of(server);
         }
     }
@@ -452,7 +461,7 @@ impl Time {
 /// A node that has just been started knows no script; the first use of one would take two messages.
 fn load_scripts(node: &RedisServer) {
     for script in Script::ALL {
-        node.ask::<String>(&["SCRIPT", "LOAD", script.with_wait_list()]);
+        node.ask::<String>(&["SCRIPT", "LOAD", script.text()]);
     }
 }
 
@@ -472,7 +481,7 @@ fn signed(node: &RedisServer) -> Option<Owner> {
 }
 
 /// The reference in the state of a node that nobody has asked for the lock yet.
-fn member_of(node: &RedisServer) -> NodeState {
-    let (epoch, floor): (u64, u64) = node.ask(&["HMGET", NODE_RECORD, "epoch", "floor"]);
-    NodeState::member(epoch, floor)
+fn member_of(node: &RedisServer) -> Node {
+    let (epoch, floor): (u64, u64) = node.ask(&["HMGET", NODE_RECORD, "vote", "floor"]);
+    Node::new(NodeState::member(epoch, floor))
 }
