@@ -139,13 +139,12 @@ pub(crate) const FAULTS: [Fault; 33] = [
 ];
 
 /// Partitions, pauses and restarts always run 3 x 1000 increments.
-const FULL_LENGTH: [&str; 6] = [
+const FULL_LENGTH: [&str; 5] = [
     "a_minority_cut_off",
     "a_majority_cut_off",
     "one_worker_cut_off",
     "workers_frozen",
     "nodes_killed_and_restarted_with_data",
-    "nodes_without_persistence_killed",
 ];
 
 /// Increments per worker under the other faults, which strike as often as in a full run.

@@ -24,6 +24,7 @@ pub(crate) fn tests() -> Vec<Live> {
             a_node_that_is_out_of_memory_stops_no_rejoin,
             a_node_that_refuses_all_writes_stops_no_rejoin,
             application_keys_that_look_like_locks_are_never_touched,
+            a_node_with_other_data_under_a_held_locks_name_rejoins_after_the_release,
             a_release_that_missed_a_node_stays_released_after_two_restarts
     ]
 }
@@ -106,7 +107,8 @@ async fn rejoins_beside_a_faulty_node(setting: &str, refusal: &str) {
             tokio::time::sleep(ms(10)).await;
             epochs.insert(epoch(node));
         }
-        // A client offers the faulty node another raise every five seconds.
+        measured("rejoin", &format!("epochs beside {refusal}, and time"), (epochs.len(), watch.elapsed()));
+        // A client offers the faulty node another raise at most every five seconds.
         assert!(epochs.len() as u64 <= 2 + watch.elapsed().as_secs() / 5, "{epochs:?}");
     }
     faulty.ask::<()>(&["CONFIG", "SET", setting, "0"]);
@@ -142,6 +144,26 @@ async fn application_keys_that_look_like_locks_are_never_touched() {
     guard.release().await;
     let _next = connect().try_acquire(NAME).await.expect("free");
     assert_eq!(nodes.each(data), before);
+}
+
+async fn a_node_with_other_data_under_a_held_locks_name_rejoins_after_the_release() {
+    let nodes = diskless(3);
+    let (locks, mut last) = (locks(&nodes), 0);
+    let guard = hold_everywhere(&locks, &nodes, "held").await;
+    nodes[2].restart(Restart::Empty);
+    nodes[2].ask::<()>(&["SET", "held", "other data"]);
+    let (mut epochs, watch) = (BTreeSet::new(), Stopwatch::start());
+    for _ in 0..soak(20, 500) {
+        next_token(&locks, &mut last).await;
+        extend(&guard, LONG).await;
+        tokio::time::sleep(ms(10)).await;
+        epochs.insert(epoch(&nodes[0]));
+    }
+    measured("rejoin", "epochs while a copy was refused, and time", (epochs.len(), watch.elapsed()));
+    assert!(!nodes[2].votes(), "it would vote without the lease");
+    assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released);
+    work_until_it_votes(&locks, &nodes[2], &mut last).await;
+    assert_eq!(nodes[2].get("held").as_deref(), Some("other data"));
 }
 
 async fn a_release_that_missed_a_node_stays_released_after_two_restarts() {
