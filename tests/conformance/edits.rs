@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use redfence_proto::lua::Script;
+use redfence_proto::lua::{Script, TOMBSTONE_PREFIX};
+use redfence_proto::scripts::NODE_RECORD;
 
-use crate::calls::{Call, agree_pipelined};
+use crate::calls::{By, Call, agree_pipelined, words};
+use crate::locks::LEGACY;
 use crate::pair::Pair;
 use crate::sequence::{check, first_difference};
 use crate::support::{Live, live_tests};
@@ -92,6 +94,33 @@ fn draw(rng: &mut Rng) -> Vec<Call> {
     calls
 }
 
+/// States that random sequences seldom reach.
+fn corners() -> Vec<Vec<Call>> {
+    let on_record = |script, step: &str| Call::script(script, &format!("1 {NODE_RECORD} upgrade {step}"));
+    let claim = || on_record(Script::Join, "claim 1");
+    let admit = || on_record(Script::Join, "admit 1 4 1 3 900000 checked _");
+    let set = |key: &str, value: &str| Call::command(&format!("SET {key} {value} PX 1170000"));
+    let record = |fields: &str| Call::command(&format!("HSET {NODE_RECORD} {fields}"));
+    let confirm =
+        |number| Call::script(Script::Confirm, &format!("2 res {NODE_RECORD} {LEGACY} {number} n1"));
+    let write = |life| on_record(Script::Copy, &format!("write 1 0 res {LEGACY} {life}"));
+    let convert = Call::script(Script::Convert, &format!("2 {NODE_RECORD} res {LEGACY} 0 n1"));
+    let tombstone = set(&format!("{TOMBSTONE_PREFIX}{LEGACY}"), "broken");
+    let read = |denied| {
+        let line = format!("1 {NODE_RECORD} upgrade read 1 9 _");
+        Call::Script(Script::Copy, By::Denied(denied), words(&line))
+    };
+    vec![
+        vec![claim(), admit(), set("res", LEGACY), confirm(4)],
+        vec![claim(), admit(), set("res", LEGACY), record("high 7"), confirm(7)],
+        vec![record("high 7 version 2"), claim(), admit()],
+        vec![claim(), set("res", "text"), write(0), write(1)],
+        vec![claim(), set("res", LEGACY), write(570_000)],
+        vec![claim(), write(570_000), admit(), read("ZRANGE"), read("PTTL")],
+        vec![claim(), admit(), set("res", LEGACY), tombstone, convert],
+    ]
+}
+
 fn every_edit_of_the_scripts_of_rejoins_is_found() {
     find_edits(&[lua!("handshake"), lua!("join"), lua!("copy"), lua!("sweep"), lua!("convert")]);
 }
@@ -114,8 +143,9 @@ fn without_an_edit_nothing_is_found() {
     check(SEQUENCES, draw, |steps| run(&mut pair, steps));
 }
 
-/// The seed of a sequence that tells the nodes apart. Seeds that exposed earlier edits come first,
-/// the latest one foremost, because neighbouring edits often need the same rare state.
+/// The seed of a sequence that tells the nodes apart, or 0 for one of the [`corners`].
+/// Seeds that exposed earlier edits come first, the latest one foremost, because neighbouring edits
+/// often need the same rare state.
 fn difference(pair: &mut Pair, scripts: &[Script], known: &[u64]) -> Option<u64> {
     let is_edited = |call: &Call| matches!(call, Call::Script(script, ..) if scripts.contains(script));
     let mut compare = |calls: &[Call]| {
@@ -131,6 +161,9 @@ fn difference(pair: &mut Pair, scripts: &[Script], known: &[u64]) -> Option<u64>
         pair.edit = edit;
         Err(String::new())
     };
+    if corners().iter().any(|calls| compare(calls).is_err()) {
+        return Some(0);
+    }
     let again = known.iter().rev().copied().find(|&seed| compare(&draw(&mut Rng::with_seed(seed))).is_err());
     again.or_else(|| first_difference(SEQUENCES, draw, compare))
 }
