@@ -7,7 +7,18 @@ use crate::swarm::draw::Strategy;
 use crate::sweep::Sweep;
 
 /// Found within a few seeds.
-const QUICK: [&str; 4] = ["plain-delete", "grant-does-not-raise", "set-overwrites", "no-write-back"];
+const QUICK: [&str; 10] = [
+    "extension-without-vote",
+    "extension-ignores-epoch",
+    "tombstone-ignored",
+    "no-copy",
+    "one-absence-refutes",
+    "confirm-counts-copy",
+    "plain-delete",
+    "grant-does-not-raise",
+    "set-overwrites",
+    "no-write-back",
+];
 
 /// Seeds until it is found, and what was found; `None` if it is not within `most`.
 fn find(mutant: &str, most: u64) -> Option<(u64, String)> {

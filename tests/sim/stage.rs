@@ -154,7 +154,7 @@ impl Stage {
         let tail = self.tail();
         let findings = judge::judge(&self.world.log.take(), &self.world);
         let violations = findings.violations.iter().map(ToString::to_string);
-        let wrong: Vec<_> = violations.chain(findings.problems).collect();
+        let wrong: Vec<_> = violations.chain(findings.exposed).chain(findings.problems).collect();
         assert!(wrong.is_empty(), "{tail}\n{wrong:#?}");
     }
 

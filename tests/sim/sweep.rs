@@ -14,6 +14,7 @@ use redfence_testing::marks::Mark;
 
 use crate::swarm::Run;
 use crate::swarm::draw::{Drawn, Strategy};
+use crate::timeline::MUTUAL_EXCLUSION;
 
 /// Entries of the log that a failure prints.
 const LAST: usize = 60;
@@ -152,7 +153,8 @@ pub(crate) fn unexcused(run: &Run) -> Vec<String> {
     let broken =
         run.findings.violations.iter().filter(|violation| !excuses.contains_key(violation.property()));
     let broken = broken.map(|violation| format!("{}: {violation}", violation.property()));
-    broken.chain(run.findings.problems.iter().cloned()).collect()
+    let exposed = run.findings.exposed.iter().filter(|_| !excuses.contains_key(MUTUAL_EXCLUSION));
+    broken.chain(exposed.chain(&run.findings.problems).cloned()).collect()
 }
 
 /// The command that does this run again.

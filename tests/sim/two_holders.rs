@@ -154,12 +154,14 @@ fn old_dump(mutants: Mutants) -> Stage {
     let owners = [X, Y, Z].map(|node| stage.world.key(node, JOB).map(|(owner, _)| owner));
     assert_eq!(owners, [handle.owner, handle.owner, second.owner].map(Some));
 
-    stage.call(&a, async move |caller| {
-        for _ in 0..5 {
-            caller.extend(handle, &lease, LONG).await;
-            caller.clock.sleep(SECOND / 2).await;
-        }
-    });
+    // The heartbeats first miss Z, which alone remembers the break.
+    let lease = Rc::new(lease);
+    for refused in [true, true, true, false, false] {
+        stage.world.refuse(a.host, Z, refused);
+        let lease = Rc::clone(&lease);
+        stage.call(&a, async move |caller| caller.extend(handle, &lease, LONG).await);
+        stage.pass(SECOND / 2);
+    }
     stage
 }
 

@@ -22,21 +22,26 @@ struct Hold {
     until: u64,
 }
 
+/// The index and the true time of the entry at which each owner was revoked.
+pub(super) type Revoked = BTreeMap<Owner, (usize, u64)>;
+
 pub(super) fn judge(
     entries: &[Entry],
     histories: &BTreeMap<String, History>,
     world: &World,
     findings: &mut Findings,
-) {
+) -> Revoked {
     let (mut revoking, mut revoked) = (BTreeMap::new(), BTreeMap::new());
     let mut tombstones: BTreeMap<(Owner, u64), BTreeSet<Host>> = BTreeMap::new();
     let quorum = Quorum::of(world.shape.nodes);
     let mut extensions = BTreeMap::new();
     let mut holds: BTreeMap<&str, Vec<Hold>> = BTreeMap::new();
     let mut revived: Vec<(&str, Hold)> = Vec::new();
-    for &Entry { at, host, ref what } in entries {
-        let mut is_revival = |revoked: &BTreeMap<Owner, u64>, owner: Owner, begun: u64| {
-            let Some(ended) = revoked.get(&owner).filter(|ended| **ended < begun) else { return false };
+    for (index, &Entry { at, host, ref what }) in entries.iter().enumerate() {
+        let mut is_revival = |revoked: &Revoked, owner: Owner, begun: u64| {
+            let Some((_, ended)) = revoked.get(&owner).filter(|(_, ended)| *ended < begun) else {
+                return false;
+            };
             let owner = owner.short();
             let text =
                 format!("{host} at {at}us: a round of {owner} won, although it was revoked at {ended}us");
@@ -54,11 +59,11 @@ pub(super) fn judge(
                 if let Some(epoch) = served.epoch().filter(|_| revoking.contains_key(&owner)) {
                     let nodes = tombstones.entry((owner, epoch)).or_default();
                     if nodes.insert(host) && quorum.is_reached_by(nodes.len()) {
-                        revoked.entry(owner).or_insert(at);
+                        revoked.entry(owner).or_insert((index, at));
                     }
                 }
             }
-            What::Revoked(owner) => _ = revoked.entry(owner).or_insert(at),
+            What::Revoked(owner) => _ = revoked.entry(owner).or_insert((index, at)),
             What::Promised { resource, owner, begun, until } => {
                 let hold = Hold { owner, from: at, until: world.clock(host).when(until.as_micros()) };
                 match is_revival(&revoked, owner, begun) {
@@ -101,6 +106,7 @@ pub(super) fn judge(
         holds.entry(resource).or_default().push(hold);
     }
     findings.violations.extend(holds.into_values().flat_map(overlaps));
+    revoked
 }
 
 /// Holds of different owners that overlap. Comparing each with the longest earlier one finds at least one

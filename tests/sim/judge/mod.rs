@@ -4,13 +4,14 @@
 //! holds every answer of a node to the reference of one node; `sessions` runs every attempt's state
 //! machine again, and looks for keys that it has left behind; `attempts` and `votes` have the rules
 //! of a client and of a node as an observer knows them; `leases` checks exclusion and finality
-//! over the rounds of all processes; `scenes` notes what was met.
+//! over the rounds of all processes, and `protection` the keys that they rest on; `scenes` notes what was met.
 
 mod attempts;
 pub(crate) mod history;
 mod keyspace;
 mod leases;
 pub(crate) mod nodes;
+mod protection;
 mod scenes;
 mod sessions;
 mod votes;
@@ -22,6 +23,7 @@ use redfence_testing::marks::Mark;
 
 use attempts::Attempts;
 use nodes::Nodes;
+use protection::Protection;
 use sessions::Sessions;
 
 use crate::world::World;
@@ -32,6 +34,8 @@ use crate::world::log::Entry;
 pub(crate) struct Findings {
     /// Broken properties.
     pub(crate) violations: Vec<Violation>,
+    /// Valid leases beside which a rival could have won. Whatever excuses two holders excuses these.
+    pub(crate) exposed: Vec<String>,
     /// Anything else that must not be: it is never excused.
     pub(crate) problems: Vec<String>,
     pub(crate) marks: BTreeSet<Mark>,
@@ -65,20 +69,22 @@ pub(crate) fn judge(entries: &[Entry], world: &World) -> Findings {
     let mut findings = Findings::default();
     let (mut nodes, mut sessions) = (Nodes::of(world), Sessions::default());
     let mut attempts = Attempts::default();
+    let histories = history::histories(entries, world);
+    let revoked = leases::judge(entries, &histories, world, &mut findings);
+    let mut protection = Protection::new(world, &revoked);
     for entry in entries {
         nodes.see(entry, &mut findings);
+        protection.see(entry, &nodes, &mut findings);
         attempts.see(&entry.what, &mut findings);
         sessions.see(entry, &nodes, world, &mut findings);
     }
     sessions.end(&mut findings);
-    let histories = history::histories(entries, world);
     for history in histories.values() {
         findings.won += history.acquisitions.len() as u64;
         // A history has neither stateless rounds nor breaks, so `leases` judges exclusion.
         let violations = redfence_proto::invariants::judge(history).into_iter();
         findings.violations.extend(violations.filter(|found| !matches!(found, Violation::TwoHolders(..))));
     }
-    leases::judge(entries, &histories, world, &mut findings);
     scenes::note(entries, &mut findings);
     findings
 }

@@ -76,6 +76,13 @@ impl Nodes {
         (data.record, data.number(resource), data.keys.get(resource).copied())
     }
 
+    /// The nodes that have a vote in the present life of their server.
+    pub(super) fn voters(&self) -> impl Iterator<Item = (Host, &Keyspace)> {
+        let voting =
+            self.nodes.iter().filter(|(_, node)| node.data.record.epoch.is_some() && !node.restarted);
+        voting.map(|(host, node)| (*host, &node.data))
+    }
+
     pub(crate) fn see(&mut self, entry: &Entry, findings: &mut Findings) {
         let Entry { host: host @ Host::Node(_), what, at } = entry else { return };
         let node = self.nodes.entry(*host).or_default();

@@ -36,9 +36,13 @@ impl Board {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes every keeper stop after its current call.
+    /// Marks the heal. Every keeper stops after its current call.
     pub(super) fn close(&self) {
         self.inner().closed = true;
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.inner().closed
     }
 
     /// The newest handle, or sometimes one of the two before it.
@@ -50,7 +54,7 @@ impl Board {
     /// One keeper.
     pub(super) async fn keep(self, caller: Caller, keeping: Keeping, ttl: Duration, mut dice: fastrand::Rng) {
         let mut resumed: Vec<PortableLease> = Vec::new();
-        while !self.inner().closed {
+        while !self.is_closed() {
             caller.clock.sleep(ttl.mul_f64(0.6 * dice.f64())).await;
             let ttl = ttl * if dice.u8(..4) == 0 { dice.u32(1..=keeping.longest) } else { 1 };
             let Some(handle) = self.pick(&mut dice).filter(|_| dice.u8(..3) > 0) else {

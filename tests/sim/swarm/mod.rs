@@ -62,18 +62,19 @@ fn counting(drawn: &Drawn, progress: &Progress, others: &Others, board: &Board) 
             board.clone().keep(caller, keeping, drawn.shape.lock.ttl, worker.dice.fork())
         });
         let (drawn, progress, others) = (Arc::clone(&drawn), Arc::clone(&progress), others.clone());
+        let board = board.clone();
         Box::pin(async move {
             let keeping = async {
                 if let Some(keeper) = keeper {
                     keeper.await
                 }
             };
-            futures_util::future::join(count(worker, &drawn, &progress, &others), keeping).await;
+            futures_util::future::join(count(worker, &drawn, &progress, &others, &board), keeping).await;
         })
     })
 }
 
-async fn count(mut worker: Worker, drawn: &Drawn, progress: &Progress, others: &Others) {
+async fn count(mut worker: Worker, drawn: &Drawn, progress: &Progress, others: &Others, board: &Board) {
     if let Some(locks) = worker.outdated.take() {
         tokio::spawn(others.clone().outdated(Lent::new(&worker, locks)));
     }
@@ -90,9 +91,11 @@ async fn count(mut worker: Worker, drawn: &Drawn, progress: &Progress, others: &
         worker.done(number);
         done().insert(worker.host, number + 1);
     }
-    // Nodes join when somebody asks them.
-    while drawn.strategy == Strategy::Fenced && !worker.votes.are_united() {
-        if let Ok(guard) = worker.locks.acquire_timeout("counter-0", WAIT).await {
+    // Nodes join when somebody asks them, and one may lose its vote as late as the heal.
+    while drawn.strategy == Strategy::Fenced && !(board.is_closed() && worker.votes.are_united()) {
+        if !worker.votes.are_united()
+            && let Ok(guard) = worker.locks.acquire_timeout("counter-0", WAIT).await
+        {
             guard.release().await;
         }
         worker.think(Duration::from_millis(200)).await;

@@ -1,0 +1,169 @@
+//! Checks that no rival could win, whether or not one tries.
+//!
+//! While a lease is valid, the voters whose key and quarantine end before its validity must not form a quorum. After a
+//! lease was revoked, neither must the voters that lack its tombstone. Only a won round or an admission can
+//! break these rules, so they are checked there. An admitted node must also have every lease that was valid
+//! when its run began to raise the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use redfence_proto::operation::{Ending, Operation, TOMBSTONE_MARGIN};
+use redfence_proto::{Event, Input, Output, Owner, Quorum, Request, Timestamp};
+
+use super::Findings;
+use super::keyspace::Keyspace;
+use super::leases::Revoked;
+use super::nodes::Nodes;
+use crate::world::call::Call;
+use crate::world::log::{Entry, What};
+use crate::world::{Host, World, node_millis_at};
+
+/// Microseconds for which a tombstone certainly lives, on any simulated clock.
+const TOMBSTONE_LIFE: u64 = TOMBSTONE_MARGIN * 1_000 / 4;
+
+pub(super) struct Protection<'a> {
+    world: &'a World,
+    revoked: &'a Revoked,
+    /// The number of entries seen.
+    seen: usize,
+    resources: BTreeMap<Owner, &'a str>,
+    /// The true time until which each owner may rely on its lock.
+    valid: BTreeMap<Owner, u64>,
+    /// For each run of a rejoin: whether it has raised a node, and the leases that it must copy.
+    runs: BTreeMap<u64, (bool, BTreeMap<Owner, u64>)>,
+    /// Owners whose keys somebody has begun to delete.
+    ended: BTreeSet<Owner>,
+}
+
+impl<'a> Protection<'a> {
+    pub(super) fn new(world: &'a World, revoked: &'a Revoked) -> Self {
+        Self {
+            world,
+            revoked,
+            seen: 0,
+            resources: BTreeMap::new(),
+            valid: BTreeMap::new(),
+            runs: BTreeMap::new(),
+            ended: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn see(&mut self, entry: &'a Entry, nodes: &Nodes, findings: &mut Findings) {
+        self.seen += 1;
+        match entry.what {
+            What::Start { owner, ref resource, .. } => _ = self.resources.insert(owner, resource),
+            What::Input { owner, input: Input::Release, .. } | What::Revoking(owner) => {
+                self.ended.insert(owner);
+            }
+            What::Promised { owner, until, .. } => self.promise(entry, owner, until, nodes, findings),
+            What::Outputs { owner, ref outputs } => {
+                for output in outputs {
+                    if let Output::Event(
+                        Event::Acquired { valid_until, .. } | Event::Extended { valid_until, .. },
+                    ) = *output
+                    {
+                        self.promise(entry, owner, valid_until, nodes, findings);
+                    }
+                }
+            }
+            What::Revoked(_) => self.check_tombstones(entry.at, nodes, findings),
+            What::Served(ref served) if served.answer.is_none() => match served.call {
+                Call::Operation(Operation::End { owner, tombstone })
+                    if tombstone.ending == Ending::Broken =>
+                {
+                    self.ended.insert(owner);
+                }
+                Call::Operation(Operation::Request(Request::Claim { epoch })) => {
+                    self.valid.retain(|owner, until| *until > entry.at && !self.ended.contains(owner));
+                    self.runs.entry(epoch).or_insert_with(|| (false, self.valid.clone()));
+                }
+                Call::Operation(Operation::Request(Request::Raise { epoch, .. })) => {
+                    if let Some(run @ (false, _)) = self.runs.get_mut(&epoch) {
+                        *run = (true, self.valid.clone());
+                    }
+                }
+                Call::Operation(Operation::Request(Request::Admit { epoch, .. })) => {
+                    self.check_copy(entry, epoch, nodes, findings);
+                    self.valid.keys().for_each(|owner| self.check_keys(entry.at, *owner, nodes, findings));
+                    self.check_tombstones(entry.at, nodes, findings);
+                }
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+
+    fn promise(
+        &mut self,
+        entry: &Entry,
+        owner: Owner,
+        until: Timestamp,
+        nodes: &Nodes,
+        findings: &mut Findings,
+    ) {
+        let until = self.world.clock(entry.host).when(until.as_micros());
+        let valid = self.valid.entry(owner).or_default();
+        *valid = until.max(*valid);
+        self.check_keys(entry.at, owner, nodes, findings);
+    }
+
+    /// Whether an owner still relies on a validity that this node does not protect to its end.
+    fn is_exposed(&self, now: u64, (owner, until): (Owner, u64), node: Host, data: &Keyspace) -> bool {
+        if now >= until || self.ended.contains(&owner) {
+            return false;
+        }
+        let end = node_millis_at(self.world.clock(node), until - 1);
+        let key =
+            data.keys.get(self.resources[&owner]).filter(|key| [owner, Owner::CONFLICT].contains(&key.owner));
+        key.map(|key| key.end).max(data.quarantine).is_none_or(|last| last < end)
+    }
+
+    fn check_keys(&self, now: u64, owner: Owner, nodes: &Nodes, findings: &mut Findings) {
+        let until = self.valid[&owner];
+        if let Some(open) =
+            self.quorum_that(nodes, |node, data| self.is_exposed(now, (owner, until), node, data))
+        {
+            let owner = owner.short();
+            findings
+                .exposed
+                .push(format!("at {now}us {owner} is valid until {until}us, but not at {open:?}"));
+        }
+    }
+
+    fn check_copy(
+        &self,
+        &Entry { at, host, .. }: &Entry,
+        epoch: u64,
+        nodes: &Nodes,
+        findings: &mut Findings,
+    ) {
+        let admitted = nodes.voters().find(|(node, data)| *node == host && data.record.epoch == Some(epoch));
+        let (Some((_, data)), Some((_, due))) = (admitted, self.runs.get(&epoch)) else { return };
+        for (owner, _) in
+            due.iter().filter(|(owner, until)| self.is_exposed(at, (**owner, **until), host, data))
+        {
+            findings
+                .exposed
+                .push(format!("{host} at {at}us: admitted without the lease of {}", owner.short()));
+        }
+    }
+
+    fn check_tombstones(&self, now: u64, nodes: &Nodes, findings: &mut Findings) {
+        for (owner, _) in
+            self.revoked.iter().filter(|(_, (index, at))| *index < self.seen && now < at + TOMBSTONE_LIFE)
+        {
+            if let Some(open) = self.quorum_that(nodes, |_, data| !data.tombstones.contains_key(owner)) {
+                findings
+                    .problems
+                    .push(format!("at {now}us {} is revoked, but not at {open:?}", owner.short()));
+            }
+        }
+    }
+
+    /// The voters that pass the test, if they form a quorum.
+    fn quorum_that(&self, nodes: &Nodes, test: impl Fn(Host, &Keyspace) -> bool) -> Option<Vec<Host>> {
+        let found: Vec<_> =
+            nodes.voters().filter(|(node, data)| test(*node, data)).map(|(node, _)| node).collect();
+        Quorum::of(self.world.shape.nodes).is_reached_by(found.len()).then_some(found)
+    }
+}
