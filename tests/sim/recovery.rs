@@ -124,7 +124,7 @@ fn recovers(seed: u64, nodes: u8, case: (Clients, Duration, Duration)) {
             }
             world.is_united()
         });
-        assert!(united, "seed {seed}, {case:?}: node {wiped} has no vote after {REJOIN:?}");
+        assert!(united, "seed {seed}, {case:?}: node {wiped} has no vote after {REJOIN:?}\n{}", world.tail());
         let before = seen().tokens.len();
         seen().wanted = true;
         assert!(

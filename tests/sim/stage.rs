@@ -120,7 +120,11 @@ impl Stage {
 
     #[track_caller]
     pub(crate) fn until(&mut self, what: &str, done: impl FnMut(&mut World) -> bool) {
-        assert!(self.world.run_until(PATIENCE, done), "timed out waiting until {what}\n{}", self.tail());
+        assert!(
+            self.world.run_until(PATIENCE, done),
+            "timed out waiting until {what}\n{}",
+            self.world.tail()
+        );
     }
 
     pub(crate) fn pass(&mut self, span: Duration) {
@@ -151,7 +155,7 @@ impl Stage {
     /// Fails if the judge finds anything wrong with the run.
     #[track_caller]
     pub(crate) fn assert_safe(self) {
-        let tail = self.tail();
+        let tail = self.world.tail();
         let findings = judge::judge(&self.world.log.take(), &self.world);
         let violations = findings.violations.iter().map(ToString::to_string);
         let wrong: Vec<_> = violations.chain(findings.exposed).chain(findings.problems).collect();
@@ -162,11 +166,5 @@ impl Stage {
     pub(crate) fn had_two_holders(self) -> bool {
         let findings = judge::judge(&self.world.log.take(), &self.world);
         findings.violations.iter().any(|violation| matches!(violation, Violation::TwoHolders(..)))
-    }
-
-    fn tail(&self) -> String {
-        let lines = self.world.log.collect(|entry| Some(entry.clone()));
-        let last = crate::number("REDFENCE_SIM_LAST").unwrap_or(40);
-        lines[lines.len().saturating_sub(last)..].iter().map(|entry| format!("{entry}\n")).collect()
     }
 }

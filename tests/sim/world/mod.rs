@@ -502,6 +502,13 @@ impl World {
         (0..self.shape.nodes as u8).map(Host::Node)
     }
 
+    /// The last `REDFENCE_SIM_LAST` entries of the log, for the message of a failure.
+    pub(crate) fn tail(&self) -> String {
+        let entries = self.log.collect(|entry| Some(entry.clone()));
+        let last = crate::number("REDFENCE_SIM_LAST").unwrap_or(40);
+        entries[entries.len().saturating_sub(last)..].iter().map(|entry| format!("{entry}\n")).collect()
+    }
+
     /// Writes to the log that something was done to a host.
     pub(crate) fn fault(&self, host: Host, text: impl Into<String>) {
         self.log.add(host, What::Fault(text.into()));
