@@ -77,7 +77,7 @@ pub enum Stage {
     Granted,
     /// A release or a break has been sent, so its owner is unprotected.
     Ending,
-    /// A release or a break by owner value has succeeded.
+    /// A release or a break by owner value has succeeded, or its session calls it final.
     Ended,
 }
 

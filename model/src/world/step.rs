@@ -243,6 +243,9 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let Some(session) = &mut client.session else { return };
         let mut outputs = OUTPUTS.take();
         session.handle(self.config, now, input, &mut outputs);
+        if session.is_final() {
+            self.state.lease.stage = Stage::Ended;
+        }
         self.state.breaches.revival |= ended && client.in_validity();
         self.obey(id, outputs);
         self.settle(id);

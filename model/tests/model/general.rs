@@ -115,12 +115,12 @@ fn tokens_are_in_order_with_any_number_of_clients_and_larger_numbers() {
 }
 
 #[test]
-#[ignore = "long: 1 339 056, 2 269 373, 3 669 883 and 5 074 418 states"]
+#[ignore = "long: 1 339 056, 2 269 373, 3 669 883 and 6 395 400 states"]
 fn tokens_are_in_order_with_any_number_of_clients_while_nodes_join() {
     holds::<3, 2>(among_others(joined(1, 3, ONE, Twice::Never)), 1_339_056);
     holds::<3, 2>(among_others(restarted(1, 3, ONE)), 2_269_373);
     holds::<5, 2>(among_others(joined(1, 2, ONE, Twice::Never)), 3_669_883);
-    holds::<3, 2>(among_others(joined(1, 2, TWO, Twice::Never)), 5_074_418);
+    holds::<3, 2>(among_others(joined(1, 2, TWO, Twice::Never)), 6_395_400);
 }
 
 /// What is wrong between two attempts needs no third one whose answers are counted.
@@ -171,9 +171,9 @@ fn tokens_are_in_order_with_any_client_while_two_start_new_nodes() {
 }
 
 #[test]
-#[ignore = "long: 2 614 356 states"]
+#[ignore = "long: 2 710 632 states"]
 fn tokens_are_in_order_with_any_client_while_a_node_joins_after_two_losses() {
-    holds::<3, 2>(joined(2, 3, ONE, Twice::Never), 2_614_356);
+    holds::<3, 2>(joined(2, 3, ONE, Twice::Never), 2_710_632);
 }
 
 #[test]
@@ -183,9 +183,9 @@ fn tokens_are_in_order_with_any_client_while_raises_arrive_twice() {
 }
 
 #[test]
-#[ignore = "long: 2 965 428 and 3 703 976 states"]
+#[ignore = "long: 3 656 414 and 3 703 976 states"]
 fn tokens_are_in_order_with_any_client_while_two_joiners_are_at_work() {
-    holds::<3, 2>(joined(1, 2, TWO, Twice::Never), 2_965_428);
+    holds::<3, 2>(joined(1, 2, TWO, Twice::Never), 3_656_414);
     holds::<3, 2>(at_once(2, 2, TWO), 3_703_976);
 }
 

@@ -31,7 +31,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "fact3-tokens-lossy",
             "the same when any number of replies are lost and requests arrive late",
             faults(TOKENS, Faults { loss: UNLIMITED, ..Faults::NONE }),
-            3_708_609,
+            3_464_619,
             &[holds(TokenOrder), reached(AllWin)],
         )),
         scenario(

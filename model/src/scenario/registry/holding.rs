@@ -64,7 +64,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-automatic-two-clients",
             "the same with a contender: never two holders",
             Settings { automatic: Some(Automatic { interval: 1, max_hold: 3 }), ..PAIR },
-            356_943,
+            354_791,
             &[holds(MutualExclusion), holds(TokenOrder), reached(Extended), reached(AllWin)],
         )),
         with(
@@ -109,7 +109,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-fenced",
             "an extension of a fenced lock while the holder accesses the resource",
             Settings { workload: FENCED.workload, ..faults(PAIR, EXTENSION) },
-            913_302,
+            890_309,
             &[
                 holds(MutualExclusion),
                 holds(NoLostUpdate),
@@ -152,7 +152,7 @@ fn releases() -> Vec<Scenario> {
                 &[reached_in(KeyLeftBehind, 14)],
             ),
         ),
-        scenario(
+        long(scenario(
             "l3-repeated-release-next",
             "retried releases never delete another owner's key, on one node",
             Settings {
@@ -164,7 +164,7 @@ fn releases() -> Vec<Scenario> {
             },
             1_377_197,
             &[holds(ReleaseSafety), holds(MutualExclusion), reached(AllWin)],
-        ),
+        )),
     ]
 }
 
@@ -173,25 +173,25 @@ fn releases() -> Vec<Scenario> {
 fn evictions() -> Vec<Scenario> {
     let record = Faults { unrecord: 1, ..NONE };
     vec![
-        scenario(
+        long(scenario(
             "s7-record-evicted",
             "a node's record is evicted: the node does not vote; exclusion and token order hold",
             faults(FENCED, record),
             728_291,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(AllWin)],
-        ),
+        )),
         long(scenario(
             "j1-record-evicted",
             "a node rejoins after its record was evicted, with the lock key that it kept; the key may be evicted too",
             numbers(joined(ONE, Faults { evict: 1, ..record }), [1, 0, 0, 0, 0]),
-            1_091_884,
+            1_014_446,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin), reached(Joined)],
         )),
         long(scenario(
             "s7-record-evicted-extended",
             "the same while a holder extends",
             Settings { time: timed(2, 0), ..faults(PAIR, Faults { extend: 1, evict: 0, ..record }) },
-            1_601_638,
+            1_834_749,
             &[holds(MutualExclusion), holds(TokenOrder), reached(Extended), reached(Restored)],
         )),
     ]

@@ -83,7 +83,7 @@ fn one() -> Vec<Scenario> {
         ),
         long(safe(
             "j1-restart-of-all",
-            1_235_129,
+            1_003_007,
             "every node may restart: a bootstrap continues above the counters that they kept",
             joined(ONE, Faults { restart: 3, ..NONE }),
         )),
@@ -101,16 +101,16 @@ fn one() -> Vec<Scenario> {
         ),
         long(safe(
             "j1-lossy",
-            840_202,
+            914_886,
             "two of the client's requests or replies are lost or late",
             joined(ONE, Faults { wipe: 1, loss: 2, ..NONE }),
         )),
-        safe(
+        long(safe(
             "j1-other-slot",
             684_042,
             "counters of other slots increase: slots share only the upper bound on all counters",
             joined(ONE, Faults { wipe: 1, neighbour: 2, ..NONE }),
-        ),
+        )),
         safe(
             "j1-same-slot",
             619_642,
@@ -128,22 +128,22 @@ fn one() -> Vec<Scenario> {
 fn several() -> Vec<Scenario> {
     let two_losses = Faults { wipe: 2, ..NONE };
     vec![
-        safe("j2-two-joiners", 1_878_248, "two joiners at once", at_once(TWO, WIPE)),
+        long(safe("j2-two-joiners", 1_878_248, "two joiners at once", at_once(TWO, WIPE))),
         long(safe(
             "j2-two-joiners-every-look",
-            7_295_686,
+            9_586_376,
             "the same, with each probe as a separate step",
             joined(TWO, WIPE),
         )),
         long(safe(
             "j2-two-joiners-two-losses",
-            11_226_249,
+            13_068_417,
             "two joiners at once, two data losses",
             at_once(TWO, two_losses),
         )),
         long(safe(
             "j2-joiner-dies",
-            4_528_525,
+            5_090_838,
             "one of two joiners crashes at any step; what it has sent may still arrive",
             at_once(TWO, Faults { wipe: 1, joiner_crash: 1, ..NONE }),
         )),
@@ -218,7 +218,7 @@ fn exclusion() -> Vec<Scenario> {
             "j5-forgotten-lock",
             "a node loses a lock key, and its rejoin copies the key back: never two holders",
             TIMED,
-            4_348_126,
+            1_586_755,
             &[holds(MutualExclusion), holds(TokenOrder), reached(AllWin), reached(Joined)],
         )),
         long(with(
@@ -285,14 +285,14 @@ fn mutants() -> Vec<Scenario> {
             "m-floor-not-above",
             "a node joins at the largest counter and not above it, with a lock key that survived its restart",
             pair(joined(ONE, Faults { restart: 1, ..NONE })),
-            27,
+            24,
         )),
         long(mutated(
             "admit-unclaimed",
             "m-admit-unclaimed",
             "a node is admitted regardless of who claimed it, and an admission arrives twice",
             numbers(joined(ONE, Faults { wipe: 2, joiner_repeat: 1, ..NONE }), AHEAD),
-            26,
+            27,
         )),
         found(
             "raise-before-claims",
@@ -306,7 +306,7 @@ fn mutants() -> Vec<Scenario> {
             "a bootstrap proceeds after claiming only a quorum",
             fresh(joined(TWO, WIPE)),
         ),
-        with(
+        long(with(
             "forget-any-epoch",
             safe(
                 "h-forget-any-epoch",
@@ -314,6 +314,6 @@ fn mutants() -> Vec<Scenario> {
                 "a node leaves its epoch even if the joiner saw another: as safe for tokens as a restart, but it undoes a join",
                 fresh(joined(TWO, NONE)),
             ),
-        ),
+        )),
     ]
 }

@@ -253,14 +253,21 @@ fn rounds() -> Vec<Scenario> {
         ),
         long(scenario(
             "r10-two-rejoins",
-            "the holder extends to a longer TTL while two nodes restart and two rejoins overlap",
+            "a node extends the key to a longer TTL and loses its data, and two rejoins overlap the rest of that round",
             Settings {
                 joiners: TWO,
                 in_turn: false,
-                prefix: const { &[begin(A), Serve(A, ALL), Do(Action::Extend(A))] },
-                ..faults(longer, Faults { extend: 1, restart: 1, ..WIPE })
+                prefix: const { &[begin(A), Serve(A, ALL), Do(Action::Extend(A)), Serve(A, &[0]), wipe(0)] },
+                ..extended
             },
-            1,
+            718_845,
+            &[holds(NoFreeQuorum), reached(Extended), reached(Survives)],
+        )),
+        long(scenario(
+            "r10-bootstrap",
+            "the holder extends to a longer TTL while two nodes restart, one with its data, and all bootstrap",
+            faults(longer, Faults { extend: 1, restart: 1, ..WIPE }),
+            980_355,
             &[holds(NoFreeQuorum), reached(Extended), reached(Quarantined), reached(Survives)],
         )),
         scenario(
@@ -317,7 +324,7 @@ fn endings() -> Vec<Scenario> {
             "r11-break",
             "a break may miss a node and span a rejoin: once it has succeeded, no heartbeat wins",
             broken,
-            85_825,
+            85_808,
             &[holds(Finality), reached(Ended), reached(Joined)],
         ),
         caught(
@@ -349,7 +356,7 @@ fn endings() -> Vec<Scenario> {
             "r11-portable-release",
             "one process releases a portable lease while another extends it and restores a key: no later check wins",
             released,
-            30_283,
+            31_431,
             &[holds(Finality), reached(Ended), reached(Restored)],
         ),
         scenario(
@@ -505,12 +512,12 @@ fn replacements() -> Vec<Scenario> {
             27_284,
             &[holds(NoFreeQuorum), reached(Joined), reached(Promised)],
         ),
-        long(scenario(
+        scenario(
             "r13-replacement-and-loss",
             "the same with a node that loses its data in place of the heartbeat",
             faults(racing, WIPE),
-            1,
+            26_352,
             &[holds(NoFreeQuorum), reached(Joined)],
-        )),
+        ),
     ]
 }

@@ -51,7 +51,7 @@ fn harmless() -> Vec<Scenario> {
                 &[holds(TokenOrder), reached(AllWin)],
             ),
         ),
-        with(
+        long(with(
             "plain-delete",
             scenario(
                 "h-plain-delete-tokens",
@@ -60,7 +60,7 @@ fn harmless() -> Vec<Scenario> {
                 566_310,
                 &[holds(TokenOrder), reached(AllWin)],
             ),
-        ),
+        )),
     ]
 }
 
@@ -278,7 +278,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-restored",
             "a wiped node votes after a restart delay of one TTL, and the holder restores its key there: never two holders",
             returning,
-            2_659_685,
+            2_880_425,
             &[holds(MutualExclusion), holds(ReleaseSafety), reached(Restored), reached(AllWin)],
         )),
         with(

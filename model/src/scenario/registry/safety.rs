@@ -121,7 +121,7 @@ fn data() -> Vec<Scenario> {
             "s4-lost-tail-fenced",
             "the restart is detected, and the node does not vote: exclusion and token order hold",
             faults(FENCED, rollback),
-            13_109_031,
+            13_151_004,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(AllWin)],
         )),
         scenario(
@@ -145,13 +145,13 @@ fn data() -> Vec<Scenario> {
             0,
             &[violated(MutualExclusion, 12)],
         ),
-        scenario(
+        long(scenario(
             "s5-extension",
             "an extension does not defeat a restart delay of one TTL: it needs a quorum without the delayed node",
             silent(faults(CLASSIC, Faults { wipe: 1, extend: 1, ..NONE }), 3),
             1_162_339,
             &[holds(MutualExclusion), holds(NoLostUpdate)],
-        ),
+        )),
         scenario(
             "s6-failover",
             "a primary fails before replicating the key, and its replica grants the lock to another client",
@@ -166,13 +166,13 @@ fn data() -> Vec<Scenario> {
             0,
             &[violated(MutualExclusion, 11)],
         ),
-        scenario(
+        long(scenario(
             "s7-eviction-fenced",
             "the fence keeps the data safe: the counter is stored in a separate key",
             faults(FENCED, Faults { evict: 1, ..NONE }),
             707_377,
             &[violated(MutualExclusion, 13), holds(NoLostUpdate), holds(TokenOrder)],
-        ),
+        )),
     ]
 }
 
@@ -213,21 +213,21 @@ fn clients() -> Vec<Scenario> {
             "s10-pause-after-check-repaired",
             "fenced on reads and writes: the stale write is rejected, or precedes the newer read",
             faults(FENCED, pause),
-            10_667_199,
+            10_691_731,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
         )),
-        scenario(
+        long(scenario(
             "s11-delayed-write",
             "a write is delayed in the network past the next holder's read",
             faults(CLASSIC, delay),
             943_277,
             &[holds(MutualExclusion), violated(NoLostUpdate, 18)],
-        ),
+        )),
         long(scenario(
             "s11-delayed-write-repaired",
             "fenced on reads and writes: the late write is rejected",
             faults(FENCED, delay),
-            5_458_315,
+            14_347_190,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
         )),
     ]

@@ -87,7 +87,7 @@ const SCHEDULES: [Schedule; 5] = [
         settings: Settings { prefix: EARLY_COPY, ..RIVALS },
         steps: 23,
         states: 502_755,
-        repaired: const { &[holds(TokenOrder), reached(Joined), reached(AllWin)] },
+        repaired: const { &[holds(TokenOrder), reached(Joined), reached(Win)] },
     },
     Schedule {
         names: ["r2-longer-ttl", "r2-longer-ttl-repaired"],

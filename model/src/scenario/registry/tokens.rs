@@ -90,7 +90,7 @@ fn hints_and_repeats() -> Vec<Scenario> {
             "v2-lossy-numbers-apart",
             "any number of losses and late arrivals, with differing counters",
             faults(numbers(NO_HINT, APART), Faults { loss: UNLIMITED, ..NONE }),
-            7_010_475,
+            6_377_729,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
         )),
     ]
