@@ -268,27 +268,31 @@ impl Backend {
     pub(crate) fn release_owner<'a>(&'a self, resource: &'a str, owner: Owner) -> BoxFuture<'a, Report> {
         Box::pin(async move {
             on!(self,
-                redlock => redlock.release(resource, owner, None, 0, Patience::Everybody).await,
+                redlock => redlock.release_owner(resource, owner).await,
                 queue => queue.evict(resource, owner).await)
         })
     }
 
-    /// Removes the places of these owners, whose keys live for at most `remaining`, and notes why.
+    /// Removes the places of these owners, whose keys live for at most `remaining`, and notes why. Fails if
+    /// too few Redis nodes have recorded it.
     pub(crate) fn evict<'a>(
         &'a self,
         resource: &'a str,
         owners: &'a [String],
         remaining: Duration,
         reason: &'a str,
-    ) -> BoxFuture<'a, ()> {
+    ) -> BoxFuture<'a, Result<(), Report>> {
         Box::pin(async move {
             on!(self,
             redlock => {
                 let reason = Label::new(reason, redlock.cluster.clock().unix_micros());
-                redlock.evict(resource, owners, remaining, &reason).await;
+                redlock.evict(resource, owners, remaining, &reason).await
             },
-            queue => for owner in owners.iter().filter_map(|owner| owner.parse().ok()) {
-                queue.evict(resource, owner).await;
+            queue => {
+                for owner in owners.iter().filter_map(|owner| owner.parse().ok()) {
+                    queue.evict(resource, owner).await;
+                }
+                Ok(())
             })
         })
     }

@@ -237,6 +237,9 @@ impl<A> Report<A> {
                     ),
                 }
             }
+            Availability::Blocked(JoinOutcome::Replaced { .. }) => {
+                "this list has a node that was replaced: use the current list".to_owned()
+            }
             Availability::Blocked(_) => "the nodes cannot rejoin: redfence join shows why".to_owned(),
             _ => return None,
         })

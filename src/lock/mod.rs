@@ -289,7 +289,16 @@ impl DistributedLock {
         let holder = former.label.as_ref().map(|label| label.text.as_str());
         tracing::warn!(resource, reason, holder, "breaking the lock");
         let remaining = seen.iter().filter_map(|node| node.answer.as_ref().ok()?.remaining).max();
-        self.inner.backend.evict(resource, &owners, remaining.unwrap_or_default(), reason).await;
+        let start = self.inner.backend.clock().now();
+        if let Err(report) =
+            self.inner.backend.evict(resource, &owners, remaining.unwrap_or_default(), reason).await
+        {
+            let (resource, quorum) = (resource.to_owned(), self.quorum());
+            let (needed, nodes, waited) =
+                (quorum.needed(), quorum.nodes(), self.inner.backend.clock().now().since(start));
+            let error = AcquireError::NoQuorum { resource, needed, nodes, waited, attempts: 1, report };
+            return Ok(Broken { former, token: None, next: Some(error) });
+        }
         // Every grant raises the number, and so this token is above the old one.
         match self.try_acquire(resource).await {
             Ok(guard) => {

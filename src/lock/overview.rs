@@ -68,6 +68,12 @@ impl Overview {
         for (node, holder) in known().filter_map(|node| Some((node, node.holder.as_deref()?))) {
             holders.entry(holder).or_default().push(node.remaining.unwrap_or(NO_TTL));
         }
+        // While the nodes are upgraded, one lease has two values. The older is valid on every node.
+        for value in holders.keys().copied().collect::<Vec<_>>() {
+            if let Some(lives) = converted(value).and_then(|new| holders.remove(new.as_str())) {
+                holders.entry(value).or_default().extend(lives);
+            }
+        }
         let others = seen.count(|answer| matches!(answer, Err(NodeError::NotALock(_))));
         let silent = seen.count(Result::is_err) - others;
         // A copy that could belong to several owners counts for each of them.
@@ -100,6 +106,12 @@ impl Overview {
         let waiters = waiters(known());
         Self { state, holder: holder.map(str::to_owned), held_on, remaining, label, leftovers, waiters }
     }
+}
+
+/// What an upgrade of the nodes turns this value of a key into, if it changes it.
+fn converted(value: &str) -> Option<String> {
+    let owner: Owner = value.parse().ok()?;
+    (owner.converted() != owner).then(|| owner.converted().to_string())
 }
 
 /// The waiters that most of these nodes list.
@@ -234,6 +246,20 @@ mod tests {
         assert_eq!(overview([silent(), held("a", 1), held("b", 1)]).leftovers, [""; 0]);
         let blocked = overview([held(&Owner::CONFLICT.to_string(), 1), free(), held("b", 1)]);
         assert_eq!((blocked.state, blocked.holder.as_deref()), (LockState::Held, Some("b")));
+    }
+
+    #[test]
+    fn a_lease_that_only_some_nodes_have_converted_is_held_and_no_leftover() {
+        let (old, new) = ("d7c1394d72668e609ec47e0ad4a4c07e", "d7c1394d72668e629ec47e0ad4a4c07e");
+        for seen in [
+            overview([held(old, 1), held(new, 1), free()]),
+            overview([held(new, 1), held(new, 1), held(old, 1)]),
+        ] {
+            assert_eq!(
+                (seen.state, seen.holder.as_deref(), seen.leftovers),
+                (LockState::Held, Some(old), vec![])
+            );
+        }
     }
 
     #[test]

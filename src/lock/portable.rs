@@ -195,9 +195,7 @@ impl PortableLease {
         let token = self.token.map_or(0, FencingToken::get);
         let releasing = async {
             match backend.redlock(WHAT).ok() {
-                Some(redlock) => {
-                    redlock.release(&self.resource, self.owner, Some(self.ttl), token, Patience::Quorum).await
-                }
+                Some(redlock) => redlock.release(&self.resource, self.owner, self.ttl, token).await,
                 None => Box::pin(backend.release_owner(&self.resource, self.owner)).await,
             }
         };

@@ -41,7 +41,7 @@ pub(crate) fn joined(outcome: JoinOutcome) {
         JoinOutcome::Stopped { .. } => "stopped",
         JoinOutcome::NumbersLost { .. } => "numbers_lost",
         JoinOutcome::OtherSize { .. } => "other_size",
-        JoinOutcome::OtherCluster { .. } => "other_cluster",
+        JoinOutcome::OtherCluster { .. } | JoinOutcome::Replaced { .. } => "other_cluster",
         JoinOutcome::Exhausted => "exhausted",
         _ => "other",
     };

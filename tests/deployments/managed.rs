@@ -17,6 +17,7 @@ use crate::deployments::support::{Live, Options, Proxy, RedisServer, live_tests,
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![multi_thread:
+        a_check_does_not_count_a_life_that_no_replica_has,
         a_failover_is_seen_where_only_scripts_may_not_call_info,
         tokens_grow_by_the_clock_where_nobody_may_call_info,
         a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1,
@@ -122,4 +123,16 @@ async fn a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1() {
     assert!(guard.remaining() <= Duration::from_secs(300));
     let error = locks.lock("x").timeout(Duration::from_secs(2)).acquire().await.expect_err("no replica");
     assert!(error.is_retryable(), "{error}");
+}
+
+async fn a_check_does_not_count_a_life_that_no_replica_has() {
+    let service = Service::start();
+    let locks = service.client("", "?wait=1").node_timeout(Duration::from_secs(1)).build().expect("a lock");
+    let lease = locks.lock("held").timeout(SOON).acquire_portable().await.expect("free");
+    lease.verify().await.expect("the replica has the key");
+    service.promote();
+    assert!(lease.extend(Duration::from_secs(3000)).await.is_err());
+    assert!(service.primary.pttl("held") > 300_000, "the old primary has executed it");
+    assert!(lease.verify().await.is_err());
+    assert!(lease.remaining() <= Duration::from_secs(300));
 }

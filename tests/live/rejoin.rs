@@ -143,6 +143,8 @@ async fn application_keys_that_look_like_locks_are_never_touched() {
     extend(&guard, LONG).await;
     guard.release().await;
     let _next = connect().try_acquire(NAME).await.expect("free");
+    assert!(!connect().list().await.locks.contains_key("app/digest/0"));
+    connect().break_lock("app/digest/0", "mistaken").await.expect("a name");
     assert_eq!(nodes.each(data), before);
 }
 

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use redfence::AcquireError;
+use redfence::lock::report::NodeAnswer;
+
 use crate::live::checker::{acquires, extends, signed};
 use crate::live::clock::TestClock;
 use crate::live::setup::{NAME, Proxied, SOON, builder, ms, reach_all, warm};
@@ -14,6 +17,9 @@ pub(crate) fn tests() -> Vec<Live> {
     live_tests![current_thread:
         a_new_holder_restores_a_missing_key_without_an_extension,
         a_node_refuses_a_restoration_after_the_lease_has_ended,
+        an_automatic_holder_restores_its_key_as_soon_as_a_node_is_back,
+        a_release_under_another_name_leaves_the_lease_alone,
+        an_extension_that_meets_a_tombstone_is_lost_and_a_break_on_a_minority_fails,
     ]
 }
 
@@ -82,4 +88,43 @@ async fn a_node_refuses_a_restoration_after_the_lease_has_ended() {
             "{meanwhile}"
         );
     }
+}
+
+async fn an_automatic_holder_restores_its_key_as_soon_as_a_node_is_back() {
+    let site = Proxied::start(3);
+    let locks = site.builder().ttl(TTL).build().expect("a lock");
+    warm(&locks).await;
+    let guard = locks.lock(NAME).auto_extend(true).acquire().await.expect("free");
+    // From its first extension on, a holder sets no timer for a repair.
+    guard.extend(TTL).await.expect("held");
+    eventually(SOON, || signed(&site.nodes, &guard) == 3).await;
+    site.proxies[2].cut();
+    site.nodes[2].ask::<()>(&["DEL", NAME]);
+    site.proxies[2].pass();
+    eventually(SOON, || signed(&site.nodes, &guard) == 3).await;
+}
+
+async fn a_release_under_another_name_leaves_the_lease_alone() {
+    let nodes = Cluster::start(3);
+    let locks = builder(nodes.urls()).ttl(TTL).build().expect("a lock");
+    let guard = locks.try_acquire(NAME).await.expect("free");
+    let report = locks.release_owner("another", guard.owner()).await.expect("a name");
+    assert_eq!(report.count(|answer| *answer == NodeAnswer::NotMine), 3, "{report}");
+    guard.extend(TTL).await.expect("no node has a tombstone");
+}
+
+async fn an_extension_that_meets_a_tombstone_is_lost_and_a_break_on_a_minority_fails() {
+    let site = Proxied::start(3);
+    let (ours, theirs) = (builder(site.nodes.urls()).ttl(TTL), site.builder());
+    let (ours, theirs) = (ours.build().expect("a lock"), theirs.build().expect("a lock"));
+    warm(&ours).await;
+    let owner = ours.lock(NAME).acquire_portable().await.expect("free").owner();
+    eventually(LIMIT, || (0..3).all(|node| site.nodes[node].exists(NAME))).await;
+    site.proxies[..2].iter().for_each(Proxy::cut);
+    let broken = theirs.break_lock(NAME, "stuck").await.expect("a name");
+    assert!(matches!(broken.next, Some(AcquireError::NoQuorum { .. })), "{broken:?}");
+
+    let report = ours.extend_owner(NAME, owner, TTL).await.expect("a name");
+    assert!(report.count(|answer| *answer == NodeAnswer::Extended) < 2, "{report}");
+    eventually(LIMIT, || (0..3).all(|node| !site.nodes[node].exists(NAME))).await;
 }

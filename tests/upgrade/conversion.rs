@@ -17,6 +17,7 @@ pub(crate) fn tests() -> Vec<Live> {
             an_old_lease_is_extended_and_released_by_its_owner_value,
             an_old_portable_lease_is_resumed,
             an_application_key_with_an_old_owner_value_is_left_alone,
+            a_user_that_is_limited_to_a_prefix_converts_its_leases,
             read_only_calls_convert_nothing,
             a_setting_forbids_the_conversion,
             an_old_dump_is_converted_when_it_returns,
@@ -217,4 +218,18 @@ async fn an_interrupted_scan_is_completed_before_a_rejoin_reads_the_node() {
             assert_eq!(nodes.count_with(&name(number), &value), 3, "{found:?}: lease {number}");
         }
     }
+}
+
+async fn a_user_that_is_limited_to_a_prefix_converts_its_leases() {
+    let nodes = old::start();
+    old::acquire(&nodes, "jobs:a", old::owner(1)).expect("free");
+    for node in &nodes {
+        node.ask::<()>(&["SET", "another application's", "data"]);
+        node.ask::<()>(&["ACL", "SETUSER", "jobs", "on", ">secret", "~jobs:*", "~redfence:*", "&*", "+@all"]);
+    }
+    let urls = nodes.urls().into_iter().map(|url| url.replace("redis://", "redis://jobs:secret@"));
+    let client = builder(urls.collect::<Vec<_>>()).prefix("jobs:").build().expect("a lock");
+    let _other = client.try_acquire("b").await.expect("free");
+    eventually(SOON, || nodes.count_with("jobs:a", &old::owner(1).converted().to_string()) == 3).await;
+    assert_eq!(old::extend(&nodes, "jobs:a", old::owner(1)), 0);
 }

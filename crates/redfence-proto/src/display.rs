@@ -238,6 +238,7 @@ impl fmt::Display for JoinOutcome {
             }
             Self::OtherSize { at } => write!(f, "nodes {at} belong to a cluster of another size"),
             Self::OtherCluster { at } => write!(f, "nodes {at} belong to another cluster"),
+            Self::Replaced { at } => write!(f, "nodes {at} were replaced by other servers"),
             Self::Exhausted => f.write_str("the token counters are exhausted"),
         }
     }

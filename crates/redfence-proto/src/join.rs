@@ -124,6 +124,11 @@ pub enum JoinOutcome {
     },
     /// The numbers are used up.
     Exhausted,
+    /// Fewer than a quorum of nodes votes, and these servers were replaced: the list of nodes is outdated.
+    Replaced {
+        /// The nodes.
+        at: NodeSet,
+    },
 }
 
 impl JoinOutcome {

@@ -90,55 +90,89 @@ impl Redlock {
         &self,
         resource: &str,
         ttl: Ttl,
-        mut is_ours: impl FnMut(Owner) -> bool,
+        is_ours: impl FnMut(Owner) -> bool,
     ) -> (Standing, Report) {
+        match self.search(resource, is_ours, Patience::Quorum).await {
+            Ok(owner) => self.check(resource, owner, ttl).await,
+            Err(report) if self.is_refuted(&report) => (Standing::Lost, report),
+            Err(report) => (Standing::Unknown, report),
+        }
+    }
+
+    /// Reads the lock's keys until one `is_ours`.
+    async fn search(
+        &self,
+        resource: &str,
+        mut is_ours: impl FnMut(Owner) -> bool,
+        patience: Patience,
+    ) -> Result<Owner, Report> {
         let (keys, mut report) = (Arc::new(self.cluster.keys(resource)), self.cluster.silence());
-        let quorum = self.cluster.settings.quorum;
         let read = |node| ask(&self.cluster, node, |node| holder(node, Arc::clone(&keys)));
-        let mut answers: FuturesUnordered<_> = quorum.all().iter().map(read).collect();
+        let mut answers: FuturesUnordered<_> = self.cluster.settings.quorum.all().iter().map(read).collect();
         while let Some((node, answer)) = answers.next().await {
             match answer {
-                Ok(Some((owner, _))) if is_ours(owner) => return self.check(resource, owner, ttl).await,
+                Ok(Some((owner, _))) if is_ours(owner) => return Ok(owner),
                 Ok(_) => report.set(node, NodeAnswer::NotMine),
                 Err(error) => report.set(node, NodeAnswer::Failed(error)),
             }
-            if quorum.is_blocked_by(report.count(|answer| *answer == NodeAnswer::NotMine)) {
-                return (Standing::Lost, report);
+            if patience == Patience::Quorum && self.is_refuted(&report) {
+                break;
             }
         }
-        (Standing::Unknown, report)
+        Err(report)
     }
 
-    /// Releases a lease of this `ttl`, if that is known. `token` is passed on to waiters as a hint.
-    pub(crate) async fn release(
+    fn is_refuted(&self, report: &Report) -> bool {
+        self.cluster.settings.quorum.is_blocked_by(report.count(|answer| *answer == NodeAnswer::NotMine))
+    }
+
+    /// Releases a portable lease. `token` is passed on to waiters as a hint.
+    pub(crate) async fn release(&self, resource: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
+        let told = ReleaseNotice { best: token, process: self.cluster.common.notifications.process(owner) };
+        self.end(resource, owner, (Ending::Released, Some(ttl)), told, Patience::Quorum).await.0
+    }
+
+    /// Releases the owner's lease if any node has it under this name. A tombstone ends its owner on every
+    /// lock, so a mistaken name must not leave one.
+    pub(crate) async fn release_owner(&self, resource: &str, owner: Owner) -> Report {
+        let is_ours = |found: Owner| found.converted() == owner.converted();
+        match self.search(resource, is_ours, Patience::Everybody).await {
+            Ok(found) => {
+                // Either value may be the one that some nodes have not converted yet.
+                let (owner, how) = (owner.min(found), (Ending::Released, None));
+                self.end(resource, owner, how, ReleaseNotice::default(), Patience::Everybody).await.0
+            }
+            Err(report) => report,
+        }
+    }
+
+    /// Breaks the leases of these key values, and writes down why. Fails if one of them may go on.
+    pub(crate) async fn evict(
         &self,
         resource: &str,
-        owner: Owner,
-        ttl: Option<Ttl>,
-        token: u64,
-        patience: Patience,
-    ) -> Report {
-        let told = ReleaseNotice { best: token, process: self.cluster.common.notifications.process(owner) };
-        self.end(resource, owner, (Ending::Released, ttl), told, patience).await
-    }
-
-    /// Breaks the leases of these key values, and writes down why.
-    pub(crate) async fn evict(&self, resource: &str, values: &[String], remaining: Duration, reason: &Label) {
+        values: &[String],
+        remaining: Duration,
+        reason: &Label,
+    ) -> Result<(), Report> {
         let (keys, nodes) = (self.cluster.keys(resource), &self.cluster.nodes);
         let how = (Ending::Broken, u64::try_from(remaining.as_millis()).ok().and_then(Ttl::from_millis));
+        let mut result = Ok(());
         for value in values {
-            match value.parse() {
-                Ok(owner) => {
-                    let report =
-                        self.end(resource, owner, how, ReleaseNotice::default(), Patience::Everybody).await;
-                    for line in report.iter().filter(|line| matches!(line.answer, NodeAnswer::Failed(_))) {
-                        tracing::warn!(node = %line.address, error = %line.answer, "the lock was not broken here");
-                    }
-                }
-                Err(_) => drop(join_all(nodes.iter().map(|node| listing::evict(node, &keys, value))).await),
+            let Ok(owner) = value.parse() else {
+                join_all(nodes.iter().map(|node| listing::evict(node, &keys, value))).await;
+                continue;
+            };
+            let (report, is_final) =
+                self.end(resource, owner, how, ReleaseNotice::default(), Patience::Everybody).await;
+            for line in report.iter().filter(|line| matches!(line.answer, NodeAnswer::Failed(_))) {
+                tracing::warn!(node = %line.address, error = %line.answer, "the lock was not broken here");
+            }
+            if !is_final {
+                result = Err(report);
             }
         }
         labels::broken(nodes, &keys, reason).await;
+        result
     }
 
     /// Whether a node at which `report` shows the key missing remembers its release.
@@ -172,9 +206,16 @@ impl Redlock {
         let mut began = first;
         loop {
             let call = Call::new(self, resource, owner, ttl, ReleaseNotice::default(), begin);
-            let (event, report, needs_join) = call.run(patience).await;
-            match event {
+            let Decision { outcome, report, needs_join, .. } = call.run(patience).await;
+            match outcome {
                 Some(Event::Extended { valid_until, .. }) => return (Standing::Held(valid_until), report),
+                // No node was asked.
+                _ if owner == Owner::CONFLICT => {
+                    return (
+                        Standing::Lost,
+                        self.uncounted(report, &NodeAnswer::Silent, NodeAnswer::NotMine),
+                    );
+                }
                 Some(Event::NotExtended { reason: ExtendFailure::Lost, .. }) => {
                     return (
                         Standing::Lost,
@@ -188,6 +229,7 @@ impl Redlock {
         }
     }
 
+    /// Returns the answers, and whether the end is [final](Session::is_final).
     async fn end(
         &self,
         resource: &str,
@@ -195,13 +237,15 @@ impl Redlock {
         (ending, ttl): (Ending, Option<Ttl>),
         told: ReleaseNotice,
         patience: Patience,
-    ) -> Report {
+    ) -> (Report, bool) {
         let begin = |config: &Config, owner, now, out: &mut Vec<Output>| {
             Session::end(config, owner, ending, now, out)
         };
-        match Call::new(self, resource, owner, ttl.unwrap_or(Ttl::MIN), told, begin).run(patience).await {
-            (Some(Event::Released(ReleaseOutcome::Released)), report, _) => report,
-            (_, report, _) => self.uncounted(report, &NodeAnswer::Released, apart()),
+        let call = Call::new(self, resource, owner, ttl.unwrap_or(Ttl::MIN), told, begin);
+        let Decision { outcome, report, is_final, .. } = call.run(patience).await;
+        match outcome {
+            Some(Event::Released(ReleaseOutcome::Released)) => (report, is_final),
+            _ => (self.uncounted(report, &NodeAnswer::Released, apart()), is_final),
         }
     }
 
@@ -223,6 +267,14 @@ fn apart() -> NodeAnswer {
 /// The value of the owner's key on the nodes.
 fn stored(cluster: &Cluster, owner: Owner) -> Owner {
     if cluster.settings.mode == Mode::Fenced { owner.converted() } else { owner }
+}
+
+/// What a call knows when its caller stops waiting.
+struct Decision {
+    outcome: Option<Event>,
+    report: Report,
+    needs_join: bool,
+    is_final: bool,
 }
 
 /// One session, and its requests.
@@ -286,23 +338,28 @@ impl Call {
         call
     }
 
-    /// Returns the outcome, the answers, and whether nodes must join. The rest goes on if the caller is cancelled.
-    async fn run(mut self: Box<Self>, patience: Patience) -> (Option<Event>, Report, bool) {
+    /// Returns once the outcome is known. The rest goes on, also if the caller is cancelled.
+    async fn run(mut self: Box<Self>, patience: Patience) -> Decision {
         let ((decided, decision), tracked) = (tokio::sync::oneshot::channel(), self.cluster.tasks.token());
-        let silence = self.report.clone();
+        let undecided = self.decision();
         let running = async move {
             let is_silent = |call: &Self| call.report.count(|answer| *answer == NodeAnswer::Silent) > 0;
             while (self.outcome.is_none() || patience == Patience::Everybody && is_silent(&self))
                 && self.step().await
             {}
-            let _ = decided.send((self.outcome, self.report.clone(), self.needs_join));
+            let _ = decided.send(self.decision());
             // A drain waits for the requests under way, but not for repetitions.
             while !self.open.is_empty() && self.step().await {}
             drop(tracked);
             while self.step().await {}
         };
         tokio::spawn(tracing::Instrument::in_current_span(running));
-        decision.await.unwrap_or((None, silence, false))
+        decision.await.unwrap_or(undecided)
+    }
+
+    fn decision(&self) -> Decision {
+        let Self { outcome, needs_join, .. } = *self;
+        Decision { outcome, report: self.report.clone(), needs_join, is_final: self.session.is_final() }
     }
 
     /// Waits for one answer or timer. Returns false if there is none to wait for.
@@ -343,7 +400,10 @@ impl Call {
         for output in outputs {
             match output {
                 Output::Send { to, round, request } => {
-                    self.round.get_or_insert(round);
+                    if *self.round.get_or_insert(round) != round && round == Round::Release {
+                        // The extension has met a tombstone, possibly after it had won.
+                        self.outcome = Some(Event::NotExtended { round: 1, reason: ExtendFailure::Lost });
+                    }
                     let operation = self.session.operation(&self.config, round, request);
                     let question =
                         Arc::new(Question::new(&self.keys, operation, self.told, Precedence::Unordered));

@@ -242,6 +242,7 @@ enum Woken {
     Command(Option<Command>),
     Time,
     Joined(bool),
+    NodeReturned,
 }
 
 impl Driver {
@@ -265,6 +266,8 @@ impl Driver {
                 Woken::Command(command) => self.command(command),
                 Woken::Time => self.handle(Input::Wake),
                 Woken::Joined(joined) => self.extend_again(joined),
+                Woken::NodeReturned if self.is_extending() => {}
+                Woken::NodeReturned => self.handle(Input::Extend { ttl: self.attempt.config.ttl }),
             }
         }
     }
@@ -304,11 +307,13 @@ impl Driver {
                 None => std::future::pending().await,
             }
         };
+        let is_watching = self.watched.is_some() && self.attempt.config.extend.is_some();
         tokio::select! {
             biased;
             command = command => Woken::Command(command),
             joined = joined => Woken::Joined(joined),
             Some((node, round, answer)) = self.open.next() => Woken::Answer(node, round, answer),
+            () = self.attempt.joins.watch.returned.notified(), if is_watching => Woken::NodeReturned,
             () = sleep => {
                 self.sleep = None;
                 Woken::Time
@@ -351,6 +356,11 @@ impl Driver {
             if round == Round::Grant { &self.attempt.precedence } else { &Precedence::Unordered };
         let operation = self.session.operation(&self.attempt.config, round, request);
         Arc::new(Question::new(&self.attempt.keys, operation, told, precedence.clone()))
+    }
+
+    fn is_extending(&self) -> bool {
+        self.session.extending().is_some()
+            || self.extending.as_ref().is_some_and(|latest| latest.joining.is_some())
     }
 
     fn note_extension(&mut self, round: u32, ttl: Ttl) {

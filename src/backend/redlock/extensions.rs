@@ -32,15 +32,33 @@ impl Extensions {
     }
 }
 
+/// The task that sends the waiting extensions. If its runtime ends first, the next extension starts another.
+struct Batch(Option<Arc<Node>>);
+
+impl Batch {
+    fn take(&mut self) -> Option<Arc<Node>> {
+        self.0.take()
+    }
+}
+
+impl Drop for Batch {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|node| drop(node.extensions.take()));
+    }
+}
+
 impl Node {
     /// Asks for an extension, together with all others that begin now.
     pub(super) fn extend(self: Arc<Self>, question: Arc<Question>) -> Asking {
         let (told, answer) = oneshot::channel();
         if self.extensions.add((question, told)) {
+            let mut batch = Batch(Some(self));
             tokio::spawn(async move {
                 // Whoever is awake already has its turn before this task goes on.
                 tokio::task::yield_now().await;
-                self.extend_all(self.extensions.take()).await;
+                if let Some(node) = batch.take() {
+                    node.extend_all(node.extensions.take()).await;
+                }
             });
         }
         let over = |_| Answer::failed(NodeError::NoAnswer("the runtime has ended".into()));

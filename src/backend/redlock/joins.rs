@@ -146,9 +146,8 @@ impl Joins {
         }
         (state.running, state.idle) = (true, false);
         drop(state);
-        let joins = Arc::clone(self);
+        let running = Running(Arc::clone(self));
         tokio::spawn(async move {
-            let running = Running(joins);
             let stop = running.0.stop.clone();
             let _ = stop.run_until_cancelled(running.0.join()).await;
         });

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::labels;
 use super::layout::Keys;
 use super::node::Node;
+use super::wire::is_marked;
 use crate::lease::report::NodeError;
 use crate::lease::{Inspection, Label};
 use crate::proto::Owner;
@@ -63,7 +64,7 @@ async fn look(node: &Node, prefix: &str, mut keys: Vec<Vec<u8>>, found: &mut Fou
     let mut question = redis::pipe();
     for (key, owner, left) in locks {
         let (Ok(key), Ok(owner)) = (String::from_utf8(key), String::from_utf8(owner)) else { continue };
-        if owner.parse::<Owner>().is_ok() {
+        if is_marked(&owner) || (left >= 0 && owner.parse::<Owner>().is_ok()) {
             question.cmd("GET").arg(labels::of_owner(layout, &owner));
             held.push((key, owner, left));
         }

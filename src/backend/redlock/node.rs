@@ -370,7 +370,7 @@ impl Node {
                 answer = Box::pin(self.confirm_grant(&mut connection, answer, stand)).await?;
             }
             if connection.replicas().is_some() {
-                return Ok(Box::pin(replicated(&connection, question, answer)).await);
+                return Ok(Box::pin(replicated(&connection, &self.common.layout, question, answer)).await);
             }
             Ok(answer)
         };

@@ -20,6 +20,9 @@ const AGAIN: Backoff = Backoff { initial: Duration::from_millis(20), max: Durati
 /// Consecutive interruptions after which it gives up.
 const MAX_STOPS: u32 = 5;
 
+/// Runs after which it ends although nodes keep losing their votes.
+const MAX_RUNS: u32 = 32;
+
 /// An operator's choices for a recovery.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wish {
@@ -115,7 +118,7 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
     pub(super) async fn finish(&mut self) -> JoinOutcome {
         (self.progress)(Progress::Step(JoinStep::Look));
         let (mut achieved, mut stops) = (JoinOutcome::NotNeeded, 0);
-        loop {
+        for run in 1.. {
             let outcome = self.run(stops).await;
             if outcome == JoinOutcome::NotNeeded && achieved != outcome {
                 return achieved;
@@ -130,11 +133,12 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
                     let reunited =
                         matches!(outcome, JoinOutcome::Joined { admitted, .. } if admitted.is_empty());
                     stops = if reunited { stops + 1 } else { 0 };
-                    if stops > MAX_STOPS {
-                        return achieved;
+                    if stops > MAX_STOPS || run >= MAX_RUNS {
+                        break;
                     }
                 }
-                JoinOutcome::Stopped { .. } if stops < MAX_STOPS => {
+                // Every run changes the epoch, so one that a node refused is not repeated at once.
+                JoinOutcome::Stopped { at } if stops < MAX_STOPS && !self.is_refused_at(at) => {
                     self.cluster.clock().sleep(AGAIN.delay(stops, self.cluster.entropy().chance())).await;
                     stops += 1;
                 }
@@ -144,6 +148,11 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
                 _ => return outcome,
             }
         }
+        achieved
+    }
+
+    fn is_refused_at(&self, nodes: NodeSet) -> bool {
+        !nodes.is_empty() && nodes.iter().all(|node| self.refused.get(&node).is_some_and(is_refusal))
     }
 
     async fn run(&mut self, stops: u32) -> JoinOutcome {
@@ -246,8 +255,7 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
             let (id, response) = open.next().await?;
             self.refused.remove(&id);
             let response = response.unwrap_or_else(|error| {
-                let answered = !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_));
-                if answered && matches!(step, Some(JoinStep::Raise(_))) {
+                if is_refusal(&error) && matches!(step, Some(JoinStep::Raise(_))) {
                     self.stragglers.insert(id);
                 }
                 self.refused.insert(id, error);
@@ -259,6 +267,11 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
             }
         }
     }
+}
+
+/// Whether the node answered with this error.
+fn is_refusal(error: &NodeError) -> bool {
+    !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_))
 }
 
 fn execute(cluster: &Cluster, id: NodeId, command: Command) -> BoxFuture<'_, Result<Response, NodeError>> {

@@ -1,17 +1,32 @@
 //! Answers of a node whose replicas can be promoted.
 
 use super::connection::Connection;
-use super::wire::{Answer, Question};
+use super::layout::Layout;
+use super::wire::{Answer, Question, explain};
+use crate::lease::report::NodeError;
 use crate::proto::Reply;
+use crate::proto::scripts::NODE_RECORD;
 
-/// A grant or an extension counts once it survives a failover, or is known to precede any (`R19`).
-pub(super) async fn replicated(connection: &Connection, question: &Question, answer: Answer) -> Answer {
+/// A grant, an extension, a check or a tombstone counts once it survives a failover, or is known to precede
+/// any (`R19`).
+pub(super) async fn replicated(
+    connection: &Connection,
+    layout: &Layout,
+    question: &Question,
+    answer: Answer,
+) -> Answer {
     let Some(replicas) = connection.replicas() else { return answer };
-    let promises = matches!(answer.reply, Reply::Mine(_) | Reply::Extended);
-    if (!promises || question.is_release() || question.is_check()) && question.others().is_empty() {
+    if !matches!(answer.reply, Reply::Mine(_) | Reply::Extended) && question.others().is_empty() {
         return answer;
     }
-    match replicas.acknowledge(&mut connection.clone()).await {
+    let acknowledged = async {
+        let lived_longer = matches!((answer.reply, question.ttl()), (Reply::Mine(key), Some(ttl)) if key.number > ttl.as_millis());
+        if question.is_extension() && (lived_longer || !question.others().is_empty()) {
+            write(connection, layout).await?;
+        }
+        replicas.acknowledge(&mut connection.clone()).await
+    };
+    match acknowledged.await {
         Ok(()) => answer,
         Err(error) => {
             question.void_others();
@@ -19,4 +34,18 @@ pub(super) async fn replicated(connection: &Connection, question: &Question, ans
             Answer { reply: Reply::Unknown, ..Answer::failed(error) }
         }
     }
+}
+
+/// A check relies on a life that another connection wrote, and `WAIT` covers only this one's writes and what
+/// precedes them.
+async fn write(connection: &Connection, layout: &Layout) -> Result<(), NodeError> {
+    let key = layout.own(format_args!("replicated:{{{NODE_RECORD}}}"));
+    let mut set = redis::cmd("SET");
+    set.arg(key)
+        .arg(1)
+        .arg("PX")
+        .arg(1_000)
+        .exec_async(&mut connection.clone())
+        .await
+        .map_err(|error| explain(&error, true))
 }

@@ -110,7 +110,7 @@ impl Redlock {
                     {
                         Sighting::Own
                     }
-                    [redis::Value::BulkString(value), ..] => Sighting::Other(value.clone()),
+                    [redis::Value::BulkString(value), ..] => Sighting::Other(rival(value)),
                     [_, redis::Value::Array(epoch)] if epoch[..] == [redis::Value::Nil] => Sighting::Unknown,
                     _ => Sighting::Free,
                 };
@@ -118,4 +118,10 @@ impl Redlock {
             (seen, round_trip)
         })
     }
+}
+
+/// While the nodes are upgraded, one lease has two values.
+fn rival(value: &[u8]) -> Vec<u8> {
+    let owner = std::str::from_utf8(value).ok().and_then(|value| value.parse::<Owner>().ok());
+    owner.map_or_else(|| value.to_vec(), |owner| owner.converted().to_string().into_bytes())
 }

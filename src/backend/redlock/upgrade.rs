@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use redis::{RedisError, ToRedisArgs};
+use redis::{RedisError, ToRedisArgs, Value};
 
 use super::connection::Connection;
 use super::layout::Keys;
@@ -68,7 +68,14 @@ impl Node {
             Ok((to, names)) => {
                 let names = names.into_iter().filter(|name| layout.is_lock(name));
                 let names: Vec<_> = names.filter_map(|name| String::from_utf8(name).ok()).collect();
-                self.convert_keys(connection, (from, to), &names).await
+                match self.convert_keys(connection, (from, to), &names).await {
+                    // A user that is limited to a prefix sees the names of all keys.
+                    Err(error) if matches!(explain(&error, true), NodeError::Denied(_)) => {
+                        let names = permitted(connection, names).await?;
+                        self.convert_keys(connection, (from, to), &names).await
+                    }
+                    converted => converted,
+                }
             }
             Err(error) => Err(error),
         };
@@ -106,4 +113,17 @@ impl Node {
         }
         command.query_async(connection).await
     }
+}
+
+/// The keys that this user may touch.
+async fn permitted(connection: &Connection, names: Vec<String>) -> Result<Vec<String>, RedisError> {
+    let commands: Vec<_> =
+        names.iter().flat_map(|name| redis::cmd("PTTL").arg(name).get_packed_command()).collect();
+    let answers = connection.ask_all(&commands, names.len()).await?;
+    Ok(names
+        .into_iter()
+        .zip(answers)
+        .filter(|(_, answer)| matches!(answer, Value::Int(_)))
+        .map(|(name, _)| name)
+        .collect())
 }

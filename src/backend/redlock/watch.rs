@@ -1,13 +1,15 @@
 //! Noticing a restart while a lease is held.
 //!
 //! A long lease is extended rarely, and all its nodes could restart in between. So a process that holds one
-//! probes every node whose connection has ended, and starts the rejoin that copies the lease to it. While the
+//! probes every node whose connection has ended, and starts the rejoin that copies the lease to it. Once the
+//! node votes, leases that extend automatically do so at once, which finds a missing key or a loss. While the
 //! connections last, it sends nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::Notify;
 
 use super::joins::Joins;
 use super::node::Node;
@@ -18,6 +20,8 @@ use crate::proto::rejoin::POLL;
 pub(super) struct Watch {
     leases: AtomicUsize,
     is_running: AtomicBool,
+    /// A node that was away votes again.
+    pub(super) returned: Notify,
 }
 
 /// One held lease.
@@ -52,8 +56,7 @@ fn watch(running: Running) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let joins = Arc::clone(&running.0);
         let cluster = &joins.cluster;
-        // The connection on which each node was last known to vote.
-        let mut known: Vec<_> = cluster.nodes.iter().map(|node| node.link.current()).collect();
+        let mut known: Vec<_> = cluster.nodes.iter().map(|node| Known::Voting(node.link.current())).collect();
         loop {
             cluster.clock().sleep(POLL).await;
             if joins.watch.leases.load(Ordering::SeqCst) == 0 {
@@ -70,16 +73,29 @@ fn watch(running: Running) -> BoxFuture<'static, ()> {
     })
 }
 
-async fn check(joins: &Arc<Joins>, node: &Arc<Node>, known: &mut Option<u64>) {
-    if known.is_some() && *known == node.link.current() {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Known {
+    /// On this connection, unless it was still being opened.
+    Voting(Option<u64>),
+    Away,
+}
+
+async fn check(joins: &Arc<Joins>, node: &Arc<Node>, known: &mut Known) {
+    if node.link.current().is_some_and(|current| *known == Known::Voting(Some(current))) {
         return;
     }
     let probed = Arc::clone(node);
-    match joins.cluster.within(node, async move { probed.probe().await }).await {
-        Ok(Ok(greeting)) if greeting.probe.record.epoch.is_some() => *known = node.link.current(),
-        Ok(Ok(_)) => {
+    let greeting = joins.cluster.within(node, async move { probed.probe().await }).await.unwrap_or_else(Err);
+    match greeting.map(|greeting| greeting.probe.record.epoch) {
+        Ok(Some(_)) => {
+            if std::mem::replace(known, Known::Voting(node.link.current())) != Known::Voting(None) {
+                joins.watch.returned.notify_waiters();
+            }
+        }
+        Ok(None) => {
+            *known = Known::Away;
             joins.call();
         }
-        Ok(Err(_)) | Err(_) => {}
+        Err(_) => *known = Known::Away,
     }
 }

@@ -357,7 +357,7 @@ pub(crate) async fn inspect(
     let Value::Array(parts) = &value else { return Ok(Err(strange(&value))) };
     let [holder, Value::Int(left), number] = parts.as_slice() else { return Ok(Err(strange(&value))) };
     // Every Redlock client sets a TTL. Only an owner value of ours is a lock without one.
-    if *left == -1 && text(holder).is_none_or(|value| value.parse::<crate::proto::Owner>().is_err()) {
+    if *left == -1 && !text(holder).is_some_and(is_marked) {
         return Ok(Err(NodeError::NotALock("it holds other data and has no TTL".into())));
     }
     Ok(Ok(Inspection {
@@ -366,6 +366,11 @@ pub(crate) async fn inspect(
         number: text(number).and_then(|text| text.parse().ok()),
         ..Inspection::free()
     }))
+}
+
+/// Whether redfence drew this value, unlike a digest or a UUID of an application.
+pub(super) fn is_marked(value: &str) -> bool {
+    value.parse().is_ok_and(|owner: crate::proto::Owner| owner.mark().is_some())
 }
 
 /// An argument that is formatted straight into its command.

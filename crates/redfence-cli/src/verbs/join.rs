@@ -249,6 +249,11 @@ fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failu
             format!("{} belongs to another cluster; nothing was changed", named(at)),
             "remove it from the list, or delete its data first",
         ),
+        JoinOutcome::Replaced { at } => (
+            Exit::Configuration,
+            format!("too few nodes vote, and {} was replaced; nothing was changed", named(at)),
+            "use the current list of nodes",
+        ),
         other => (Exit::Configuration, format!("no node joined: {other}"), "use new nodes"),
     };
     Failure::new(exit, what + &reasons(&joined.report))

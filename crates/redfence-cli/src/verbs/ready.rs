@@ -84,6 +84,10 @@ pub(crate) async fn run(global: &Global, args: ReadyArgs) -> Result<Exit, Failur
     let reasons: Vec<_> = reasons.into_iter().chain(seen.advice()).collect();
     let next = match seen.count(Result::is_ok) {
         0 => "run redfence doctor",
+        // A rejoin does not help a node that fails.
+        _ if seen.is_ready() && seen.count(Result::is_err) > 0 => {
+            "start or repair these nodes; see redfence doctor"
+        }
         _ => remedy::next(seen.availability()),
     };
     let next = remedy::of_errors(seen.iter().filter_map(|node| node.answer.as_ref().err())).unwrap_or(next);

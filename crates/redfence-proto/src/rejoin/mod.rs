@@ -46,6 +46,9 @@ pub const POLL: Duration = Duration::from_millis(500);
 /// Pauses and round trips without any progress, after which another run counts as dead.
 const PATIENCE: u32 = 4;
 
+/// The most pauses for a run that is copying.
+const COPY_PATIENCE: u32 = 24;
+
 /// The parameters of a run.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Settings {
@@ -267,9 +270,15 @@ impl<const MAX: usize> Rejoin<MAX> {
         let rivals = survey.rivals().filter(|_| !courtesy.is_zero())?;
         let (_, since) =
             *self.rivals.insert(self.rivals.filter(|(known, _)| *known == rivals).unwrap_or((rivals, now)));
-        // Without a claim, the voters are apart as during any raise: one more look shows whether that lasts.
-        let patience = if rivals == 0 { courtesy } else { (courtesy + round_trip) * PATIENCE };
-        (now.since(since) < patience).then(|| self.wait(now + courtesy))
+        // Taking over repeats a copy from its beginning, so a run gets more time with each page. Without a
+        // claim, the voters are apart as during any raise: one more look shows whether that lasts.
+        let pages = survey.probes.iter().flatten().map(|probe| probe.progress).max().unwrap_or(0);
+        let pauses = u32::try_from(pages).unwrap_or(u32::MAX).saturating_add(PATIENCE).min(COPY_PATIENCE);
+        let (pause, patience) = match rivals {
+            0 => (courtesy, courtesy),
+            _ => (courtesy * (pauses / 6).max(1), courtesy * pauses + round_trip * PATIENCE),
+        };
+        (now.since(since) < patience).then(|| self.wait(now + pause))
     }
 
     /// Passes replies to the join, and carries out its next step.
@@ -277,7 +286,7 @@ impl<const MAX: usize> Rejoin<MAX> {
         let join = self.join.as_mut()?;
         let nodes = match replies.into_iter().find_map(|(node, reply)| join.handle(now, node, reply))? {
             Step::Ask(nodes) => nodes,
-            Step::Done(outcome) => return Some(self.done(outcome)),
+            Step::Done(outcome) => return Some(self.done(self.survey.explain(outcome))),
             Step::Wait(_) => unreachable!("a join that copies, and gives way to nobody, never waits"),
         };
         let Settings { quorum, plan, .. } = self.survey.settings;

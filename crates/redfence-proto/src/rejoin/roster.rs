@@ -4,8 +4,9 @@
 //! join records a higher generation of the seat on a quorum. The seat's previous server is then *replaced*:
 //! no later run raises or admits it, so lists that differ in one address cannot both have a quorum.
 //!
-//! Each seat also records a digest of its server's address. Safety does not depend on it. It tells a node
-//! that is back with old data from one that was replaced, and keeps the seats of silent nodes free.
+//! Each seat also records a digest of its server's address. It tells a node that is back with old data from
+//! one that was replaced, and keeps the seats of silent nodes free. A wrong guess costs a copy. Only the
+//! servers of a cluster that is older than its roster are trusted by their address.
 
 use core::fmt;
 use core::str::FromStr;
@@ -82,6 +83,7 @@ impl Roster {
                 roster.taken[seat] = Some(NodeId::new(silent));
             }
         }
+        let has_changed = roster.seats.iter().any(|seat| seat.generation > 0);
         seatless.sort_by_key(|(node, ..)| at(&roster, node.index()).is_none());
         for (node, probe, own) in seatless {
             let is_new = probe.record.epoch.is_none() && probe.record.high.unwrap_or(0) == 0;
@@ -96,8 +98,9 @@ impl Roster {
                 continue;
             };
             roster.taken[seat] = Some(node);
-            let generation = roster.seats[seat].generation;
-            if !is_founder || generation > 0 {
+            let Seat { generation, place } = roster.seats[seat];
+            // Once a server has been replaced, one at an unknown address may be that server.
+            if !is_founder || generation > 0 || (has_changed && place != places[node.index()]) {
                 roster.seats[seat] =
                     Seat { generation: generation.saturating_add(1), place: places[node.index()] };
                 if probe.record.epoch.is_some() {

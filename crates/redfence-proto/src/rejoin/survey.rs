@@ -114,6 +114,14 @@ impl Survey {
         probe.map_or(Reply::Unknown, |probe| Reply::Record(probe.record))
     }
 
+    /// To the join, a replaced server is silent. Nobody may be told to start it, or to go on without it.
+    pub(super) fn explain(&self, outcome: JoinOutcome) -> JoinOutcome {
+        match (outcome, self.roster.replaced) {
+            (JoinOutcome::Unanswered { .. }, at) if !at.is_empty() => JoinOutcome::Replaced { at },
+            _ => outcome,
+        }
+    }
+
     /// How a join would end without changing anything, if it would.
     fn foregone(&self) -> Option<JoinOutcome> {
         let (mut join, mut step): (Join, _) = (self.join(), Step::Ask(self.settings.quorum.all()));
@@ -125,7 +133,7 @@ impl Survey {
             }
         }
         if let Step::Done(outcome) = step {
-            Some(outcome).filter(|_| self.roster.displaced.is_empty())
+            Some(self.explain(outcome)).filter(|_| self.roster.displaced.is_empty())
         } else {
             None
         }

@@ -96,7 +96,7 @@ impl Transfer {
 
     /// The nodes to ask next, which are none at the end. It moves on to the next stage where one is complete.
     pub(super) fn advance(&mut self) -> NodeSet {
-        while self.tasks.is_empty() {
+        while self.tasks.is_empty() && !self.targets.is_empty() {
             let has_leases = self.witnesses.values().any(|leases| !leases.is_empty());
             match self.stage {
                 Stage::FirstRead if self.witnesses.len() < self.witnesses_needed() => {
@@ -108,9 +108,9 @@ impl Transfer {
                 Stage::ThirdRead => self.write(Stage::Correct),
                 Stage::Write | Stage::Correct => return NodeSet::EMPTY,
             }
-            if self.targets.is_empty() {
-                return NodeSet::EMPTY;
-            }
+        }
+        if self.targets.is_empty() {
+            return NodeSet::EMPTY;
         }
         // A target that has finished the stage still shows other runs that this one is at work.
         self.tasks.keys().copied().collect::<NodeSet>().union(self.targets)
@@ -188,7 +188,7 @@ impl Transfer {
     fn witnesses_needed(&self) -> usize {
         match self.is_bootstrap {
             true => self.quorum.nodes(),
-            false if mutated!(self.mutants, RaiseMinority) => 1,
+            false if mutated!(self.mutants, RaiseMinority) || mutated!(self.mutants, RaiseBeforeClaims) => 1,
             false => self.quorum.spare() + 1,
         }
     }

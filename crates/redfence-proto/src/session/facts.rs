@@ -30,6 +30,8 @@ pub(super) struct Facts {
     pub(super) longest: Ttl,
     /// What a release leaves at the nodes.
     pub(super) tombstone: Option<Tombstone>,
+    /// Only for the host: it follows from the tombstones that the release has counted.
+    pub(super) is_final: bool,
 }
 
 impl Facts {
@@ -45,6 +47,7 @@ impl Facts {
             away: none,
             longest,
             tombstone: None,
+            is_final: false,
         }
     }
 

@@ -17,9 +17,6 @@ use crate::tally::NodeId;
 use crate::time::Timestamp;
 use crate::validity::Ttl;
 
-/// How often a new holder asks for the keys that its acquisition did not get.
-const REPAIRS: u32 = 3;
-
 /// Extension without being asked.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct AutoExtend {
@@ -128,11 +125,11 @@ impl<const MAX: usize> HeldPhase<MAX> {
         self.next.filter(|_| self.cap.is_none_or(|cap| self.valid_until < cap))
     }
 
-    /// A lease that was won without some node would not survive the failure of another. From the first
-    /// extension on, the extensions find such nodes.
+    /// A lease that was won without some node would not survive the failure of another. The pauses
+    /// between repairs double. From the first extension on, the extensions find such nodes.
     fn next_repair(&self, facts: &Facts, config: &Config) -> Option<Timestamp> {
         let lacking = self.mode == Mode::Fenced && facts.signed != config.quorum.all();
-        let due = lacking && self.extension.is_none() && self.repairs < REPAIRS;
+        let due = lacking && self.extension.is_none() && self.repairs < u32::BITS;
         due.then(|| facts.start + config.settling_time() * (1 << self.repairs))
     }
 

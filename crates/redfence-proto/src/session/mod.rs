@@ -261,6 +261,11 @@ impl<const MAX: usize> Session<MAX> {
     ) -> Self {
         assert!(config.quorum.nodes() <= MAX, "a session of {MAX} nodes");
         let mut facts = Facts::new(config, owner, now, NodeSet::EMPTY);
+        // The conflict value stands in for leases, and is none.
+        if owner == Owner::CONFLICT {
+            out.push(Output::Event(Event::NotExtended { round: 1, reason: ExtendFailure::Lost }));
+            return Self { facts, phase: Phase::Done };
+        }
         let extension = Extension::begin(&mut facts, config, (1, purpose), now, ttl, out);
         Self { facts, phase: Phase::Renewing(RenewPhase::new(extension)) }
     }
@@ -394,6 +399,12 @@ impl<const MAX: usize> Session<MAX> {
             Phase::Held(held) => held.open_round(),
             _ => None,
         }
+    }
+
+    /// After [`end`](Self::end): whether a quorum of one epoch has a tombstone, so that no later round of
+    /// this owner can win. That may be so although the outcome is not [`ReleaseOutcome::Released`].
+    pub fn is_final(&self) -> bool {
+        self.facts.is_final
     }
 
     /// Whether nothing is left to do: the host may forget the session.

@@ -175,6 +175,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         out: &mut Vec<Output>,
     ) -> bool {
         let open = self.unsettled(facts, config);
+        facts.is_final = self.by_owner && self.is_final(config);
         self.leave_tombstones(facts, config, now, open, out);
         let spent = self.asked.is_empty() && !self.may_repeat(config);
         if self.report {

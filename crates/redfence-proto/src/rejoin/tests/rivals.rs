@@ -24,7 +24,8 @@ fn a_run_gives_way_for_as_long_as_the_other_makes_progress() {
     let mut cluster = claimed();
     let outcome = cluster.run_with(|cluster, _, _| cluster.progress = cluster.now.as_micros().min(200_000));
     assert_admitted(outcome, &[2]);
-    assert_eq!(cluster.now, Timestamp::from_millis(240));
+    // It looks every 40 ms once the copy has begun, and gives it 240 ms from the last change.
+    assert_eq!(cluster.now, Timestamp::from_millis(450));
 }
 
 #[test]

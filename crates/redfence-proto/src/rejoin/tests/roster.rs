@@ -56,7 +56,7 @@ fn a_replaced_server_loses_its_vote_and_is_not_admitted() {
 fn a_replaced_server_completes_no_quorum() {
     let (mut cluster, _) = replaced(Cluster::voting(3));
     cluster.wipe(1);
-    let blocked = JoinOutcome::Unanswered { silent: set(&[2]) };
+    let blocked = JoinOutcome::Replaced { at: set(&[2]) };
     assert_eq!((cluster.survey().availability(), cluster.run()), (Availability::Blocked(blocked), blocked));
     assert!(cluster.only_probed(0) && cluster.only_probed(1));
 }
@@ -152,6 +152,19 @@ fn a_cluster_without_a_roster_gets_one_at_its_first_raise() {
     cluster.down = NodeSet::EMPTY;
     assert_admitted(cluster.run(), &[]);
     assert_all_seated(&mut cluster);
+}
+
+#[test]
+fn an_old_voter_at_an_unknown_address_gets_no_seat_without_a_copy() {
+    let (mut cluster, mut other) = (without_roster(5), new_server());
+    cluster.down = set(&[3]);
+    swap(&mut cluster, &mut other);
+    assert_admitted(cluster.run(), &[4]);
+    // The old list spells the silent node's address differently, so that its seat seems free.
+    swap(&mut cluster, &mut other);
+    cluster.settings.places[3] += 1_000;
+    assert_admitted(cluster.run(), &[4]);
+    assert!(cluster.reads(4) > 0);
 }
 
 #[test]
