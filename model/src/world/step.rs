@@ -231,7 +231,8 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     /// Promises the lease until this time of the client's clock.
     fn promise(&mut self, id: u8, until: Timestamp) {
         let client = &self.state.clients[usize::from(id)];
-        if self.state.lease.stage == Stage::Granted || client.too_late {
+        let is_revived = client.too_late && self.state.breaches.finality;
+        if self.state.lease.stage == Stage::Granted || is_revived {
             self.state.lease.promise(i16::from(small(until.as_micros() / 1_000)) - i16::from(client.clock));
         }
     }
