@@ -59,7 +59,8 @@ impl<const MAX: usize> AcquirePhase<MAX> {
         let granted_in = |epoch| self.last[node.index()].is_some_and(|last| last.epoch == epoch);
         let unchecked = mutated!(config.mutants, ConfirmCountsCopy)
             || mutated!(config.mutants, ConfirmAnyKey)
-            || mutated!(config.mutants, ConfirmAbsentKey);
+            || mutated!(config.mutants, ConfirmAbsentKey)
+            || mutated!(config.mutants, FloorNotAbove);
         let stand = match reply {
             Reply::Mine(stand) if round == Round::Confirm && !granted_in(stand.epoch) && !unchecked => None,
             Reply::Mine(stand) => Some(stand),
