@@ -17,7 +17,7 @@ type Schedule = fn(Mutants) -> Result<System<'static>, String>;
 /// The shipped code ends with one holder. The mutant ends with two, and the replay names this rule.
 fn needs_its_safeguard(schedule: Schedule, mutant: Mutant, rule: &str) {
     let outcome = |mutants| {
-        let system = schedule(mutants).unwrap();
+        let system = schedule(mutants).expect("the schedule can be followed");
         let holders = system.clients.iter().filter(|client| client.session.held().is_some()).count();
         (holders, replay(&exclusion_rules(), system.quorum, &system.trace).err())
     };

@@ -9,6 +9,7 @@ use redfence_proto::{Owner, Reply, Round, Timestamp};
 
 /// One entry of a trace. Clients and runs are numbered in the order of their beginnings.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "most facts are deeds")]
 pub(crate) enum Fact {
     /// A session begins.
     Begins { role: Role, owner: Owner },

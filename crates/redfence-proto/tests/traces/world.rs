@@ -21,13 +21,16 @@ use redfence_proto::{
 /// What a line led to, or why it is no line of this language.
 pub(crate) type Lines = Result<Vec<String>, String>;
 
+/// A request on its way, and what the node executes for it.
+type Sent = (Round, Request, Operation);
+
 /// One history's world. A session is named by a capital letter, and is `A` if none is named.
 #[derive(Default)]
 pub(crate) struct World {
     now: Timestamp,
     clients: BTreeMap<char, Client>,
     nodes: Vec<Node>,
-    requests: BTreeMap<(char, usize), Vec<(Round, Request, Operation)>>,
+    requests: BTreeMap<(char, usize), Vec<Sent>>,
     answers: BTreeMap<(usize, char), Vec<(Round, Reply)>>,
 }
 
