@@ -42,6 +42,7 @@ const RARE: [Mark; 1] = [Mark::QuorumGone];
 const PINNED: &[(u64, &str)] = &[
     (91, "a client greeted nodes that belonged to no cluster yet, and did not ask again which one it was"),
     (149, "a request after a pause waited to close the link that its own first try held while connecting"),
+    (1373, "a simulated worker exited between two attempts of its remaining waiters"),
 ];
 
 fn number<T: FromStr>(name: &str) -> Option<T> {

@@ -78,10 +78,10 @@ async fn count(mut worker: Worker, drawn: &Drawn, progress: &Progress, others: &
     if let Some(locks) = worker.outdated.take() {
         tokio::spawn(others.clone().outdated(Lent::new(&worker, locks)));
     }
-    if drawn.crowd > 0 && drawn.strategy != Strategy::None {
+    let crowd = (drawn.crowd > 0 && drawn.strategy != Strategy::None).then(|| {
         let lent = Lent::new(&worker, worker.locks.clone());
-        tokio::spawn(others.clone().crowd(lent, drawn.crowd));
-    }
+        tokio::spawn(others.clone().crowd(lent, drawn.crowd))
+    });
     let done = || progress.lock().unwrap_or_else(PoisonError::into_inner);
     let begun = done().get(&worker.host).copied().unwrap_or_default();
     for number in begun..drawn.ops {
@@ -99,6 +99,10 @@ async fn count(mut worker: Worker, drawn: &Drawn, progress: &Progress, others: &
             guard.release().await;
         }
         worker.think(Duration::from_millis(200)).await;
+    }
+    // The host stops when this function returns, and its waiters would stop with it.
+    if let Some(crowd) = crowd {
+        crowd.await.expect("no waiter panics");
     }
     worker.locks.drain(Duration::from_secs(30)).await;
 }
