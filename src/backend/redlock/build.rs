@@ -9,12 +9,12 @@ use std::time::Duration;
 use redis::{ConnectionAddr, ConnectionInfo};
 use tokio_util::task::TaskTracker;
 
-use super::attempt::Redlock;
-use super::cluster::{Cluster, Settings};
-use super::dialer::Dialer;
-use super::layout::Layout;
-use super::link::Limits;
-use super::node::{Common, Node};
+use super::leases::attempt::Redlock;
+use super::nodes::cluster::{Cluster, Settings};
+use super::nodes::node::{Common, Node};
+use super::transport::dialer::Dialer;
+use super::transport::link::Limits;
+use super::wire::layout::Layout;
 use crate::backend::config::{BackendConfig, Endpoint, Tls};
 #[cfg(feature = "tls")]
 use crate::backend::tls::Reloading;

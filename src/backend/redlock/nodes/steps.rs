@@ -1,0 +1,175 @@
+//! The commands of a rejoin and of an operator, carried out on one Redis node.
+
+use redis::{Cmd, FromRedisValue, Value};
+use tracing::Instrument;
+
+use super::node::Node;
+use crate::backend::redlock::transport::connection::Connection;
+use crate::backend::redlock::wire::handshake::{self, Greeting, TRUSTED};
+use crate::lease::report::NodeError;
+use crate::proto::Request;
+use crate::proto::lua::Script;
+use crate::proto::operation::Ending;
+use crate::proto::rejoin::{Command, Entry, Kind, Page, Response, Seating};
+use crate::spans;
+
+/// Names in one page: a few milliseconds of a node's time.
+const PAGE: usize = 1_000;
+
+/// Quarantine, next name, and the key, value and life of each entry.
+type RawPage = (u64, Option<String>, Vec<(String, String, u64)>);
+
+impl Node {
+    /// Executes one command of a rejoin. None is sent twice: a late copy could arrive in a later part of the run.
+    pub(crate) async fn execute(&self, command: Command) -> Result<Response, NodeError> {
+        match command {
+            Command::Probe => match (self.probe().await?.probe, self.objection()) {
+                // One server is one voter, and has one seat.
+                (probe, Some(error @ NodeError::SameServer(_))) if probe.record.epoch.is_some() => Err(error),
+                (probe, _) => Ok(Response::Probed(probe)),
+            },
+            Command::Join { request, seating } => {
+                let (name, step) = join_step(request, seating);
+                let span = spans::request("redis", &self.address, name);
+                let value: Value =
+                    self.step(Script::Join, [vec![name.to_owned()], step].concat()).instrument(span).await?;
+                Ok(Response::Probed(Greeting::read(&value)?.probe))
+            }
+            Command::Read { epoch, claimed, after } => {
+                let step = (if claimed { "review" } else { "read" }, epoch, PAGE, after.unwrap_or_default());
+                let mut page: Option<RawPage> = self.step(Script::Copy, &step).await?;
+                // A node refuses to be read while its index lacks the leases of older clients.
+                if page.is_none() && self.convert().await? {
+                    page = self.step(Script::Copy, &step).await?;
+                }
+                page.map_or(Ok(Response::Failed), |page| self.decode(page).map(Response::Page))
+            }
+            Command::Write { epoch, quarantine, entries } => {
+                let entries: Vec<_> = entries.into_iter().map(|entry| self.encode(entry)).collect();
+                let written: Option<u8> =
+                    self.step(Script::Copy, ("write", epoch, quarantine, entries)).await?;
+                Ok(written.map_or(Response::Failed, |_| Response::Written))
+            }
+        }
+    }
+
+    /// Performs the handshake.
+    pub(crate) async fn probe(&self) -> Result<Greeting, NodeError> {
+        let probing = |mut connection: Connection, _| async move { self.greet(&mut connection).await };
+        self.link.with_connection(probing).await?
+    }
+
+    /// What a probe would return, without writing anything.
+    pub(crate) async fn peek(&self) -> Result<Greeting, NodeError> {
+        let peeking = |mut connection: Connection, _| async move {
+            handshake::peek(&mut connection, &self.common.layout).await
+        };
+        let greeting = self.link.with_connection(peeking).await??;
+        self.observe(&greeting);
+        self.objection().map_or(Ok(greeting), Err)
+    }
+
+    /// Fails if the server refuses writes, as when its memory or disk is full or it lacks replicas.
+    /// Changes nothing, because the key never exists. A user who may only read can still check readiness.
+    pub(crate) async fn check_writable(&self) -> Result<(), NodeError> {
+        let replicated = |connection: Connection, _| async move {
+            let Some(replicas) = connection.replicas() else { return Ok(Ok(())) };
+            Ok(replicas.acknowledge(&mut connection.clone()).await)
+        };
+        self.link.with_connection(replicated).await??;
+        match self
+            .call::<()>(redis::cmd("SET").arg(self.common.layout.no_resource().lock).arg("").arg("XX"))
+            .await
+        {
+            // The embedded node has no XX.
+            Err(NodeError::Other(text)) if text.contains("syntax error") => Ok(()),
+            Err(error) if !error.is_permanent() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Raises the token floor, and can declare restarts safe. Returns false if the node has no vote.
+    pub(crate) async fn amend(&self, floor: u64, trust_restarts: bool) -> Result<bool, NodeError> {
+        let mut command = redis::cmd("EVAL");
+        command
+            .arg(Script::Amend.text())
+            .arg(1)
+            .arg(&self.common.layout.record)
+            .arg(floor)
+            .arg(u8::from(trust_restarts));
+        // The handshake first: a restart that has already happened must not become a trusted one.
+        let amending = |mut connection: Connection, _| async move {
+            match self.greet(&mut connection).await?.err().or_else(|| self.objection()) {
+                Some(error) => Ok(Err(error)),
+                None => command.query_async(&mut connection).await.map(Ok),
+            }
+        };
+        self.link.with_connection(amending).await?
+    }
+
+    async fn call<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, NodeError> {
+        let asking =
+            |mut connection: Connection, _| async move { command.query_async(&mut connection).await };
+        Ok(self.link.with_connection(asking).await?)
+    }
+
+    /// Runs a script that begins with the handshake.
+    async fn step<T: FromRedisValue>(
+        &self,
+        script: Script,
+        step: impl redis::ToRedisArgs,
+    ) -> Result<T, NodeError> {
+        let asking = |mut connection: Connection, _| async move {
+            // Where scripts cannot call INFO, the client must first read the incarnation on this connection.
+            if !connection.sight().is_clear()
+                && let Err(error) = self.greet(&mut connection).await?
+            {
+                return Ok(Err(error));
+            }
+            let command = handshake::command(&connection, &self.common.layout, script, step);
+            command.query_async(&mut connection).await.map(Ok)
+        };
+        self.link.with_connection(asking).await?
+    }
+
+    fn decode(&self, (quarantine, next, entries): RawPage) -> Result<Page, NodeError> {
+        let entry = |(key, value, life): (String, String, u64)| match self.common.layout.ended_owner(&key) {
+            Some(owner) => {
+                let ending =
+                    if value == Ending::Released.as_str() { Ending::Released } else { Ending::Broken };
+                Ok(Entry { kind: Kind::Tombstone(ending), owner, life })
+            }
+            None => match value.parse() {
+                Ok(owner) => Ok(Entry { kind: Kind::Lease(key), owner, life }),
+                Err(_) => Err(NodeError::Damaged(format!("the index lists {key}, which is no lease"))),
+            },
+        };
+        Ok(Page { entries: entries.into_iter().map(entry).collect::<Result<_, _>>()?, next, quarantine })
+    }
+
+    fn encode(&self, Entry { kind, owner, life }: Entry) -> (String, String, u64) {
+        match kind {
+            Kind::Lease(key) => (key, owner.to_string(), life),
+            Kind::Tombstone(ending) => {
+                (self.common.layout.tombstone(owner), ending.as_str().to_owned(), life)
+            }
+        }
+    }
+}
+
+/// The name and arguments of a step of [`Script::Join`].
+fn join_step(request: Request, seating: Option<Seating>) -> (&'static str, Vec<String>) {
+    let (name, numbers, restarts) = match request {
+        Request::Claim { epoch } => ("claim", vec![epoch], None),
+        Request::Begin { epoch } => ("begin", vec![epoch], None),
+        Request::Raise { from, epoch } => ("raise", vec![from, epoch], None),
+        Request::Forget { from } => ("forget", vec![from], None),
+        Request::Admit { epoch, floor, terms } => {
+            let restarts = if terms.trusts_restarts { TRUSTED } else { "checked" };
+            ("admit", vec![epoch, floor, terms.cluster, terms.nodes.into(), terms.longest], Some(restarts))
+        }
+        _ => ("greet", Vec::new(), None),
+    };
+    let seating = seating.map_or_else(String::new, |seating| seating.to_string());
+    (name, numbers.iter().map(u64::to_string).chain(restarts.map(str::to_owned)).chain([seating]).collect())
+}

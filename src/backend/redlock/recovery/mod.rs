@@ -1,0 +1,5 @@
+//! Rejoins of nodes that have no vote.
+
+pub(crate) mod joins;
+pub(crate) mod rejoin;
+pub(crate) mod watch;

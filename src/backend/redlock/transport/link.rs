@@ -1,0 +1,282 @@
+//! The connection to one node: opened when it is needed, opened again by itself.
+
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use redis::{PushInfo, PushKind, RedisError};
+use tokio::sync::Mutex;
+
+use super::connection::Connection;
+use super::dialer::Dialer;
+use crate::backend::redlock::nodes::node::Common;
+use crate::backend::redlock::wire::question;
+use crate::backend::topology::{Replicas, Target};
+use crate::lease::Server;
+use crate::lease::report::NodeError;
+use crate::proto::retry::Backoff;
+use crate::proto::{NodeId, Timestamp};
+
+/// Pauses between attempts to connect to a node that is away.
+const RECONNECT: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_secs(1) };
+
+/// The pause after a node has rejected the credentials or the TLS handshake. Requests wait it out.
+const AFTER_REJECTION: Duration = Duration::from_millis(100);
+
+/// The minimum age at which a connection to a replica is replaced. It limits the rate of reconnects.
+const REPLICA_RECONNECT: Duration = Duration::from_secs(1);
+
+/// The same where failovers are expected.
+const FAILOVER_RECONNECT: Duration = Duration::from_millis(100);
+
+/// Bounds on waiting for one node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// For a connection and its handshake.
+    pub(crate) connect: Duration,
+    /// For one answer: after this the connection is taken for dead, and a new one is opened.
+    pub(crate) stall: Duration,
+    /// For the first answer after a pause: a connection may have died while nobody used it.
+    pub(crate) suspicion: Duration,
+}
+
+/// The way to one node.
+pub(crate) struct Link {
+    id: NodeId,
+    /// Without credentials.
+    address: String,
+    dialer: Dialer,
+    common: Arc<Common>,
+    /// Held while connecting: whoever comes meanwhile waits for the same connection.
+    state: Mutex<State>,
+    /// When a step of setting up the connection last completed, in microseconds.
+    advanced: AtomicU64,
+    /// The generation of the latest connection attempt, readable while it runs.
+    attempted: AtomicU64,
+}
+
+struct State {
+    open: Option<Open>,
+    /// Counts connections, so that an old failure cannot close a newer one.
+    generation: u64,
+    failures: u32,
+    not_before: Option<Timestamp>,
+    /// Told to those who ask during a pause: why there is no connection, as it was.
+    last_error: NodeError,
+    /// The generation that failed with `last_error`.
+    failed: u64,
+}
+
+/// The connection that is asked, and when it was opened.
+struct Open(Connection, Timestamp);
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+/// Why a request has no answer.
+pub(crate) enum Failure {
+    /// It never left.
+    Unsent(NodeError),
+    /// The connection broke under it.
+    Broken(NodeError),
+    /// The node answered with an error, or with nothing.
+    Failed(NodeError),
+}
+
+impl From<Failure> for NodeError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Unsent(error) | Failure::Broken(error) | Failure::Failed(error) => error,
+        }
+    }
+}
+
+impl Link {
+    pub(crate) fn new(id: NodeId, address: String, dialer: Dialer, common: Arc<Common>) -> Self {
+        let last_error = NodeError::Unreachable(String::new());
+        let state = State { open: None, generation: 0, failures: 0, not_before: None, last_error, failed: 0 };
+        Self {
+            id,
+            address,
+            dialer,
+            common,
+            state: Mutex::new(state),
+            advanced: AtomicU64::new(0),
+            attempted: AtomicU64::new(0),
+        }
+    }
+
+    /// The server at the other end of this connection.
+    pub(crate) fn server(&self, connection: &Connection) -> Server {
+        let Target { topology, wait, .. } = self.dialer.target;
+        let address =
+            connection.replicas().map_or(self.address.clone(), |replicas| replicas.primary().to_string());
+        Server { topology, address, wait, incarnation: connection.sight().incarnation() }
+    }
+
+    /// The number of the open connection, if there is one.
+    pub(crate) fn current(&self) -> Option<u64> {
+        let state = self.state.try_lock().ok()?;
+        state.open.as_ref().filter(|open| !open.0.has_ended()).map(|_| state.generation)
+    }
+
+    /// Notes that a step of setting up the connection has completed.
+    pub(crate) fn advance(&self) {
+        self.advanced.store(self.common.clock.now().as_micros(), Ordering::Relaxed);
+    }
+
+    /// Whether one has since then: if so, a timeout means that the node is distant, not that it is down.
+    pub(crate) fn advanced_since(&self, then: Timestamp) -> bool {
+        self.advanced.load(Ordering::Relaxed) > then.as_micros()
+    }
+
+    /// Does some work on the connection, in the order of the calls. `work` receives its number, which
+    /// is new when the connection is.
+    pub(crate) async fn with_connection<T, F>(
+        &self,
+        work: impl FnOnce(Connection, u64) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, RedisError>>,
+    {
+        // No await between taking the connection and queueing on it: the order of requests is that
+        // of the lock.
+        let (connection, generation) = self.connection().await.map_err(Failure::Unsent)?;
+        // Pinned here, and not moved: the futures of requests stay small.
+        let work = pin!(work(connection, generation));
+        let error = match work.await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        let explained = question::explain(&error, true);
+        // A connection that has ended is found out by whoever comes next.
+        if error.is_timeout() {
+            return Err(Failure::Failed(explained));
+        }
+        if error.is_unrecoverable_error() || error.is_connection_dropped() {
+            Box::pin(self.close(generation, &error.to_string())).await;
+            return Err(Failure::Broken(explained));
+        }
+        Err(Failure::Failed(explained))
+    }
+
+    async fn connection(&self) -> Result<(Connection, u64), NodeError> {
+        let arrived = self.attempted.load(Ordering::Relaxed);
+        let mut state = self.state.lock().await;
+        // Found without losing a request on it.
+        drop(state.open.take_if(|open| open.0.has_ended()));
+        // After a failover, the address may lead to the new primary.
+        let demoted = |Open(connection, since): &mut Open| {
+            let age = if connection.replicas().is_some() { FAILOVER_RECONNECT } else { REPLICA_RECONNECT };
+            connection.is_superseded() && self.common.clock.now().since(*since) >= age
+        };
+        if state.open.take_if(demoted).is_some() {
+            tracing::info!(node = %self.address, "reconnecting, because the server is a read-only replica or was replaced");
+            self.common.notifications.deaf(self.id);
+        }
+        if let Some(open) = &state.open {
+            return Ok((open.0.clone(), state.generation));
+        }
+        Box::pin(self.open(&mut state, arrived)).await
+    }
+
+    /// `arrived`: the latest attempt that had started when the request was made.
+    async fn open(&self, state: &mut State, arrived: u64) -> Result<(Connection, u64), NodeError> {
+        if let Some(not_before) = state.not_before
+            && self.common.clock.now() < not_before
+        {
+            // A permanent error ends the caller's retries, so it must not be older than the request.
+            if !state.last_error.is_permanent() || state.failed > arrived {
+                return Err(state.last_error.clone());
+            }
+            tokio::time::sleep(not_before.since(self.common.clock.now())).await;
+        }
+        state.generation += 1;
+        self.attempted.store(state.generation, Ordering::Relaxed);
+        match self.connect().await {
+            Ok(open) => {
+                let connection = open.0.clone();
+                state.open = Some(open);
+                state.failures = 0;
+                state.not_before = None;
+                state.last_error = NodeError::Unreachable(String::new());
+                self.advance();
+                self.hear_again(connection.clone());
+                Ok((connection, state.generation))
+            }
+            Err(error) => {
+                if error.is_permanent() && error.kind() != state.last_error.kind() {
+                    tracing::warn!(node = %self.address, %error, "cannot connect");
+                } else {
+                    tracing::debug!(node = %self.address, %error, "cannot connect");
+                }
+                let pause = match error.is_permanent() {
+                    true => AFTER_REJECTION.min(self.common.limits.suspicion / 2),
+                    false => RECONNECT.delay(state.failures, 1.0),
+                };
+                (state.last_error, state.failed) = (error.clone(), state.generation);
+                state.not_before = Some(self.common.clock.now() + pause);
+                state.failures = state.failures.saturating_add(1);
+                Err(error)
+            }
+        }
+    }
+
+    async fn connect(&self) -> Result<Open, NodeError> {
+        let limit = self.common.limits.connect;
+        // Discovery may take longer than a node timeout, and its error says more than a timeout does.
+        let discovering = || self.dialer.group.iter().for_each(|_| self.advance());
+        discovering();
+        let server = self.dialer.locate().await?;
+        discovering();
+        let stream = match tokio::time::timeout(limit, self.dialer.dial(&server)).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return Err(error),
+            Err(_) => {
+                let hint = self.dialer.timeout_hint();
+                return Err(NodeError::Unreachable(format!("no connection within {limit:?}{hint}")));
+            }
+        };
+        let (id, common) = (self.id, Arc::clone(&self.common));
+        let hear = move |push: PushInfo| match push.kind {
+            PushKind::Disconnection => common.notifications.deaf(id),
+            _ => common.notifications.notify(id, &push, &common.layout, &common.numbers),
+        };
+        let (clock, stall) = (Arc::clone(&self.common.clock), self.common.limits.stall);
+        let Dialer { target, group, .. } = &self.dialer;
+        let replicas =
+            Replicas::new(target, group.clone(), server, self.common.limits.suspicion, Arc::clone(&clock));
+        let (connection, pump) = Connection::new(stream, clock, stall, replicas, hear);
+        tokio::spawn(pump);
+        Ok(Open(connection, self.common.clock.now()))
+    }
+
+    /// A new connection hears what the old one heard.
+    fn hear_again(&self, connection: Connection) {
+        let (id, notifications) = (self.id, Arc::clone(&self.common.notifications));
+        notifications.deaf(id);
+        let channels = notifications.channels();
+        if !channels.is_empty() {
+            tokio::spawn(async move {
+                if connection.subscribe(&channels).await.is_ok() {
+                    notifications.confirmed(id, &channels);
+                }
+            });
+        }
+    }
+
+    /// Gives this connection up, unless there is a newer one.
+    pub(crate) async fn close(&self, generation: u64, reason: &str) {
+        let mut state = self.state.lock().await;
+        if state.generation == generation && state.open.is_some() {
+            tracing::debug!(node = %self.address, reason, "connection closed");
+            state.open = None;
+            self.common.notifications.deaf(self.id);
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Waiting for a lock that another client holds.
+
+pub(crate) mod contention;
+pub(crate) mod waitlist;

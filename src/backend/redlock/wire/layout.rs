@@ -1,0 +1,146 @@
+//! The keys, channels and scripts of one [`Namespace`] (`R20`).
+
+use std::sync::Arc;
+
+use super::loadable::Loadable;
+use crate::backend::redlock::waiting::waitlist::Precedence;
+use crate::proto::lua::{CLOCK_BOUND, Script, TOMBSTONE_PREFIX};
+use crate::proto::namespace::Namespace;
+use crate::proto::scripts::{self, NODE_RECORD, RESERVED, Slot};
+use crate::proto::{Operation, Owner, Request, waitlist};
+
+#[derive(Debug)]
+pub(crate) struct Layout {
+    pub(crate) namespace: Namespace,
+    pub(crate) record: String,
+    /// Some node is a Redis Cluster.
+    pub(crate) is_clustered: bool,
+    /// Whether the handshake may convert an older node record.
+    pub(crate) upgrades: bool,
+    /// False in classic mode, which has no node record and no index.
+    pub(crate) is_fenced: bool,
+    scripts: [Loadable; Script::ALL.len()],
+    /// For a single node whose scripts cannot see its incarnation.
+    acquire_above_clock: Option<Loadable>,
+    pub(crate) wait: Loadable,
+    pub(crate) show: Loadable,
+}
+
+/// The keys of one lock.
+#[derive(Clone, Debug)]
+pub(crate) struct Keys {
+    pub(crate) lock: String,
+    pub(crate) slot: Slot,
+    /// Where its releases are published.
+    pub(crate) channel: String,
+    pub(crate) layout: Arc<Layout>,
+}
+
+impl Layout {
+    /// Counters that follow the clocks of several nodes could differ by more than a confirm round makes up,
+    /// so only a single node gets that bound.
+    pub(crate) fn new(namespace: Namespace, is_clustered: bool, nodes: usize) -> Self {
+        let script = |text| Loadable::new(namespace.script(text));
+        let above_clock = || [CLOCK_BOUND, &namespace.script(Script::Acquire.text())].concat();
+        Self {
+            record: namespace.own(NODE_RECORD),
+            is_clustered,
+            upgrades: true,
+            is_fenced: true,
+            scripts: Script::ALL.map(|which| script(which.text())),
+            acquire_above_clock: (nodes == 1).then(|| Loadable::new(above_clock().into())),
+            wait: script(waitlist::scripts::WAIT),
+            show: script(waitlist::scripts::SHOW),
+            namespace,
+        }
+    }
+
+    pub(crate) fn keys(self: &Arc<Self>, prefix: &str, resource: &str) -> Keys {
+        let scripts::Keys { lock, slot, mut channel } = scripts::Keys::new(prefix, resource);
+        channel.insert_str(0, self.namespace.as_str());
+        Keys { lock: self.namespace.lock(lock), slot, channel, layout: Arc::clone(self) }
+    }
+
+    /// For requests about the node itself. The lock key never exists.
+    pub(crate) fn no_resource(self: &Arc<Self>) -> Keys {
+        self.keys(RESERVED, "none")
+    }
+
+    /// One of redfence's own keys, by what follows `redfence:`.
+    pub(crate) fn own(&self, name: std::fmt::Arguments<'_>) -> String {
+        format!("{}{RESERVED}{name}", self.namespace.as_str())
+    }
+
+    /// A `SCAN` pattern for the locks behind a prefix.
+    pub(crate) fn pattern(&self, prefix: &str) -> String {
+        let escape = |char| "*?[]\\".contains(char).then_some('\\').into_iter().chain([char]);
+        self.namespace.lock(prefix.chars().flat_map(escape).chain(['*']).collect())
+    }
+
+    /// Whether a key can be one of this namespace's locks.
+    pub(crate) fn is_lock(&self, key: &[u8]) -> bool {
+        std::str::from_utf8(key).is_ok_and(|key| self.namespace.lock_name(key).is_some())
+    }
+
+    pub(crate) fn tombstone(&self, owner: Owner) -> String {
+        format!("{}{TOMBSTONE_PREFIX}{owner}", self.namespace.as_str())
+    }
+
+    /// The inverse of [`tombstone`](Self::tombstone).
+    pub(crate) fn ended_owner(&self, key: &str) -> Option<Owner> {
+        key.strip_prefix(self.namespace.as_str())?.strip_prefix(TOMBSTONE_PREFIX)?.parse().ok()
+    }
+
+    pub(crate) fn get(&self, script: Script) -> &Loadable {
+        &self.scripts[script as usize]
+    }
+
+    pub(crate) fn is_bounded_by_clock(&self) -> bool {
+        self.acquire_above_clock.is_some()
+    }
+
+    /// The script that an operation runs. Classic Redlock sets its key with a plain command, unless it has
+    /// waited. `blind`: scripts cannot see the server's incarnation.
+    pub(crate) fn script(
+        &self,
+        operation: &Operation,
+        precedence: &Precedence,
+        blind: bool,
+    ) -> Option<&Loadable> {
+        Some(self.get(match operation {
+            Operation::Request(Request::AcquireClassic { .. }) => {
+                matches!(precedence, Precedence::Listed(_)).then_some(Script::AcquireClassic)?
+            }
+            Operation::Request(Request::Acquire { .. }) | Operation::Restore { .. } => {
+                match self.acquire_above_clock.as_ref().filter(|_| blind) {
+                    Some(script) => return Some(script),
+                    None => Script::Acquire,
+                }
+            }
+            Operation::Request(Request::Confirm { .. }) => Script::Confirm,
+            Operation::Request(Request::Extend { .. }) => Script::Extend,
+            Operation::Request(Request::Release { .. }) => Script::Release,
+            Operation::Request(_) => Script::Join,
+            Operation::Renew { .. } => Script::Renew,
+            Operation::End { .. } => Script::End,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_script_is_found_by_its_name() {
+        let layout = Layout::new(Namespace::default(), false, 3);
+        Script::ALL.into_iter().for_each(|script| assert_eq!(layout.get(script).text, script.text()));
+    }
+
+    #[test]
+    fn a_prefix_is_no_pattern() {
+        let layout = |namespace| Layout::new(Namespace::new(namespace, false).unwrap(), false, 3);
+        assert_eq!(layout("").pattern("a*b[c]?\\"), "a\\*b\\[c\\]\\?\\\\*");
+        assert_eq!(layout("app:").pattern("jobs:"), "app:redfence:lock:jobs:*");
+    }
+}
