@@ -79,16 +79,16 @@ fn every_message_quoted_for_troubleshooting_is_in_the_source() {
     assert!(missing.is_empty(), "no such messages: {missing:?}");
 }
 
-/// Appends the Rust code below `path`, without comments and tests, and with continued strings joined.
+/// Appends the Rust and Lua code below `path`, without comments and tests, and with continued strings joined.
 fn shipped_code(path: &Path, code: &mut String) {
     if path.is_dir() {
         for entry in fs::read_dir(path).expect("a folder") {
             shipped_code(&entry.expect("an entry").path(), code);
         }
-    } else if path.extension().is_some_and(|end| end == "rs") && !path.ends_with("tests.rs") {
+    } else if path.extension().is_some_and(|end| end == "rs" || end == "lua") && !path.ends_with("tests.rs") {
         let text = read(path);
         let lines = text.lines().map(str::trim).take_while(|line| *line != "mod tests {");
-        for line in lines.filter(|line| !line.starts_with("//")) {
+        for line in lines.filter(|line| !line.starts_with("//") && !line.starts_with("--")) {
             code.extend(line.strip_suffix('\\').map_or([line, "\n"], |continued| [continued, ""]));
         }
     }

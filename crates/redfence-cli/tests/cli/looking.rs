@@ -38,10 +38,11 @@ fn a_holder_is_shown_by_status_and_list_until_it_releases() {
 fn leftovers_are_listed_alone() {
     let nodes = Servers::start(3);
     nodes.redfence(&["acquire", "held", "--ttl", "60s"]).expect(0);
-    let owner = "0123456789abcdef0123456789abcdef";
+    let (owner, digest) = ("0123456772668e620123456789abcdef", "d41d8cd98f00b204e9800998ecf8427e");
     nodes.ask::<String>(1, &["SET", "leftover", owner, "PX", "60000"]);
     (0..3).for_each(|node| {
         nodes.ask::<String>(node, &["SET", "endless", owner]);
+        nodes.ask::<String>(node, &["SET", "no lock", digest]);
     });
     // It watches leftovers for two node timeouts.
     let stale = nodes.redfence(&["list", "--stale", "--node-timeout=2s", "--json"]).expect(0).json();

@@ -57,12 +57,14 @@ fn reading_converts_nothing_and_doctor_says_what_a_write_will_do() {
 #[test]
 fn the_flag_its_variable_and_its_key_forbid_the_conversion() {
     let nodes = older_nodes();
-    let before = records(&nodes);
+    let (before, holder) = (records(&nodes), nodes.ask::<String>(0, &["GET", "held"]));
+    // A release reads the lock first, and has nothing to convert if the owner does not hold it.
+    run(&nodes, &format!("--no-upgrade-nodes release r --owner {OWNER}")).expect(79);
     for (line, code) in [
         ("acquire r", 78),
         ("run r -c true", 78),
         (&format!("extend r --owner {OWNER}"), 78),
-        (&format!("release r --owner {OWNER}"), 78),
+        (&format!("release held --owner {holder}"), 78),
         ("break held --reason stuck --yes", 78),
         ("join", 78),
         ("init --floor 900", 78),
