@@ -4,7 +4,7 @@ use redfence_proto::lua::Script;
 use redfence_proto::scripts::{NODE_RECORD, info_prelude};
 
 use crate::pair::{Pair, SLACK};
-use crate::wire::Answer;
+use crate::wire::{Answer, Wire};
 
 /// Lives are multiples of this, plus the margin of a tombstone.
 pub(crate) const UNIT: u64 = 600_000;
@@ -108,6 +108,10 @@ impl Call {
         let script = if let Self::Script(script, ..) = self { Some(*script) } else { None };
         match (script, &mut answer) {
             (_, Answer::Error(text)) => text.truncate(text.find(" script: ").unwrap_or(text.len())),
+            (Some(Script::AcquireMany | Script::RenewMany), Answer::Array(told)) => {
+                let single = Self::script(script.and_then(Script::member).expect("a batch"), "");
+                told.iter_mut().skip(2).step_by(2).for_each(|one| *one = single.comparable(one.clone()));
+            }
             (Some(Script::Acquire | Script::Renew), Answer::Array(told)) => {
                 told.iter_mut().skip(2).for_each(round)
             }
@@ -180,6 +184,10 @@ fn contents(dump: &Answer) -> Contents {
     let mut rows: Vec<_> = rows.iter().map(row).collect();
     rows.sort();
     rows
+}
+
+pub(crate) fn contents_of(server: &mut Wire) -> Contents {
+    contents(&server.ask(&Call::dump().request(false)))
 }
 
 fn same<T: PartialEq + std::fmt::Debug>(call: &Call, embedded: T, real: T) -> Result<T, String> {

@@ -48,7 +48,7 @@ fn word(rng: &mut Rng, pattern: &str) -> String {
     .to_owned()
 }
 
-const PATTERNS: [&str; 37] = [
+const PATTERNS: [&str; 38] = [
     "GET @key",
     "SET @key @value",
     "SET @key @value PX @span",
@@ -75,6 +75,7 @@ const PATTERNS: [&str; 37] = [
     "SCAN 0 MATCH",
     "SCAN x",
     "STRLEN @key",
+    "MGET @key @key",
     "HSET @key @field @value",
     "HSET @key @field @value @field @value",
     "HSET @key @field @value @field",

@@ -13,12 +13,13 @@ use crate::pair::Pair;
 use crate::sequence::{check, first_difference};
 use crate::support::{Live, live_tests};
 use crate::wire::{Answer, Resp};
-use crate::{locks, reference};
+use crate::{batches, locks, reference};
 
 pub(crate) fn tests() -> Vec<Live> {
     let tests = live_tests![sync:
         every_edit_of_the_scripts_of_rejoins_is_found,
         every_edit_of_the_other_scripts_is_found,
+        every_edit_of_the_batches_is_found,
         without_an_edit_nothing_is_found,
     ];
     // Some edits show in one sequence of thousands.
@@ -83,6 +84,8 @@ fn edits(name: &str, text: &str) -> Vec<(String, String)> {
     edits
 }
 
+type Draw = fn(&mut Rng) -> Vec<Call>;
+
 fn draw(rng: &mut Rng) -> Vec<Call> {
     let mut calls = match rng.u8(..3) {
         0 => reference::draw(rng).iter().flat_map(reference::Step::calls).collect(),
@@ -122,31 +125,42 @@ fn corners() -> Vec<Vec<Call>> {
 }
 
 fn every_edit_of_the_scripts_of_rejoins_is_found() {
-    find_edits(&[lua!("handshake"), lua!("join"), lua!("copy"), lua!("sweep"), lua!("convert")]);
+    find_edits(draw, &[lua!("handshake"), lua!("join"), lua!("copy"), lua!("sweep"), lua!("convert")]);
 }
 
 fn every_edit_of_the_other_scripts_is_found() {
-    find_edits(&[
-        lua!("acquire"),
-        lua!("confirm"),
-        lua!("extend"),
-        lua!("renew"),
-        lua!("release"),
-        lua!("end"),
-        lua!("entries"),
-        lua!("inspect"),
-    ]);
+    find_edits(
+        draw,
+        &[
+            lua!("acquire"),
+            lua!("confirm"),
+            lua!("extend"),
+            lua!("renew"),
+            lua!("release"),
+            lua!("end"),
+            lua!("entries"),
+            lua!("inspect"),
+        ],
+    );
+}
+
+fn every_edit_of_the_batches_is_found() {
+    find_edits(
+        batches::draw,
+        &[lua!("many"), lua!("acquire_many"), lua!("renew_many"), lua!("release_many")],
+    );
 }
 
 fn without_an_edit_nothing_is_found() {
     let mut pair = Pair::start(Resp::V2);
     check(SEQUENCES, draw, |steps| run(&mut pair, steps));
+    check(SEQUENCES, batches::draw, |steps| run(&mut pair, steps));
 }
 
 /// The seed of a sequence that tells the nodes apart, or 0 for one of the [`corners`].
 /// Seeds that exposed earlier edits come first, the latest one foremost, because neighbouring edits
 /// often need the same rare state.
-fn difference(pair: &mut Pair, scripts: &[Script], known: &[u64]) -> Option<u64> {
+fn difference(pair: &mut Pair, draw: Draw, scripts: &[Script], known: &[u64]) -> Option<u64> {
     let is_edited = |call: &Call| matches!(call, Call::Script(script, ..) if scripts.contains(script));
     let mut compare = |calls: &[Call]| {
         if !calls.iter().any(is_edited) || run(pair, calls).is_ok() {
@@ -174,7 +188,7 @@ fn run(pair: &mut Pair, calls: &[Call]) -> Result<(), String> {
     agree_pipelined(pair, calls)
 }
 
-fn find_edits(files: &[(&str, &'static str)]) {
+fn find_edits(draw: Draw, files: &[(&str, &'static str)]) {
     let mut pair = Pair::start(Resp::V2);
     let (mut found, mut survivors) = (0, Vec::new());
     let listed = std::fs::read_to_string(UNSEEN).expect("the list of unseen edits");
@@ -197,7 +211,7 @@ fn find_edits(files: &[(&str, &'static str)]) {
                 continue;
             }
             pair.edit = Some((shipped, text));
-            match difference(&mut pair, &scripts, &seeds) {
+            match difference(&mut pair, draw, &scripts, &seeds) {
                 Some(seed) => {
                     found += 1;
                     seeds.retain(|known| *known != seed);

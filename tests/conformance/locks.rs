@@ -97,10 +97,11 @@ pub(crate) fn draw(rng: &mut Rng) -> Vec<Call> {
         calls.push(Call::command(&format!("ZADD {INDEX} 0 {LOCK} 0 other")));
     }
     // Some defects show only when one script runs again and again.
-    let any = pick(rng, &Script::ALL);
+    let scripts: Vec<_> = Script::ALL.into_iter().filter(|script| script.member().is_none()).collect();
+    let any = pick(rng, &scripts);
     let favourite = pick(rng, &[any, any, any, Script::Join, Script::Copy, Script::Convert]);
     for _ in 0..rng.usize(3..25) {
-        let script = if rng.bool() { favourite } else { pick(rng, &Script::ALL) };
+        let script = if rng.bool() { favourite } else { pick(rng, &scripts) };
         calls.push(if rng.u8(0..3) == 0 { draw_command(rng) } else { draw_script(rng, script) });
     }
     calls
@@ -191,6 +192,9 @@ fn draw_script(rng: &mut Rng, script: Script) -> Call {
             format!("3 {NODE_RECORD} other {LOCK} {from} {to} n2 {SLOT}")
         }
         Script::Amend => format!("1 {NODE_RECORD} {} {}", pick(rng, &["0", "0", "0", "0", "6"]), rng.u8(..2)),
+        Script::AcquireMany | Script::RenewMany | Script::ReleaseMany => {
+            unreachable!("`batches` draws these")
+        }
     });
     match rng.u8(0..30) {
         0 => drop(words.pop()),

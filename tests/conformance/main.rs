@@ -8,6 +8,7 @@
 
 use redfence_testing as support;
 
+mod batches;
 mod calls;
 mod commands;
 mod edits;
@@ -26,6 +27,7 @@ mod wire;
 fn main() {
     let tests = [
         locks::tests(),
+        batches::tests(),
         edits::tests(),
         commands::tests(),
         lua::tests(),

@@ -15,6 +15,11 @@ pub(crate) fn is_lock_request(words: &[String]) -> bool {
     operation(words).is_some()
 }
 
+/// Whether this command carries several lock requests.
+pub(crate) fn is_batch(words: &[String]) -> bool {
+    matches!(words, [name, digest, ..] if name == "EVALSHA" && script(digest).and_then(Script::member).is_some())
+}
+
 /// The operation that a command is.
 pub(crate) fn operation(words: &[String]) -> Option<Operation> {
     let owner = |at: usize| words.get(at)?.parse::<Owner>().ok();

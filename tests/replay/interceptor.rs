@@ -5,7 +5,7 @@
 //! The client's side of a connection stays open while its node restarts, as with any proxy that
 //! pools connections: a request that was on its way then arrives at the node that came back.
 //! Greetings, looks at the node record and sweeps are not steps of any trace and pass at once. Their
-//! answers keep their places on the connection.
+//! answers keep their places on the connection. A batch is declined, so that its members arrive one by one.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -15,12 +15,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use redfence_proto::batch::DECLINED;
 use redis_protocol::resp2::decode::decode_bytes_mut as decode_request;
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use redis_protocol::resp3::decode::complete::decode_bytes_mut as decode_answer;
 use redis_protocol::resp3::types::BytesFrame as AnswerFrame;
 
-use crate::replay::decode::is_lock_request;
+use crate::replay::decode::{is_batch, is_lock_request};
 use crate::replay::support::Port;
 
 /// The bound on what should be there at once.
@@ -222,7 +223,8 @@ impl Shared {
                 return Some(());
             }
         }
-        let (answer, _) = line.ask(&frame).ok()?;
+        let answer =
+            if is_batch(&words) { format!(":{DECLINED}\r\n").into() } else { line.ask(&frame).ok()?.0 };
         if matches!(words[0].as_str(), "HELLO" | "CLIENT" | "SELECT") {
             lock(&line.node).greeting.push(frame);
         }

@@ -177,6 +177,7 @@ impl Exporter<'_> {
             | What::Revoked(_)
             | What::Saved(_)
             | What::Muffled(_)
+            | What::Declined(_)
             | What::Touched(_) => {}
         }
     }

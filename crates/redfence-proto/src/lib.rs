@@ -78,6 +78,7 @@
 //! assert_eq!(token.expect("all nodes are free").get(), 1);
 //! ```
 
+pub mod batch;
 mod deprecated;
 pub mod diagnosis;
 mod display;

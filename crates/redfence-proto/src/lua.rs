@@ -80,11 +80,17 @@ pub enum Script {
     Convert,
     /// Raises the token floor of a voting node, or declares its restarts safe.
     Amend,
+    /// A [batch](crate::batch) of newcomers' grants.
+    AcquireMany,
+    /// A [batch](crate::batch) of fenced extensions.
+    RenewMany,
+    /// A [batch](crate::batch) of releases.
+    ReleaseMany,
 }
 
 impl Script {
     /// All of them.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 16] = [
         Self::Acquire,
         Self::AcquireClassic,
         Self::Confirm,
@@ -98,7 +104,20 @@ impl Script {
         Self::Sweep,
         Self::Convert,
         Self::Amend,
+        Self::AcquireMany,
+        Self::RenewMany,
+        Self::ReleaseMany,
     ];
+
+    /// For a batch, the script that runs one of its members singly.
+    pub const fn member(self) -> Option<Self> {
+        match self {
+            Self::AcquireMany => Some(Self::Acquire),
+            Self::RenewMany => Some(Self::Renew),
+            Self::ReleaseMany => Some(Self::Release),
+            _ => None,
+        }
+    }
 
     /// The Lua text.
     pub const fn text(self) -> &'static str {
@@ -130,6 +149,25 @@ impl Script {
             Self::Sweep => concat!(include_str!("lua/entries.lua"), include_str!("lua/sweep.lua")),
             Self::Convert => concat!(include_str!("lua/entries.lua"), include_str!("lua/convert.lua")),
             Self::Amend => include_str!("lua/amend.lua"),
+            Self::AcquireMany => {
+                concat!(
+                    include_str!("lua/many.lua"),
+                    include_str!("lua/entries.lua"),
+                    include_str!("lua/acquire_many.lua")
+                )
+            }
+            Self::RenewMany => concat!(
+                include_str!("lua/many.lua"),
+                include_str!("lua/entries.lua"),
+                include_str!("lua/renew_many.lua")
+            ),
+            Self::ReleaseMany => concat!(
+                include_str!("lua/many.lua"),
+                "local function single(KEYS, ARGV)\n",
+                release!(),
+                "end\n",
+                include_str!("lua/release_many.lua"),
+            ),
         }
     }
 }

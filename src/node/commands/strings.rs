@@ -8,6 +8,11 @@ pub(super) fn get(call: &mut Call<'_>) -> Result<Reply, Fault> {
     Ok(Reply::bulk_or_null(call.state.space.string(key)?))
 }
 
+pub(super) fn mget(call: &mut Call<'_>) -> Result<Reply, Fault> {
+    let value = |key: &bytes::Bytes| Reply::bulk_or_null(call.state.space.string(key).ok().flatten());
+    Ok(Reply::Array(call.args[1..].iter().map(value).collect()))
+}
+
 pub(super) fn strlen(call: &mut Call<'_>) -> Result<Reply, Fault> {
     let string = call.state.space.string(&call.args[1])?;
     Ok(Reply::count(string.map_or(0, |string| string.len())))

@@ -38,9 +38,10 @@ const fn row(
 /// errors of Redis.
 pub(super) const TABLE: &[Command] = &[
     row("get", 2, strings::get, &[Lock, Scripts, Clients], "read the owner of a lock"),
+    row("mget", -2, strings::mget, &[Scripts], "read the owners of a batch of locks"),
     row("set", -3, strings::set, &[Lock, Scripts, Clients, Log], "take a lock with its TTL"),
     row("del", -2, keys::del, &[Scripts, Store, Clients, Log], "release a lock, forget a value"),
-    row("exists", -2, keys::exists, &[Clients], "see whether a lock is held"),
+    row("exists", -2, keys::exists, &[Scripts, Clients], "see whether a lock is held or awaited"),
     row("type", 2, keys::type_of, &[Lock, Store], "say what else a key holds that is no lock"),
     row("pttl", 2, keys::pttl, &[Lock, Scripts], "see how long a lock is still held"),
     row("scan", -2, keys::scan, &[Lock, Store], "list the locks of a node"),

@@ -6,6 +6,7 @@
 //! format are left to the Lua text, so that the answer is that of Redis in every case. So are the other
 //! scripts, and those of older releases.
 
+mod batch;
 mod join;
 mod resource;
 #[cfg(test)]
@@ -50,6 +51,13 @@ pub(crate) fn run(state: &mut State, digest: &str, keys: &[Bytes], argv: &[Bytes
         (Known::Wait, [lock]) => return WaitList::of(state, lock)?.wait(argv).map(Ok),
         (Known::Wait, _) => return None,
     };
+    match script.member() {
+        Some(_) => batch::run(state, script, keys, argv),
+        None => single(state, script, keys, argv),
+    }
+}
+
+fn single(state: &mut State, script: Script, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
     match (script, keys, argv) {
         (Script::Acquire, [lock, record], [who, life, slot, hint, entry @ ..]) => {
             let (owner, ttl) = (owner(who)?, ttl(life)?);

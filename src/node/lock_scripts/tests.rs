@@ -46,6 +46,20 @@ fn the_reference_answers_what_this_library_asks() {
 }
 
 #[test]
+fn the_reference_answers_batches() {
+    let mut state = voter();
+    let mut check = |script, keys: &[&str], argv: &[&str], expected: &[Reply]| {
+        assert_eq!(ask(&mut state, script, keys, argv), Some(Ok(Reply::Array(expected.to_vec()))));
+    };
+    let (keys, epoch) = (["x", "y", NODE_RECORD], Reply::bulk("7"));
+    let grants = [OWNER, OWNER, "n1", "n1", "6", "6", "100"];
+    check(Script::AcquireMany, &keys, &grants, &[epoch.clone(), Reply::Int(2), Reply::bulk("7 7")]);
+    check(Script::RenewMany, &keys, &[OWNER, OWNER, "200"], &[epoch]);
+    let second_missed = [Reply::bulk("0"), Reply::Int(2), Reply::Int(0)];
+    check(Script::ReleaseMany, &["x", "x"], &[OWNER, OWNER, "6", "6"], &second_missed);
+}
+
+#[test]
 fn what_the_reference_cannot_express_is_left_to_lua() {
     let usual = [OWNER, "100", "n1", "0"];
     for argv in

@@ -98,6 +98,10 @@ impl Nodes {
                 Some(answer) => node.answered(served, answer, *at, *host, findings),
             },
             What::Touched(millis) => node.data.pass_to(*millis),
+            What::Declined(served) => {
+                node.data.pass_to(served.millis);
+                node.scripts.extend(served.script);
+            }
             What::Wiped => node.data = Keyspace::default(),
             What::Evicted { lock, record } => node.data.evict(lock.as_deref(), *record),
             What::Saved(millis) => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use redfence_proto::batch;
 use redfence_proto::lua::{Script, TOMBSTONE_PREFIX};
 use redfence_proto::message::Terms;
 use redfence_proto::operation::{Ending, Operation, Tombstone};
@@ -68,13 +69,14 @@ fn ending(word: &str) -> Option<Ending> {
     [Ending::Released, Ending::Broken].into_iter().find(|ending| ending.as_str() == word)
 }
 
-/// `None` for a command that changes no lock, tombstone or record.
-pub(super) fn parse(words: &[String]) -> Option<Parsed> {
+/// The one call that a command makes, or the members of a batch. `None` for a command that changes no lock,
+/// tombstone or record.
+pub(super) fn parse(words: &[String]) -> Option<Vec<Parsed>> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let (script, keys, rest) = match words[..] {
         ["SET", key, owner, "NX", "PX", life] => {
             let call = Call::Operation(on_lock(Script::AcquireClassic, &[owner, life])?);
-            return Some(Parsed { resource: key.to_owned(), script: None, call });
+            return Some(vec![Parsed { resource: key.to_owned(), script: None, call }]);
         }
         ["EVALSHA", digest, keys, ref rest @ ..] => (*DIGESTS.get(digest)?, keys, rest),
         ["EVAL", text, keys, ref rest @ ..] => {
@@ -83,13 +85,21 @@ pub(super) fn parse(words: &[String]) -> Option<Parsed> {
         _ => return None,
     };
     let (keys, argv) = rest.split_at_checked(keys.parse().ok()?)?;
+    if let Some(members) = batch::members(script, keys, argv) {
+        let parsed = |member: batch::Member<'_, &str>| Parsed {
+            resource: (*member.lock).to_owned(),
+            script: Some(script),
+            call: Call::Operation(member.operation),
+        };
+        return Some(members.into_iter().map(parsed).collect());
+    }
     let (resource, call) = match script {
         Script::Inspect | Script::Sweep => return None,
         Script::Join | Script::Copy => ("", on_node(argv)),
         _ => (*keys.first()?, on_lock(script, argv).map(Call::Operation)),
     };
     let call = call.unwrap_or_else(|| panic!("the judge cannot follow {script:?} {argv:?}"));
-    Some(Parsed { resource: resource.to_owned(), script: Some(script), call })
+    Some(vec![Parsed { resource: resource.to_owned(), script: Some(script), call }])
 }
 
 fn on_lock(script: Script, argv: &[&str]) -> Option<Operation> {

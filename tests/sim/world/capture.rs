@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll};
 
+use redfence_proto::batch::{self, DECLINED};
 use redfence_proto::lua::Script;
-use redfence_proto::{Owner, Request};
+use redfence_proto::{Owner, Reply, Request};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::call::{self, Call, Parsed};
@@ -19,7 +20,7 @@ use super::resp::{Frame, Frames};
 use super::{Host, Joiner, Votes, node_millis};
 
 /// What a node has done about one request. A node does a request in the moment in which it reads
-/// it.
+/// it. Each member of a batch is a request of its own, with the answer that it would have had alone.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Served {
     /// The node's clock, milliseconds since 1970.
@@ -47,6 +48,11 @@ impl Served {
         self.call.request()?.owner()
     }
 
+    /// Whether it is a member of a batch.
+    pub(crate) fn is_batched(&self) -> bool {
+        self.script.and_then(Script::member).is_some()
+    }
+
     /// The epoch in which the node executed an operation on a lock, if its answer names one.
     pub(crate) fn epoch(&self) -> Option<u64> {
         let Some(Frame::Bulk(stand)) = &self.answer else { return None };
@@ -66,6 +72,27 @@ impl fmt::Display for Served {
 /// Whether this is how a wait list refuses a request.
 pub(crate) fn is_deferral(answer: &Frame) -> bool {
     matches!(answer, Frame::Array(parts) if matches!(parts[..], [Frame::Int(0), Frame::Int(0), Frame::Int(0..), Frame::Int(0)]))
+}
+
+/// Pairs the requests of one command with their answers.
+fn answers(requests: &[Served], reply: Frame) -> Vec<(&Served, Frame)> {
+    let (true, Frame::Array(parts)) = (requests.iter().any(|one| one.is_batched()), &reply) else {
+        return requests.iter().map(|served| (served, reply.clone())).collect();
+    };
+    let [Frame::Bulk(epoch), listed @ ..] = &parts[..] else { panic!("a batch is answered with {reply:?}") };
+    let epoch = String::from_utf8_lossy(epoch).parse().expect("an epoch");
+    let mut listed = listed.chunks(2).peekable();
+    let answer = |(index, served): (i64, &Served)| {
+        let Call::Operation(operation) = served.call else { unreachable!("a member is an operation") };
+        match (listed.next_if(|pair| pair[0] == Frame::Int(index)), batch::usual(operation, epoch)) {
+            (Some(pair), _) => pair[1].clone(),
+            (None, Some(Reply::Mine(stand))) => Frame::Bulk(format!("{} {epoch}", stand.number).into_bytes()),
+            (None, _) => Frame::Int(1),
+        }
+    };
+    let answers = requests.iter().zip((1..).zip(requests).map(answer)).collect();
+    assert!(listed.next().is_none(), "indexes out of order or range: {reply:?}");
+    answers
 }
 
 /// What an answer shows of the node's vote, if anything. A refused grant shows nothing, because a voter in
@@ -145,8 +172,8 @@ pub(crate) struct Capture<S> {
     seen: u64,
     requests: Frames,
     answers: Frames,
-    /// Commands that are not answered; those of ours with what was asked.
-    open: VecDeque<Option<Served>>,
+    /// Commands that are not answered, each with the requests of ours that it carries.
+    open: VecDeque<Vec<Served>>,
     /// Notifications that are late.
     late: Vec<u8>,
 }
@@ -167,36 +194,41 @@ impl<S> Capture<S> {
                 self.tap.log.add(self.tap.node, What::Touched(node_millis(&self.tap.clock)));
                 continue;
             }
-            self.seen += 1;
-            let served = call::parse(&words).map(|Parsed { resource, script, call }| Served {
-                millis: node_millis(&self.tap.clock),
-                resource,
-                call,
-                script,
-                by_digest: words[0] == "EVALSHA",
-                deferred: false,
-                answer: None,
-                number: (self.connection, self.seen),
-                from: self.from,
-            });
-            self.tap.log.add(
-                self.tap.node,
-                match &served {
-                    Some(served) => What::Served(Box::new(served.clone())),
-                    None => What::Touched(node_millis(&self.tap.clock)),
-                },
-            );
-            self.open.push_back(served);
+            let (millis, mut requests) = (node_millis(&self.tap.clock), Vec::new());
+            for Parsed { resource, script, call } in call::parse(&words).unwrap_or_default() {
+                self.seen += 1;
+                let served = Served {
+                    millis,
+                    resource,
+                    call,
+                    script,
+                    by_digest: words[0] == "EVALSHA",
+                    deferred: false,
+                    answer: None,
+                    number: (self.connection, self.seen),
+                    from: self.from,
+                };
+                self.tap.log.add(self.tap.node, What::Served(Box::new(served.clone())));
+                requests.push(served);
+            }
+            if requests.is_empty() {
+                self.seen += 1;
+                self.tap.log.add(self.tap.node, What::Touched(millis));
+            }
+            self.open.push_back(requests);
         }
     }
 
-    /// Notes the deferrals among answers that the node offers, even if they are never delivered.
+    /// Notes the deferred and the declined requests among answers that the node offers, even if those are
+    /// never delivered.
     fn offered(&self, bytes: &[u8]) {
-        let answers =
+        let replies =
             Frames::default().feed(bytes).into_iter().filter(|frame| !matches!(frame, Frame::Push(_)));
-        for (answer, served) in answers.zip(&self.open) {
-            if let Some(served) = served.as_ref().filter(|_| is_deferral(&answer)) {
+        for (served, answer) in replies.zip(&self.open).flat_map(|(reply, open)| answers(open, reply)) {
+            if is_deferral(&answer) {
                 self.tap.log.defer(self.tap.node, served.number);
+            } else if answer == Frame::Int(DECLINED) {
+                self.tap.log.decline(self.tap.node, served.number);
             }
         }
     }
@@ -206,8 +238,12 @@ impl<S> Capture<S> {
             if matches!(frame, Frame::Push(_)) {
                 continue;
             }
-            if let Some(Some(mut served)) = self.open.pop_front() {
-                served.answer = Some(frame);
+            let requests = self.open.pop_front().unwrap_or_default();
+            for (served, answer) in answers(&requests, frame) {
+                if answer == Frame::Int(DECLINED) {
+                    continue;
+                }
+                let served = Served { answer: Some(answer), ..served.clone() };
                 if let Some(epoch) = vote(&served) {
                     self.tap.votes.told(self.tap.node, epoch);
                 }
@@ -244,7 +280,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Capture<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for Capture<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
         let this = self.get_mut();
-        if buf.windows(12).any(|bytes| bytes == b"*4\r\n:0\r\n:0\r\n") {
+        if buf.windows(12).any(|bytes| bytes == b"*4\r\n:0\r\n:0\r\n")
+            || buf.windows(5).any(|bytes| bytes == b":-3\r\n")
+        {
             this.offered(buf);
         }
         let muffled = this.tap.muffle.get();
@@ -285,5 +323,49 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Capture<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::clock::TrueTime;
+    use super::*;
+
+    #[test]
+    fn each_member_of_a_batch_gets_its_own_answer() {
+        let owner = Owner::from_bits(7).to_string();
+        let line = format!("4 x y z record {owner} {owner} {owner} n1 n2 n3 5 6 7 900");
+        let words = ["EVAL", Script::AcquireMany.text()].into_iter().chain(line.split(' '));
+        let members = call::parse(&words.map(str::to_owned).collect::<Vec<_>>()).expect("a batch");
+        let served = |(at, Parsed { resource, script, call })| Served {
+            millis: 0,
+            resource,
+            call,
+            script,
+            by_digest: false,
+            deferred: false,
+            answer: None,
+            number: (0, at),
+            from: None,
+        };
+        let requests: Vec<_> = (0..).zip(members).map(served).collect();
+        let split = |reply: &[u8]| {
+            let answers = answers(&requests, Frame::parse(reply).expect("a frame").0);
+            answers
+                .iter()
+                .map(|(served, answer)| format!("{} {answer:?}", served.resource))
+                .collect::<Vec<_>>()
+        };
+        let reply = b"*5\r\n$1\r\n3\r\n:1\r\n:-3\r\n:3\r\n$3\r\n9 3\r\n";
+        assert_eq!(split(reply), ["x -3", "y \"6 3\"", "z \"9 3\""]);
+        assert_eq!(split(b":-3\r\n"), ["x -3", "y -3", "z -3"]);
+
+        // The judge must not run a declined member, even if the node offers its answer twice.
+        let (log, node) = (Log::new(&TrueTime::default()), Host::Node(0));
+        requests.iter().for_each(|served| log.add(node, What::Served(Box::new(served.clone()))));
+        (0..2).for_each(|_| log.decline(node, (0, 1)));
+        let declined: Vec<_> =
+            log.take().iter().map(|entry| matches!(entry.what, What::Declined(_))).collect();
+        assert_eq!(declined, [false, true, false]);
     }
 }

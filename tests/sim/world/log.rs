@@ -48,6 +48,8 @@ pub(crate) enum What {
     Saved(u64),
     /// A node has the data that were copied last.
     TurnedBack,
+    /// A node has read a member of a batch, and done nothing for it.
+    Declined(Box<Served>),
     /// A node has read a request of ours, and will answer this.
     Served(Box<Served>),
     /// A node has read another command, at this time of its clock.
@@ -124,6 +126,20 @@ impl Log {
             {
                 served.deferred = true;
                 return;
+            }
+        }
+    }
+
+    /// Replaces the reading of a request that its batch has declined. Like a deferral, that shows only in the
+    /// answer.
+    pub(crate) fn decline(&self, node: Host, number: (u64, u64)) {
+        for entry in self.inner().entries.iter_mut().rev().filter(|entry| entry.host == node) {
+            match &entry.what {
+                What::Served(served) | What::Declined(served) if served.number == number => {
+                    entry.what = What::Declined(served.clone());
+                    return;
+                }
+                _ => {}
             }
         }
     }
@@ -234,6 +250,7 @@ impl fmt::Display for Entry {
             What::Saved(_) => f.write_str("its data are copied"),
             What::TurnedBack => f.write_str("! has older data"),
             What::Served(served) => write!(f, "{served}"),
+            What::Declined(served) => write!(f, "{served}, and declines it"),
             What::Touched(millis) => write!(f, "reads a command of the client's own, its clock {millis}ms"),
             What::Start { owner, resource, hint, now, .. } => {
                 write!(f, "{} begins on {resource}, hint {hint}, its clock {now}", owner.short())

@@ -1,0 +1,128 @@
+//! Batches: several operations of one kind in one script call.
+//!
+//! A batch has the effect and the answers of its members run singly, in order. It may *decline* a member,
+//! which then has no effect and must be sent singly. The single scripts therefore handle everything unusual,
+//! and produce every error text.
+//!
+//! | Script | KEYS | ARGV | Usual outcome |
+//! |---|---|---|---|
+//! | [`Script::AcquireMany`] | n locks, node record | n owners, n slot fields, n hints, TTL | Granted; the number is the hint |
+//! | [`Script::RenewMany`] | n locks, node record | n owners, TTL above 1 | Extended; the life is the TTL |
+//! | [`Script::ReleaseMany`] | n locks | n owners, n notices | Released |
+//!
+//! The reply is `{epoch, index, answer, index, answer, ..}`. The epoch is a text, `'0'` for releases.
+//! Indexes ascend from 1, and name the members that did not have the usual outcome. An answer is that of the
+//! single script, or [`DECLINED`]. The whole reply can also be [`DECLINED`].
+//!
+//! A server refuses the whole call if the ACL denies one of its keys, so the members of a batch that fails
+//! with an error must be sent singly too.
+
+use crate::lua::Script;
+use crate::{Operation, Reply, Request, Stand, Ttl};
+
+/// The largest number of members that a client sends in one call.
+pub const MAX_MEMBERS: usize = 32;
+
+/// Nothing was done for this member, or for any member.
+pub const DECLINED: i64 = -3;
+
+/// One operation of a batch. `W` is a word of the call.
+#[derive(Debug)]
+pub struct Member<'a, W> {
+    /// The lock key.
+    pub lock: &'a W,
+    /// What is done to it.
+    pub operation: Operation,
+    /// The slot field of a grant, or the notice of a release.
+    pub detail: Option<&'a W>,
+}
+
+/// The members of a call. `None` if the script is not a batch, or the call is malformed.
+pub fn members<'a, W: AsRef<[u8]>>(
+    script: Script,
+    keys: &'a [W],
+    argv: &'a [W],
+) -> Option<Vec<Member<'a, W>>> {
+    let (locks, columns, shared) = match script {
+        Script::AcquireMany => (keys.split_last()?.1, 3, 1),
+        Script::RenewMany => (keys.split_last()?.1, 1, 1),
+        Script::ReleaseMany => (keys, 2, 0),
+        _ => return None,
+    };
+    let count = locks.len();
+    if count == 0 || argv.len() != count * columns + shared {
+        return None;
+    }
+    let text = |at: usize| str::from_utf8(argv[at].as_ref()).ok();
+    let number = |at| text(at)?.parse().ok().filter(|number: &u64| Some(&*number.to_string()) == text(at));
+    let ttl = || Ttl::from_millis(number(count * columns)?);
+    let member = |(at, lock)| {
+        let owner = text(at)?.parse().ok()?;
+        let operation = match script {
+            Script::AcquireMany => {
+                Operation::Request(Request::Acquire { owner, ttl: ttl()?, hint: number(2 * count + at)? })
+            }
+            Script::RenewMany => Operation::Renew { owner, ttl: ttl().filter(|ttl| *ttl != Ttl::MIN)? },
+            _ => Operation::Request(Request::Release { owner }),
+        };
+        Some(Member { lock, operation, detail: (columns > 1).then(|| &argv[count + at]) })
+    };
+    locks.iter().enumerate().map(member).collect()
+}
+
+/// The reply of a member that the batch's reply does not list. `None` if the operation cannot be a member.
+pub const fn usual(operation: Operation, epoch: u64) -> Option<Reply> {
+    match operation {
+        Operation::Request(Request::Acquire { hint, .. }) => Some(Reply::Mine(Stand { number: hint, epoch })),
+        Operation::Renew { ttl, .. } if ttl.as_millis() > Ttl::MIN.as_millis() => {
+            Some(Reply::Mine(Stand { number: ttl.as_millis(), epoch }))
+        }
+        Operation::Request(Request::Release { .. }) => Some(Reply::Released),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Owner;
+    use crate::mutant::Mutants;
+    use crate::node::{NodeState, perform};
+    use crate::rejoin::node::Node;
+
+    const A: &str = "0000000000000000000000000000000a";
+    const B: &str = "0000000000000000000000000000000b";
+
+    #[test]
+    fn members_are_read_by_column_and_have_the_usual_replies_on_a_free_lock() {
+        let mut node = Node::new(NodeState::member(3, 0));
+        for (script, keys, argv, detail) in [
+            (
+                Script::AcquireMany,
+                &["x", "y", "record"][..],
+                &[A, B, "n1", "n2", "5", "6", "90"][..],
+                Some("n2"),
+            ),
+            (Script::RenewMany, &["x", "y", "record"], &[A, B, "100"], None),
+            (Script::ReleaseMany, &["x", "y"], &[A, B, "5", "6"], Some("6")),
+        ] {
+            let second = members(script, keys, argv).unwrap().remove(1);
+            let Member { lock, operation, .. } = second;
+            assert_eq!((*lock, second.detail.copied()), ("y", detail));
+            assert_eq!(operation.owner(), Some(Owner::from_bits(0xb)));
+            assert_eq!(perform(&mut node, operation, Mutants::NONE).ok(), usual(operation, 3));
+            assert!(members(script, keys, &argv[1..]).is_none() && members(script, &[], argv).is_none());
+        }
+        assert_eq!(node.state.number, 6);
+    }
+
+    #[test]
+    fn a_restoration_or_a_check_is_no_member() {
+        let keys = ["x", "record"];
+        assert!(members(Script::AcquireMany, &keys, &[A, "n1", "-1", "90"]).is_none());
+        assert!(members(Script::RenewMany, &keys, &[A, "1"]).is_none());
+        let (owner, ttl) = (Owner::from_bits(1), Ttl::MIN);
+        assert_eq!(usual(Operation::Restore { owner, ttl }, 1), None);
+        assert_eq!(usual(Operation::Renew { owner, ttl }, 1), None);
+    }
+}

@@ -1,0 +1,33 @@
+-- Follows the function `single`, which is the script for one release. The `batch` module describes the reply.
+-- KEYS: n locks. ARGV: n owners, n notices.
+local n, lists = #KEYS, {unpack(KEYS)}
+for i = 1, n do lists[i] = 'redfence:waiters:' .. KEYS[i] end
+local holders, is_clear = values(n), are_absent(lists, n)
+
+-- Locks without waiters are deleted together.
+local locks, size, deleter = {unpack(KEYS)}, 0, {}
+for i = 1, n do
+  local key = KEYS[i]
+  if holders[i] == ARGV[i] and not deleter[key] and (is_clear or redis.pcall('PTTL', lists[i]) == -2) then
+    size = size + 1
+    locks[size], deleter[key] = key, i
+  end
+end
+if size > 0 then
+  redis.call('DEL', unpack(locks, 1, size))
+  redis.pcall('ZREM', 'redfence:index:{redfence:node}', unpack(locks, 1, size))
+end
+
+-- A namespace lengthens this literal. It then begins every lock key, and is no part of the channel.
+local prefix, reply = #'redfence:lock:', {'0'}
+for i = 1, n do
+  local key = KEYS[i]
+  local channel = 'redfence:released:' .. (prefix > 14 and string.sub(key, prefix + 1) or key)
+  if deleter[key] == i then
+    redis.pcall('PUBLISH', channel, ARGV[n + i])
+  else
+    local answer = type(redis.pcall('GET', key)) == 'table' and -3 or single({key}, {ARGV[i], channel, ARGV[n + i]})
+    if answer ~= 1 then reply[#reply + 1], reply[#reply + 2] = i, answer end
+  end
+end
+return reply

@@ -1,0 +1,77 @@
+//! The batch scripts, executed as their members one after the other.
+
+use bytes::Bytes;
+
+use super::resource::{Resource, tombstone};
+use super::{Outcome, single};
+use crate::node::reply::Reply;
+use crate::node::state::State;
+use crate::node::wait_list::WaitList;
+use crate::proto::batch::{self, DECLINED, Member};
+use crate::proto::lua::Script;
+use crate::proto::message::{self, Request};
+use crate::proto::operation::Operation;
+use crate::proto::scripts::Keys;
+use crate::proto::waitlist::scripts::TURN_PREFIX;
+
+pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
+    let members = batch::members(script, keys, argv)?;
+    let (record, grants) = (keys.get(members.len()), script == Script::AcquireMany);
+    // The whole call is left to Lua if any member would be.
+    for Member { lock, detail, .. } in &members {
+        str::from_utf8(lock).ok()?;
+        WaitList::of(state, lock)?;
+        Resource::new(state, lock, record, detail.filter(|_| grants).map_or(&[], |slot| &slot[..]))?;
+    }
+    let epoch = match record {
+        Some(record) => {
+            let field = |name: &[u8]| state.space.hash(record).ok()??.get(name).cloned();
+            match field(b"vote") {
+                Some(vote) if !(grants && field(b"quarantine").is_some()) => super::whole(&vote)?,
+                _ => return Some(Ok(Reply::Int(DECLINED))),
+            }
+        }
+        None => 0,
+    };
+    let mut reply = vec![Reply::bulk(epoch.to_string())];
+    for (index, member) in (1..).zip(&members) {
+        // An error has changed nothing.
+        let answer = execute(state, member, record).and_then(Result::ok).unwrap_or(Reply::Int(DECLINED));
+        let usual = match batch::usual(member.operation, epoch) {
+            Some(message::Reply::Mine(stand)) => Reply::bulk(format!("{} {epoch}", stand.number)),
+            _ => Reply::Int(1),
+        };
+        if answer != usual {
+            reply.extend([Reply::Int(index), answer]);
+        }
+    }
+    Some(Ok(Reply::Array(reply)))
+}
+
+/// Runs a member's single script. A grant that meets a turn or a tombstone is declined.
+fn execute(state: &mut State, member: &Member<'_, Bytes>, record: Option<&Bytes>) -> Outcome {
+    let word = |value: &dyn ToString| Bytes::from(value.to_string());
+    let keys: Vec<_> = [member.lock].into_iter().chain(record).cloned().collect();
+    match member.operation {
+        Operation::Request(Request::Acquire { owner, ttl, hint }) => {
+            let turn = [TURN_PREFIX.as_bytes(), member.lock].concat();
+            if state.space.contains(&turn) || state.space.contains(&tombstone(owner)) {
+                return None;
+            }
+            let argv = [word(&owner), word(&ttl.as_millis()), member.detail?.clone(), word(&hint)];
+            single(state, Script::Acquire, &keys, &argv)
+        }
+        Operation::Renew { owner, ttl } => {
+            single(state, Script::Renew, &keys, &[word(&owner), word(&ttl.as_millis())])
+        }
+        release => {
+            let channel = Keys::new("", str::from_utf8(member.lock).ok()?).channel;
+            single(
+                state,
+                Script::Release,
+                &keys,
+                &[word(&release.owner()?), channel.into(), member.detail?.clone()],
+            )
+        }
+    }
+}
