@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::redlock::Connector;
+use super::connector::Connector;
 use crate::credentials::CredentialsProvider;
 use crate::lease::error::ConfigError;
 use crate::lease::recorder::Recorder;

@@ -12,6 +12,7 @@
 
 pub(crate) mod address;
 mod config;
+pub(crate) mod connector;
 #[cfg(any(feature = "tls", feature = "etcd", feature = "postgres"))]
 pub(crate) mod crypto;
 #[cfg(feature = "etcd")]
@@ -24,6 +25,7 @@ pub(crate) mod fault;
 pub(crate) mod postgres;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 mod queue;
+mod redis_error;
 pub(crate) mod redlock;
 #[cfg(any(feature = "tls", feature = "etcd"))]
 mod tls;

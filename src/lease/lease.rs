@@ -295,7 +295,7 @@ pub struct ReleaseReport {
     pub report: Report,
 }
 
-/// What a holder asks of the task that talks to the nodes. Closing the channel asks for a release.
+/// What a holder asks of the task that talks to the nodes.
 ///
 /// It is sent in a box: a channel keeps room for 32 messages, and a process may hold thousands of locks.
 pub(crate) enum Command {
@@ -314,10 +314,22 @@ pub(crate) enum Command {
     Keep,
 }
 
+/// The line from a holder to that task. Dropping it asks for a release.
+pub(crate) trait Commands: Send + Sync {
+    /// Returns false if nobody receives the command.
+    fn send(&self, command: Box<Command>) -> bool;
+}
+
+impl Commands for mpsc::UnboundedSender<Box<Command>> {
+    fn send(&self, command: Box<Command>) -> bool {
+        Self::send(self, command).is_ok()
+    }
+}
+
 /// A lease and the line to its back end.
 pub(crate) struct LeaseHandle {
     pub(crate) lease: Lease,
-    pub(crate) commands: mpsc::UnboundedSender<Box<Command>>,
+    pub(crate) commands: Box<dyn Commands>,
     /// Where a release is noted until it has left, if later acquisitions heed it.
     pub(crate) releases: Option<Arc<Releases>>,
 }

@@ -23,6 +23,6 @@ pub use capabilities::Capabilities;
 pub use inspection::{Incarnation, Inspection, Server, Topology, Waiter};
 pub use label::Label;
 pub(crate) use label::one_line;
-pub(crate) use lease::{Attended, Command, LeaseHandle};
+pub(crate) use lease::{Attended, Command, Commands, LeaseHandle};
 pub use lease::{Lease, ReleaseReport};
 pub(crate) use leaving::{Leaving, Releases};

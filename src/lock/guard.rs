@@ -71,8 +71,7 @@ impl LockGuard {
         }
         let (done, outcome) = oneshot::channel();
         let span = spans::extend(self.resource(), self.owner());
-        let sent = self.hold.commands.send(Box::new(Command::Extend { ttl, done, span }));
-        if sent.is_err() {
+        if !self.hold.commands.send(Box::new(Command::Extend { ttl, done, span })) {
             return Err(ExtendError::Shutdown);
         }
         // The deadline ends the wait as well: after it, no answer can matter.
@@ -95,7 +94,7 @@ impl LockGuard {
         let (done, outcome) = oneshot::channel();
         let gone = ReleaseReport { outcome: ReleaseOutcome::Unknown, report: Report::default() };
         let span = spans::release(self.resource(), self.owner());
-        if self.hold.commands.send(Box::new(Command::Release { done, span })).is_err() {
+        if !self.hold.commands.send(Box::new(Command::Release { done, span })) {
             self.hold.lease.lose(LostReason::Released);
             return gone;
         }
@@ -115,7 +114,7 @@ impl LockGuard {
     /// [`DistributedLock::drain`](super::DistributedLock::drain) waits for grants still on their
     /// way.
     pub fn keep(mut self) -> Lease {
-        self.settled = self.hold.commands.send(Box::new(Command::Keep)).is_ok();
+        self.settled = self.hold.commands.send(Box::new(Command::Keep));
         #[cfg(feature = "metrics")]
         self.hold.lease.measure_no_more();
         self.hold.lease.clone()
@@ -132,7 +131,7 @@ impl Drop for LockGuard {
         if let Some(releases) = &self.hold.releases {
             let leaving = releases.begin(self.hold.lease.resource());
             // Where nobody hears it any more, the release was asked for already.
-            let _ = self.hold.commands.send(Box::new(Command::LetGo(leaving)));
+            self.hold.commands.send(Box::new(Command::LetGo(leaving)));
         }
     }
 }

@@ -17,6 +17,7 @@ impl NodeId {
     ///
     /// # Panics
     /// If `index` is not below [`MAX_NODES`].
+    #[inline]
     pub const fn new(index: usize) -> Self {
         assert!(index < MAX_NODES, "node index out of range");
         #[allow(clippy::cast_possible_truncation)]
@@ -44,6 +45,7 @@ impl NodeSet {
     pub const EMPTY: Self = Self(0);
 
     /// The first `n` nodes: all of a cluster of `n`.
+    #[inline]
     pub const fn first(n: usize) -> Self {
         assert!(n <= MAX_NODES, "too many nodes");
         if n == MAX_NODES { Self(u16::MAX) } else { Self((1 << n) - 1) }
@@ -103,7 +105,12 @@ impl NodeSet {
 
     /// The nodes, in ascending order.
     pub fn iter(self) -> impl Iterator<Item = NodeId> {
-        (0..MAX_NODES).map(NodeId::new).filter(move |&node| self.contains(node))
+        let mut rest = self;
+        core::iter::from_fn(move || {
+            let node = (!rest.is_empty()).then(|| NodeId::new(rest.0.trailing_zeros() as usize))?;
+            rest.0 &= rest.0 - 1;
+            Some(node)
+        })
     }
 }
 

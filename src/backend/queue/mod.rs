@@ -202,7 +202,7 @@ impl<S: Service> Queue<S> {
             }
         };
         match verdict {
-            Ok(Ok(lease)) => Ok(LeaseHandle { lease, commands, releases: None }),
+            Ok(Ok(lease)) => Ok(LeaseHandle { lease, commands: Box::new(commands), releases: None }),
             Ok(Err(failed)) => Err(self.error(wanted, failed, clock.now().since(start))),
             Err(_) => Err(AcquireError::Shutdown),
         }

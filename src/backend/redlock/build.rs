@@ -9,11 +9,9 @@ use std::time::Duration;
 use redis::{ConnectionAddr, ConnectionInfo};
 use tokio_util::task::TaskTracker;
 
-use super::leases::attempt::Redlock;
-use super::nodes::cluster::{Cluster, Settings};
-use super::nodes::node::{Common, Node};
-use super::transport::dialer::Dialer;
-use super::transport::link::Limits;
+use super::leases::{Drivers, Leases};
+use super::nodes::{Cluster, Common, Node, Settings};
+use super::transport::{Dialer, Limits};
 use super::wire::layout::Layout;
 use crate::backend::config::{BackendConfig, Endpoint, Tls};
 #[cfg(feature = "tls")]
@@ -28,13 +26,13 @@ use crate::proto::session::Mode;
 use crate::proto::tally::MAX_NODES;
 use crate::proto::{NodeId, Quorum};
 
-impl Redlock {
+impl Leases {
     /// The lock on the nodes of this configuration. Connects to nothing.
-    pub(crate) fn new(
+    pub(super) fn build(
         config: BackendConfig,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
-    ) -> Result<Self, ConfigError> {
+    ) -> Result<Arc<Self>, ConfigError> {
         let targets = parse(&config.nodes)?;
         let infos: Vec<_> = targets.iter().map(|target| target.first().clone()).collect();
         check_tls(&infos, &config.tls)?;
@@ -48,7 +46,9 @@ impl Redlock {
         };
         let tasks = TaskTracker::new();
         tasks.close();
+        let drivers = Drivers::new(Arc::clone(&clock));
         let common = Arc::new(Common {
+            host: drivers.clone(),
             tasks,
             limits,
             layout,
@@ -90,7 +90,7 @@ impl Redlock {
             recorder: config.recorder,
             mutants: config.mutants,
         };
-        Ok(Self::of(Cluster::new(settings, nodes, common, clock, entropy)))
+        Ok(Self::new(Cluster::new(settings, nodes, common, clock, entropy), drivers))
     }
 }
 

@@ -9,7 +9,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
 
 use super::{Target, cluster, sentinel};
-use crate::backend::redlock::explain;
+use crate::backend::redis_error::explain;
 #[cfg(feature = "tls")]
 use crate::backend::tls::Reloading;
 use crate::credentials::CredentialsProvider;

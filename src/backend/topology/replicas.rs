@@ -12,7 +12,7 @@ use redis::{ConnectionAddr, RedisError, Role};
 use tokio::sync::Mutex;
 
 use super::{Group, Target};
-use crate::backend::redlock::explain;
+use crate::backend::redis_error::explain;
 use crate::lease::Topology;
 use crate::lease::clock::Clock;
 use crate::lease::report::NodeError;

@@ -1,63 +1,32 @@
 //! Attempts: when one may be sent, what it begins from, and what its failure means.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::driver::{Attempt, Failed, Running, Won};
+use tokio::sync::oneshot;
+
+use super::client::Leases;
+use super::holder::{Attempt, Failed, Holder};
 use crate::backend::Wanted;
-use crate::backend::redlock::nodes::cluster::Cluster;
-use crate::backend::redlock::recovery::joins::{Goal, Joins};
-use crate::backend::redlock::waiting::contention::Contention;
-use crate::backend::redlock::waiting::waitlist::Precedence;
-use crate::backend::redlock::wire::layout::Keys;
+use crate::backend::redlock::recovery::Goal;
+use crate::backend::redlock::wire::Precedence;
+use crate::lease::LeaseHandle;
 use crate::lease::clock::until;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeAnswer, NodeError};
-use crate::lease::{Capabilities, LeaseHandle, Releases};
-use crate::proto::retry::Backoff;
-use crate::proto::session::Config;
+use crate::proto::join::Signs;
+use crate::proto::session::{AcquireFailure, Config};
 use crate::proto::{Diagnosis, Owner, Refusals};
 
-/// The lock on a quorum of Redis nodes.
-#[derive(Debug)]
-pub(crate) struct Redlock {
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) joins: Arc<Joins>,
-    pub(crate) contention: Contention,
-    releases: Arc<Releases>,
-}
-
-impl Drop for Redlock {
-    fn drop(&mut self) {
-        self.joins.stop();
-    }
-}
-
-impl Redlock {
-    pub(crate) fn of(cluster: Cluster) -> Self {
-        let cluster = Arc::new(cluster);
-        Self {
-            joins: Joins::new(Arc::clone(&cluster)),
-            cluster,
-            contention: Contention::default(),
-            releases: Arc::default(),
-        }
-    }
-
-    pub(crate) fn capabilities(&self) -> Capabilities {
-        let min_ttl = self.cluster.settings.drift.min_ttl();
-        Capabilities { fair: true, native_token: false, fixed_ttl: false, extend_by_owner: true, min_ttl }
-    }
-
+impl Leases {
     /// Tries once; again if nodes had to join first, and could do so at once.
-    pub(crate) async fn attempt(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
+    pub(crate) async fn attempt(self: &Arc<Self>, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
         self.attempt_noting(wanted, |_| {}).await
     }
 
     /// The same; `note` receives each owner value that is used.
-    pub(crate) async fn attempt_noting(
-        &self,
+    pub(super) async fn attempt_noting(
+        self: &Arc<Self>,
         wanted: &Wanted,
         mut note: impl FnMut(Owner),
     ) -> Result<LeaseHandle, AcquireError> {
@@ -80,7 +49,7 @@ impl Redlock {
                 self.joins.call();
             }
             if !concerned || queued || !self.joins.settled(Goal::Grant, first, began, wanted.deadline).await {
-                return Err(self.error(wanted, self.joins.explain(failed)));
+                return Err(self.error(wanted, failed));
             }
         }
     }
@@ -93,85 +62,48 @@ impl Redlock {
         self.cluster.settings.quorum.is_blocked_by(failed.report.count(out))
     }
 
-    /// Spawns the driver. This is not `async`, so that the driver is compiled once, in this crate.
-    fn launch(&self, wanted: &Wanted, owner: Owner, keys: &Arc<Keys>) -> Running {
+    async fn vote(
+        self: &Arc<Self>,
+        wanted: &Wanted,
+        owner: Owner,
+    ) -> Result<Result<LeaseHandle, Failed>, AcquireError> {
+        let Wanted { resource, label, precedence, extend, ttl, .. } = wanted;
         let attempt = Attempt {
-            config: self.config(wanted),
-            resource: wanted.resource.clone(),
-            owner,
-            process: self.cluster.common.notifications.process(owner),
-            hint: self.cluster.common.numbers.hint(keys.slot),
-            keys: Arc::clone(keys),
-            nodes: Arc::clone(&self.cluster.nodes),
-            clock: Arc::clone(&self.cluster.clock),
-            joins: Arc::clone(&self.joins),
-            recorder: self.cluster.settings.recorder.clone(),
-            label: wanted.label.clone(),
-            precedence: wanted.precedence.clone(),
+            leases: Arc::clone(self),
+            resource: resource.clone(),
+            label: label.clone(),
+            precedence: precedence.clone(),
         };
-        let (task, running) = attempt.start();
-        self.cluster.tasks.spawn(task);
-        running
-    }
-
-    async fn vote(&self, wanted: &Wanted, owner: Owner) -> Result<Result<LeaseHandle, Failed>, AcquireError> {
-        let keys = Arc::new(self.cluster.keys(&wanted.resource));
-        let Running { commands, mut verdict } = self.launch(wanted, owner, &keys);
-        let mut commands = Some(commands);
-        let in_time = tokio::select! {
+        let config = Config {
+            extend: *extend,
+            extend_slack: extend.map_or(Duration::ZERO, |auto| auto.interval / 16),
+            // Often enough for the whole life of a key, once a second: a node that is heard again has its
+            // release soon.
+            ..self.config(*ttl, u8::try_from(ttl.as_millis() / 1_000 + 8).unwrap_or(u8::MAX))
+        };
+        let (decided, mut verdict) = oneshot::channel();
+        let line = self.drivers.start(Holder::new(attempt, config, owner, decided), &self.cluster);
+        tokio::select! {
             biased;
-            verdict = &mut verdict => Some(verdict),
-            () = until(self.cluster.clock(), wanted.deadline) => None,
-        };
-        let verdict = match in_time {
-            Some(verdict) => verdict,
-            None => {
-                // Closing the channel gives the attempt up. What the nodes have said is told at once.
-                commands = None;
-                verdict.await
+            verdict = &mut verdict => {
+                let hold = |lease| LeaseHandle { lease, commands: Box::new(line), releases: Some(Arc::clone(&self.releases)) };
+                return Ok(verdict.map_err(|_| AcquireError::Shutdown)?.map(hold));
             }
-        };
-        let releases = Some(Arc::clone(&self.releases));
-        let won = match (verdict.map_err(|_| AcquireError::Shutdown)?, commands) {
-            (Ok((lease, best)), Some(commands)) => {
-                Ok(Won { hold: LeaseHandle { lease, commands, releases }, best })
-            }
-            // Won at the very moment of giving up: it is being released.
-            (Ok((_, best)), None) => Err(self.cluster.given_up(best)),
-            (Err(failed), _) => Err(failed),
-        };
-        let numbers = &self.cluster.common.numbers;
-        match &won {
-            Ok(won) => {
-                numbers.learn(keys.slot, won.best);
-                self.cluster.common.highest.fetch_max(won.best, Ordering::Relaxed);
-            }
-            Err(failed) => numbers.learn_from_rival(keys.slot, failed.best),
+            () = until(self.cluster.clock(), wanted.deadline) => drop(line),
         }
-        Ok(won.map(|won| won.hold))
-    }
-
-    fn config(&self, wanted: &Wanted) -> Config {
-        // Often enough for the whole life of a key, once a second: a node that is heard again has its
-        // release soon.
-        let release_rounds = u8::try_from(wanted.ttl.as_millis() / 1_000 + 8).unwrap_or(u8::MAX);
-        Config {
-            quorum: self.cluster.settings.quorum,
-            mode: self.cluster.settings.mode,
-            ttl: wanted.ttl,
-            drift: self.cluster.settings.drift,
-            node_timeout: self.cluster.settings.node_timeout,
-            extend: wanted.extend,
-            extend_slack: wanted.extend.map_or(Duration::ZERO, |auto| auto.interval / 16),
-            release_backoff: Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) },
-            release_rounds,
-            mutants: self.cluster.settings.mutants,
-        }
+        // The attempt is given up, and tells at once what the nodes have said. If it has won at this very
+        // moment, it is being released.
+        Ok(Err(verdict.await.map_err(|_| AcquireError::Shutdown)?.err().unwrap_or_else(|| Failed {
+            reason: AcquireFailure::GivenUp,
+            elapsed: Duration::ZERO,
+            report: self.cluster.silence(),
+            signs: Signs::default(),
+        })))
     }
 
     fn error(&self, wanted: &Wanted, failed: Failed) -> AcquireError {
         let Failed { reason, elapsed, report, .. } = failed;
-        let resource = wanted.resource.clone();
+        let (resource, report) = (wanted.resource.clone(), self.joins.explain(report));
         let quorum = self.cluster.settings.quorum;
         let (needed, nodes) = (quorum.needed(), quorum.nodes());
         let count = |test: fn(&NodeError) -> bool| {

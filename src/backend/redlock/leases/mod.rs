@@ -1,6 +1,22 @@
 //! Acquiring, extending and releasing leases.
+//!
+//! One [`driver`] task runs a [`table`] of sessions. An entry is a [`holder`] or a [`call`], and each sends
+//! its requests through an [`exchange`].
 
-pub(crate) mod attempt;
-pub(crate) mod by_owner;
-pub(crate) mod driver;
-pub(crate) mod try_once;
+mod attempt;
+mod by_owner;
+mod call;
+mod client;
+mod driver;
+mod drivers;
+mod exchange;
+mod holder;
+mod inbox;
+mod lane;
+mod table;
+mod try_once;
+
+pub(crate) use by_owner::Standing;
+pub(crate) use call::Patience;
+pub(crate) use client::Leases;
+pub(crate) use drivers::Drivers;

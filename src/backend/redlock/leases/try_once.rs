@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::StreamExt;
 
-use super::attempt::Redlock;
+use super::client::Leases;
 use crate::backend::Wanted;
 use crate::lease::LeaseHandle;
 use crate::lease::error::AcquireError;
@@ -15,8 +15,8 @@ use crate::proto::session::Mode;
 use crate::proto::split::{Next, Shortfall, Sighting, TryOnce, Votes};
 use crate::proto::{NodeSet, Owner};
 
-impl Redlock {
-    pub(crate) async fn try_once(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
+impl Leases {
+    pub(crate) async fn try_once(self: &Arc<Self>, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
         let (clock, quorum) = (self.cluster.clock(), self.cluster.settings.quorum);
         let (begun, mut call, mut owners, mut attempts) = (clock.now(), TryOnce::default(), Vec::new(), 0);
         loop {
@@ -88,18 +88,16 @@ impl Redlock {
             if cluster.settings.mode == Mode::Fenced {
                 read.cmd("HMGET").arg(&cluster.common.layout.record).arg("vote");
             }
-            let mut open = FuturesUnordered::new();
-            for node in cluster.nodes.iter().filter(|node| !skipped.contains(node.id)) {
-                let (asked, read) = (Arc::clone(node), read.clone());
-                let reading = async move { asked.query::<Vec<redis::Value>>(&read).await };
-                open.push(async move { (node.id, cluster.within(node, reading).await) });
-            }
+            let mut open = cluster.ask(quorum.all().without(skipped), |node| {
+                let read = read.clone();
+                async move { node.query::<Vec<redis::Value>>(&read).await }
+            });
             let (mut seen, mut answers, mut round_trip) =
                 (vec![Sighting::Unknown; quorum.nodes()], 0, Duration::ZERO);
             while !TryOnce::is_held(quorum, &seen)
                 && let Some((id, answer)) = open.next().await
             {
-                let Ok(Ok(values)) = answer else { continue };
+                let Ok(values) = answer else { continue };
                 answers += 1;
                 if answers <= quorum.needed() {
                     round_trip = cluster.clock().now().since(begun);

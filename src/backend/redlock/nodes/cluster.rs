@@ -3,28 +3,27 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio_util::task::TaskTracker;
 
+use super::common::Common;
 use super::listing;
-use super::node::{Common, Node};
+use super::node::Node;
 use super::notifications::{Change, Subscription};
-use crate::backend::redlock::leases::driver::Failed;
-use crate::backend::redlock::recovery::rejoin::Wish;
-use crate::backend::redlock::wire::handshake::Greeting;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::Inspection;
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::recorder::Recorder;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
-use crate::proto::join::{Plan, Signs, Start};
+use crate::proto::join::{Plan, Start};
 use crate::proto::message::MAX_NUMBER;
 use crate::proto::mutant::Mutants;
 use crate::proto::namespace::Namespace;
 use crate::proto::rejoin::{self, Survey};
 use crate::proto::semaphore::{channel_name, parse_permit};
-use crate::proto::session::{AcquireFailure, Mode};
-use crate::proto::{Drift, NodeSet, Quorum, Ttl};
+use crate::proto::session::Mode;
+use crate::proto::{Drift, NodeId, NodeSet, Quorum, Timestamp, Ttl};
 
 /// The shortest pause of a rejoin is drawn from around this.
 const COURTESY: Duration = Duration::from_millis(60);
@@ -43,6 +42,17 @@ pub(crate) struct Settings {
     pub(crate) recorder: Option<Arc<dyn Recorder>>,
     /// None, as shipped.
     pub(crate) mutants: Mutants,
+}
+
+/// An operator's choices for a recovery.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wish {
+    /// Where new nodes start; `None` for the current time.
+    pub(crate) floor: Option<u64>,
+    pub(crate) start: Start,
+    pub(crate) trust_restarts: bool,
+    /// Nodes that are permanently lost.
+    pub(crate) without: NodeSet,
 }
 
 #[derive(Debug)]
@@ -88,6 +98,7 @@ impl Cluster {
         let mut keys = self.common.layout.keys(&self.settings.prefix, resource);
         if let Some((semaphore, _)) = parse_permit(resource) {
             keys.channel = self.common.layout.keys(&self.settings.prefix, &channel_name(semaphore)).channel;
+            keys.shares_channel = true;
         }
         keys
     }
@@ -129,7 +140,7 @@ impl Cluster {
     /// Probes every node without writing anything.
     pub(crate) async fn survey(&self) -> Survey {
         let peeked = self.each(|node| async move { node.peek().await }).await;
-        let probes = peeked.into_iter().map(|report| Some(report.answer.ok()?.probe));
+        let probes = peeked.iter().map(|line| Some(line.answer.as_ref().ok()?.probe.clone()));
         Survey::new(self.rejoin(self.wish()), probes.collect())
     }
 
@@ -140,139 +151,82 @@ impl Cluster {
         self.settings.quorum.all().iter().filter(|node| fenced && survey.remaining(*node).is_some()).collect()
     }
 
-    /// Asks every node what it knows of a lock; `None` after `node_timeout`.
-    pub(crate) async fn inspect(&self, resource: &str) -> Report<Result<Inspection, NodeError>> {
-        self.examine(resource, false).await
-    }
-
-    /// The same. With `writable`, a node that refuses writes counts as failed.
-    pub(crate) async fn examine(
-        &self,
-        resource: &str,
-        writable: bool,
-    ) -> Report<Result<Inspection, NodeError>> {
-        let keys = Arc::new(self.keys(resource));
-        let ask = |node: Arc<Node>| {
-            let keys = Arc::clone(&keys);
-            async move {
-                let check = async { if writable { node.check_writable().await } else { Ok(()) } };
-                let (seen, check) = join(node.inspect(&keys), check).await;
-                seen.and_then(|seen| check.map(|()| seen))
-            }
-        };
-        let answers = self.each(ask).await;
-        let probes = answers.iter().map(|report| Some(report.answer.as_ref().ok()?.0.probe.clone()));
-        let survey = Survey::new(self.rejoin(self.wish()), probes.collect());
-        let fenced = self.settings.mode == Mode::Fenced;
-        let mut all = Vec::new();
-        for NodeReport { node, address, answer } in answers {
-            let rejoin_in = survey.remaining(node).filter(|_| fenced);
-            let answer = answer.and_then(|(Greeting { probe, .. }, seen)| {
-                if fenced && survey.replaced().contains(node) {
-                    return Err(NodeError::Replaced);
-                }
-                let seen = seen?;
-                if writable && fenced && seen.older_format && !self.common.layout.upgrades {
-                    return Err(NodeError::OlderFormat("node record before version 3".into()));
-                }
-                Ok(Inspection {
-                    rejoin_in,
-                    rejoining: probe.quarantine > 0 || probe.record.joining.is_some(),
-                    ..seen
-                })
-            });
-            all.push(NodeReport { node, address, answer });
-        }
-        name_strangers(&mut all);
-        Report::from_iter(all).with_availability(fenced.then(|| survey.availability()))
-    }
-
     /// Raises the token floor of the voting nodes, and can declare their restarts safe.
     pub(crate) async fn amend(&self, floor: u64, trust_restarts: bool) -> Report {
-        self.report(|node| async move {
-            Ok(if node.amend(floor, trust_restarts).await? { NodeAnswer::Ready } else { NodeAnswer::Empty })
-        })
-        .await
+        let amended = self.each(|node| async move { node.amend(floor, trust_restarts).await }).await;
+        let voting = |votes| if votes { NodeAnswer::Ready } else { NodeAnswer::Empty };
+        self.report(amended.iter().map(|line| line.answer.clone().map_or_else(NodeAnswer::Failed, voting)))
     }
 
     /// Asks every node for all its locks.
     pub(crate) async fn list(&self) -> Report<Result<Vec<(String, Inspection)>, NodeError>> {
         let locks = self.nodes.iter().map(|node| listing::locks(node, &self.settings.prefix));
-        let line = |(node, answer): (&Arc<Node>, _)| NodeReport {
-            node: node.id,
-            address: node.address.clone(),
-            answer,
-        };
-        self.nodes.iter().zip(join_all(locks).await).map(line).collect()
+        self.report(join_all(locks).await)
     }
 
-    async fn report<F>(&self, ask: impl Fn(Arc<Node>) -> F) -> Report
-    where
-        F: Future<Output = Result<NodeAnswer, NodeError>> + Send + 'static,
-    {
-        let mut report = self.silence();
-        for NodeReport { node, answer, .. } in self.each(ask).await {
-            report.set(node, answer.unwrap_or_else(NodeAnswer::Failed));
-        }
-        report
-    }
-
-    /// Asks all nodes at once, each for at most `node_timeout`.
+    /// Asks all nodes at once, and waits for all answers.
     pub(crate) async fn each<T: Send + 'static, F>(
         &self,
         ask: impl Fn(Arc<Node>) -> F,
-    ) -> Vec<NodeReport<Result<T, NodeError>>>
+    ) -> Report<Result<T, NodeError>>
     where
         F: Future<Output = Result<T, NodeError>> + Send + 'static,
     {
-        let mut open = Vec::new();
-        for node in self.nodes.iter() {
-            let answer = self.within(node, ask(Arc::clone(node)));
-            open.push(async move {
-                NodeReport {
-                    node: node.id,
-                    address: node.address.clone(),
-                    answer: answer.await.unwrap_or_else(Err),
-                }
-            });
-        }
-        join_all(open).await
+        let mut answers: Vec<_> = self.ask(self.settings.quorum.all(), ask).collect().await;
+        answers.sort_by_key(|(node, _)| *node);
+        self.report(answers.into_iter().map(|(_, answer)| answer))
     }
 
-    /// Waits `node_timeout` for one node's answer, and up to twice more while its connection is being
-    /// set up. The question goes on when nobody waits any more: one that stays unanswered is how a
-    /// connection is found dead, and the node timeout is shorter than that takes.
+    /// Asks these nodes at once, each [`within`](Self::within) its time. Yields the answers as they arrive.
+    pub(crate) fn ask<T: Send + 'static, F>(
+        &self,
+        nodes: NodeSet,
+        ask: impl Fn(Arc<Node>) -> F,
+    ) -> FuturesUnordered<BoxFuture<'_, (NodeId, Result<T, NodeError>)>>
+    where
+        F: Future<Output = Result<T, NodeError>> + Send + 'static,
+    {
+        let one = |id: NodeId| {
+            let node = &self.nodes[id.index()];
+            let asking = ask(Arc::clone(node)).boxed();
+            async move { (id, self.within(node, asking).await.flatten()) }.boxed()
+        };
+        nodes.iter().map(one).collect()
+    }
+
+    /// [Waits](Wait) for one node's answer. The question goes on when nobody waits any more: one that stays
+    /// unanswered is how a connection is found dead, and the node timeout is shorter than that takes.
     pub(crate) async fn within<T: Send + 'static>(
         &self,
         node: &Node,
         asking: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, NodeError> {
-        let (node_timeout, mut asking) = (self.settings.node_timeout, tokio::spawn(asking));
-        for _ in 0..3 {
-            let begun = self.clock.now();
-            match tokio::time::timeout(node_timeout, &mut asking).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Err(_) if node.link.advanced_since(begun) => {}
-                _ => break,
+        let (mut asking, mut wait) = (tokio::spawn(asking), Wait::new(self));
+        loop {
+            match tokio::time::timeout(self.settings.node_timeout, &mut asking).await {
+                Ok(answer) => return answer.map_err(|_| self.timed_out()),
+                Err(_) => wait.prolong(self, node)?,
             }
         }
-        Err(NodeError::NoAnswer(format!("timed out after {node_timeout:?}")))
+    }
+
+    fn timed_out(&self) -> NodeError {
+        NodeError::NoAnswer(format!("timed out after {:?}", self.settings.node_timeout))
+    }
+
+    /// One answer for each node, in their order.
+    pub(crate) fn report<T>(&self, answers: impl IntoIterator<Item = T>) -> Report<T> {
+        let line = |(node, answer): (&Arc<Node>, T)| NodeReport {
+            node: node.id,
+            address: node.address.clone(),
+            answer,
+        };
+        self.nodes.iter().zip(answers).map(line).collect()
     }
 
     /// What is known before any node has answered.
     pub(crate) fn silence(&self) -> Report {
-        let line = |node: &Arc<Node>| NodeReport {
-            node: node.id,
-            address: node.address.clone(),
-            answer: NodeAnswer::Silent,
-        };
-        self.nodes.iter().map(line).collect()
-    }
-
-    /// An attempt that was given up before it said anything.
-    pub(crate) fn given_up(&self, best: u64) -> Failed {
-        let (reason, elapsed) = (AcquireFailure::GivenUp, Duration::ZERO);
-        Failed { reason, elapsed, best, report: self.silence(), signs: Signs::default() }
+        self.report(std::iter::repeat(NodeAnswer::Silent))
     }
 
     /// The notifications of a resource's releases.
@@ -309,21 +263,35 @@ impl Cluster {
     }
 }
 
+/// The wait for one node's answer: a node timeout, and up to two more while its connection is being set up.
+#[derive(Clone, Copy)]
+pub(crate) struct Wait {
+    begun: Timestamp,
+    pub(crate) until: Timestamp,
+    spare: u8,
+}
+
+impl Wait {
+    pub(crate) fn new(cluster: &Cluster) -> Self {
+        let begun = cluster.clock.now();
+        Self { begun, until: begun + cluster.settings.node_timeout, spare: 2 }
+    }
+
+    /// Fails if the time is over.
+    pub(crate) fn check(&mut self, cluster: &Cluster, node: &Node) -> Result<(), NodeError> {
+        if cluster.clock.now() < self.until { Ok(()) } else { self.prolong(cluster, node) }
+    }
+
+    fn prolong(&mut self, cluster: &Cluster, node: &Node) -> Result<(), NodeError> {
+        let spare = self.spare.checked_sub(1).filter(|_| node.link.advanced_since(self.begun));
+        *self = Self { spare: spare.ok_or_else(|| cluster.timed_out())?, ..Self::new(cluster) };
+        Ok(())
+    }
+}
+
 /// A digest of an address that every release computes alike: FNV-1a.
 fn place(address: &str) -> u64 {
     address
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
-}
-
-/// Nodes of another cluster than most others of the list are no nodes of this one.
-fn name_strangers(all: &mut [NodeReport<Result<Inspection, NodeError>>]) {
-    let cluster = |report: &NodeReport<Result<Inspection, NodeError>>| {
-        report.answer.as_ref().ok()?.record.terms.map(|terms| terms.cluster)
-    };
-    let named: Vec<_> = all.iter().filter_map(cluster).collect();
-    let most = named.iter().max_by_key(|one| (named.iter().filter(|other| other == one).count(), **one));
-    for report in all.iter_mut().filter(|report| cluster(report).is_some_and(|own| Some(&own) != most)) {
-        report.answer = Err(NodeError::OtherCluster);
-    }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::labels;
 use super::node::Node;
 use crate::backend::redlock::wire::layout::Keys;
-use crate::backend::redlock::wire::question::is_marked;
+use crate::backend::redlock::wire::reply::is_marked;
 use crate::lease::report::NodeError;
 use crate::lease::{Inspection, Label};
 use crate::proto::Owner;

@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::notifications::ReleaseNotice;
 use super::numbers::Numbers;
+use crate::backend::redlock::wire::ReleaseNotice;
 use crate::proto::NodeId;
 use crate::proto::scripts::Slot;
 use crate::proto::waitlist::{Input, Notice};

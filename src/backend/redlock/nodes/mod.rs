@@ -1,16 +1,23 @@
 //! The nodes of one lock client, and requests to one or all of them.
 
-pub(crate) mod cluster;
-pub(crate) mod extensions;
+mod cluster;
+mod common;
+mod inspection;
 pub(crate) mod labels;
 pub(crate) mod listing;
 pub(crate) mod mailboxes;
-pub(crate) mod node;
+mod node;
 pub(crate) mod notifications;
-pub(crate) mod numbers;
-pub(crate) mod permits;
-pub(crate) mod replicated;
+mod numbers;
+mod permits;
 #[cfg(feature = "metrics")]
-pub(crate) mod skew;
-pub(crate) mod steps;
-pub(crate) mod upgrade;
+mod skew;
+mod steps;
+mod traffic;
+mod upgrade;
+mod visit;
+
+pub(crate) use cluster::{Cluster, Settings, Wait, Wish};
+pub(crate) use common::{Common, Host};
+pub(crate) use node::Node;
+pub(crate) use visit::Visit;

@@ -5,7 +5,6 @@
 //! costs one attempt.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use redis::{PushInfo, PushKind, Value};
@@ -13,6 +12,7 @@ use tokio::sync::Notify;
 
 use super::mailboxes::Mailboxes;
 use super::numbers::Numbers;
+use crate::backend::redlock::wire::ReleaseNotice;
 use crate::backend::redlock::wire::layout::Layout;
 use crate::proto::scripts::Slot;
 use crate::proto::waiting::{Releases, Snapshot};
@@ -44,27 +44,6 @@ pub(crate) struct Subscription {
 pub(crate) enum Change {
     Subscribe(String),
     Unsubscribe(Vec<String>),
-}
-
-/// What a release tells whoever waits.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ReleaseNotice {
-    /// The largest number that its owner has heard of.
-    pub(crate) best: u64,
-    pub(crate) process: u32,
-}
-
-impl fmt::Display for ReleaseNotice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.best, self.process)
-    }
-}
-
-impl ReleaseNotice {
-    pub(crate) fn read(text: &str) -> Option<Self> {
-        let (best, process) = text.split_once(' ')?;
-        Some(Self { best: best.parse().ok()?, process: process.parse().ok()? })
-    }
 }
 
 impl Notifications {

@@ -23,7 +23,7 @@ impl Cluster {
         for node in self.nodes.iter() {
             let (asked, commands) = (Arc::clone(node), Arc::clone(&commands));
             answers.push(self.within(node, async move {
-                let read = |connection: crate::backend::redlock::transport::connection::Connection, _| async move {
+                let read = |connection: crate::backend::redlock::transport::Connection, _| async move {
                     connection.ask_all(&commands, count).await
                 };
                 asked.link.with_connection(read).await.ok()

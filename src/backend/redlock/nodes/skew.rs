@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::backend::redlock::transport::connection::Connection;
+use crate::backend::redlock::transport::Connection;
 use crate::lease::clock::Clock;
 use crate::metrics;
 use crate::proto::NodeId;

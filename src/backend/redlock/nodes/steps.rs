@@ -4,7 +4,7 @@ use redis::{Cmd, FromRedisValue, Value};
 use tracing::Instrument;
 
 use super::node::Node;
-use crate::backend::redlock::transport::connection::Connection;
+use crate::backend::redlock::transport::Connection;
 use crate::backend::redlock::wire::handshake::{self, Greeting, TRUSTED};
 use crate::lease::report::NodeError;
 use crate::proto::Request;

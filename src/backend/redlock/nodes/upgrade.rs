@@ -9,9 +9,9 @@ use futures_util::future::BoxFuture;
 use redis::{RedisError, ToRedisArgs, Value};
 
 use super::node::Node;
-use crate::backend::redlock::transport::connection::Connection;
+use crate::backend::redis_error::explain;
+use crate::backend::redlock::transport::Connection;
 use crate::backend::redlock::wire::layout::Keys;
-use crate::backend::redlock::wire::question::explain;
 use crate::lease::report::NodeError;
 use crate::proto::Owner;
 use crate::proto::lua::Script;

@@ -12,10 +12,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use super::rejoin::{JoinStep, Progress, Runs, Wish};
-use super::watch::Watch;
-use crate::backend::redlock::leases::driver::Failed;
-use crate::backend::redlock::nodes::cluster::Cluster;
+use super::rejoin::{JoinStep, Progress, Runs};
+use crate::backend::redlock::nodes::{Cluster, Wish};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::JoinOutcome;
 use crate::proto::rejoin::{Availability, POLL};
@@ -49,7 +47,6 @@ pub(crate) enum Goal {
 #[derive(Debug)]
 pub(crate) struct Joins {
     pub(crate) cluster: Arc<Cluster>,
-    pub(crate) watch: Watch,
     state: Mutex<State>,
     /// Tells when a run has ended, or has found a quorum that votes. It wakes in the order of waiting; a
     /// `watch` draws the order, and no simulation could be repeated.
@@ -111,7 +108,6 @@ impl Joins {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Arc<Self> {
         Arc::new(Self {
             cluster,
-            watch: Watch::default(),
             state: Mutex::default(),
             news: Notify::new(),
             stop: CancellationToken::new(),
@@ -306,7 +302,7 @@ impl Joins {
 
     /// An empty node that could not join says why: a replica, a right that is missing, another
     /// cluster.
-    pub(crate) fn explain(&self, mut failed: Failed) -> Failed {
+    pub(crate) fn explain(&self, mut report: Report) -> Report {
         let state = self.state();
         let lasting = state.refused.iter().filter(|(_, error)| state.failures > 0 || error.is_permanent());
         let refused = lasting.map(|(node, error)| (*node, error.clone()));
@@ -315,9 +311,9 @@ impl Joins {
             _ => NodeSet::EMPTY,
         };
         for (node, error) in refused.chain(foreign.iter().map(|node| (node, NodeError::OtherCluster))) {
-            let answer = failed.report.answer(node);
+            let answer = report.answer(node);
             if matches!(answer, Some(NodeAnswer::Empty | NodeAnswer::Granted { .. })) {
-                failed.report.set(node, NodeAnswer::Failed(error));
+                report.set(node, NodeAnswer::Failed(error));
             }
         }
         let availability = state.seen.and_then(|(seen, at)| match seen {
@@ -327,9 +323,8 @@ impl Joins {
             Availability::Ready => None,
             blocked => Some(blocked),
         });
-        let concerned = failed.report.count(|answer| *answer == NodeAnswer::Empty) > 0;
-        failed.report = failed.report.with_availability(availability.filter(|_| concerned));
-        failed
+        let concerned = report.count(|answer| *answer == NodeAnswer::Empty) > 0;
+        report.with_availability(availability.filter(|_| concerned))
     }
 }
 

@@ -1,5 +1,9 @@
 //! Rejoins of nodes that have no vote.
 
-pub(crate) mod joins;
-pub(crate) mod rejoin;
-pub(crate) mod watch;
+mod joins;
+mod rejoin;
+mod watch;
+
+pub(crate) use joins::{Goal, Joins};
+pub use rejoin::JoinStep;
+pub(crate) use watch::{Watch, Watched};

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use crate::backend::redlock::nodes::cluster::Cluster;
+use crate::backend::redlock::nodes::{Cluster, Wish};
 use crate::lease::report::NodeError;
-use crate::proto::join::{JoinOutcome, Start, Step};
+use crate::proto::join::{JoinOutcome, Step};
 use crate::proto::rejoin::{self, Availability, Command, Rejoin, Response, Survey};
 use crate::proto::retry::Backoff;
 use crate::proto::{NodeId, NodeSet, Request};
@@ -22,17 +22,6 @@ const MAX_STOPS: u32 = 5;
 
 /// Runs after which it ends although nodes keep losing their votes.
 const MAX_RUNS: u32 = 32;
-
-/// An operator's choices for a recovery.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Wish {
-    /// Where new nodes start; `None` for the current time.
-    pub(crate) floor: Option<u64>,
-    pub(crate) start: Start,
-    pub(crate) trust_restarts: bool,
-    /// Nodes that are permanently lost.
-    pub(crate) without: NodeSet,
-}
 
 /// One step of a join, for people.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

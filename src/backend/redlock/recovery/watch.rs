@@ -9,65 +9,70 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures_util::future::{BoxFuture, join_all};
-use tokio::sync::Notify;
 
 use super::joins::Joins;
-use crate::backend::redlock::nodes::node::Node;
+use crate::backend::redlock::nodes::Node;
 use crate::proto::rejoin::POLL;
 
 /// The held leases of one lock client.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Watch {
+    joins: Arc<Joins>,
     leases: AtomicUsize,
     is_running: AtomicBool,
-    /// A node that was away votes again.
-    pub(crate) returned: Notify,
 }
 
 /// One held lease.
-pub(crate) struct Watched(Arc<Joins>);
+pub(crate) struct Watched(Arc<Watch>);
 
-impl Watched {
-    pub(crate) fn new(joins: &Arc<Joins>) -> Self {
-        joins.watch.leases.fetch_add(1, Ordering::SeqCst);
-        if joins.may_run() && !joins.watch.is_running.swap(true, Ordering::SeqCst) {
-            tokio::spawn(watch(Running(Arc::clone(joins))));
+impl Watch {
+    pub(crate) fn new(joins: Arc<Joins>) -> Arc<Self> {
+        Arc::new(Self { joins, leases: AtomicUsize::new(0), is_running: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn add(self: &Arc<Self>) -> Watched {
+        self.leases.fetch_add(1, Ordering::SeqCst);
+        if !self.is_running.load(Ordering::SeqCst)
+            && self.joins.may_run()
+            && !self.is_running.swap(true, Ordering::SeqCst)
+        {
+            tokio::spawn(run(Running(Arc::clone(self))));
         }
-        Self(Arc::clone(joins))
+        Watched(Arc::clone(self))
     }
 }
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        self.0.watch.leases.fetch_sub(1, Ordering::SeqCst);
+        self.0.leases.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 /// The task. It also ends with its runtime.
-struct Running(Arc<Joins>);
+struct Running(Arc<Watch>);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.watch.is_running.store(false, Ordering::SeqCst);
+        self.0.is_running.store(false, Ordering::SeqCst);
     }
 }
 
-fn watch(running: Running) -> BoxFuture<'static, ()> {
+fn run(running: Running) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let joins = Arc::clone(&running.0);
-        let cluster = &joins.cluster;
+        let watch = Arc::clone(&running.0);
+        let (joins, cluster) = (&watch.joins, &watch.joins.cluster);
         let mut known: Vec<_> = cluster.nodes.iter().map(|node| Known::Voting(node.link.current())).collect();
         loop {
             cluster.clock().sleep(POLL).await;
-            if joins.watch.leases.load(Ordering::SeqCst) == 0 {
+            if watch.leases.load(Ordering::SeqCst) == 0 {
                 drop(running);
                 // A lease that began just now has found this task still running.
-                if joins.watch.leases.load(Ordering::SeqCst) > 0 {
-                    drop(Watched::new(&joins));
+                if watch.leases.load(Ordering::SeqCst) > 0 {
+                    drop(watch.add());
                 }
                 return;
             }
-            let checks = cluster.nodes.iter().zip(&mut known).map(|(node, known)| check(&joins, node, known));
+            let checks = cluster.nodes.iter().zip(&mut known).map(|(node, known)| check(joins, node, known));
             join_all(checks.collect::<Vec<_>>()).await;
         }
     })
@@ -89,7 +94,7 @@ async fn check(joins: &Arc<Joins>, node: &Arc<Node>, known: &mut Known) {
     match greeting.map(|greeting| greeting.probe.record.epoch) {
         Ok(Some(_)) => {
             if std::mem::replace(known, Known::Voting(node.link.current())) != Known::Voting(None) {
-                joins.watch.returned.notify_waiters();
+                node.common.host.node_returned();
             }
         }
         Ok(None) => {

@@ -1,7 +1,5 @@
 //! How a node is reached: TCP, TLS, a Unix socket, or whatever a [`Connector`] opens.
 
-use std::fmt;
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -15,22 +13,10 @@ use redis::{AsyncConnectionConfig, ConnectionAddr, ProtocolVersion, RedisError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::backend::redlock::wire::question;
+use crate::backend::connector::{ByteStream, Connector};
+use crate::backend::redis_error;
 use crate::backend::topology::{Access, Group, Target};
 use crate::lease::report::NodeError;
-
-/// A byte stream to a node.
-pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
-
-/// Opens byte streams to nodes, in place of TCP: how a simulation runs the very same driver.
-pub trait Connector: Send + Sync + fmt::Debug {
-    /// Opens a stream to the node at this address (`host:port`).
-    fn connect<'a>(&'a self, address: &'a str) -> ConnectFuture<'a>;
-}
-
-/// A byte stream on its way.
-pub type ConnectFuture<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn ByteStream>>> + Send + 'a>>;
 
 /// Opens connections to one node.
 pub(crate) struct Dialer {
@@ -68,7 +54,7 @@ impl Dialer {
             Some(connector) => connector.connect(&server.to_string()).await,
             None => self.open(server).await,
         };
-        let explain = |error| tls_error(&error).unwrap_or_else(|| question::explain(&error.into(), false));
+        let explain = |error| tls_error(&error).unwrap_or_else(|| redis_error::explain(&error.into(), false));
         self.log_in(server, stream.map_err(explain)?).await
     }
 
@@ -131,7 +117,7 @@ fn login_error(error: &RedisError) -> NodeError {
     match unknown || error.kind() == redis::ErrorKind::RESP3NotSupported {
         true => NodeError::Unsupported("unknown command in the handshake (HELLO 3 or SELECT)".to_owned()),
         false if error.to_string().contains("no permissions") => NodeError::Denied(error.to_string()),
-        false => question::explain(error, false),
+        false => redis_error::explain(error, false),
     }
 }
 

@@ -11,10 +11,11 @@ use tokio::sync::Mutex;
 
 use super::connection::Connection;
 use super::dialer::Dialer;
-use crate::backend::redlock::nodes::node::Common;
-use crate::backend::redlock::wire::question;
+use super::pump::Pump;
+use crate::backend::redis_error::explain;
 use crate::backend::topology::{Replicas, Target};
 use crate::lease::Server;
+use crate::lease::clock::Clock;
 use crate::lease::report::NodeError;
 use crate::proto::retry::Backoff;
 use crate::proto::{NodeId, Timestamp};
@@ -42,13 +43,27 @@ pub(crate) struct Limits {
     pub(crate) suspicion: Duration,
 }
 
+/// Learns what happens on the connections of a link.
+pub(crate) trait Observer: Send + Sync {
+    /// A connection is open. It works only while its pump is run.
+    fn opened(&self, node: NodeId, generation: u64, pump: Pump);
+
+    /// The node has published a message.
+    fn pushed(&self, node: NodeId, push: &PushInfo);
+
+    /// A connection has ended, and its subscriptions with it.
+    fn closed(&self, node: NodeId);
+}
+
 /// The way to one node.
 pub(crate) struct Link {
     id: NodeId,
     /// Without credentials.
     address: String,
     dialer: Dialer,
-    common: Arc<Common>,
+    limits: Limits,
+    clock: Arc<dyn Clock>,
+    observer: Arc<dyn Observer>,
     /// Held while connecting: whoever comes meanwhile waits for the same connection.
     state: Mutex<State>,
     /// When a step of setting up the connection last completed, in microseconds.
@@ -97,14 +112,22 @@ impl From<Failure> for NodeError {
 }
 
 impl Link {
-    pub(crate) fn new(id: NodeId, address: String, dialer: Dialer, common: Arc<Common>) -> Self {
+    pub(crate) fn new(
+        id: NodeId,
+        dialer: Dialer,
+        limits: Limits,
+        clock: Arc<dyn Clock>,
+        observer: Arc<dyn Observer>,
+    ) -> Self {
         let last_error = NodeError::Unreachable(String::new());
         let state = State { open: None, generation: 0, failures: 0, not_before: None, last_error, failed: 0 };
         Self {
             id,
-            address,
+            address: dialer.target.address(),
             dialer,
-            common,
+            limits,
+            clock,
+            observer,
             state: Mutex::new(state),
             advanced: AtomicU64::new(0),
             attempted: AtomicU64::new(0),
@@ -127,7 +150,7 @@ impl Link {
 
     /// Notes that a step of setting up the connection has completed.
     pub(crate) fn advance(&self) {
-        self.advanced.store(self.common.clock.now().as_micros(), Ordering::Relaxed);
+        self.advanced.store(self.clock.now().as_micros(), Ordering::Relaxed);
     }
 
     /// Whether one has since then: if so, a timeout means that the node is distant, not that it is down.
@@ -153,7 +176,7 @@ impl Link {
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        let explained = question::explain(&error, true);
+        let explained = explain(&error, true);
         // A connection that has ended is found out by whoever comes next.
         if error.is_timeout() {
             return Err(Failure::Failed(explained));
@@ -173,11 +196,11 @@ impl Link {
         // After a failover, the address may lead to the new primary.
         let demoted = |Open(connection, since): &mut Open| {
             let age = if connection.replicas().is_some() { FAILOVER_RECONNECT } else { REPLICA_RECONNECT };
-            connection.is_superseded() && self.common.clock.now().since(*since) >= age
+            connection.is_superseded() && self.clock.now().since(*since) >= age
         };
         if state.open.take_if(demoted).is_some() {
             tracing::info!(node = %self.address, "reconnecting, because the server is a read-only replica or was replaced");
-            self.common.notifications.deaf(self.id);
+            self.observer.closed(self.id);
         }
         if let Some(open) = &state.open {
             return Ok((open.0.clone(), state.generation));
@@ -188,25 +211,25 @@ impl Link {
     /// `arrived`: the latest attempt that had started when the request was made.
     async fn open(&self, state: &mut State, arrived: u64) -> Result<(Connection, u64), NodeError> {
         if let Some(not_before) = state.not_before
-            && self.common.clock.now() < not_before
+            && self.clock.now() < not_before
         {
             // A permanent error ends the caller's retries, so it must not be older than the request.
             if !state.last_error.is_permanent() || state.failed > arrived {
                 return Err(state.last_error.clone());
             }
-            tokio::time::sleep(not_before.since(self.common.clock.now())).await;
+            tokio::time::sleep(not_before.since(self.clock.now())).await;
         }
         state.generation += 1;
         self.attempted.store(state.generation, Ordering::Relaxed);
         match self.connect().await {
-            Ok(open) => {
-                let connection = open.0.clone();
-                state.open = Some(open);
+            Ok(pump) => {
+                let connection = pump.connection().clone();
+                state.open = Some(Open(connection.clone(), self.clock.now()));
                 state.failures = 0;
                 state.not_before = None;
                 state.last_error = NodeError::Unreachable(String::new());
                 self.advance();
-                self.hear_again(connection.clone());
+                self.observer.opened(self.id, state.generation, pump);
                 Ok((connection, state.generation))
             }
             Err(error) => {
@@ -216,19 +239,19 @@ impl Link {
                     tracing::debug!(node = %self.address, %error, "cannot connect");
                 }
                 let pause = match error.is_permanent() {
-                    true => AFTER_REJECTION.min(self.common.limits.suspicion / 2),
+                    true => AFTER_REJECTION.min(self.limits.suspicion / 2),
                     false => RECONNECT.delay(state.failures, 1.0),
                 };
                 (state.last_error, state.failed) = (error.clone(), state.generation);
-                state.not_before = Some(self.common.clock.now() + pause);
+                state.not_before = Some(self.clock.now() + pause);
                 state.failures = state.failures.saturating_add(1);
                 Err(error)
             }
         }
     }
 
-    async fn connect(&self) -> Result<Open, NodeError> {
-        let limit = self.common.limits.connect;
+    async fn connect(&self) -> Result<Pump, NodeError> {
+        let limit = self.limits.connect;
         // Discovery may take longer than a node timeout, and its error says more than a timeout does.
         let discovering = || self.dialer.group.iter().for_each(|_| self.advance());
         discovering();
@@ -242,32 +265,15 @@ impl Link {
                 return Err(NodeError::Unreachable(format!("no connection within {limit:?}{hint}")));
             }
         };
-        let (id, common) = (self.id, Arc::clone(&self.common));
+        let (id, observer, clock) = (self.id, Arc::clone(&self.observer), Arc::clone(&self.clock));
         let hear = move |push: PushInfo| match push.kind {
-            PushKind::Disconnection => common.notifications.deaf(id),
-            _ => common.notifications.notify(id, &push, &common.layout, &common.numbers),
+            PushKind::Disconnection => observer.closed(id),
+            _ => observer.pushed(id, &push),
         };
-        let (clock, stall) = (Arc::clone(&self.common.clock), self.common.limits.stall);
         let Dialer { target, group, .. } = &self.dialer;
         let replicas =
-            Replicas::new(target, group.clone(), server, self.common.limits.suspicion, Arc::clone(&clock));
-        let (connection, pump) = Connection::new(stream, clock, stall, replicas, hear);
-        tokio::spawn(pump);
-        Ok(Open(connection, self.common.clock.now()))
-    }
-
-    /// A new connection hears what the old one heard.
-    fn hear_again(&self, connection: Connection) {
-        let (id, notifications) = (self.id, Arc::clone(&self.common.notifications));
-        notifications.deaf(id);
-        let channels = notifications.channels();
-        if !channels.is_empty() {
-            tokio::spawn(async move {
-                if connection.subscribe(&channels).await.is_ok() {
-                    notifications.confirmed(id, &channels);
-                }
-            });
-        }
+            Replicas::new(target, group.clone(), server, self.limits.suspicion, Arc::clone(&clock));
+        Ok(Pump::new(Connection::new(clock, replicas), stream, self.limits.stall, hear))
     }
 
     /// Gives this connection up, unless there is a newer one.
@@ -276,7 +282,7 @@ impl Link {
         if state.generation == generation && state.open.is_some() {
             tracing::debug!(node = %self.address, reason, "connection closed");
             state.open = None;
-            self.common.notifications.deaf(self.id);
+            self.observer.closed(self.id);
         }
     }
 }

@@ -1,5 +1,13 @@
 //! Connections to Redis servers. This layer knows nothing about locks.
 
-pub(crate) mod connection;
-pub(crate) mod dialer;
-pub(crate) mod link;
+mod connection;
+mod dialer;
+mod link;
+mod pump;
+mod resp;
+mod sight;
+
+pub(crate) use connection::Connection;
+pub(crate) use dialer::Dialer;
+pub(crate) use link::{Failure, Limits, Link, Observer};
+pub(crate) use pump::Pump;

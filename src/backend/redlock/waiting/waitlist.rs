@@ -8,39 +8,17 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
-use crate::backend::redlock::nodes::cluster::Cluster;
-use crate::backend::redlock::nodes::node::Node;
+use crate::backend::redlock::nodes::Cluster;
+use crate::backend::redlock::nodes::Node;
 use crate::backend::redlock::nodes::notifications::Subscription;
 use crate::backend::redlock::wire::layout::Keys;
+use crate::backend::redlock::wire::{Listing, Precedence};
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::retry::Backoff;
 use crate::proto::waiting::Snapshot;
 use crate::proto::waitlist::{Config, Input, Notice, Obstacle, Output, Reply, Standing, Waiter, scripts};
 use crate::proto::{NodeId, NodeSet};
-
-/// How an attempt relates to the wait list.
-#[derive(Clone, Debug, Default)]
-pub(crate) enum Precedence {
-    /// It is refused during a waiter's turn.
-    #[default]
-    Newcomer,
-    /// It belongs to this waiter.
-    Listed(Arc<Entry>),
-    /// Its client cannot use the list, and ignores it.
-    Unordered,
-}
-
-impl Precedence {
-    /// The argument of the acquire script.
-    pub(crate) fn argument(&self) -> Option<&str> {
-        match self {
-            Self::Newcomer => None,
-            Self::Listed(entry) => Some(&entry.member),
-            Self::Unordered => Some(scripts::UNORDERED),
-        }
-    }
-}
 
 /// One waiter's entry in the lists, and its requests to them.
 #[derive(Debug)]
@@ -120,7 +98,7 @@ impl Entry {
     }
 
     /// Removes the entry from these nodes, in the background.
-    pub(crate) fn leave(self: &Arc<Self>, nodes: NodeSet) {
+    fn remove(self: &Arc<Self>, nodes: NodeSet) {
         let mut requests = self.requests();
         for id in requests.entered.intersection(nodes).iter() {
             requests.entered.remove(id);
@@ -135,6 +113,16 @@ impl Entry {
                 }
             });
         }
+    }
+}
+
+impl Listing for Entry {
+    fn member(&self) -> &str {
+        &self.member
+    }
+
+    fn leave(self: Arc<Self>, nodes: NodeSet) {
+        self.remove(nodes);
     }
 }
 
@@ -229,7 +217,7 @@ impl Queued {
     }
 
     pub(crate) fn precedence(&self) -> Precedence {
-        Precedence::Listed(Arc::clone(&self.entry))
+        Precedence::Listed(self.entry.clone())
     }
 
     /// Waits until an attempt is due. Cancel-safe. `obstructed` receives each new reason to wait.
@@ -331,6 +319,6 @@ impl Drop for Queued {
         self.cluster.common.notifications.mailboxes.close(self.serial);
         // A future can be dropped outside its runtime.
         let _runtime = self.runtime.enter();
-        self.entry.leave(self.listed);
+        self.entry.remove(self.listed);
     }
 }

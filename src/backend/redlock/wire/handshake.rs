@@ -3,22 +3,18 @@
 //! The scripts read the incarnation from `INFO`, atomically with their checks. Where a service keeps `INFO`
 //! from scripts, the client reads it before each handshake, and a prelude answers the scripts' calls.
 
-use std::borrow::Cow;
 use std::fmt::Display;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use redis::{Cmd, InfoDict, RedisError, ToRedisArgs, Value};
+use redis::{Cmd, RedisError, ToRedisArgs, Value};
 
 use super::layout::Layout;
-use super::question::{self, array, text};
-use crate::backend::redlock::transport::connection::Connection;
-use crate::lease::Incarnation;
+use super::reply::{self, array, text};
+use crate::backend::redlock::transport::Connection;
 use crate::lease::report::NodeError;
 use crate::proto::lua::Script;
 use crate::proto::message::{Record, Terms};
 use crate::proto::rejoin::Probe;
-use crate::proto::scripts::info_prelude;
 
 /// What the node record says where a restart does not take the node's vote.
 pub(crate) const TRUSTED: &str = "trusted";
@@ -38,7 +34,7 @@ pub(crate) struct Greeting {
 impl Greeting {
     /// Reads the answer of [`Script::Join`].
     pub(crate) fn read(value: &Value) -> Result<Self, NodeError> {
-        Self::parse(value).ok_or_else(|| question::damaged(value))
+        Self::parse(value).ok_or_else(|| reply::damaged(value))
     }
 
     fn parse(value: &Value) -> Option<Self> {
@@ -96,63 +92,6 @@ impl Greeting {
     }
 }
 
-/// How one connection sees its server's incarnation.
-#[derive(Debug, Default)]
-pub(crate) struct Sight {
-    /// Scripts have read it.
-    clear: AtomicBool,
-    /// Scripts cannot read it.
-    blind: AtomicBool,
-    /// The client cannot either. It does not ask again, because Redis logs every denial.
-    hidden: AtomicBool,
-    prelude: Mutex<Option<String>>,
-}
-
-impl Sight {
-    pub(crate) fn is_clear(&self) -> bool {
-        self.clear.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn is_blind(&self) -> bool {
-        self.blind.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn incarnation(&self) -> Incarnation {
-        match (self.is_blind(), self.hidden.load(Ordering::Acquire)) {
-            (false, _) => Incarnation::ReadByScripts,
-            (true, false) => Incarnation::ReadByClient,
-            (true, true) => Incarnation::Hidden,
-        }
-    }
-
-    /// The text to send for a script that reads the incarnation.
-    fn script<'a>(&self, text: &'a str) -> Cow<'a, str> {
-        match &*self.prelude.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(prelude) => Cow::Owned([prelude, text].concat()),
-            None => Cow::Borrowed(text),
-        }
-    }
-
-    /// Reads the incarnation outside a script. Returns whether it can be seen there.
-    async fn read(&self, mut connection: Connection) -> Result<bool, RedisError> {
-        if self.hidden.load(Ordering::Acquire) {
-            return Ok(false);
-        }
-        // The default sections, because some services reject the names of others.
-        let info: Option<InfoDict> = match redis::cmd("INFO").query_async(&mut connection).await {
-            Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => None,
-            info => Some(info?),
-        };
-        let field = |name| info.as_ref()?.get::<String>(name);
-        let is_replica = field("role").is_some_and(|role| role == "slave");
-        let prelude = info_prelude(field("run_id").as_deref(), field("master_replid").as_deref(), is_replica);
-        let seen = prelude.is_some();
-        *self.prelude.lock().unwrap_or_else(PoisonError::into_inner) = prelude;
-        self.hidden.store(!seen, Ordering::Release);
-        Ok(seen)
-    }
-}
-
 type Greeted = Result<Result<Greeting, NodeError>, RedisError>;
 
 /// Greets a node: first on every connection, before anything else is asked of it.
@@ -204,11 +143,11 @@ async fn handshake(
     let sight = own.sight();
     if !sight.is_blind() {
         let greeting = run(connection, layout, command(&own)).await?.inspect(&note);
-        sight.clear.store(matches!(greeting, Ok(Greeting { life: Some(_), .. })), Ordering::Release);
+        sight.set_clear(matches!(greeting, Ok(Greeting { life: Some(_), .. })));
         if !matches!(greeting, Ok(Greeting { life: None, .. })) {
             return Ok(greeting);
         }
-        sight.blind.store(true, Ordering::Release);
+        sight.set_blind();
         if !sight.read(own.clone()).await? {
             return Ok(greeting);
         }
@@ -221,8 +160,8 @@ async fn handshake(
 
 async fn run(connection: &mut Connection, layout: &Arc<Layout>, command: Cmd) -> Greeted {
     match connection.ask(&command.get_packed_command()).await.and_then(Value::extract_error) {
-        Err(error) if question::is_wrong_type(&error) => {
-            Ok(Err(question::which_key(connection, &layout.no_resource(), &error).await))
+        Err(error) if reply::is_wrong_type(&error) => {
+            Ok(Err(reply::which_key(connection, &layout.no_resource(), &error).await))
         }
         answer => Ok(Greeting::read(&answer?)),
     }

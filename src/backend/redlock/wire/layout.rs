@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::loadable::Loadable;
-use crate::backend::redlock::waiting::waitlist::Precedence;
+use super::precedence::Precedence;
 use crate::proto::lua::{CLOCK_BOUND, Script, TOMBSTONE_PREFIX};
 use crate::proto::namespace::Namespace;
 use crate::proto::scripts::{self, NODE_RECORD, RESERVED, Slot};
@@ -33,6 +33,8 @@ pub(crate) struct Keys {
     pub(crate) slot: Slot,
     /// Where its releases are published.
     pub(crate) channel: String,
+    /// The channel is a semaphore's, and does not follow from the lock key.
+    pub(crate) shares_channel: bool,
     pub(crate) layout: Arc<Layout>,
 }
 
@@ -58,7 +60,13 @@ impl Layout {
     pub(crate) fn keys(self: &Arc<Self>, prefix: &str, resource: &str) -> Keys {
         let scripts::Keys { lock, slot, mut channel } = scripts::Keys::new(prefix, resource);
         channel.insert_str(0, self.namespace.as_str());
-        Keys { lock: self.namespace.lock(lock), slot, channel, layout: Arc::clone(self) }
+        Keys {
+            lock: self.namespace.lock(lock),
+            slot,
+            channel,
+            shares_channel: false,
+            layout: Arc::clone(self),
+        }
     }
 
     /// For requests about the node itself. The lock key never exists.

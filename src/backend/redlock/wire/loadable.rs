@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use redis::{ErrorKind, RedisError, ServerErrorKind, ToRedisArgs, Value};
 
-use crate::backend::redlock::transport::connection::Connection;
+use crate::backend::redlock::transport::Connection;
 
 #[derive(Debug)]
 pub(crate) struct Loadable {

@@ -1,9 +1,11 @@
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex};
 
 use redis::ErrorKind;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
-use crate::lease::clock::SystemClock;
+use crate::lease::clock::{Clock, until};
 
 /// Tokio's clock, which is virtual in a paused runtime.
 #[derive(Debug)]
@@ -29,9 +31,26 @@ fn connected(stall: Duration) -> (Connection, DuplexStream, Arc<Mutex<Vec<PushKi
     };
     #[expect(clippy::disallowed_methods, reason = "virtual time")]
     let clock = Arc::new(RuntimeClock(tokio::time::Instant::now()));
-    let (connection, pump) = Connection::new(Box::new(ours), clock, stall, None, hear);
-    tokio::spawn(pump);
+    let connection = Connection::new(clock.clone(), None);
+    tokio::spawn(host(Pump::new(connection.clone(), Box::new(ours), stall, hear), clock));
     (connection, theirs, heard)
+}
+
+async fn host(mut pump: Pump, clock: Arc<RuntimeClock>) {
+    while !pump.is_over() {
+        let deadline = pump.deadline();
+        let changed = poll_fn(|context| {
+            pump.read(context);
+            pump.expire(clock.now());
+            pump.write(context);
+            if pump.is_over() || pump.deadline() != deadline { Poll::Ready(()) } else { Poll::Pending }
+        });
+        tokio::select! {
+            biased;
+            () = changed => {}
+            () = until(&*clock, deadline) => {}
+        }
+    }
 }
 
 const LONG: Duration = Duration::from_secs(60);
@@ -70,56 +89,6 @@ async fn attributes_are_skipped_before_pushes_replies_and_elements() {
     node.write_all(said.as_bytes()).await.unwrap();
     assert_eq!(reply.await.unwrap(), Value::Array(vec![Value::Int(1), Value::Int(2)]));
     assert_eq!(*heard.lock().unwrap(), [PushKind::Message]);
-}
-
-/// Notes what is written in one piece, and answers nothing.
-struct Pieces(Arc<Mutex<Vec<Vec<u8>>>>);
-
-impl AsyncRead for Pieces {
-    fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Poll::Pending
-    }
-}
-
-impl AsyncWrite for Pieces {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.0.lock().unwrap().push(bytes.to_vec());
-        Poll::Ready(Ok(bytes.len()))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-}
-
-#[tokio::test]
-async fn where_many_are_at_work_the_next_requests_leave_together() {
-    for (waiting, expected) in [(0, vec!["one", "two"]), (MANY, vec!["onetwo"])] {
-        let pieces = Arc::<Mutex<Vec<_>>>::default();
-        let stream = Box::new(Pieces(Arc::clone(&pieces)));
-        let (connection, pump) = Connection::new(stream, Arc::<SystemClock>::default(), LONG, None, |_| {});
-        tokio::spawn(pump);
-        let _waiting: Vec<_> = (0..waiting).map(|_| connection.queue_one(b"w")).collect();
-        while !connection.queue().unsent.is_empty() {
-            tokio::task::yield_now().await;
-        }
-        pieces.lock().unwrap().clear();
-        // The second is asked by a task that wakes after the one that writes.
-        let asking = connection.clone();
-        tokio::spawn(async move {
-            drop(asking.queue_one(b"one"));
-            tokio::spawn(async move { drop(asking.queue_one(b"two")) });
-        });
-        while pieces.lock().unwrap().concat() != b"onetwo" {
-            tokio::task::yield_now().await;
-        }
-        let expected: Vec<_> = expected.iter().map(|piece| piece.as_bytes().to_vec()).collect();
-        assert_eq!(*pieces.lock().unwrap(), expected, "{waiting} requests without an answer");
-    }
 }
 
 #[tokio::test]
@@ -163,4 +132,25 @@ async fn a_node_that_goes_on_answers_those_who_have_not_waited_for_long() {
     assert!(early.unwrap_err().is_timeout());
     assert_eq!(late.unwrap(), Value::Int(2));
     assert_eq!(*heard.lock().unwrap(), [PushKind::Disconnection], "once");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_host_gets_one_reply_for_each_of_its_commands_in_their_order() {
+    let ((ours, mut node), second) = (duplex(64), Duration::from_secs(1));
+    let connection = Connection::new(Arc::<crate::lease::clock::SystemClock>::default(), None);
+    let mut pump = Pump::new(connection.clone(), Box::new(ours), second, |_| {});
+    let context = &mut Context::from_waker(std::task::Waker::noop());
+    pump.send(b"a", 1, Timestamp::ORIGIN);
+    let caller = connection.queue_one(b"b");
+    pump.send(b"cde", 3, Timestamp::ORIGIN + second);
+    pump.write(context);
+    assert_eq!(pump.deadline(), Some(Timestamp::ORIGIN + second));
+    // The first command times out, its reply comes late, and the node closes before the last.
+    pump.expire(Timestamp::ORIGIN + second);
+    node.write_all(b":1\r\n:2\r\n:3\r\n:4\r\n").await.unwrap();
+    drop(node);
+    pump.read(context);
+    let replies: Vec<_> = pump.replies.drain(..).map(Result::ok).collect();
+    assert_eq!(replies, [None, Some(Value::Int(3)), Some(Value::Int(4)), None]);
+    assert_eq!((caller.await, pump.is_over()), (Ok(Value::Int(2)), true));
 }

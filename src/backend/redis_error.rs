@@ -1,0 +1,70 @@
+//! What an error of the Redis client means for a lock or a store.
+
+use redis::{ErrorKind, RedisError, ServerErrorKind};
+
+use crate::lease::report::NodeError;
+
+/// What a server says that lacks something: RESP3 (Redis 6), a command, a database.
+fn is_unsupported(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    ["unknown command", "noproto", "db index", "invalid db"].iter().any(|words| text.contains(words))
+}
+
+/// What a Sentinel answers to the first command of a lock or a store.
+fn is_sentinel(text: &str) -> bool {
+    let unknown =
+        text.split_once("unknown command ").map_or("", |(_, rest)| rest.trim_start_matches(['\'', '`']));
+    ["EVAL", "SET"].iter().any(|command| unknown.starts_with(command))
+}
+
+/// Sorts a client error into what it means for the lock. `sent`: the request may have reached the
+/// node.
+pub(crate) fn explain(error: &RedisError, sent: bool) -> NodeError {
+    // On one line, whatever a server has said.
+    let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+    let code = error.code().unwrap_or_default();
+    match (error.kind(), code) {
+        (ErrorKind::Parse, _) => {
+            let text = format!("it does not speak the Redis protocol: {text}");
+            if sent { NodeError::NoAnswer(text) } else { NodeError::Unreachable(text) }
+        }
+        (ErrorKind::AuthenticationFailed, _) | (_, "NOAUTH" | "WRONGPASS") => NodeError::Authentication(text),
+        (ErrorKind::Server(ServerErrorKind::NoPerm), _) if text.contains("to access") => {
+            NodeError::Denied(format!("{text} (a user that is limited to a key prefix needs that namespace)"))
+        }
+        (ErrorKind::Server(ServerErrorKind::NoPerm), _) => NodeError::Denied(text),
+        (
+            ErrorKind::Server(
+                ServerErrorKind::Moved
+                | ServerErrorKind::Ask
+                | ServerErrorKind::CrossSlot
+                | ServerErrorKind::ClusterDown,
+            ),
+            _,
+        ) => NodeError::ClusterShard(text),
+        (ErrorKind::Server(ServerErrorKind::ReadOnly), _) => NodeError::Replica(text),
+        _ if is_sentinel(&text) => NodeError::Unsupported(
+            "it does not run scripts; if it is a Sentinel, write redis+sentinel://HOST:PORT/NAME".to_owned(),
+        ),
+        _ if is_unsupported(&text) => NodeError::Unsupported(text),
+        (_, "WRONGTYPE" | "NOTTL") => NodeError::NotALock(text),
+        (_, "NEWERFORMAT") => NodeError::NewerFormat(error.detail().unwrap_or_default().to_owned()),
+        (_, "OLDERFORMAT") => NodeError::OlderFormat(error.detail().unwrap_or_default().to_owned()),
+        (_, "NOTANUMBER") => NodeError::Damaged(text),
+        (_, "EXHAUSTED") => NodeError::Exhausted(text),
+        // Redis words a denied command inside a script in its own way, by version.
+        (ErrorKind::Server(_) | ErrorKind::Extension, _)
+            if ["can't run this command", "ACL failure", "NOPERM"]
+                .iter()
+                .any(|words| text.contains(words)) =>
+        {
+            NodeError::Denied(text)
+        }
+        (ErrorKind::Server(_) | ErrorKind::Extension, _) if text.contains("WRONGTYPE") => {
+            NodeError::NotALock(text)
+        }
+        (ErrorKind::Server(_) | ErrorKind::Extension, _) => NodeError::Other(text),
+        _ if sent => NodeError::NoAnswer(text),
+        _ => NodeError::Unreachable(text),
+    }
+}

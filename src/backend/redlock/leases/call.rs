@@ -1,0 +1,265 @@
+//! The short session that extends, checks or ends a lease that is known only by its owner value.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tracing::Span;
+
+use super::client::Leases;
+use super::exchange::Exchange;
+use super::table::{Entry, Outbox, Signal};
+use crate::backend::redlock::nodes::{Cluster, Node, Visit, Wait};
+use crate::backend::redlock::recovery::Joins;
+use crate::backend::redlock::wire::layout::Keys;
+use crate::backend::redlock::wire::{Answer, Message, Precedence, Question, ReleaseNotice};
+use crate::lease::report::{NodeAnswer, NodeError, Report};
+use crate::proto::join::Signs;
+use crate::proto::session::{Config, ExtendFailure, Mode};
+use crate::proto::{
+    Event, Input, NodeId, NodeSet, Operation, Output, Owner, Reply, Request, Round, Session, Stand,
+    Timestamp, Ttl,
+};
+
+/// How often a release is sent to a node that fails.
+const RELEASE_ROUNDS: u8 = 16;
+
+/// Node timeouts for which a release waits, so that connections can be set up and nodes can rejoin.
+const RELEASE_PATIENCE: u32 = 4;
+
+/// Whose answers a call waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Patience {
+    /// As many as decide it.
+    Quorum,
+    /// All, so that its report is complete.
+    Everybody,
+}
+
+/// What a call knows when its caller stops waiting.
+#[derive(Clone)]
+pub(super) struct Decision {
+    pub(super) outcome: Option<Event>,
+    pub(super) report: Report,
+    pub(super) needs_join: bool,
+    pub(super) is_final: bool,
+}
+
+struct Call {
+    exchange: Exchange,
+    joins: Arc<Joins>,
+    /// The caller's owner value, if its keys may still have to be converted.
+    unconverted: Option<Owner>,
+    told: ReleaseNotice,
+    patience: Patience,
+    /// The request under way at each node, by serial number. The session itself sets no time limit.
+    waits: Vec<Option<(u32, Wait)>>,
+    /// The round whose answers the report shows.
+    round: Option<Round>,
+    known: Decision,
+    signs: Signs,
+    decided: Option<oneshot::Sender<Decision>>,
+    span: Span,
+    tracked: Option<TaskTrackerToken>,
+}
+
+impl Leases {
+    /// Returns once the outcome is known. The rest goes on, also if the caller is cancelled.
+    pub(super) async fn call(
+        &self,
+        (resource, owner, ttl): (&str, Owner, Ttl),
+        told: ReleaseNotice,
+        patience: Patience,
+        begin: impl FnOnce(&Config, Owner, Timestamp, &mut Vec<Output>) -> Session,
+    ) -> Decision {
+        let (cluster, (decided, decision)) = (&self.cluster, oneshot::channel());
+        let node_timeout = cluster.settings.node_timeout * RELEASE_PATIENCE;
+        let config = Config { node_timeout, ..self.config(ttl, RELEASE_ROUNDS) };
+        let begin =
+            |config: &Config, out: &mut _| begin(config, stored(cluster, owner), cluster.clock.now(), out);
+        let undecided =
+            || Decision { outcome: None, report: cluster.silence(), needs_join: false, is_final: false };
+        let call = Call {
+            // A request that timed out may be answered later, so none is sent twice under one serial number.
+            exchange: Exchange {
+                follows: false,
+                ..Exchange::new(cluster, cluster.keys(resource), config, begin)
+            },
+            joins: Arc::clone(&self.joins),
+            unconverted: (stored(cluster, owner) != owner).then_some(owner),
+            told,
+            patience,
+            waits: vec![None; cluster.nodes.len()],
+            round: None,
+            known: undecided(),
+            signs: Signs::default(),
+            decided: Some(decided),
+            span: Span::current(),
+            tracked: Some(cluster.tasks.token()),
+        };
+        let _line = self.drivers.start(Box::new(call), cluster);
+        decision.await.unwrap_or_else(|_| undecided())
+    }
+}
+
+impl Entry for Call {
+    fn handle(&mut self, signal: Signal, outbox: &mut Outbox) {
+        let mut own = Outbox::default();
+        match signal {
+            Signal::Start(id) => {
+                self.exchange.tag.session = id;
+                self.follow(&mut own);
+            }
+            Signal::Answer(node, serial, answer) => self.heard((node, serial, answer), &mut own),
+            Signal::Time => {
+                let cluster = Arc::clone(&self.exchange.cluster);
+                for node in cluster.nodes.iter() {
+                    if let Some((serial, wait)) = &mut self.waits[node.id.index()]
+                        && let Err(error) = wait.check(&cluster, node)
+                    {
+                        let timed_out = (node.id, *serial, Answer::failed(error));
+                        self.heard(timed_out, &mut own);
+                    }
+                }
+                self.input(Input::Wake, &mut own);
+            }
+            _ => return,
+        }
+        for (wait, lane) in self.waits.iter_mut().zip(&self.exchange.lanes) {
+            let open = lane.first().map(|sent| sent.question.tag.serial);
+            if open != wait.map(|(serial, _)| serial) {
+                *wait = open.map(|serial| (serial, Wait::new(&self.exchange.cluster)));
+            }
+        }
+        own.questions.into_iter().for_each(|(question, to)| self.route(question, to, outbox));
+        let is_silent = self.known.report.count(|answer| *answer == NodeAnswer::Silent) > 0;
+        let waits = self.known.outcome.is_none() || self.patience == Patience::Everybody && is_silent;
+        let is_due = !waits || self.is_over();
+        if let Some(decided) = self.decided.take_if(|_| is_due) {
+            self.known.is_final = self.exchange.session.is_final();
+            outbox.woken += usize::from(decided.send(self.known.clone()).is_ok());
+        }
+        // A drain waits for the requests under way, but not for repetitions.
+        if self.decided.is_none() && self.exchange.is_idle() {
+            self.tracked = None;
+        }
+    }
+
+    fn deadline(&self) -> Option<Timestamp> {
+        let limits = self.waits.iter().flatten().map(|(_, wait)| wait.until);
+        limits.chain(self.exchange.session.poll_timeout(&self.exchange.config)).min()
+    }
+
+    fn is_over(&self) -> bool {
+        self.deadline().is_none()
+    }
+}
+
+impl Call {
+    fn heard(&mut self, (node, serial, answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
+        for (round, Answer { reply, answer }) in
+            self.exchange.heard((node, serial, answer), &self.span, outbox)
+        {
+            if Some(round) == self.round {
+                let sign =
+                    if matches!(reply, Reply::Mine(Stand { epoch: 0, .. })) { Reply::Empty } else { reply };
+                if self.exchange.config.mode == Mode::Fenced && self.signs.note(node, sign) {
+                    self.known.needs_join = true;
+                    self.joins.call();
+                }
+                // Repeating a release takes nothing back.
+                if self.known.report.answer(node) != Some(&NodeAnswer::Released) {
+                    self.known.report.set(node, answer);
+                }
+            }
+            self.input(Input::Reply { node, round, reply }, outbox);
+        }
+    }
+
+    fn input(&mut self, input: Input, outbox: &mut Outbox) {
+        let Exchange { cluster, config, session, outputs, .. } = &mut self.exchange;
+        session.handle(config, cluster.clock.now(), input, outputs);
+        self.follow(outbox);
+    }
+
+    fn follow(&mut self, outbox: &mut Outbox) {
+        for output in std::mem::take(&mut self.exchange.outputs) {
+            match output {
+                Output::Send { to, round, request } => {
+                    if *self.round.get_or_insert(round) != round && round == Round::Release {
+                        // The extension has met a tombstone, possibly after it had won.
+                        self.known.outcome =
+                            Some(Event::NotExtended { round: 1, reason: ExtendFailure::Lost });
+                    }
+                    self.exchange.send(
+                        (to, round, request),
+                        self.told,
+                        Precedence::Unordered,
+                        &self.span,
+                        outbox,
+                    );
+                }
+                Output::Event(event) => self.known.outcome = self.known.outcome.or(Some(event)),
+            }
+        }
+    }
+
+    /// Adds a request to the flush, unless it needs commands of its own.
+    fn route(&self, question: Arc<Question>, to: NodeSet, outbox: &mut Outbox) {
+        let is_classic_check =
+            matches!(question.operation, Operation::Request(Request::Extend { ttl: Ttl::MIN, .. }));
+        if self.unconverted.is_none() && !is_classic_check {
+            return outbox.questions.push((question, to));
+        }
+        for id in to.iter() {
+            let (node, question) =
+                (Arc::clone(&self.exchange.cluster.nodes[id.index()]), Arc::clone(&question));
+            let (tag, asking) = (question.tag, ask_alone(node, question, self.unconverted));
+            outbox.errands.push(Box::pin(async move {
+                vec![(
+                    tag.session,
+                    Signal::Answer(id, tag.serial, asking.await.unwrap_or_else(Answer::failed)),
+                )]
+            }));
+        }
+    }
+}
+
+async fn ask_alone(
+    node: Arc<Node>,
+    question: Arc<Question>,
+    unconverted: Option<Owner>,
+) -> Result<Answer, NodeError> {
+    if let Some(owner) = unconverted {
+        node.convert_lease(&question.keys, owner).await?;
+    }
+    // The classic extension does not return the key's life.
+    let Operation::Request(Request::Extend { owner, ttl: Ttl::MIN }) = question.operation else {
+        return Ok(Visit::new(&node, &Message::new(vec![question]), node.common.clock.now())
+            .ask()
+            .await
+            .remove(0));
+    };
+    Ok(match holder(node, Arc::clone(&question.keys)).await?.filter(|(holder, _)| *holder == owner) {
+        Some((_, life)) => {
+            Answer { reply: Reply::Mine(Stand { number: life, epoch: 0 }), answer: NodeAnswer::Ready }
+        }
+        None => Answer { reply: Reply::NotMine, answer: NodeAnswer::NotMine },
+    })
+}
+
+/// The value of the owner's key on the nodes.
+pub(super) fn stored(cluster: &Cluster, owner: Owner) -> Owner {
+    if cluster.settings.mode == Mode::Fenced { owner.converted() } else { owner }
+}
+
+/// The owner of a lock key, and its remaining life in milliseconds.
+pub(super) async fn holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(Owner, u64)>, NodeError> {
+    let mut question = redis::pipe();
+    // The second read shows that the TTL was this owner's.
+    question.cmd("GET").arg(&keys.lock).cmd("PTTL").arg(&keys.lock).cmd("GET").arg(&keys.lock);
+    let (before, life, after): (Option<Vec<u8>>, i64, Option<Vec<u8>>) = node.query(&question).await?;
+    let value = before.filter(|before| after.as_ref() == Some(before));
+    let owner = value.and_then(|value| String::from_utf8(value).ok()?.parse().ok());
+    Ok(owner.zip(u64::try_from(life).ok()))
+}

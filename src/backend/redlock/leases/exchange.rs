@@ -1,0 +1,124 @@
+//! One [`Session`] and its requests to the nodes. The session makes every decision about the lock.
+
+use std::sync::Arc;
+
+use tracing::Span;
+
+use super::lane::{Lane, Ordered};
+use super::table::Outbox;
+use crate::backend::redlock::nodes::Cluster;
+use crate::backend::redlock::wire::layout::Keys;
+use crate::backend::redlock::wire::{Answer, Precedence, Question, ReleaseNotice, Tag};
+use crate::lease::report::NodeAnswer;
+use crate::proto::session::Config;
+use crate::proto::{NodeId, NodeSet, Output, Request, Round, Session};
+use crate::spans;
+
+pub(super) struct Exchange {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) config: Config,
+    /// In a box of its own: allocators are slow with more than a kilobyte.
+    pub(super) session: Box<Session>,
+    /// What the session has asked for, and is not done yet.
+    pub(super) outputs: Vec<Output>,
+    pub(super) keys: Arc<Keys>,
+    pub(super) lanes: Vec<Lane<Sent>>,
+    /// That of the latest request.
+    pub(super) tag: Tag,
+    /// Whether a release may be sent behind an unanswered request.
+    pub(super) follows: bool,
+}
+
+/// A request to one node.
+pub(super) struct Sent {
+    node: NodeId,
+    round: Round,
+    pub(super) question: Arc<Question>,
+    span: Span,
+}
+
+impl Ordered for Sent {
+    fn round(&self) -> Round {
+        self.round
+    }
+
+    fn connection(&self) -> Option<u64> {
+        self.question.queued(self.node)
+    }
+}
+
+impl Exchange {
+    pub(super) fn new(
+        cluster: &Arc<Cluster>,
+        keys: Keys,
+        config: Config,
+        begin: impl FnOnce(&Config, &mut Vec<Output>) -> Session,
+    ) -> Self {
+        let mut outputs = Vec::new();
+        Self {
+            cluster: Arc::clone(cluster),
+            session: Box::new(begin(&config, &mut outputs)),
+            config,
+            outputs,
+            keys: Arc::new(keys),
+            lanes: cluster.nodes.iter().map(|_| Lane::new()).collect(),
+            tag: Tag { session: 0, serial: 0 },
+            follows: true,
+        }
+    }
+
+    /// Carries out an [`Output::Send`], as part of the work `span`.
+    pub(super) fn send(
+        &mut self,
+        (to, round, request): (NodeSet, Round, Request),
+        told: ReleaseNotice,
+        precedence: Precedence,
+        span: &Span,
+        outbox: &mut Outbox,
+    ) {
+        self.tag.serial = self.tag.serial.wrapping_add(1);
+        let operation = self.session.operation(&self.config, round, request);
+        let question = Arc::new(Question::new(self.tag, &self.keys, operation, told, precedence));
+        for node in to.iter() {
+            let sent = Sent { node, round, question: Arc::clone(&question), span: Span::none() };
+            if let Some(sent) = self.lanes[node.index()].push(sent, self.follows) {
+                start(sent, &self.cluster, span, outbox);
+            }
+        }
+    }
+
+    /// Takes one answer. Returns those that the session is to hear now, in the order of their requests.
+    pub(super) fn heard(
+        &mut self,
+        (node, serial, answer): (NodeId, u32, Answer),
+        span: &Span,
+        outbox: &mut Outbox,
+    ) -> impl Iterator<Item = (Round, Answer)> + use<> {
+        let lane = &mut self.lanes[node.index()];
+        let counted = lane.answer(|sent| sent.question.tag.serial == serial, answer);
+        if let Some(sent) = lane.next(self.follows) {
+            start(sent, &self.cluster, span, outbox);
+        }
+        counted.into_iter().flatten().map(|(sent, answer)| {
+            if let NodeAnswer::Failed(error) = &answer.answer {
+                spans::fail(&sent.span, error.kind());
+            }
+            (sent.round, answer)
+        })
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.lanes.iter().all(Lane::is_idle)
+    }
+}
+
+fn start(sent: &mut Sent, cluster: &Cluster, span: &Span, outbox: &mut Outbox) {
+    if !span.is_none() {
+        let address = &cluster.nodes[sent.node.index()].address;
+        sent.span = span.in_scope(|| spans::request("redis", address, sent.question.name()));
+    }
+    match outbox.questions.last_mut() {
+        Some((question, to)) if Arc::ptr_eq(question, &sent.question) => drop(to.insert(sent.node)),
+        _ => outbox.questions.push((Arc::clone(&sent.question), NodeSet::only(sent.node))),
+    }
+}

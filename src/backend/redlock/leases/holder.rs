@@ -1,0 +1,504 @@
+//! The session of an attempt, and of the lease that it wins, as its caller sees it.
+//!
+//! It stays in the driver's table after its caller has gone, for as long as there are keys to remove.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::client::Leases;
+use super::exchange::Exchange;
+use super::lane::{Lane, Ordered};
+use super::table::{Entry, Outbox, Signal};
+use crate::backend::redlock::nodes::labels;
+use crate::backend::redlock::recovery::{Goal, Watched};
+use crate::backend::redlock::wire::{Answer, Precedence, ReleaseNotice};
+use crate::lease::error::ExtendError;
+use crate::lease::recorder::Step;
+use crate::lease::report::{NodeAnswer, Report};
+use crate::lease::{Attended, Command, Label, Lease, Leaving, ReleaseReport};
+use crate::proto::join::Signs;
+use crate::proto::session::{AcquireFailure, Config, Event, ExtendFailure, Input, LostReason, Output, Round};
+use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Reply, Request, Session, Timestamp, Ttl};
+use crate::spans::{self, Work};
+
+/// Why an attempt failed, and what every node said.
+pub(super) struct Failed {
+    pub(super) reason: AcquireFailure,
+    pub(super) elapsed: Duration,
+    pub(super) report: Report,
+    /// Whether nodes must join.
+    pub(super) signs: Signs,
+}
+
+pub(super) type Verdict = Result<Lease, Failed>;
+
+/// What an attempt is about.
+pub(super) struct Attempt {
+    pub(super) leases: Arc<Leases>,
+    pub(super) resource: String,
+    /// Who holds the lock then, for people.
+    pub(super) label: Option<Arc<str>>,
+    pub(super) precedence: Precedence,
+}
+
+pub(super) struct Holder {
+    attempt: Attempt,
+    exchange: Exchange,
+    start: Timestamp,
+    /// What each node said last.
+    said: Vec<NodeAnswer>,
+    signs: Signs,
+    /// Nodes that answered the first request without granting it.
+    ungranted: NodeSet,
+    /// Where the verdict goes, until it is there.
+    decided: Option<oneshot::Sender<Verdict>>,
+    lease: Option<Attended>,
+    /// While the lease is held.
+    watched: Option<Watched>,
+    extending: Option<Extending>,
+    /// Callers of `extend`, by round.
+    extensions: Vec<(u32, oneshot::Sender<Result<(), ExtendError>>)>,
+    released: Option<oneshot::Sender<ReleaseReport>>,
+    /// Until a node has answered a release: then it stands before whatever is asked next.
+    leaving: Option<Leaving>,
+    /// The caller has left the keys at the nodes: nothing is asked of them any more.
+    kept: bool,
+    work: Work,
+    /// What the work is about.
+    round: Round,
+    /// What stands at the nodes about the holder.
+    label: Option<Box<Label>>,
+    signing: Option<JoinHandle<()>>,
+    /// A drain waits for this session.
+    _tracked: TaskTrackerToken,
+}
+
+/// The latest extension. If it fails because the nodes must join first, it is repeated once they have.
+#[derive(Clone, Copy)]
+struct Extending {
+    round: u32,
+    ttl: Ttl,
+    /// When its first round began, and when this one did.
+    first: Timestamp,
+    began: Timestamp,
+    /// A node had no vote, or was in another epoch than the rest.
+    needs_join: bool,
+    /// The round has failed, and [`Signal::Joined`] tells whether to repeat it.
+    is_joining: bool,
+}
+
+impl Entry for Holder {
+    fn handle(&mut self, signal: Signal, outbox: &mut Outbox) {
+        match signal {
+            Signal::Start(id) => self.exchange.tag.session = id,
+            Signal::Answer(node, serial, answer) => {
+                for (round, answer) in self.exchange.heard((node, serial, answer), self.work.span(), outbox) {
+                    self.answered(node, round, answer);
+                    self.follow(outbox);
+                }
+            }
+            _ if self.kept => {}
+            Signal::Command(command) => self.command(command),
+            Signal::Time => self.input(Input::Wake),
+            Signal::Joined(round, joined) => self.extend_again(round, joined, outbox),
+            Signal::NodeReturned => {
+                let is_joining = self.extending.is_some_and(|latest| latest.is_joining);
+                let is_extending = is_joining || self.exchange.session.extending().is_some();
+                if self.watched.is_some() && self.exchange.config.extend.is_some() && !is_extending {
+                    self.input(Input::Extend { ttl: self.exchange.config.ttl });
+                }
+            }
+        }
+        self.follow(outbox);
+    }
+
+    fn deadline(&self) -> Option<Timestamp> {
+        self.exchange.session.poll_timeout(&self.exchange.config).filter(|_| !self.kept)
+    }
+
+    fn is_over(&self) -> bool {
+        // Releases also go to nodes that can have at most a copy, for which the session does not wait.
+        let is_releasing =
+            |lane: &Lane<_>| lane.first().is_some_and(|sent| Ordered::round(sent) == Round::Release);
+        self.kept && self.exchange.is_idle()
+            || self.exchange.session.is_done() && !self.exchange.lanes.iter().any(is_releasing)
+    }
+}
+
+impl Holder {
+    pub(super) fn new(
+        attempt: Attempt,
+        config: Config,
+        owner: Owner,
+        decided: oneshot::Sender<Verdict>,
+    ) -> Box<Self> {
+        let (cluster, resource) = (&attempt.leases.cluster, attempt.resource.as_str());
+        let (keys, start) = (cluster.keys(resource), cluster.clock.now());
+        let hint = cluster.common.numbers.hint(keys.slot);
+        let exchange =
+            Exchange::new(cluster, keys, config, |config, out| Session::new(config, owner, hint, start, out));
+        if let Some(recorder) = &cluster.settings.recorder {
+            recorder.record(owner, Step::Start { resource, config: &exchange.config, hint, now: start });
+            recorder.record(owner, Step::Outputs(&exchange.outputs));
+        }
+        Box::new(Self {
+            said: vec![NodeAnswer::Silent; cluster.nodes.len()],
+            work: Work::new(spans::attempt(resource, owner)),
+            _tracked: cluster.tasks.token(),
+            attempt,
+            exchange,
+            start,
+            signs: Signs::default(),
+            ungranted: NodeSet::EMPTY,
+            decided: Some(decided),
+            lease: None,
+            watched: None,
+            extending: None,
+            extensions: Vec::new(),
+            released: None,
+            leaving: None,
+            kept: false,
+            round: Round::Grant,
+            label: None,
+            signing: None,
+        })
+    }
+
+    fn input(&mut self, input: Input) {
+        let Exchange { cluster, config, session, outputs, .. } = &mut self.exchange;
+        let (now, before, recorder) =
+            (cluster.clock.now(), outputs.len(), cluster.settings.recorder.as_ref());
+        recorder.inspect(|recorder| recorder.record(session.owner(), Step::Input { now, input }));
+        session.handle(config, now, input, outputs);
+        if let Some(recorder) = recorder.filter(|_| outputs.len() > before) {
+            recorder.record(session.owner(), Step::Outputs(&outputs[before..]));
+        }
+    }
+
+    /// Does everything the machine has asked for.
+    fn follow(&mut self, outbox: &mut Outbox) {
+        let (mut outputs, kept) = (std::mem::take(&mut self.exchange.outputs), self.kept);
+        for output in outputs.drain(..).filter(|_| !kept) {
+            match output {
+                Output::Send { to, round, request } => {
+                    self.begin(round, request);
+                    let Exchange { cluster, session, .. } = &self.exchange;
+                    let process = cluster.common.notifications.process(session.owner());
+                    let told = ReleaseNotice { best: session.best(), process };
+                    // A holder that restores its key does not queue.
+                    let precedence =
+                        if round == Round::Grant { &self.attempt.precedence } else { &Precedence::Unordered };
+                    self.exchange.send(
+                        (to, round, request),
+                        told,
+                        precedence.clone(),
+                        self.work.span(),
+                        outbox,
+                    );
+                }
+                Output::Event(event) => self.work.span().clone().in_scope(|| self.tell(event, outbox)),
+            }
+        }
+        self.exchange.outputs = outputs;
+        self.work.settle();
+    }
+
+    /// An extension or the release begins with the first request for it. What a failed attempt leaves
+    /// behind belongs to the attempt.
+    fn begin(&mut self, round: Round, request: Request) {
+        if let (Round::Extend(round), Request::Extend { ttl, .. }) = (round, request) {
+            self.stop_waiting_for_join(ExtendFailure::NoQuorum);
+            let began = self.exchange.cluster.clock.now();
+            self.signs = Signs::default();
+            self.extending =
+                Some(Extending { round, ttl, first: began, began, needs_join: false, is_joining: false });
+        }
+        let (resource, owner) = (&self.attempt.resource, self.exchange.session.owner());
+        match round {
+            _ if round == self.round || self.lease.is_none() => return,
+            Round::Extend(_) => self.work.begin(|| spans::extend(resource, owner)),
+            Round::Release => self.work.begin(|| spans::release(resource, owner)),
+            Round::Grant | Round::Confirm | Round::Restore(_) => return,
+        }
+        self.round = round;
+    }
+
+    fn answered(&mut self, node: NodeId, round: Round, answer: Answer) {
+        tracing::debug!(
+            resource = self.attempt.resource,
+            owner = self.exchange.session.owner().short(),
+            node = self.exchange.cluster.nodes[node.index()].address,
+            %round,
+            answer = %answer.answer,
+            "node answered"
+        );
+        // Asking a node again for a tombstone takes nothing back.
+        if !matches!((&self.said[node.index()], &answer.answer), (NodeAnswer::Released, NodeAnswer::NotMine))
+        {
+            self.said[node.index()] = answer.answer;
+        }
+        if round == Round::Release {
+            self.leaving = None;
+        }
+        if round == Round::Grant && !matches!(answer.reply, Reply::Mine(_)) {
+            self.ungranted.insert(node);
+            self.leave_lists();
+        }
+        if round != Round::Release && self.signs.note(node, answer.reply) {
+            self.attempt.leases.joins.call();
+            self.extending.iter_mut().for_each(|extending| extending.needs_join = true);
+        }
+        self.input(Input::Reply { node, round, reply: answer.reply });
+    }
+
+    /// A grant removes the winner from that node's wait list. The other nodes must be told.
+    fn leave_lists(&self) {
+        if let (Precedence::Listed(entry), Some(_)) = (&self.attempt.precedence, &self.lease) {
+            Arc::clone(entry).leave(self.ungranted);
+        }
+    }
+
+    fn command(&mut self, command: Option<Command>) {
+        match command {
+            Some(Command::Extend { ttl, done, span }) => {
+                let before = self.exchange.session.extending();
+                self.work.ask(span);
+                self.input(Input::Extend { ttl });
+                match self.exchange.session.extending() {
+                    Some(round) if Some(round) != before => self.extensions.push((round, done)),
+                    _ => drop(done.send(Err(self.not_extended(ExtendFailure::Lost)))),
+                }
+                return;
+            }
+            Some(Command::Keep) => return self.keep(),
+            Some(Command::Release { done, span }) => {
+                self.released = Some(done);
+                self.work.ask(span);
+            }
+            Some(Command::LetGo(leaving)) => self.leaving = Some(leaving),
+            None => {}
+        }
+        self.watched = None;
+        self.stop_waiting_for_join(ExtendFailure::Released);
+        if let Some(lease) = &self.lease {
+            lease.lose(LostReason::Released);
+            // What a node has granted before is no answer to the release.
+            let granted =
+                |said: &&mut NodeAnswer| matches!(said, NodeAnswer::Granted { .. } | NodeAnswer::Extended);
+            self.said.iter_mut().filter(granted).for_each(|said| *said = NodeAnswer::Silent);
+        }
+        self.input(Input::Release);
+    }
+
+    /// Leaves the lease to its own clock. Requests that are under way are still awaited.
+    fn keep(&mut self) {
+        self.kept = true;
+        // The holder's program may end right after a drain.
+        if let Some(signing) = self.signing.take() {
+            self.exchange.cluster.tasks.spawn(signing);
+        }
+        if let Some(lease) = self.lease.take().map(Attended::leave) {
+            tracing::info!(resource = self.attempt.resource, owner = lease.owner().short(), "kept");
+            tokio::spawn(async move { lease.lost().await });
+        }
+    }
+
+    /// Tells the caller, and the log: each event once.
+    fn tell(&mut self, event: Event, outbox: &mut Outbox) {
+        let (resource, clock) = (self.attempt.resource.as_str(), &self.exchange.cluster.clock);
+        // What is only logged is found out where somebody reads the log.
+        let owner = || self.exchange.session.owner().short();
+        let elapsed = || clock.now().since(self.start);
+        match event {
+            Event::Acquired { token, valid_until } => {
+                tracing::info!(
+                    resource,
+                    owner = owner(),
+                    token = token.map(FencingToken::get),
+                    validity = ?valid_until.since(clock.now()),
+                    elapsed = ?elapsed(),
+                    nodes = %self.report(),
+                    "acquired"
+                );
+                let clock = Arc::clone(&self.exchange.cluster.clock);
+                let cap = self.exchange.config.extend.map(|auto| self.start + auto.max_hold);
+                let lease = Lease::new(
+                    resource.to_owned(),
+                    self.exchange.session.owner(),
+                    token,
+                    valid_until,
+                    cap,
+                    clock,
+                );
+                self.lease = Some(Attended::new(lease.clone()));
+                self.watched = Some(self.attempt.leases.watch.add());
+                self.work.end("acquired");
+                self.decide(Ok(lease), outbox);
+                let text = self.attempt.label.as_deref();
+                self.label =
+                    text.map(|text| Box::new(Label::new(text, self.exchange.cluster.clock.unix_micros())));
+                self.sign(valid_until);
+                self.leave_lists();
+            }
+            Event::Failed(reason) => {
+                let (report, elapsed) = (self.report(), elapsed());
+                tracing::info!(resource, owner = owner(), %reason, ?elapsed, nodes = %report, "not acquired");
+                self.work.end(match reason {
+                    AcquireFailure::Contended => "contended",
+                    AcquireFailure::NoQuorum => "no_quorum",
+                    AcquireFailure::ValidityExhausted => "too_slow",
+                    AcquireFailure::GivenUp => "cancelled",
+                });
+                self.decide(Err(Failed { reason, elapsed, report, signs: self.signs }), outbox);
+            }
+            Event::Extended { round, valid_until } => {
+                let validity = valid_until.since(clock.now());
+                tracing::info!(resource, owner = owner(), round, ?validity, "extended");
+                self.extension_ended(round, "extended");
+                if let Some(lease) = &self.lease {
+                    lease.prolong(valid_until);
+                }
+                self.sign(valid_until);
+                self.extension(round, Ok(()));
+                self.extending = None;
+            }
+            Event::NotExtended { round, reason } => {
+                if reason != ExtendFailure::NoQuorum || !self.wait_for_join(round, outbox) {
+                    self.extension_failed(round, reason);
+                }
+            }
+            Event::Lost(reason) => {
+                let report = self.report();
+                tracing::warn!(resource, owner = owner(), %reason, nodes = %report, "lost");
+                self.exchange.lanes.iter_mut().for_each(Lane::forget_extensions);
+                if let Some(lease) = &self.lease {
+                    lease.refused(report);
+                    lease.lose(reason);
+                }
+                self.watched = None;
+                self.stop_waiting_for_join(ExtendFailure::Lost);
+            }
+            Event::Released(outcome) => {
+                tracing::info!(resource, owner = owner(), %outcome, nodes = %self.report(), "released");
+                self.work.end(spans::released(outcome));
+                if let Some(done) = self.released.take() {
+                    outbox.woken +=
+                        usize::from(done.send(ReleaseReport { outcome, report: self.report() }).is_ok());
+                }
+            }
+        }
+    }
+
+    /// Holds the failure of this round back if a join may cure it. Returns whether it does.
+    fn wait_for_join(&mut self, round: u32, outbox: &mut Outbox) -> bool {
+        let latest = self.extending.as_mut().filter(|latest| latest.round == round && latest.needs_join);
+        let Some(Extending { first, began, is_joining, .. }) = latest else { return false };
+        *is_joining = true;
+        let (joins, id, first, began) =
+            (Arc::clone(&self.attempt.leases.joins), self.exchange.tag.session, *first, *began);
+        outbox.errands.push(Box::pin(async move {
+            vec![(id, Signal::Joined(round, joins.settled(Goal::Extend, first, began, None).await))]
+        }));
+        self.extension_ended(round, "no_quorum");
+        true
+    }
+
+    /// Reports the failure that was held back, if there is one.
+    fn stop_waiting_for_join(&mut self, reason: ExtendFailure) {
+        if let Some(extending) = self.extending.take_if(|extending| extending.is_joining) {
+            self.extension_failed(extending.round, reason);
+        }
+    }
+
+    fn extend_again(&mut self, round: u32, joined: bool, outbox: &mut Outbox) {
+        let Some(failed) = self.extending.take_if(|latest| latest.round == round) else { return };
+        if joined {
+            self.input(Input::Extend { ttl: failed.ttl });
+            self.follow(outbox);
+        }
+        let Some(again) = &mut self.extending else {
+            return self.extension_failed(round, ExtendFailure::NoQuorum);
+        };
+        again.first = failed.first;
+        self.extensions.iter_mut().filter(|(of, _)| *of == round).for_each(|(of, _)| *of = again.round);
+    }
+
+    fn extension_failed(&mut self, round: u32, reason: ExtendFailure) {
+        let (resource, owner) = (self.attempt.resource.as_str(), || self.exchange.session.owner().short());
+        let report = self.report();
+        tracing::warn!(resource, owner = owner(), round, %reason, nodes = %report, "not extended");
+        if let Some(lease) = &self.lease {
+            lease.refused(report);
+        }
+        let outcome = match reason {
+            ExtendFailure::NoQuorum => "no_quorum",
+            ExtendFailure::Superseded | ExtendFailure::Released => "overtaken",
+            ExtendFailure::Lost => "lost",
+        };
+        self.extension_ended(round, outcome);
+        #[cfg(feature = "metrics")]
+        self.lease.iter().for_each(|lease| lease.measured(|hold| hold.not_extended(outcome)));
+        let error = self.not_extended(reason);
+        self.extension(round, Err(error));
+    }
+
+    fn extension_ended(&mut self, round: u32, outcome: &'static str) {
+        // A newer one may have begun.
+        if self.round == Round::Extend(round) {
+            self.work.end(outcome);
+        }
+    }
+
+    fn extension(&mut self, round: u32, outcome: Result<(), ExtendError>) {
+        if let Some(at) = self.extensions.iter().position(|(of, _)| *of == round) {
+            let _ = self.extensions.swap_remove(at).1.send(outcome);
+        }
+    }
+
+    fn not_extended(&self, reason: ExtendFailure) -> ExtendError {
+        match reason {
+            ExtendFailure::Superseded | ExtendFailure::Released => return ExtendError::Overtaken,
+            ExtendFailure::Lost | ExtendFailure::NoQuorum => {}
+        }
+        if let Some(lost) = self.lease.as_ref().and_then(|lease| lease.lost_reason()) {
+            return ExtendError::Lost(lost);
+        }
+        // The event that marks the lease comes next; a caller that hears of it now must find it lost already.
+        if let Some(proof) = reason.proven_loss() {
+            return ExtendError::Lost(self.lease.as_ref().map_or(proof, |lease| lease.lose(proof)));
+        }
+        let remaining = self.lease.as_ref().map(|lease| lease.remaining()).unwrap_or_default();
+        ExtendError::NoQuorum { remaining, report: self.report() }
+    }
+
+    /// Writes down who holds the lock. Nobody waits for it.
+    fn sign(&mut self, valid_until: Timestamp) {
+        let Some(label) = self.label.clone() else { return };
+        let Exchange { cluster, session, .. } = &self.exchange;
+        let (nodes, owner, validity) =
+            (Arc::clone(&cluster.nodes), session.owner(), valid_until.since(cluster.clock.now()));
+        self.signing = Some(tokio::spawn(async move { labels::sign(&nodes, owner, &label, validity).await }));
+    }
+
+    fn decide(&mut self, verdict: Verdict, outbox: &mut Outbox) {
+        let (common, slot, best) =
+            (&self.exchange.cluster.common, self.exchange.keys.slot, self.exchange.session.best());
+        if verdict.is_ok() {
+            common.numbers.learn(slot, best);
+            common.highest.fetch_max(best, Ordering::Relaxed);
+        } else {
+            common.numbers.learn_from_rival(slot, best);
+        }
+        // A caller that is gone has dropped its line, which releases the lease.
+        outbox.woken += usize::from(self.decided.take().is_some_and(|decided| decided.send(verdict).is_ok()));
+    }
+
+    fn report(&self) -> Report {
+        self.exchange.cluster.report(self.said.iter().cloned())
+    }
+}

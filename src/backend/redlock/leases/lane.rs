@@ -1,0 +1,123 @@
+//! The order of one session's requests to one node (`R12`). This type does no I/O.
+//!
+//! A request starts when the one before it has been answered, so none overtakes another. A release may
+//! follow an unanswered request, so that the next client does not find the old key at a slow node. Its answer
+//! counts only if the node executed both in order, on one connection. Otherwise the release is sent again.
+
+use std::collections::VecDeque;
+
+use crate::backend::redlock::wire::Answer;
+use crate::lease::report::NodeAnswer;
+use crate::proto::Round;
+
+/// What a lane must know of a request.
+pub(super) trait Ordered {
+    fn round(&self) -> Round;
+
+    /// The connection on which the node executes it. `None` if it has not left, or has left more than once.
+    fn connection(&self) -> Option<u64>;
+}
+
+pub(super) struct Lane<R> {
+    /// Under way.
+    first: Option<R>,
+    second: Option<Box<Second<R>>>,
+    /// The answer of an early release that removed the key. The repetition can only find it missing.
+    removed: Option<Box<Answer>>,
+    waiting: VecDeque<R>,
+}
+
+/// A release that was sent behind an unanswered request.
+struct Second<R> {
+    release: R,
+    /// Its answer, if that came first.
+    answer: Option<Answer>,
+    /// The connection on which the request before it was executed, once that is answered.
+    behind: Option<u64>,
+}
+
+impl<R: Ordered> Lane<R> {
+    pub(super) const fn new() -> Self {
+        Self { first: None, second: None, removed: None, waiting: VecDeque::new() }
+    }
+
+    pub(super) const fn first(&self) -> Option<&R> {
+        self.first.as_ref()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.first.is_none() && self.second.is_none()
+    }
+
+    /// Drops the extensions that a slow node has kept from leaving.
+    pub(super) fn forget_extensions(&mut self) {
+        self.waiting.retain(|request| !matches!(request.round(), Round::Extend(_)));
+    }
+
+    /// Adds a request. Returns the one to send now, if any. `follows`: a release need not wait.
+    pub(super) fn push(&mut self, request: R, follows: bool) -> Option<&mut R> {
+        if matches!(request.round(), Round::Extend(_) | Round::Release) {
+            self.forget_extensions();
+        }
+        if self.waiting.is_empty() && self.admits(&request, follows) {
+            return Some(self.start(request));
+        }
+        self.waiting.push_back(request);
+        self.next(follows)
+    }
+
+    /// The request to send after an answer, if any.
+    pub(super) fn next(&mut self, follows: bool) -> Option<&mut R> {
+        let is_due = self.admits(self.waiting.front()?, follows);
+        let request = self.waiting.pop_front_if(|_| is_due)?;
+        Some(self.start(request))
+    }
+
+    /// Takes the answer to the request that `is_it`. Returns the answers that count now, in the order of
+    /// their requests.
+    pub(super) fn answer(&mut self, is_it: impl Fn(&R) -> bool, answer: Answer) -> [Option<(R, Answer)>; 2] {
+        let mut earlier = None;
+        if let Some(first) = self.first.take_if(|first| is_it(first)) {
+            self.second.iter_mut().for_each(|second| second.behind = first.connection());
+            let removed = self.removed.take().filter(|_| answer.answer == NodeAnswer::NotMine);
+            earlier = Some((first, removed.map_or(answer, |removed| *removed)));
+        } else if let Some(second) = self.second.as_mut().filter(|second| is_it(&second.release)) {
+            second.answer = Some(answer);
+        }
+        let second = self.second.take_if(|second| self.first.is_none() && second.answer.is_some());
+        let Some(Second { release, answer: Some(answer), behind }) = second.map(|second| *second) else {
+            return [earlier, None];
+        };
+        if behind.is_some()
+            && behind == release.connection()
+            && !matches!(answer.answer, NodeAnswer::Failed(_))
+        {
+            return [earlier, Some((release, answer))];
+        }
+        // It may have been executed too early, or not at all.
+        self.removed = (answer.answer == NodeAnswer::Released).then(|| Box::new(answer));
+        self.waiting.push_front(release);
+        [earlier, None]
+    }
+
+    fn admits(&self, request: &R, follows: bool) -> bool {
+        let may_follow =
+            |first: &R| follows && request.round() == Round::Release && first.connection().is_some();
+        self.second.is_none() && self.first.as_ref().is_none_or(may_follow)
+    }
+
+    fn start(&mut self, request: R) -> &mut R {
+        match self.first {
+            None => self.first.insert(request),
+            Some(_) => {
+                &mut self
+                    .second
+                    .insert(Box::new(Second { release: request, answer: None, behind: None }))
+                    .release
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,106 @@
+//! The sessions of one driver, and when each wants to be woken. This type does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use crate::backend::redlock::wire::{Answer, Question};
+use crate::lease::Command;
+use crate::proto::{NodeId, NodeSet, Timestamp};
+
+/// A session, and the caller whom it serves.
+pub(super) trait Entry: Send {
+    fn handle(&mut self, signal: Signal, outbox: &mut Outbox);
+
+    /// When to send [`Signal::Time`].
+    fn deadline(&self) -> Option<Timestamp>;
+
+    fn is_over(&self) -> bool;
+}
+
+pub(super) enum Signal {
+    /// It is in the table, under this ID.
+    Start(u64),
+    /// To the request with this serial number.
+    Answer(NodeId, u32, Answer),
+    /// `None`: the caller has gone.
+    Command(Option<Command>),
+    Time,
+    /// Whether the nodes have rejoined after this extension failed.
+    Joined(u32, bool),
+    /// A node that was away votes again.
+    NodeReturned,
+}
+
+/// Work that ends with signals for sessions.
+pub(super) type Errand = BoxFuture<'static, Vec<(u64, Signal)>>;
+
+/// What the sessions ask of the driver.
+#[derive(Default)]
+pub(super) struct Outbox {
+    /// The next flush.
+    pub(super) questions: Vec<(Arc<Question>, NodeSet)>,
+    pub(super) errands: Vec<Errand>,
+    /// How many callers have been given a result.
+    pub(super) woken: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Table {
+    /// With the time under which each stands in `timers`.
+    entries: BTreeMap<u64, (Box<dyn Entry>, Option<Timestamp>)>,
+    timers: BTreeSet<(Timestamp, u64)>,
+    pub(super) outbox: Outbox,
+}
+
+impl Table {
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn insert(&mut self, id: u64, entry: Box<dyn Entry>) {
+        self.entries.insert(id, (entry, None));
+        self.signal(id, Signal::Start(id));
+    }
+
+    /// Does nothing if the session has ended.
+    pub(super) fn signal(&mut self, id: u64, signal: Signal) {
+        let Some((entry, timer)) = self.entries.get_mut(&id) else { return };
+        if matches!(signal, Signal::Time) {
+            *timer = None;
+        }
+        // A user's recorder or subscriber runs in here. Its panic must not end the other leases.
+        let handled = catch_unwind(AssertUnwindSafe(|| entry.handle(signal, &mut self.outbox)));
+        let is_over = handled.is_err() || entry.is_over();
+        let deadline = if is_over { None } else { entry.deadline() };
+        // An earlier timer is kept, because most locks are released before it.
+        if timer.is_none_or(|at| deadline.is_none_or(|deadline| deadline < at)) {
+            if let Some(at) = std::mem::replace(timer, deadline) {
+                self.timers.remove(&(at, id));
+            }
+            self.timers.extend(deadline.map(|at| (at, id)));
+        }
+        if is_over {
+            self.entries.remove(&id);
+        }
+    }
+
+    pub(super) fn node_returned(&mut self) {
+        let all: Vec<_> = self.entries.keys().copied().collect();
+        all.into_iter().for_each(|id| self.signal(id, Signal::NodeReturned));
+    }
+
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Wakes the sessions whose time has come.
+    pub(super) fn expire(&mut self, now: Timestamp) {
+        let later = self.timers.split_off(&(now, u64::MAX));
+        for (_, id) in std::mem::replace(&mut self.timers, later) {
+            self.signal(id, Signal::Time);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! What the nodes know of one lock and of themselves. Nothing here writes.
+
+use std::sync::Arc;
+
+use futures_util::future::join;
+
+use super::cluster::Cluster;
+use super::labels;
+use super::node::Node;
+use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::wire::handshake::Greeting;
+use crate::backend::redlock::wire::layout::Keys;
+use crate::backend::redlock::wire::reply;
+use crate::lease::Inspection;
+use crate::lease::report::{NodeError, NodeReport, Report};
+use crate::proto::rejoin::Survey;
+use crate::proto::session::Mode;
+
+impl Cluster {
+    /// Asks every node what it knows of a lock; `None` after `node_timeout`.
+    pub(crate) async fn inspect(&self, resource: &str) -> Report<Result<Inspection, NodeError>> {
+        self.examine(resource, false).await
+    }
+
+    /// The same. With `writable`, a node that refuses writes counts as failed.
+    pub(crate) async fn examine(
+        &self,
+        resource: &str,
+        writable: bool,
+    ) -> Report<Result<Inspection, NodeError>> {
+        let keys = Arc::new(self.keys(resource));
+        let ask = |node: Arc<Node>| {
+            let keys = Arc::clone(&keys);
+            async move {
+                let check = async { if writable { node.check_writable().await } else { Ok(()) } };
+                let (seen, check) = join(node.inspect(&keys), check).await;
+                seen.and_then(|seen| check.map(|()| seen))
+            }
+        };
+        let answers = self.each(ask).await;
+        let probes = answers.iter().map(|report| Some(report.answer.as_ref().ok()?.0.probe.clone()));
+        let survey = Survey::new(self.rejoin(self.wish()), probes.collect());
+        let fenced = self.settings.mode == Mode::Fenced;
+        let mut all = Vec::new();
+        for NodeReport { node, address, answer } in answers {
+            let rejoin_in = survey.remaining(node).filter(|_| fenced);
+            let answer = answer.and_then(|(Greeting { probe, .. }, seen)| {
+                if fenced && survey.replaced().contains(node) {
+                    return Err(NodeError::Replaced);
+                }
+                let seen = seen?;
+                if writable && fenced && seen.older_format && !self.common.layout.upgrades {
+                    return Err(NodeError::OlderFormat("node record before version 3".into()));
+                }
+                Ok(Inspection {
+                    rejoin_in,
+                    rejoining: probe.quarantine > 0 || probe.record.joining.is_some(),
+                    ..seen
+                })
+            });
+            all.push(NodeReport { node, address, answer });
+        }
+        name_strangers(&mut all);
+        Report::from_iter(all).with_availability(fenced.then(|| survey.availability()))
+    }
+}
+
+impl Node {
+    /// Asks what the node knows of a lock and of itself. Writes nothing.
+    async fn inspect(
+        &self,
+        keys: &Arc<Keys>,
+    ) -> Result<(Greeting, Result<Inspection, NodeError>), NodeError> {
+        let greeting = self.peek().await?;
+        let (record, restarts_seen, older_format) =
+            (greeting.probe.record, greeting.life.is_some(), greeting.was_old());
+        self.link.advance();
+        let looking = |mut connection: Connection, _| async move {
+            let seen = reply::inspect(&mut connection, keys).await?;
+            let current = match connection.replicas() {
+                Some(replicas) => replicas.follow(&mut connection.clone()).await,
+                None => Ok(()),
+            };
+            let server = Some(self.link.server(&connection));
+            Ok(current.and(seen).map(|seen| Inspection {
+                record,
+                restarts_seen,
+                older_format,
+                server,
+                ..seen
+            }))
+        };
+        let mut seen = self.link.with_connection(looking).await?;
+        if let Ok(seen) = &mut seen {
+            let ((), waiters) = join(labels::read(self, keys, seen), labels::waiters(self, keys)).await;
+            seen.waiters = waiters;
+        }
+        Ok((greeting, seen))
+    }
+}
+
+/// Nodes of another cluster than most others of the list are no nodes of this one.
+fn name_strangers(all: &mut [NodeReport<Result<Inspection, NodeError>>]) {
+    let cluster = |report: &NodeReport<Result<Inspection, NodeError>>| {
+        report.answer.as_ref().ok()?.record.terms.map(|terms| terms.cluster)
+    };
+    let named: Vec<_> = all.iter().filter_map(cluster).collect();
+    let most = named.iter().max_by_key(|one| (named.iter().filter(|other| other == one).count(), **one));
+    for report in all.iter_mut().filter(|report| cluster(report).is_some_and(|own| Some(&own) != most)) {
+        report.answer = Err(NodeError::OtherCluster);
+    }
+}

@@ -1,0 +1,269 @@
+//! One message on its way to one node.
+//!
+//! Most messages need no step before or after their commands, and the driver writes them itself. The
+//! rest are futures: they connect, perform the handshake, repeat a message, or wait for replicas.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::{BoxFuture, try_join_all};
+use redis::{RedisError, Value};
+
+use super::node::Node;
+use super::traffic::Admission;
+use crate::backend::redis_error::explain;
+use crate::backend::redlock::transport::{Connection, Failure};
+use crate::backend::redlock::wire::{Answer, Call, Message, Question};
+use crate::lease::report::{NodeAnswer, NodeError};
+use crate::proto::lua::Script;
+use crate::proto::scripts::NODE_RECORD;
+use crate::proto::{Reply, Timestamp, Ttl};
+
+/// Names that one sweep of the index looks at: twice as many as are added between two sweeps.
+const SWEEP: usize = 512;
+
+pub(crate) struct Visit {
+    node: Arc<Node>,
+    pub(crate) message: Arc<Message>,
+    began: Timestamp,
+    admission: Admission,
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        self.node.traffic.leave();
+    }
+}
+
+impl Visit {
+    pub(crate) fn new(node: &Arc<Node>, message: &Arc<Message>, now: Timestamp) -> Arc<Self> {
+        let longest = message.questions.iter().filter_map(|question| question.ttl()).max();
+        node.common.longest.fetch_max(longest.map_or(0, Ttl::as_millis), Ordering::Relaxed);
+        let admission = match node.traffic.enter(now, node.common.limits.suspicion) {
+            // A release is repeated by its session, which knows what the answers mean then.
+            Admission::AfterPause if message.first().is_release() => Admission::Send,
+            admission => admission,
+        };
+        Arc::new(Self { node: Arc::clone(node), message: Arc::clone(message), began: now, admission })
+    }
+
+    /// Whether the message can be written to this connection at once.
+    pub(crate) fn is_direct(&self, connection: &Connection, generation: u64) -> bool {
+        self.admission == Admission::Send
+            && self.node.is_greeted(generation, self.began)
+            && connection.replicas().is_none()
+            && !connection.is_superseded()
+            && !connection.has_ended()
+    }
+
+    /// The answers to one call of a direct message, unless they need [`conclude`](Self::conclude).
+    pub(crate) fn read(&self, call: Call, reply: &Result<Value, RedisError>) -> Option<Vec<Answer>> {
+        let answers = self.message.read(call, reply.as_ref().ok()?)?;
+        let is_plain = !answers.iter().any(|answer| self.is_unconfirmed(answer, self.node.epoch()));
+        is_plain.then(|| self.noted(self.message.members(call), answers))
+    }
+
+    pub(crate) fn conclude(
+        self: Arc<Self>,
+        call: Call,
+        connection: Connection,
+        reply: Result<Value, RedisError>,
+    ) -> BoxFuture<'static, Vec<Answer>> {
+        Box::pin(async move {
+            let members = self.message.members(call);
+            let answers = async {
+                let answers = self.message.conclude(call, (self.node.id, &connection), reply?, None).await?;
+                self.confirm_grants(connection.clone(), answers).await
+            };
+            let failed = |error| vec![Answer::failed(explain(&error, true)); members.len()];
+            self.noted(members, answers.await.unwrap_or_else(failed))
+        })
+    }
+
+    /// Sends the message, with all steps that it needs. What goes wrong is the answer.
+    pub(crate) fn ask(self: Arc<Self>) -> BoxFuture<'static, Vec<Answer>> {
+        Box::pin(async move {
+            let answers = match self.admission {
+                Admission::Refuse => {
+                    let text = "unresponsive, with earlier requests still pending";
+                    return self.failed(NodeError::Unreachable(text.into()));
+                }
+                Admission::AfterPause => Box::pin(self.ask_after_a_pause()).await,
+                Admission::Send => self.ask_once(None).await.unwrap_or_else(|failure| self.failed(failure)),
+            };
+            self.noted(&self.message.questions, answers)
+        })
+    }
+
+    fn failed(&self, error: impl Into<NodeError>) -> Vec<Answer> {
+        vec![Answer::failed(error.into()); self.message.questions.len()]
+    }
+
+    /// The connection may have died while nobody used it. Its silence is not waited for in full.
+    async fn ask_after_a_pause(&self) -> Vec<Answer> {
+        let (node, again) = (&self.node, Some(self.node.epoch()));
+        let mut first = Box::pin(self.ask_once(None));
+        let answers = match tokio::time::timeout(node.common.limits.suspicion, &mut first).await {
+            Ok(broken @ Err(Failure::Broken(_))) => broken,
+            Ok(answers) => return answers.unwrap_or_else(|failure| self.failed(failure)),
+            Err(_) => {
+                let generation = node.generation();
+                // Both go on together: the first may hold the link, because it is connecting.
+                let second = async {
+                    node.link.close(generation, "unresponsive after a pause").await;
+                    Box::pin(self.ask_once(again)).await
+                };
+                tokio::select! {
+                    biased;
+                    answers = &mut first => answers,
+                    answers = second => answers,
+                }
+            }
+        };
+        let answers = match answers {
+            Err(Failure::Broken(_)) => Box::pin(self.ask_once(again)).await,
+            answers => answers,
+        };
+        let answers = answers.unwrap_or_else(|failure| self.failed(failure));
+        match self.message.first().was_sent(node.id) {
+            true => answers.into_iter().map(Answer::of_two).collect(),
+            false => answers,
+        }
+    }
+
+    async fn ask_once(&self, again: Option<u64>) -> Result<Vec<Answer>, Failure> {
+        let (node, first) = (&self.node, self.message.first());
+        let asking = |connection: Connection, generation| async move {
+            let greeted = node.greet_if_due(&connection, generation, self.began).await?;
+            if let Some(error) = greeted.err().or_else(|| node.objection().filter(|_| !first.is_release())) {
+                return Ok(self.failed(error));
+            }
+            // Before the request, so that no key is left at a primary that cannot be confirmed.
+            if let Some(replicas) = connection.replicas().filter(|_| first.is_for_a_lock())
+                && let Err(error) = Box::pin(replicas.follow(&mut connection.clone())).await
+            {
+                return Ok(self.failed(error));
+            }
+            let (bytes, calls) = self.message.queue(node.id, &connection, generation);
+            let replies = calls.iter().zip(connection.ask_all(bytes, calls.len()).await?);
+            let conclude = |(call, reply): (&Call, _)| {
+                self.message.conclude(*call, (node.id, &connection), reply, again)
+            };
+            let answers = try_join_all(replies.map(conclude).collect::<Vec<_>>()).await?.concat();
+            let answers = self.confirm_grants(connection.clone(), answers).await?;
+            Ok(Box::pin(self.replicated(connection, answers)).await)
+        };
+        node.link.with_connection(asking).await
+    }
+
+    fn is_unconfirmed(&self, answer: &Answer, epoch: u64) -> bool {
+        matches!(answer.reply, Reply::Mine(stand) if stand.epoch != epoch)
+            && self.message.first().is_for_a_lock()
+    }
+
+    /// A grant counts once the node has named its cluster, in the grant's own epoch.
+    async fn confirm_grants(
+        &self,
+        mut connection: Connection,
+        mut answers: Vec<Answer>,
+    ) -> Result<Vec<Answer>, RedisError> {
+        let (node, known) = (&self.node, self.node.epoch());
+        if !answers.iter().any(|answer| self.is_unconfirmed(answer, known)) {
+            return Ok(answers);
+        }
+        let greeting = match Box::pin(node.greet(&mut connection)).await {
+            Err(error) if error.code().is_some() => Err(explain(&error, true)),
+            greeting => greeting?,
+        };
+        for answer in answers.iter_mut().filter(|answer| self.is_unconfirmed(answer, known)) {
+            let agrees = |epoch| node.common.empty_votes || !self.is_unconfirmed(answer, epoch);
+            let refused = match &greeting {
+                Ok(greeting) if agrees(greeting.probe.record.epoch.unwrap_or(0)) => node.objection(),
+                Ok(_) => Some(NodeError::Other("the node changed its epoch during the grant".into())),
+                Err(error) => Some(error.clone()),
+            };
+            refused.into_iter().for_each(|error| *answer = Answer::voided(error));
+        }
+        Ok(answers)
+    }
+
+    /// A grant, an extension, a check or a tombstone counts once it survives a failover, or is known to
+    /// precede any (`R19`).
+    async fn replicated(&self, connection: Connection, mut answers: Vec<Answer>) -> Vec<Answer> {
+        let counts = |answer: &Answer| matches!(answer.reply, Reply::Mine(_) | Reply::Extended);
+        let Some(replicas) = connection.replicas().filter(|_| answers.iter().any(counts)) else {
+            return answers;
+        };
+        // Such an extension relies on a life that another connection wrote, and `WAIT` covers only this one's
+        // writes and what precedes them.
+        let wrote_nothing = |(question, answer): (&Arc<Question>, &Answer)| matches!((answer.reply, question.ttl()), (Reply::Mine(key), Some(ttl)) if key.number > ttl.as_millis());
+        let writes = self.message.first().is_extension()
+            && self.message.questions.iter().zip(&answers).any(wrote_nothing);
+        let acknowledged = async {
+            if writes {
+                let key = self.node.common.layout.own(format_args!("replicated:{{{NODE_RECORD}}}"));
+                let set = redis::Cmd::new().arg("SET").arg(key).arg(1).arg("PX").arg(1_000).clone();
+                set.exec_async(&mut connection.clone()).await.map_err(|error| explain(&error, true))?;
+            }
+            replicas.acknowledge(&mut connection.clone()).await
+        };
+        if let Err(error) = acknowledged.await {
+            answers
+                .iter_mut()
+                .filter(|answer| counts(answer))
+                .for_each(|answer| *answer = Answer::voided(error.clone()));
+        }
+        answers
+    }
+
+    /// Notes what the answers say about the node.
+    fn noted(&self, questions: &[Arc<Question>], answers: Vec<Answer>) -> Vec<Answer> {
+        let (node, now, mut answered) = (&self.node, self.node.common.clock.now(), false);
+        for (question, Answer { reply, answer }) in questions.iter().zip(&answers) {
+            #[cfg(feature = "metrics")]
+            self.measure(question, answer, now);
+            answered |=
+                !matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_) | NodeError::Unreachable(_)));
+            if let NodeAnswer::Failed(
+                NodeError::Replica(_) | NodeError::NewerFormat(_) | NodeError::Other(_),
+            ) = answer
+            {
+                // When it serves again, it may have other data.
+                node.doubt();
+            }
+            if matches!(reply, Reply::Mine(_)) {
+                node.remember(question.ttl().map_or(0, Ttl::as_millis));
+                if question.sweeps() && node.common.layout.is_fenced {
+                    node.common.tasks.spawn(sweep(Arc::clone(node)));
+                }
+            }
+        }
+        node.traffic.note(answered, now);
+        answers
+    }
+
+    /// Only a question for a lock tells whether the node votes; any silence tells that it does not.
+    #[cfg(feature = "metrics")]
+    fn measure(&self, question: &Question, answer: &NodeAnswer, now: Timestamp) {
+        use crate::metrics;
+        let Node { id, common, .. } = &*self.node;
+        match answer {
+            // What a key holds is not the node's fault.
+            NodeAnswer::Failed(error) if !matches!(error, NodeError::NotALock(_)) => {
+                metrics::failed("redlock", *id, error.kind());
+                return common.votes.note(*id, false);
+            }
+            _ if question.is_for_a_lock() => common.votes.note(*id, *answer != NodeAnswer::Empty),
+            _ => {}
+        }
+        metrics::answered("redlock", *id, now.since(self.began));
+    }
+}
+
+async fn sweep(node: Arc<Node>) {
+    let (layout, mut sweep) = (&node.common.layout, redis::pipe());
+    sweep.cmd("EVAL").arg(&*layout.get(Script::Sweep).text).arg(1).arg(&layout.record).arg(SWEEP);
+    if let Err(error) = node.query::<Value>(&sweep).await {
+        tracing::debug!(node = %node.address, %error, "the index was not swept");
+    }
+}

@@ -1,0 +1,218 @@
+//! Moves the bytes of one connection. It has no task and no timer; its host polls it.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use redis::{PushInfo, PushKind, RedisError, Value};
+use tokio::io::{AsyncReadExt, AsyncWrite};
+
+use super::connection::{Connection, Recipient, closed};
+use super::resp::{self, Unparsed};
+use crate::backend::connector::ByteStream;
+use crate::proto::Timestamp;
+
+/// The largest buffer that is kept after a burst.
+const KEPT: usize = 64 * 1024;
+
+/// Bytes per read.
+const ROOM: usize = 8 * 1024;
+
+pub(crate) struct Pump {
+    connection: Connection,
+    stream: Box<dyn ByteStream>,
+    /// Receives published messages, and the end of the connection.
+    hear: Box<dyn Fn(PushInfo) + Send>,
+    writing: Vec<u8>,
+    /// So much of it has left.
+    written: usize,
+    reading: Vec<u8>,
+    /// One for each of the host's own commands, in their order.
+    pub(crate) replies: VecDeque<Result<Value, RedisError>>,
+    /// A request that has waited so long ends the connection.
+    stall: Duration,
+    deadline: Option<Timestamp>,
+    is_over: bool,
+}
+
+impl Pump {
+    pub(super) fn new(
+        connection: Connection,
+        stream: Box<dyn ByteStream>,
+        stall: Duration,
+        hear: impl Fn(PushInfo) + Send + 'static,
+    ) -> Self {
+        Self {
+            connection,
+            stream,
+            hear: Box::new(hear),
+            writing: Vec::new(),
+            written: 0,
+            reading: Vec::new(),
+            replies: VecDeque::new(),
+            stall,
+            deadline: None,
+            is_over: false,
+        }
+    }
+
+    pub(crate) const fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    /// Queues `count` commands of the host. They leave with the next [`write`](Self::write).
+    pub(crate) fn send(&mut self, commands: &[u8], count: usize, now: Timestamp) {
+        let mut queue = self.connection.queue();
+        queue.unsent.extend_from_slice(commands);
+        queue.waiting.extend((0..count).map(|_| Some((Recipient::Host, now))));
+    }
+
+    /// Reads and delivers whatever has arrived.
+    pub(crate) fn read(&mut self, context: &mut Context<'_>) {
+        if !self.is_over
+            && let Err(error) = self.try_read(context)
+        {
+            self.fail(error);
+        }
+    }
+
+    /// Writes whatever is queued.
+    pub(crate) fn write(&mut self, context: &mut Context<'_>) {
+        if let Err(error) = self.try_write(context) {
+            self.fail(error.into());
+        }
+    }
+
+    /// As of the last write, when to call [`expire`](Self::expire).
+    pub(crate) const fn deadline(&self) -> Option<Timestamp> {
+        self.deadline
+    }
+
+    /// Whether the connection has ended, and the host has taken every reply.
+    pub(crate) fn is_over(&self) -> bool {
+        self.is_over && self.replies.is_empty()
+    }
+
+    /// Fails the requests that have waited too long, and ends the connection if there are any. Later
+    /// requests may still be answered, because a node that was paused continues where it stopped.
+    pub(crate) fn expire(&mut self, now: Timestamp) {
+        let mut queue = self.connection.queue();
+        let open = queue.waiting.iter_mut().filter(|waiting| waiting.is_some());
+        let overdue = open.map_while(|waiting| waiting.take_if(|(_, since)| *since + self.stall <= now));
+        let overdue: Vec<_> = overdue.collect();
+        drop(queue);
+        if !overdue.is_empty() {
+            let silence = format!("no response for {:?}", self.stall);
+            self.give_up(overdue, io::Error::new(io::ErrorKind::TimedOut, silence).into());
+        }
+    }
+
+    fn fail(&mut self, reason: RedisError) {
+        self.give_up([], reason.clone());
+        let waiting = std::mem::take(&mut self.connection.queue().waiting);
+        self.give_up(waiting.into_iter().flatten(), reason);
+        (self.is_over, self.deadline) = (true, None);
+    }
+
+    fn give_up(&mut self, requests: impl IntoIterator<Item = (Recipient, Timestamp)>, reason: RedisError) {
+        // Before anybody finds the end and has the connection replaced.
+        if !self.connection.has_ended() {
+            (self.hear)(PushInfo { kind: PushKind::Disconnection, data: Vec::new() });
+            self.connection.queue().end.get_or_insert(reason);
+        }
+        // A caller whose channel closes asks the connection why.
+        let own = requests.into_iter().filter(|(recipient, _)| matches!(recipient, Recipient::Host));
+        self.replies.extend(own.map(|_| Err(self.connection.reason())));
+    }
+
+    fn try_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        while !self.is_over {
+            let mut queue = self.connection.queue();
+            if self.writing.is_empty() {
+                std::mem::swap(&mut queue.unsent, &mut self.writing);
+            }
+            self.deadline = queue.waiting.iter().flatten().next().map(|(_, since)| *since + self.stall);
+            self.is_over = queue.end.is_some() && self.deadline.is_none();
+            queue.pump.get_or_insert_with(|| context.waker().clone());
+            drop(queue);
+            if self.writing.is_empty() {
+                break;
+            }
+            while self.written < self.writing.len() {
+                match Pin::new(&mut self.stream).poll_write(context, &self.writing[self.written..])? {
+                    Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                    Poll::Ready(written) => self.written += written,
+                    Poll::Pending => return Ok(()),
+                }
+            }
+            if Pin::new(&mut self.stream).poll_flush(context)?.is_pending() {
+                break;
+            }
+            self.writing.clear();
+            self.writing.shrink_to(KEPT);
+            self.written = 0;
+        }
+        Ok(())
+    }
+
+    fn try_read(&mut self, context: &mut Context<'_>) -> Result<(), RedisError> {
+        let before = self.reading.len();
+        let ended = loop {
+            self.reading.reserve(ROOM);
+            match pin!(self.stream.read_buf(&mut self.reading)).poll(context) {
+                Poll::Ready(Ok(0)) => break Err(io::ErrorKind::BrokenPipe.into()),
+                Poll::Ready(Ok(_)) => {}
+                Poll::Ready(Err(error)) => break Err(error),
+                Poll::Pending if self.reading.len() == before => return Ok(()),
+                Poll::Pending => break Ok(()),
+            }
+        };
+        let mut rest = &self.reading[..];
+        loop {
+            match resp::parse(&mut rest) {
+                Ok(value) => self.replies.extend(deliver(&self.connection, &self.hear, value).map(Ok)),
+                Err(Unparsed::Incomplete) => break,
+                Err(Unparsed::Invalid(error)) => return Err(error),
+            }
+        }
+        self.reading.drain(..self.reading.len() - rest.len());
+        self.reading.shrink_to(KEPT.max(2 * self.reading.len()));
+        Ok(ended?)
+    }
+}
+
+impl Drop for Pump {
+    fn drop(&mut self) {
+        let mut queue = self.connection.queue();
+        queue.end.get_or_insert_with(closed);
+        let waiting = std::mem::take(&mut queue.waiting);
+        // A caller that this wakes locks the queue.
+        drop(queue);
+        drop(waiting);
+    }
+}
+
+/// Passes a value to its recipient, or returns it if that is the host.
+fn deliver(connection: &Connection, hear: &(dyn Fn(PushInfo) + Send), mut value: Value) -> Option<Value> {
+    match value {
+        Value::Push { kind, data } if !matches!(kind, PushKind::Subscribe | PushKind::Unsubscribe) => {
+            hear(PushInfo { kind, data });
+            return None;
+        }
+        Value::ServerError(ref error) => value = connection.note_failover(error).unwrap_or(value),
+        _ => {}
+    }
+    let (recipient, _) = connection.queue().waiting.pop_front()??;
+    match recipient {
+        Recipient::Host => Some(value),
+        Recipient::Caller(told) => {
+            let _ = told.send(value);
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,105 @@
+//! Several operations of one kind as one script call. [`crate::proto::batch`] defines the format.
+
+use std::sync::Arc;
+
+use redis::{Cmd, Value};
+
+use super::precedence::Precedence;
+use super::question::{Question, Shown};
+use super::reply::{Answer, array, granted, text};
+use crate::lease::report::NodeAnswer;
+use crate::proto::batch::{DECLINED, usual};
+use crate::proto::lua::Script;
+use crate::proto::{Operation, Reply, Request, Ttl};
+
+/// What the members of a batch have in common.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Kind {
+    Release,
+    Renew(Ttl),
+    Acquire(Ttl),
+}
+
+/// What the reply to a batch says of one member.
+pub(super) enum Outcome<'a> {
+    /// The usual one, which the reply does not spell out.
+    Usual(Answer),
+    /// The reply of the single script.
+    Reply(&'a Value),
+    Declined,
+}
+
+impl Kind {
+    /// `None` if the question is always sent singly.
+    pub(super) fn of(question: &Question) -> Option<Self> {
+        match (question.operation, &question.precedence) {
+            (Operation::Request(Request::Acquire { ttl, .. }), Precedence::Newcomer) => {
+                Some(Self::Acquire(ttl))
+            }
+            (Operation::Renew { ttl, .. }, _) if !question.is_check() => Some(Self::Renew(ttl)),
+            (Operation::Request(Request::Release { .. }), _) if !question.keys.shares_channel => {
+                Some(Self::Release)
+            }
+            _ => None,
+        }
+    }
+
+    /// The call, with the script's text if the node lacks it.
+    pub(super) fn command(self, members: &[Arc<Question>], loads: bool) -> Cmd {
+        let layout = &members[0].keys.layout;
+        let script = layout.get(match self {
+            Self::Release => Script::ReleaseMany,
+            Self::Renew(_) => Script::RenewMany,
+            Self::Acquire(_) => Script::AcquireMany,
+        });
+        let record = (self != Self::Release).then_some(&layout.record);
+        let mut cmd = Cmd::with_capacity(5 + 4 * members.len(), 128 + 96 * members.len());
+        cmd.arg(if loads { ["EVAL", &*script.text] } else { ["EVALSHA", script.digest()] }.as_slice());
+        cmd.arg(members.len() + record.iter().len());
+        members.iter().fold(&mut cmd, |cmd, member| cmd.arg(&member.keys.lock)).arg(record);
+        members.iter().fold(&mut cmd, |cmd, member| cmd.arg(member.operation.owner().map(Shown)));
+        match self {
+            Self::Release => members.iter().fold(&mut cmd, |cmd, member| cmd.arg(Shown(member.told))),
+            Self::Renew(ttl) => cmd.arg(ttl.as_millis()),
+            Self::Acquire(ttl) => {
+                members.iter().fold(&mut cmd, |cmd, member| cmd.arg(Shown(member.keys.slot)));
+                members.iter().fold(&mut cmd, |cmd, member| cmd.arg(hint(member))).arg(ttl.as_millis())
+            }
+        };
+        cmd
+    }
+}
+
+/// The outcome of each member. `None` if this is not the reply of a batch that ran.
+pub(super) fn outcomes<'a>(
+    members: &'a [Arc<Question>],
+    reply: &'a Value,
+) -> Option<impl Iterator<Item = Outcome<'a>>> {
+    let (epoch, listed) = array(reply)?.split_first()?;
+    let (epoch, (mut listed, rest)) = (text(epoch)?.parse().ok()?, listed.as_chunks::<2>());
+    // An exception that is not understood must not leave its member with the usual outcome.
+    let in_order = |before, [index, _]: &[Value; 2]| match index {
+        Value::Int(index) if before < *index => Some(*index),
+        _ => None,
+    };
+    let last = usize::try_from(listed.iter().try_fold(0, in_order)?).ok()?;
+    let outcome = move |(index, member): (i64, &Arc<Question>)| match listed {
+        [[Value::Int(at), reply], later @ ..] if *at == index => {
+            listed = later;
+            if *reply == Value::Int(DECLINED) { Outcome::Declined } else { Outcome::Reply(reply) }
+        }
+        _ => Outcome::Usual(match usual(member.operation, epoch) {
+            Some(Reply::Mine(stand)) if member.is_for_a_lock() => granted(stand),
+            Some(reply @ Reply::Mine(_)) => Answer { reply, answer: NodeAnswer::Extended },
+            _ => Answer { reply: Reply::Released, answer: NodeAnswer::Released },
+        }),
+    };
+    (rest.is_empty() && last <= members.len()).then(|| (1..).zip(members).map(outcome))
+}
+
+const fn hint(member: &Question) -> u64 {
+    match member.operation {
+        Operation::Request(Request::Acquire { hint, .. }) => hint,
+        _ => 0,
+    }
+}

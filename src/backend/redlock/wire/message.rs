@@ -1,0 +1,164 @@
+//! The requests of one flush, encoded once for all nodes.
+
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::try_join_all;
+use redis::{ErrorKind, RedisError, Value};
+
+use super::batch::{Kind, Outcome, outcomes};
+use super::loadable::is_unknown_script;
+use super::question::Question;
+use super::reply::{Answer, strange};
+use crate::backend::redis_error::explain;
+use crate::backend::redlock::transport::Connection;
+use crate::proto::batch::{DECLINED, MAX_MEMBERS};
+use crate::proto::{NodeId, NodeSet};
+
+/// Releases, or extensions, or requests for a lock, that go to the same nodes at the same moment.
+#[derive(Debug)]
+pub(crate) struct Message {
+    pub(crate) questions: Vec<Arc<Question>>,
+    /// With batches, and without them where scripts cannot see the server's incarnation.
+    encodings: [OnceLock<Encoding>; 2],
+}
+
+#[derive(Debug, Default)]
+struct Encoding {
+    bytes: Vec<u8>,
+    calls: Vec<Call>,
+}
+
+/// One command of a message: the questions that it asks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Call {
+    from: usize,
+    to: usize,
+    batch: Option<Kind>,
+}
+
+impl Message {
+    pub(crate) fn new(questions: Vec<Arc<Question>>) -> Arc<Self> {
+        Arc::new(Self { questions, encodings: Default::default() })
+    }
+
+    /// Sorts a flush into messages. Releases come first, so that an acquisition finds the lock free that
+    /// its client has just given up.
+    pub(crate) fn pack(flush: &mut [(Arc<Question>, NodeSet)]) -> impl Iterator<Item = (Arc<Self>, NodeSet)> {
+        let class = |(question, to): &(Arc<Question>, NodeSet)| {
+            (question.is_for_a_lock(), question.is_extension(), *to)
+        };
+        flush.sort_by_key(|request| (class(request), Kind::of(&request.0)));
+        flush.chunk_by(move |one, other| class(one) == class(other)).map(|requests| {
+            (Self::new(requests.iter().map(|(question, _)| Arc::clone(question)).collect()), requests[0].1)
+        })
+    }
+
+    /// A question of the same class as all others.
+    pub(crate) fn first(&self) -> &Question {
+        &self.questions[0]
+    }
+
+    pub(crate) fn members(&self, call: Call) -> &[Arc<Question>] {
+        &self.questions[call.from..call.to]
+    }
+
+    /// The commands for this connection, to which the caller writes them at once.
+    pub(crate) fn queue(&self, node: NodeId, connection: &Connection, generation: u64) -> (&[u8], &[Call]) {
+        self.questions.iter().for_each(|question| question.queue(node, generation));
+        // The bound by the server's clock exists only for single grants.
+        let blind = connection.sight().is_blind() && self.first().keys.layout.is_bounded_by_clock();
+        let encoding = self.encodings[usize::from(blind)].get_or_init(|| {
+            let (mut encoding, mut from) = (Encoding::default(), 0);
+            let together = |one: &Arc<Question>, other: &Arc<Question>| {
+                !blind && Kind::of(one).is_some_and(|kind| Some(kind) == Kind::of(other))
+            };
+            for members in self.questions.chunk_by(together).flat_map(|run| run.chunks(MAX_MEMBERS)) {
+                let batch = Kind::of(&members[0]).filter(|_| members.len() > 1);
+                let command =
+                    batch.map_or_else(|| members[0].command(blind), |kind| kind.command(members, false));
+                command.write_packed_command(&mut encoding.bytes);
+                encoding.calls.push(Call { from, to: from + members.len(), batch });
+                from += members.len();
+            }
+            encoding
+        });
+        (&encoding.bytes, &encoding.calls)
+    }
+
+    /// The answers in the reply to one call, unless finding them takes further commands.
+    pub(crate) fn read(&self, call: Call, reply: &Value) -> Option<Vec<Answer>> {
+        let members = self.members(call);
+        if call.batch.is_none() {
+            return Some(vec![members[0].read(reply, None)?]);
+        }
+        let mut answers = Vec::with_capacity(members.len());
+        for (outcome, member) in outcomes(members, reply)?.zip(members) {
+            answers.push(match outcome {
+                Outcome::Usual(answer) => answer,
+                Outcome::Reply(reply) => member.read(reply, None)?,
+                Outcome::Declined => return None,
+            });
+        }
+        Some(answers)
+    }
+
+    /// The answers to one call, by as many further commands as it takes. Fails only if the connection does.
+    /// `again`: the node was asked before, when it voted in this epoch.
+    pub(crate) async fn conclude(
+        &self,
+        call: Call,
+        (node, connection): (NodeId, &Connection),
+        mut reply: Value,
+        again: Option<u64>,
+    ) -> Result<Vec<Answer>, RedisError> {
+        let members = self.members(call);
+        let conclude = |member, outcome| conclude(member, node, connection.clone(), outcome, again);
+        let Some(kind) = call.batch else {
+            return Ok(vec![conclude(&members[0], Outcome::Reply(&reply)).await?]);
+        };
+        if matches!(&reply, Value::ServerError(error) if is_unknown_script(&error.clone().into())) {
+            members.iter().for_each(|member| member.scatter(node));
+            match members[0].greet_before_loading(node, &mut connection.clone()).await {
+                Ok(()) => reply = connection.ask(&kind.command(members, true).get_packed_command()).await?,
+                Err(error) => return Ok(vec![refusal(error)?; members.len()]),
+            }
+        }
+        let outcomes: Vec<_> = match outcomes(members, &reply) {
+            Some(outcomes) => outcomes.collect(),
+            // An error may be one member's, such as a key that the ACL denies.
+            None if matches!(reply, Value::Int(DECLINED) | Value::ServerError(_)) => {
+                members.iter().map(|_| Outcome::Declined).collect()
+            }
+            None => return Ok(vec![Answer::failed(strange(&reply)).of_two(); members.len()]),
+        };
+        let answers: Vec<_> =
+            members.iter().zip(outcomes).map(|(member, outcome)| conclude(member, outcome)).collect();
+        try_join_all(answers).await
+    }
+}
+
+async fn conclude(
+    member: &Question,
+    node: NodeId,
+    mut connection: Connection,
+    outcome: Outcome<'_>,
+    again: Option<u64>,
+) -> Result<Answer, RedisError> {
+    let reply = match outcome {
+        Outcome::Usual(answer) => return Ok(answer),
+        Outcome::Reply(reply) => reply.clone(),
+        Outcome::Declined => {
+            member.scatter(node);
+            connection.ask(&member.command(connection.sight().is_blind()).get_packed_command()).await?
+        }
+    };
+    member.conclude(node, &mut connection, reply, again).await.or_else(refusal)
+}
+
+/// An error of the server is an answer. One of the connection stays an error.
+fn refusal(error: RedisError) -> Result<Answer, RedisError> {
+    match error.kind() {
+        ErrorKind::Io | ErrorKind::Parse => Err(error),
+        _ => Ok(Answer::failed(explain(&error, true))),
+    }
+}

@@ -1,0 +1,60 @@
+//! What grants and releases say to the wait list (`R17`).
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::proto::NodeSet;
+use crate::proto::waitlist::scripts::UNORDERED;
+
+/// A waiter's entry in the lists of the nodes.
+pub(crate) trait Listing: fmt::Debug + Send + Sync {
+    /// The entry's text.
+    fn member(&self) -> &str;
+
+    /// Removes the entry from these nodes, in the background.
+    fn leave(self: Arc<Self>, nodes: NodeSet);
+}
+
+/// How an attempt relates to the wait list.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Precedence {
+    /// It is refused during a waiter's turn.
+    #[default]
+    Newcomer,
+    /// It belongs to this waiter.
+    Listed(Arc<dyn Listing>),
+    /// Its client cannot use the list, and ignores it.
+    Unordered,
+}
+
+impl Precedence {
+    /// The argument of the acquire script.
+    pub(crate) fn argument(&self) -> Option<&str> {
+        match self {
+            Self::Newcomer => None,
+            Self::Listed(entry) => Some(entry.member()),
+            Self::Unordered => Some(UNORDERED),
+        }
+    }
+}
+
+/// What a release tells whoever waits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReleaseNotice {
+    /// The largest number that its owner has heard of.
+    pub(crate) best: u64,
+    pub(crate) process: u32,
+}
+
+impl fmt::Display for ReleaseNotice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.best, self.process)
+    }
+}
+
+impl ReleaseNotice {
+    pub(crate) fn read(text: &str) -> Option<Self> {
+        let (best, process) = text.split_once(' ')?;
+        Some(Self { best: best.parse().ok()?, process: process.parse().ok()? })
+    }
+}

@@ -1,0 +1,211 @@
+//! What the replies of a node mean, and the further reads that explain some of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{Cmd, RedisError, Value};
+
+use super::layout::Keys;
+use crate::backend::redis_error::explain;
+use crate::backend::redlock::transport::Connection;
+use crate::lease::Inspection;
+use crate::lease::report::{NodeAnswer, NodeError};
+use crate::proto::lua::Script;
+use crate::proto::scripts::NODE_RECORD;
+use crate::proto::{Operation, Reply, Request, Stand, Ttl};
+
+/// What a node answered: for the state machine, and for people.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Answer {
+    pub(crate) reply: Reply,
+    pub(crate) answer: NodeAnswer,
+}
+
+impl Answer {
+    pub(crate) fn failed(error: NodeError) -> Self {
+        let reply = match error {
+            NodeError::NoAnswer(_) => Reply::Unknown,
+            _ => Reply::Refused,
+        };
+        Self { reply, answer: NodeAnswer::Failed(error) }
+    }
+
+    /// The node has done it, and that must not count. The key is there, and has to be released.
+    pub(crate) fn voided(error: NodeError) -> Self {
+        Self { reply: Reply::Unknown, answer: NodeAnswer::Failed(error) }
+    }
+
+    /// The question was sent twice, on two connections: the node may read the other copy later. That
+    /// one copy failed, or that the key is another's now, says nothing of the other.
+    pub(crate) fn of_two(mut self) -> Self {
+        if matches!(self.reply, Reply::Taken { .. } | Reply::Refused) {
+            self.reply = Reply::Unknown;
+        }
+        self
+    }
+}
+
+/// Asks what a node knows of a lock.
+pub(crate) async fn inspect(
+    connection: &mut Connection,
+    keys: &Arc<Keys>,
+) -> Result<Result<Inspection, NodeError>, RedisError> {
+    let mut cmd = redis::cmd("EVAL");
+    cmd.arg(Script::Inspect.text())
+        .arg(2)
+        .arg(&keys.lock)
+        .arg(&keys.layout.record)
+        .arg(keys.slot.to_string());
+    let value = match send(connection, &cmd).await {
+        Err(error) if is_wrong_type(&error) => return Ok(Err(which_key(connection, keys, &error).await)),
+        answer => answer?,
+    };
+    let Value::Array(parts) = &value else { return Ok(Err(strange(&value))) };
+    let [holder, Value::Int(left), number] = parts.as_slice() else { return Ok(Err(strange(&value))) };
+    // Every Redlock client sets a TTL. Only an owner value of ours is a lock without one.
+    if *left == -1 && !text(holder).is_some_and(is_marked) {
+        return Ok(Err(NodeError::NotALock("it holds other data and has no TTL".into())));
+    }
+    Ok(Ok(Inspection {
+        holder: text(holder).map(str::to_owned),
+        remaining: u64::try_from(*left).ok().map(Duration::from_millis),
+        number: text(number).and_then(|text| text.parse().ok()),
+        ..Inspection::free()
+    }))
+}
+
+/// Whether redfence drew this value, unlike a digest or a UUID of an application.
+pub(crate) fn is_marked(value: &str) -> bool {
+    value.parse().is_ok_and(|owner: crate::proto::Owner| owner.mark().is_some())
+}
+
+/// One command; an error answer is an error.
+pub(super) async fn send(connection: &mut Connection, cmd: &Cmd) -> Result<Value, RedisError> {
+    connection.ask(&cmd.get_packed_command()).await?.extract_error()
+}
+
+/// Classic SET NX tells only "no". The reasons that waiting cannot cure are worth one more
+/// question.
+pub(super) async fn why_taken(connection: &mut Connection, keys: &Keys) -> Result<Answer, RedisError> {
+    let mut question = redis::pipe();
+    question.cmd("TYPE").arg(&keys.lock).cmd("PTTL").arg(&keys.lock);
+    let (kind, left): (String, i64) = question.query_async(connection).await?;
+    let not_a_lock = |what: &str| Answer::failed(NodeError::NotALock(what.to_owned()));
+    Ok(match (kind.as_str(), left) {
+        ("string", -1) => not_a_lock("it has no TTL"),
+        ("string" | "none", left) => taken(0, left),
+        (other, _) => not_a_lock(&format!("it holds a {other}")),
+    })
+}
+
+/// By the text as well: inside a script, Redis 6 puts another code in front.
+pub(crate) fn is_wrong_type(error: &RedisError) -> bool {
+    error.code() == Some("WRONGTYPE") || error.to_string().contains("WRONGTYPE")
+}
+
+/// "Wrong type" does not say of which key, and the next step depends on it: that is worth one more
+/// question.
+pub(crate) async fn which_key(connection: &mut Connection, keys: &Keys, error: &RedisError) -> NodeError {
+    let mut question = redis::pipe();
+    for key in [&keys.lock, &keys.layout.record] {
+        question.cmd("TYPE").arg(key);
+    }
+    let kinds: Result<(String, String), _> = question.query_async(connection).await;
+    let holds = |what: &str, kind: &str| format!("{what} holds a {kind}");
+    match &kinds {
+        Ok((lock, _)) if !matches!(lock.as_str(), "string" | "none") => {
+            NodeError::NotALock(holds("it", lock))
+        }
+        Ok((_, record)) if !matches!(record.as_str(), "hash" | "none") => {
+            NodeError::Damaged(holds(&keys.layout.record, record))
+        }
+        _ => explain(error, true),
+    }
+}
+
+pub(super) fn granted(stand: Stand) -> Answer {
+    Answer { reply: Reply::Mine(stand), answer: NodeAnswer::Granted { number: stand.number } }
+}
+
+/// Whether an acquisition found the key set under its own owner.
+pub(super) fn is_own_key(value: &Value) -> bool {
+    matches!(array(value), Some([Value::Int(0), _, _, Value::Int(1)]))
+}
+
+pub(super) async fn holder(connection: &mut Connection, keys: &Keys) -> Result<Option<String>, RedisError> {
+    let mut cmd = redis::cmd("GET");
+    Ok(text(&send(connection, cmd.arg(&keys.lock)).await?).map(str::to_owned))
+}
+
+fn taken(number: u64, left: i64) -> Answer {
+    let remaining = u64::try_from(left).ok().map(Duration::from_millis);
+    Answer { reply: Reply::Taken { number }, answer: NodeAnswer::Taken { remaining } }
+}
+
+/// What an answer says; one that says nothing to us is a failure.
+pub(super) fn understand(operation: &Operation, value: &Value) -> Answer {
+    read(operation, value).unwrap_or_else(|| Answer::failed(strange(value)))
+}
+
+fn read(operation: &Operation, value: &Value) -> Option<Answer> {
+    let is_release = matches!(operation, Operation::Request(Request::Release { .. }) | Operation::End { .. });
+    let (reply, answer) = match value {
+        Value::Okay if matches!(operation, Operation::Request(Request::AcquireClassic { .. })) => {
+            return Some(granted(Stand::CLASSIC));
+        }
+        Value::BulkString(_) => {
+            let (number, epoch) = text(value)?.split_once(' ')?;
+            let stand = Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? };
+            let answer = match operation {
+                Operation::Renew { ttl: Ttl::MIN, .. } => NodeAnswer::Ready,
+                Operation::Renew { .. } => NodeAnswer::Extended,
+                Operation::End { .. } if stand.number > 0 => NodeAnswer::Released,
+                Operation::End { .. } => NodeAnswer::NotMine,
+                _ => return Some(granted(stand)),
+            };
+            (Reply::Mine(stand), answer)
+        }
+        Value::Int(1) if is_release => (Reply::Released, NodeAnswer::Released),
+        Value::Int(1) if matches!(operation, Operation::Request(Request::Extend { .. })) => {
+            (Reply::Extended, NodeAnswer::Extended)
+        }
+        Value::Int(0) => (Reply::NotMine, NodeAnswer::NotMine),
+        // The key is set under this very owner, which asks each server once.
+        _ if is_own_key(value) => return Some(Answer::failed(NodeError::SameServer(None))),
+        _ => match array(value)? {
+            [Value::Int(0), _, _, _] if matches!(operation, Operation::Renew { .. }) => {
+                (Reply::Taken { number: 0 }, NodeAnswer::NotMine)
+            }
+            [Value::Int(0), Value::Int(number), Value::Int(left), _] => {
+                return Some(taken(u64::try_from(*number).ok()?, *left));
+            }
+            [Value::Int(0)] => (Reply::NotMine, NodeAnswer::NotMine),
+            [Value::Int(-1)] => (Reply::Empty, NodeAnswer::Empty),
+            [Value::Int(-2)] => (Reply::Released, NodeAnswer::NotMine),
+            _ => return None,
+        },
+    };
+    Some(Answer { reply, answer })
+}
+
+pub(crate) fn array(value: &Value) -> Option<&[Value]> {
+    match value {
+        Value::Array(parts) => Some(parts),
+        _ => None,
+    }
+}
+
+pub(crate) fn text(value: &Value) -> Option<&str> {
+    match value {
+        Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
+        _ => None,
+    }
+}
+
+pub(crate) fn damaged(value: &Value) -> NodeError {
+    NodeError::Damaged(format!("{NODE_RECORD} holds data that redfence did not write: {value:?}"))
+}
+
+pub(super) fn strange(value: &Value) -> NodeError {
+    NodeError::Other(format!("unexpected reply: {value:?}"))
+}
