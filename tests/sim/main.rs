@@ -119,7 +119,8 @@ fn a_sweep_finds_nothing_wrong_and_meets_every_mark() {
     let summary = if asked.is_some() { sweep.with_progress() } else { sweep }.run();
     eprintln!("{summary}");
     summary.assert_clean();
-    assert!(summary.promises > 0 && summary.revoked > 0 && summary.copied > 0, "a mechanism never ran");
+    let ran = [summary.promises, summary.revoked, summary.copied, summary.batched];
+    assert!(!ran.contains(&0), "a mechanism never ran");
     let mut missing = summary.missing();
     if asked.is_none() {
         missing.retain(|mark| !RARE.contains(mark));

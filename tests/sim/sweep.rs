@@ -42,6 +42,7 @@ pub(crate) struct Summary {
     pub(crate) promises: u64,
     pub(crate) revoked: u64,
     pub(crate) copied: u64,
+    pub(crate) batched: u64,
     answers_checked: u64,
     inputs_replayed: u64,
     faults: BTreeMap<Mark, u64>,
@@ -198,6 +199,7 @@ impl Summary {
         self.updates += run.drawn.expected();
         self.won += findings.won;
         self.copied += findings.copied;
+        self.batched += findings.batched;
         self.promises += findings.promises;
         self.revoked += findings.revoked;
         self.answers_checked += findings.answers_checked;
@@ -274,8 +276,8 @@ impl fmt::Display for Summary {
         )?;
         writeln!(
             f,
-            "  {} stateless rounds won, {} leases revoked for good, {} entries copied",
-            self.promises, self.revoked, self.copied
+            "  {} stateless rounds won, {} leases revoked for good, {} entries copied, {} requests batched",
+            self.promises, self.revoked, self.copied, self.batched
         )?;
         let (slowest, seed) = self.slowest_recovery;
         writeln!(f, "  slowest recovery after the heal: {slowest:.1?} (seed {seed})")?;

@@ -47,6 +47,8 @@ pub(crate) struct Findings {
     pub(crate) revoked: u64,
     /// Leases and tombstones that rejoins wrote.
     pub(crate) copied: u64,
+    /// Requests that nodes executed as members of a batch.
+    pub(crate) batched: u64,
     /// Answers of nodes that the reference accepts.
     pub(crate) answers_checked: u64,
     /// Inputs of state machines that were run again.

@@ -90,6 +90,7 @@ impl Nodes {
             What::Served(served) => match &served.answer {
                 None => {
                     let Some(step) = node.read(served, self.mutants, findings) else { return };
+                    findings.batched += u64::from(served.is_batched());
                     let wrong = votes::at_one_node(&step);
                     let run = self.joins.see(self.quorum, *host, served, &step);
                     let told = |text| format!("{host} at {at}us, {:?}: {text}", served.call);

@@ -81,6 +81,8 @@ pub(crate) struct Drawn {
     pub(crate) max_hold: Duration,
     /// Tasks of every worker that each take the lock of the first counter once.
     pub(crate) crowd: u32,
+    /// Every worker also takes so many locks at once, again and again, so that its requests form batches.
+    pub(crate) bulk: u32,
     /// If set, every worker also has a task that shares leases with the others.
     pub(crate) keeping: Option<Keeping>,
     /// If set, the nodes restart in turn, each at most this long after the one before.
@@ -162,6 +164,7 @@ impl Drawn {
         if self.keeping.is_some() && dice.f64() < 0.4 {
             self.faults.insert(Mark::NodeRestartedOlder, 1.0 + 4.0 * dice.f64());
         }
+        self.bulk = *one_of(dice, &[0, 0, 0, 0, 3, 5]);
     }
 
     /// Draws how workers ask for their locks, again from dice of its own.
@@ -270,6 +273,7 @@ impl Drawn {
             longer: 1,
             max_hold: Duration::from_secs(3_600),
             crowd: 0,
+            bulk: 0,
             keeping: None,
             rolling: None,
         }
@@ -350,6 +354,7 @@ impl fmt::Display for Drawn {
             "every other TTL times {}, extended to {:?}, held for {:?} at most",
             self.longer, self.extension, self.max_hold
         )?;
+        writeln!(f, "{} more locks at once at each worker", self.bulk)?;
         writeln!(f, "cap {:?}, {:?}, rolling restarts {:?}", lock.cap, self.keeping, self.rolling)?;
         writeln!(f, "trouble for {:?}, each up to {:?}", self.trouble, self.longest)?;
         let faults: Vec<_> = self.faults.iter().map(|(fault, rate)| format!("{fault} {rate:.1}/s")).collect();

@@ -82,6 +82,12 @@ async fn count(mut worker: Worker, drawn: &Drawn, progress: &Progress, others: &
         let lent = Lent::new(&worker, worker.locks.clone());
         tokio::spawn(others.clone().crowd(lent, drawn.crowd))
     });
+    let bulk = (drawn.bulk > 0).then(|| {
+        let (lent, board) = (Lent::new(&worker, worker.locks.clone()), board.clone());
+        tokio::task::spawn_local(others::bulk(lent, drawn.bulk, drawn.shape.lock.ttl, move || {
+            board.is_closed()
+        }))
+    });
     let done = || progress.lock().unwrap_or_else(PoisonError::into_inner);
     let begun = done().get(&worker.host).copied().unwrap_or_default();
     for number in begun..drawn.ops {
@@ -100,9 +106,9 @@ async fn count(mut worker: Worker, drawn: &Drawn, progress: &Progress, others: &
         }
         worker.think(Duration::from_millis(200)).await;
     }
-    // The host stops when this function returns, and its waiters would stop with it.
-    if let Some(crowd) = crowd {
-        crowd.await.expect("no waiter panics");
+    // The host stops when this function returns, and its other tasks would stop with it.
+    for task in crowd.into_iter().chain(bulk) {
+        task.await.expect("no task panics");
     }
     worker.locks.drain(Duration::from_secs(30)).await;
 }

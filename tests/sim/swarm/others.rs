@@ -1,10 +1,11 @@
-//! Who else is there beside the counting: a crowd that wants the same lock, and a program that does
-//! not know all nodes.
+//! Who else is there beside the counting: a crowd that wants the same lock, a task that takes many locks,
+//! and a program that does not know all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redfence::lock::clock::Clock;
 use redfence::{AcquireError, DistributedLock};
@@ -130,6 +131,20 @@ impl Others {
                 Err(_) => {}
             }
         }
+    }
+}
+
+/// Takes `count` locks at once, holds them through an extension, and releases them, until the faults end.
+/// Neighbouring workers share one of these locks.
+pub(super) async fn bulk(worker: Lent, count: u32, ttl: Duration, is_over: impl Fn() -> bool) {
+    let Host::Worker(index) = worker.host else { return };
+    let first = u32::from(index) * (count - 1);
+    while !is_over() {
+        let take = |number| worker.locks.lock(&format!("bulk-{number}")).auto_extend(true).try_acquire();
+        let guards = join_all((first..first + count).map(take)).await;
+        worker.clock.sleep(ttl / 2).await;
+        join_all(guards.into_iter().flatten().map(|guard| guard.release())).await;
+        worker.clock.sleep(ttl).await;
     }
 }
 
