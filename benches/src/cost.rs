@@ -15,6 +15,8 @@ pub(crate) struct Cost {
     pub(crate) node: Duration,
     /// Allocations of this process.
     pub(crate) allocations: u32,
+    /// Script calls at one node, in thousandths.
+    pub(crate) scripts: u64,
 }
 
 /// Processor time of this process so far.
@@ -39,16 +41,24 @@ fn nodes_time(nodes: &Cluster) -> Duration {
     Duration::from_secs_f64(times.sum())
 }
 
+/// Script calls at the first node so far.
+fn script_calls(nodes: &Cluster) -> u64 {
+    let info: String = nodes.iter().next().expect("a node").ask(&["INFO", "commandstats"]);
+    let calls = |line: &str| line.strip_prefix("cmdstat_eval")?.split(['=', ',']).nth(1)?.parse::<u64>().ok();
+    info.lines().filter_map(calls).sum()
+}
+
 /// Runs work that makes so many pairs.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 pub(crate) async fn cost(nodes: &Cluster, pairs: u32, work: impl Future<Output = ()>) -> Cost {
-    let (client, servers) = (own_time(), nodes_time(nodes));
+    let (calls, client, servers) = (script_calls(nodes), own_time(), nodes_time(nodes));
     let (allocated, start) = (ALLOCATOR.stats().allocations, Instant::now());
     work.await;
     let (time, allocated) = (start.elapsed(), ALLOCATOR.stats().allocations - allocated);
     let node = (nodes_time(nodes) - servers) / u32::try_from(nodes.len()).expect("few");
     let allocations = u32::try_from(allocated).expect("few") / pairs;
-    Cost { time: time / pairs, client: (own_time() - client) / pairs, node: node / pairs, allocations }
+    let (client, scripts) = (own_time() - client, (script_calls(nodes) - calls) * 1_000 / u64::from(pairs));
+    Cost { time: time / pairs, client: client / pairs, node: node / pairs, allocations, scripts }
 }
 
 /// The median of each figure.
@@ -58,6 +68,7 @@ pub(crate) fn median(costs: &[Cost]) -> Cost {
         client: middle(costs.iter().map(|cost| cost.client)),
         node: middle(costs.iter().map(|cost| cost.node)),
         allocations: middle(costs.iter().map(|cost| cost.allocations)),
+        scripts: middle(costs.iter().map(|cost| cost.scripts)),
     }
 }
 

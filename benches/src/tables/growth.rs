@@ -46,7 +46,7 @@ async fn nodes(rounds: usize) -> Series {
     println!("| nodes | time | client CPU | CPU of one node | allocations |\n|---|---|---|---|---|");
     let mut series = Series::new("Pair of acquire and release", "nodes", "us");
     for (nodes, costs) in clusters.iter().zip(&costs) {
-        let Cost { time, client, node, allocations } = median(costs);
+        let Cost { time, client, node, allocations, .. } = median(costs);
         println!("| {} | {time:.1?} | {client:.1?} | {node:.1?} | {allocations} |", nodes.len());
         series.push(nodes.len(), time.as_secs_f64() * 1e6);
     }

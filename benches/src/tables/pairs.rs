@@ -30,7 +30,7 @@ async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>)
         ("rslock", Candidate::rslock(&urls)),
     ];
     let candidates = candidates.map(|(name, candidate)| (name, Arc::new(candidate)));
-    for (tasks, pairs) in [(1, 1_000), (64, 100)] {
+    for (tasks, pairs, fresh) in [(1, 1_000, false), (1, 1_000, true), (64, 100, false), (64, 100, true)] {
         let takes_part = |(name, candidate): &&(&str, Arc<Candidate>)| {
             let can = tasks == 1 || !matches!(**candidate, Candidate::Wire(_));
             can && only.is_none_or(|only| only == *name)
@@ -40,16 +40,16 @@ async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>)
         // The first round connects and loads scripts.
         for round in 0..=rounds {
             for ((name, candidate), costs) in present.iter().zip(&mut costs) {
-                let cost = cost(&nodes, tasks * pairs, pairs_of(name, candidate, tasks, pairs)).await;
+                let work = pairs_of(name, candidate, (tasks, pairs), fresh.then_some(round));
+                let cost = cost(&nodes, tasks * pairs, work).await;
                 if round > 0 {
                     costs.push(cost);
                 }
             }
         }
-        println!(
-            "\n{tasks} task(s) with a lock of their own each, {runtime}, {count} node(s); for each pair:\n"
-        );
-        println!("| | time | client CPU | node CPU | allocations |\n|---|---|---|---|---|");
+        let names = if fresh { "a new lock for every pair" } else { "a lock of their own each" };
+        println!("\n{tasks} task(s) with {names}, {runtime}, {count} node(s); for each pair:\n");
+        println!("| | time | client CPU | node CPU | allocations | scripts |\n|---|---|---|---|---|---|");
         let costs: Vec<_> = costs.iter().map(|costs| median(costs)).collect();
         for ((name, _), cost) in present.iter().zip(&costs) {
             print(name, cost, &costs[0]);
@@ -58,13 +58,14 @@ async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>)
 }
 
 /// Each task makes pairs on a resource of its own, which no other candidate uses: the minimal loop
-/// leaves keys behind.
-async fn pairs_of(name: &str, candidate: &Arc<Candidate>, tasks: u32, pairs: u32) {
+/// leaves keys behind. With the number of the `round`, every pair has a new resource.
+async fn pairs_of(name: &str, candidate: &Arc<Candidate>, (tasks, pairs): (u32, u32), round: Option<usize>) {
     let task = |number| {
         let (candidate, name) = (Arc::clone(candidate), format!("{name}/{number}"));
         tokio::spawn(async move {
-            for _ in 0..pairs {
-                candidate.pair(&name).await;
+            for pair in 0..pairs {
+                let fresh = round.map(|round| format!("{name}/{tasks}/{round}/{pair}"));
+                candidate.pair(fresh.as_ref().unwrap_or(&name)).await;
             }
         })
     };
@@ -78,5 +79,9 @@ fn print(name: &str, cost: &Cost, base: &Cost) {
     };
     let (time, client, node) =
         (figure(|cost| cost.time), figure(|cost| cost.client), figure(|cost| cost.node));
-    println!("| {name} | {time} | {client} | {node} | {} |", cost.allocations);
+    println!(
+        "| {name} | {time} | {client} | {node} | {} | {:.2} |",
+        cost.allocations,
+        cost.scripts as f64 / 1e3
+    );
 }
