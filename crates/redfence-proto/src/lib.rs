@@ -82,6 +82,7 @@ pub mod batch;
 mod deprecated;
 pub mod diagnosis;
 mod display;
+pub mod election;
 pub mod invariants;
 pub mod join;
 pub mod lua;

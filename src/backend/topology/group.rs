@@ -15,6 +15,7 @@ use crate::backend::tls::Reloading;
 use crate::credentials::CredentialsProvider;
 use crate::lease::Topology;
 use crate::lease::report::NodeError;
+use crate::proto::election::{self, Elected, Electorate, Purpose, Undecided};
 use crate::proto::namespace::hash_tag;
 use crate::proto::scripts::Slot;
 
@@ -53,17 +54,11 @@ pub(super) struct Members {
 }
 
 /// What one member says.
-pub(super) enum View {
-    Primary(ConnectionAddr, Members),
-    /// This Sentinel is replacing this primary.
-    Replacing(ConnectionAddr),
-}
+pub(super) type View = election::View<ConnectionAddr, Members>;
 
-/// The primary, and whether a majority of the Sentinels or of the cluster's primaries named it.
-struct Found {
-    primary: ConnectionAddr,
-    by_majority: bool,
-}
+type Election = election::Election<ConnectionAddr, Members>;
+
+type Found = Elected<ConnectionAddr, ()>;
 
 impl Group {
     /// `None` for a single server. Every key begins with `prefix`, which has a hash tag on a cluster.
@@ -115,33 +110,30 @@ impl Group {
             let seeds: Vec<_> = self.target.seeds.iter().map(|seed| seed.addr().clone()).collect();
             let Members { primaries, replicas } =
                 self.learned.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let voters = if primaries.is_empty() { seeds.clone() } else { primaries };
-            let mut members = voters.clone();
-            for member in replicas.into_iter().chain(seeds) {
-                if !members.contains(&member) {
-                    members.push(member);
-                }
-            }
-            let (views, error) = self.gather(members, &voters, known).await;
-            let (primary, members) = match self.elect(&views).ok_or(error)? {
-                Ok(elected) => elected,
-                Err(dispute) => return Ok(Err(dispute)),
+            let electorate = match self.target.topology {
+                Topology::Sentinel => Electorate::Sentinels,
+                _ => Electorate::Cluster,
             };
-            *self.learned.lock().unwrap_or_else(PoisonError::into_inner) = members.clone();
-            let names_it = |view: &View| matches!(view, View::Primary(named, _) if named == primary);
-            let votes =
-                views.iter().filter(|(member, view)| voters.contains(member) && names_it(view)).count();
-            Ok(Ok(Found { primary: primary.clone(), by_majority: votes * 2 > voters.len() }))
+            let purpose = if known.is_some() { Purpose::Confirmation } else { Purpose::Discovery };
+            let mut election = Election::new(electorate, purpose, &seeds, &primaries, &replicas);
+            let error = self.gather(&mut election, known).await;
+            let dispute = match election.result() {
+                Ok(Elected { primary, detail, by_majority }) => {
+                    *self.learned.lock().unwrap_or_else(PoisonError::into_inner) = detail.clone();
+                    return Ok(Ok(Found { primary: primary.clone(), detail: (), by_majority }));
+                }
+                Err(Undecided::Silence) => return Err(error),
+                Err(Undecided::Failover) => "a failover is under way".to_owned(),
+                Err(Undecided::Rivals(one, other)) => {
+                    format!("both {one} and {other} are reported as the primary")
+                }
+            };
+            Ok(Err(NodeError::Unreachable(dispute)))
         })
     }
 
-    /// The views of the members that answer in time, and the most telling error of the others.
-    async fn gather(
-        &self,
-        members: Vec<ConnectionAddr>,
-        voters: &[ConnectionAddr],
-        known: Option<&ConnectionAddr>,
-    ) -> (Vec<(ConnectionAddr, View)>, NodeError) {
+    /// Passes on the views of the members that answer in time. Returns the most telling error of the others.
+    async fn gather(&self, election: &mut Election, known: Option<&ConnectionAddr>) -> NodeError {
         let ask = |member: ConnectionAddr| async move {
             let view = match self.target.topology {
                 Topology::Sentinel => sentinel::ask(self, &member, known).await,
@@ -149,26 +141,19 @@ impl Group {
             };
             (member, view)
         };
-        let mut open: FuturesUnordered<_> = members.into_iter().map(ask).collect();
-        // A confirmation always follows the discovery of a Sentinel group's primary, and a cluster redirects.
-        let (patience, enough) = match known {
-            Some(_) => (self.access.confirmation, voters.len() / 2 + 1),
-            None => (self.access.patience, 1),
-        };
-        let (mut views, mut error) = (Vec::new(), None::<NodeError>);
+        let mut open: FuturesUnordered<_> = election.members().iter().cloned().map(ask).collect();
+        let patience = if known.is_some() { self.access.confirmation } else { self.access.patience };
+        let mut error = None::<NodeError>;
         let mut note = |(member, view): (ConnectionAddr, Result<View, NodeError>)| {
             match view {
-                Ok(view) => views.push((member, view)),
+                Ok(view) => election.hear(&member, view),
                 Err(new) if error.as_ref().is_none_or(|old| !old.is_permanent()) => error = Some(new),
                 Err(_) => {}
             }
-            views
-                .iter()
-                .filter(|(member, view)| voters.contains(member) && matches!(view, View::Primary(..)))
-                .count()
+            election.has_enough()
         };
         let asking = async {
-            while open.next().await.is_some_and(|answer| note(answer) < enough) {}
+            while open.next().await.is_some_and(|answer| !note(answer)) {}
             let rest = async {
                 while let Some(answer) = open.next().await {
                     note(answer);
@@ -180,34 +165,7 @@ impl Group {
         let tls = matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. });
         let hint = if tls { "; do these ports speak TLS?" } else { "" };
         let silence = || NodeError::Unreachable(format!("no primary was found within {patience:?}{hint}"));
-        (views, error.unwrap_or_else(silence))
-    }
-
-    /// `None` if there are no views. A cluster's members redirect a client that is wrong, so most of them
-    /// decide. A primary under Sentinel does not know that it was replaced, so all Sentinels must agree.
-    fn elect<'a>(
-        &self,
-        views: &'a [(ConnectionAddr, View)],
-    ) -> Option<Result<(&'a ConnectionAddr, &'a Members), NodeError>> {
-        let is_replaced =
-            |primary| views.iter().any(|(_, view)| matches!(view, View::Replacing(old) if old == primary));
-        let named = views.iter().filter_map(|(_, view)| match view {
-            View::Primary(primary, members) if !is_replaced(primary) => Some((primary, members)),
-            _ => None,
-        });
-        let named: Vec<_> = named.collect();
-        let votes = |primary| named.iter().filter(|(other, _)| *other == primary).count();
-        let Some(&(primary, members)) = named.iter().max_by_key(|(primary, _)| votes(*primary)) else {
-            return (!views.is_empty())
-                .then(|| Err(NodeError::Unreachable("a failover is under way".to_owned())));
-        };
-        let is_rival = |other| self.target.topology == Topology::Sentinel || votes(other) == votes(primary);
-        Some(match named.iter().find(|(other, _)| *other != primary && is_rival(*other)) {
-            Some((other, _)) => {
-                Err(NodeError::Unreachable(format!("both {primary} and {other} are reported as the primary")))
-            }
-            None => Ok((primary, members)),
-        })
+        error.unwrap_or_else(silence)
     }
 
     /// An address that a member reported, to be reached like the ones in the URL.
