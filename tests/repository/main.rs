@@ -1,5 +1,6 @@
 //! Checks of the repository itself: links in the documents, rule coverage and layering.
 
 mod documents;
+mod imports;
 mod rooms;
 mod rules;
