@@ -30,7 +30,7 @@ const PARTS: [(&str, &[&str]); 7] = [
 ];
 
 /// The document that has the debate as a table.
-const LIMITATIONS: &str = include_str!("../../../../../../docs/limitations.md");
+const LIMITATIONS: &str = include_str!("../../../../../../docs/reference/redlock-failures.md");
 
 /// The page.
 pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup {
