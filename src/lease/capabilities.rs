@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
-/// What a back end can do: [`DistributedLock::capabilities`](crate::DistributedLock::capabilities).
+/// The properties of a back end, as returned by
+/// [`DistributedLock::capabilities`](crate::DistributedLock::capabilities).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Capabilities {
-    /// Waiters are served in the order in which they came.
+    /// Whether waiters are served in order of arrival. On Redis, faults can disturb that order.
     pub fair: bool,
-    /// The fencing token is a number of the service's own history. Otherwise a quorum of nodes
-    /// mints it.
+    /// Whether the service itself issues the fencing token, as etcd does with its revision. Otherwise
+    /// the token is a counter on which a quorum of nodes agrees.
     pub native_token: bool,
-    /// An extension renews for the TTL of the grant, and not for any TTL.
+    /// Whether an extension always renews for the TTL that the lease was granted with.
     pub fixed_ttl: bool,
-    /// A lock can be extended by its owner value from another process than its holder's.
+    /// Whether another process can extend a lease, given its owner value.
     pub extend_by_owner: bool,
-    /// The shortest TTL: a shorter one is rejected or raised to this. The service may grant more
-    /// than it is asked for (etcd's elections, ZooKeeper's ticks): see
-    /// [`Lease::remaining`](crate::Lease::remaining).
+    /// The minimum TTL. A shorter one is rejected or raised to this. etcd and ZooKeeper may grant a
+    /// longer TTL than requested; [`Lease::remaining`](crate::Lease::remaining) returns the actual
+    /// validity.
     pub min_ttl: Duration,
 }

@@ -1,4 +1,4 @@
-//! The only place that reads a clock, and the only source of chance.
+//! The library's sources of time and randomness, which tests and simulations can replace.
 
 use std::fmt;
 use std::pin::Pin;
@@ -11,26 +11,29 @@ use tokio::sync::Notify;
 pub use crate::deprecated::clock::*;
 use crate::proto::{Owner, Timestamp};
 
-/// A clock that never runs backwards and, where the platform has one, counts the time the machine
-/// was suspended.
+/// A monotonic clock that, where the platform allows, also counts the time for which the machine is
+/// suspended.
 ///
-/// Redis counts on while a client's machine sleeps, so a holder's clock must too: with a clock that
-/// stops in suspension, a holder relies on a lock that has passed to another. [`SystemClock`] uses
-/// `CLOCK_BOOTTIME` on Linux and Android, and `CLOCK_MONOTONIC` on Apple systems, where it counts
-/// suspension. Elsewhere it uses the platform's monotonic clock and **does not count suspension**:
-/// fence the resource. In a virtual machine that its host pauses, no clock may show the time that
-/// passes.
+/// Keys keep expiring while a client's machine is suspended. If the client's clock stopped meanwhile,
+/// it would rely on a lease that has already passed to another client.
+///
+/// [`SystemClock`] uses `CLOCK_BOOTTIME` on Linux and Android, and `CLOCK_MONOTONIC` on Apple systems;
+/// both count suspended time. Elsewhere it uses the platform's monotonic clock and **does not count
+/// suspended time**. While a host pauses a virtual machine, all of its clocks may stop. In these cases,
+/// only the fencing token protects the resource.
 pub trait Clock: Send + Sync + fmt::Debug {
-    /// The time now. It must never be smaller than an earlier answer.
+    /// Returns the current time, which must never be earlier than a previous result.
     fn now(&self) -> Timestamp;
 
-    /// Wall clock: microseconds since 1970. Used for reports, and as the number from which fresh
-    /// nodes start.
+    /// Returns the wall-clock time in microseconds since the Unix epoch. It is used for timestamps, and
+    /// as a lower bound for tokens when nodes are bootstrapped.
     fn unix_micros(&self) -> u64;
 
-    /// Waits for about this long, as this clock counts. Callers read [`now`](Self::now) afterwards, so
-    /// waking early or late does no harm. Default: tokio's timer. A clock that runs at another rate,
-    /// counts suspended time, or stops with its host, brings its own.
+    /// Sleeps for about `span`, as measured by this clock. Callers read [`now`](Self::now) afterwards,
+    /// so waking early or late is safe.
+    ///
+    /// The default uses Tokio's timer. Override it if the clock runs at a different rate, counts
+    /// suspended time, or can be stopped.
     fn sleep(&self, span: Duration) -> SleepFuture {
         Box::pin(tokio::time::sleep(span))
     }
@@ -44,22 +47,22 @@ pub(crate) async fn until(clock: &dyn Clock, deadline: Option<Timestamp>) {
     }
 }
 
-/// Waiting for a moment on a [`Clock`].
+/// The future that [`Clock::sleep`] returns.
 pub type SleepFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Owner values and jitter. The default draws them from the operating system; a simulation brings
-/// its own.
+/// A source of owner values and jitter. The default is [`SystemEntropy`]; a simulation supplies a
+/// seeded one.
 pub trait Entropy: Send + Sync + fmt::Debug {
-    /// A fresh owner value. No two may ever be equal, even without their lowest ten bits, in which a
-    /// semaphore records its size. Only locks whose value is
-    /// [marked](Owner::marked) are copied to a node that rejoins; others are waited for.
+    /// Generates an owner value. Values must be unique even without their lowest ten bits, in which a
+    /// semaphore records its size. They should be [marked](Owner::marked), which distinguishes
+    /// redfence's keys from other data.
     fn owner(&self) -> Owner;
 
-    /// A number in 0..1.
+    /// Generates a random number in `0.0..1.0`.
     fn chance(&self) -> f64;
 }
 
-/// The machine's clock.
+/// The operating system's clock. See [`Clock`] for its behavior on each platform.
 #[derive(Debug, Default)]
 pub struct SystemClock {
     latest: AtomicU64,
@@ -172,7 +175,7 @@ fn read_micros() -> u64 {
     u64::try_from(now.duration_since(*ORIGIN.get_or_init(|| now)).as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The operating system's generator.
+/// Generates owner values with the operating system's random number generator.
 #[derive(Debug)]
 pub struct SystemEntropy {
     jitter: Mutex<fastrand::Rng>,

@@ -1,11 +1,11 @@
-//! One error enum per operation; each says what every node answered, and what to do.
+//! The errors of lock operations. Where nodes were asked, an error includes each node's reply.
 
 use std::time::Duration;
 
 use super::report::{NodeAnswer, Report};
 use crate::proto::session::LostReason;
 
-/// A configuration or an argument that cannot work. Nothing was sent to any node.
+/// An invalid setting or argument. The operation was not performed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -15,61 +15,62 @@ pub enum ConfigError {
     /// Too many nodes were given.
     #[error("{given} nodes, the maximum is {max}: more make a quorum slower and not safer")]
     TooManyNodes {
-        /// How many were given.
+        /// The number of nodes given.
         given: usize,
-        /// How many are allowed.
+        /// The maximum number of nodes.
         max: usize,
     },
-    /// The same node was given twice: a quorum of copies of one node is no quorum.
+    /// The same node was given twice. A quorum needs independent nodes.
     #[error(
         "node {address} is given twice (positions {first} and {second}): a quorum needs independent nodes"
     )]
     DuplicateNode {
-        /// Its address.
+        /// The node's address.
         address: String,
-        /// First place in the list, from 1.
+        /// The position of its first occurrence in the list, from 1.
         first: usize,
-        /// Second place in the list, from 1.
+        /// The position of its second occurrence in the list, from 1.
         second: usize,
     },
     /// More than one kind of back end was given.
     #[error("one lock has one back end, but {first} and {second} are given")]
     SeveralBackends {
-        /// One of them.
+        /// The name of one back end.
         first: &'static str,
-        /// Another.
+        /// The name of another.
         second: &'static str,
     },
-    /// The back end is not in this build.
+    /// The back end's Cargo feature is disabled.
     #[error("{backend} is not in this build of redfence: build it with the cargo feature {backend:?}{needs}")]
     NotCompiled {
-        /// The back end, and the name of its feature.
+        /// The name of the back end, and of its feature.
         backend: &'static str,
-        /// What else the build needs.
+        /// Further build requirements, as text for the message.
         needs: &'static str,
     },
-    /// Something that this back end does not have.
+    /// The back end does not support a setting or an operation.
     #[error("{what} is not supported by the {backend} back end")]
     Unsupported {
-        /// What was asked for.
+        /// The setting or operation.
         what: &'static str,
         /// The back end.
         backend: &'static str,
     },
-    /// An address of etcd or ZooKeeper that cannot be read.
+    /// The address of a PostgreSQL, etcd or ZooKeeper server is malformed.
     #[error("{backend} endpoint {place} of the list: {reason}; expected {expected}")]
     BadEndpoint {
         /// The back end.
         backend: &'static str,
-        /// Place in the list, from 1. The address is not shown: a part of its password may stand
-        /// where a host is expected.
+        /// The position in the list, from 1. The address is omitted, because a malformed one could
+        /// reveal a password.
         place: usize,
-        /// What is wrong with it.
+        /// What is wrong with the address.
         reason: String,
-        /// The form of a right one.
+        /// The expected form.
         expected: &'static str,
     },
-    /// A longer TTL than the one that was granted, where a lease lives by the TTL of its grant.
+    /// An extension asked for a longer TTL than the lease was granted with. PostgreSQL, etcd and
+    /// ZooKeeper always renew for the original TTL.
     #[error(
         "ttl {asked:?}: the lock was granted {granted:?}, and each renewal uses that TTL; request a longer \
          one when acquiring"
@@ -80,120 +81,121 @@ pub enum ConfigError {
         /// The TTL granted.
         granted: Duration,
     },
-    /// A node address that cannot be read.
+    /// A node's URL is malformed.
     #[error(
         "node {place} of the list: {reason}; expected redis://[user:password@]host:port, rediss://.., unix:///path, redis+sentinel://.. or redis+cluster://.."
     )]
     BadNode {
-        /// Place in the list, from 1. The address is not shown: a part of its password may stand
-        /// where a host is expected.
+        /// The position in the list, from 1. The address is omitted, because a malformed one could
+        /// reveal a password.
         place: usize,
-        /// What is wrong with it.
+        /// What is wrong with the address.
         reason: String,
     },
-    /// TLS certificates were given, and a node that would be spoken to without TLS.
+    /// TLS certificates were given, but a node's URL does not use TLS.
     #[error("TLS certificates are given, but node {address} does not use TLS: write rediss://{address}")]
     PlainNode {
-        /// Its address.
+        /// The node's address.
         address: String,
     },
-    /// A node is to be reached over TLS, and this build has no TLS.
+    /// A node's URL requires TLS, but the Cargo feature `tls` is disabled.
     #[error(
         "node {place} of the list needs TLS, which is not in this build of redfence: build it with the cargo feature \"tls\""
     )]
     TlsNotCompiled {
-        /// Place in the list, from 1.
+        /// The node's position in the list, from 1.
         place: usize,
     },
-    /// One node, or an even number of nodes, without saying that it is meant.
+    /// One node or an even number of nodes was given without
+    /// [`allow_weak_quorum`](crate::LockBuilder::allow_weak_quorum).
     #[error(
         "{nodes} node(s) tolerate only {spare} failure(s): give an odd number of at least three, or allow this with allow_weak_quorum"
     )]
     WeakQuorum {
-        /// How many were given.
+        /// The number of nodes given.
         nodes: usize,
-        /// How many may fail.
+        /// The number of failures that they tolerate.
         spare: usize,
     },
-    /// A TTL that no node can keep.
+    /// The TTL is not a whole number of milliseconds between 1 ms and about 24 days.
     #[error("ttl {0:?}: it must be a whole number of milliseconds from 1ms to about 24 days")]
     Ttl(Duration),
-    /// A TTL that leaves the holder nothing.
+    /// The TTL leaves no validity after the drift allowance is subtracted.
     #[error("ttl {ttl:?} leaves no validity: clock drift takes {drift:?}; use at least {min:?}")]
     NoValidity {
         /// The TTL.
         ttl: Duration,
-        /// The margin for clock drift.
+        /// The drift allowance.
         drift: Duration,
-        /// A TTL that would do.
+        /// The shortest TTL that leaves validity.
         min: Duration,
     },
-    /// A time outside the range that makes sense.
+    /// A duration is outside its allowed range.
     #[error("{what} {given:?}: use {min:?} to {max:?}")]
     OutOfRange {
         /// The setting.
         what: &'static str,
-        /// As given.
+        /// The value given.
         given: Duration,
-        /// The shortest.
+        /// The minimum.
         min: Duration,
-        /// The longest.
+        /// The maximum.
         max: Duration,
     },
-    /// Extension that would come too late.
+    /// The interval between automatic extensions is too long for the lease's validity.
     #[error(
         "extending every {interval:?} is too infrequent for a validity of {validity:?}; use at most {max:?}"
     )]
     ExtendTooRare {
         /// The interval.
         interval: Duration,
-        /// What a fresh lease is good for.
+        /// The validity of a new lease.
         validity: Duration,
-        /// The longest interval.
+        /// The longest allowed interval.
         max: Duration,
     },
-    /// A resource without a name.
+    /// The lock name is empty.
     #[error("the resource name is empty")]
     EmptyResource,
-    /// A resource name beyond what is sensible as a key.
+    /// The lock name is too long.
     #[error("the resource name has {bytes} bytes, the maximum is {max}")]
     LongResource {
-        /// Its length.
+        /// Its length in bytes.
         bytes: usize,
-        /// The longest.
+        /// The maximum.
         max: usize,
     },
-    /// A resource whose key would collide with redfence's own keys.
+    /// The lock's key would start with the prefix that is reserved for redfence's own keys.
     #[error(
         "the key {key:?} begins with {reserved:?}, which is reserved for redfence's own keys; choose \
          another name or prefix"
     )]
     ReservedResource {
-        /// The key it would get.
+        /// The lock's key, including any prefix.
         key: String,
-        /// The reserved beginning.
+        /// The reserved prefix.
         reserved: &'static str,
     },
-    /// A namespace that cannot begin a key.
+    /// The namespace is invalid.
     #[error("invalid namespace: {reason}")]
     Namespace {
         /// The rule that it breaks.
         reason: &'static str,
     },
-    /// A resource whose key would be that of a lock in a namespace, which has other token counters.
+    /// The lock's key could also belong to a lock in a namespace, which has separate token counters.
     #[error(
         "the key {key:?} contains \"redfence:lock:\", which marks the locks of a namespace; choose another name or prefix"
     )]
     NamespacedResource {
-        /// The key it would get.
+        /// The lock's key, including any prefix.
         key: String,
     },
-    /// A number to start from that leaves no tokens.
+    /// The token floor is so large that too few tokens would remain.
     #[error("floor {floor}: tokens end at 2^53 - 1; use at most {max}")]
     Floor {
-        /// As given.
+        /// The value given.
         floor: u64,
-        /// The largest.
+        /// The maximum.
         max: u64,
     },
     /// So many nodes were declared lost that the rest is not a quorum.
@@ -201,20 +203,20 @@ pub enum ConfigError {
         "{lost} nodes are declared lost, but a quorum can spare only {spare}: start empty servers at their addresses"
     )]
     TooManyLost {
-        /// How many were declared lost.
+        /// The number of nodes declared lost.
         lost: usize,
-        /// How many may be.
+        /// The most that a quorum can spare.
         spare: usize,
     },
-    /// A semaphore without permits, or with too many.
+    /// A semaphore has no permits, or too many.
     #[error("{given} permits: use 1 to {max}")]
     Permits {
-        /// As given.
+        /// The value given.
         given: u32,
-        /// The largest number.
+        /// The maximum.
         max: u32,
     },
-    /// The lock was made outside a tokio runtime.
+    /// The call was made outside a Tokio runtime.
     #[error("no tokio runtime: locks are acquired inside one")]
     NoRuntime,
 }
@@ -227,98 +229,100 @@ fn attempts_made(count: u32) -> String {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AcquireError {
-    /// Somebody else holds it. Wait, or do without.
+    /// Another client holds the lock. Wait, or skip the work.
     #[error("{resource:?} is held by another (waited {waited:.1?}, {}) [{report}]", attempts_made(*.attempts))]
     Contended {
-        /// The resource.
+        /// The lock name.
         resource: String,
-        /// Time spent.
+        /// The time spent waiting.
         waited: Duration,
-        /// Attempts made.
+        /// The number of attempts.
         attempts: u32,
-        /// What every node said.
+        /// Each node's last reply.
         report: Report,
     },
-    /// Its place in the queue was gone before its turn came: this process was frozen or cut off for
-    /// longer than the TTL, or somebody removed the place. It was **not** given the lock.
+    /// The waiter's queue entry in PostgreSQL, etcd or ZooKeeper disappeared before its turn. Either
+    /// this process was paused or disconnected for longer than the TTL, or the entry was deleted.
+    /// Retry.
     #[error("the queue entry for {resource:?} was lost after {waited:.1?}: its lease ended or was removed")]
     PlaceLost {
-        /// The resource.
+        /// The lock name.
         resource: String,
-        /// Time spent.
+        /// The time spent waiting.
         waited: Duration,
     },
-    /// Too many nodes are down, silent or empty. Page someone.
+    /// Too few nodes are reachable and voting. Retry later; `redfence doctor` shows the cause.
     #[error(
         "no quorum for {resource:?}: {needed} of {nodes} nodes are needed (waited {waited:.1?}, {}) [{report}]",
         attempts_made(*.attempts)
     )]
     NoQuorum {
-        /// The resource.
+        /// The lock name.
         resource: String,
-        /// How many nodes must grant.
+        /// The size of a quorum.
         needed: usize,
-        /// How many there are.
+        /// The number of configured nodes.
         nodes: usize,
-        /// Time spent.
+        /// The time spent waiting.
         waited: Duration,
-        /// Attempts made.
+        /// The number of attempts.
         attempts: u32,
-        /// What every node said.
+        /// Each node's last reply.
         report: Report,
     },
-    /// The nodes were too slow for the TTL. Raise the TTL, or look at the nodes.
+    /// The acquisition took so long that no validity remained. Raise the TTL, or check the nodes'
+    /// latency.
     #[error(
         "acquiring {resource:?} was too slow: ttl {ttl:?} - elapsed {elapsed:.1?} - drift {drift:?} leaves \
          no validity [{report}]"
     )]
     ValidityExhausted {
-        /// The resource.
+        /// The lock name.
         resource: String,
         /// The TTL asked for.
         ttl: Duration,
         /// How long the attempt took.
         elapsed: Duration,
-        /// The margin for clock drift.
+        /// The drift allowance.
         drift: Duration,
-        /// What every node said.
+        /// Each node's last reply.
         report: Report,
     },
-    /// The key holds data that is not a lock. It was not touched.
+    /// The key holds data that is not a lock, and was left unchanged. Use another name or prefix.
     #[error("{resource:?} is not a lock: it holds other data on too many nodes to reach a quorum [{report}]")]
     NotALock {
-        /// The resource.
+        /// The lock name.
         resource: String,
-        /// What every node said.
+        /// Each node's last reply.
         report: Report,
     },
-    /// So many nodes refuse for a lasting reason that waiting cannot help.
+    /// Too many nodes returned a permanent error, such as a wrong password. Fix the configuration.
     #[error(
         "nodes cannot serve {resource:?} as they are configured: {needed} of {nodes} are needed [{report}]"
     )]
     Unusable {
-        /// The resource.
+        /// The lock name.
         resource: String,
-        /// How many nodes must grant.
+        /// The size of a quorum.
         needed: usize,
-        /// How many there are.
+        /// The number of configured nodes.
         nodes: usize,
-        /// What every node said.
+        /// Each node's last reply.
         report: Report,
     },
-    /// A current holder or waiter uses the semaphore with another number of permits.
+    /// A current holder or waiter uses the semaphore with a different number of permits.
     #[error(
         "the semaphore {resource:?} is in use with {theirs} permits, and this client asked for {ours}: use one number everywhere, or wait until its holders have finished"
     )]
     PermitsMismatch {
         /// The semaphore.
         resource: String,
-        /// This client's number.
+        /// This client's number of permits.
         ours: u32,
-        /// The other client's number.
+        /// The other client's number of permits.
         theirs: u32,
     },
-    /// The arguments cannot work.
+    /// An argument is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The runtime is shutting down.
@@ -327,7 +331,7 @@ pub enum AcquireError {
 }
 
 impl AcquireError {
-    /// Whether trying again later may succeed without anybody changing anything.
+    /// Whether a later attempt may succeed without a change to the configuration.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Contended { .. }
@@ -382,7 +386,7 @@ impl AcquireError {
         self
     }
 
-    /// What every node said, if nodes were asked.
+    /// Each node's last reply, if the error has a report.
     pub fn report(&self) -> Option<&Report> {
         match self {
             Self::Contended { report, .. }
@@ -399,21 +403,22 @@ impl AcquireError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExtendError {
-    /// The lock is lost. Stop.
+    /// The lock is lost. Stop the work that it protects.
     #[error("the lock is lost: {0}")]
     Lost(LostReason),
-    /// Too few nodes answered in time. What was promised before still holds; try again.
+    /// Too few nodes accepted the extension in time. The previous deadline still applies, so you can
+    /// retry.
     #[error("no quorum for the extension; the lock is still held for {remaining:?} [{report}]")]
     NoQuorum {
-        /// Validity left.
+        /// The remaining validity.
         remaining: Duration,
-        /// What every node said.
+        /// Each node's last reply.
         report: Report,
     },
-    /// Another extension took its place, or the lock is being released.
+    /// A later extension superseded this one, or the lock is being released.
     #[error("the extension was superseded by another one or by a release")]
     Overtaken,
-    /// The arguments cannot work.
+    /// An argument is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The runtime is shutting down.

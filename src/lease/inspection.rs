@@ -6,32 +6,32 @@ use super::Label;
 use crate::proto::message::Record;
 use crate::proto::replication::Wait;
 
-/// What a node knows of a lock and of itself.
+/// The state of one lock on one node, and the state of that node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Inspection {
-    /// The owner value that signs the lock key, if the key exists.
+    /// The owner value stored in the lock key, if the key exists.
     pub holder: Option<String>,
-    /// How long the key lives on; `None` if there is no key, or no TTL.
+    /// The key's remaining TTL; `None` if there is no key, or it has no TTL.
     pub remaining: Option<Duration>,
-    /// The number of the resource, which it shares with others.
+    /// On Redis, the node's token counter for this lock's hash slot, which other locks share. On other
+    /// back ends, the holder's token.
     pub number: Option<u64>,
-    /// What the node says of itself.
+    /// The node record, which includes the node's epoch if it votes.
     pub record: Record,
-    /// Whether the node tells one life of its server from another. Where it does not (INFO is
-    /// denied), it votes after a restart, whatever it has lost.
+    /// Whether restarts of this node are detected. If not, because `INFO` is denied, the node keeps its
+    /// vote after a restart even if it has lost data.
     pub restarts_seen: bool,
-    /// Who holds the lock, if the holder has said so:
-    /// [`LockBuilder::label`](crate::lock::LockBuilder::label).
+    /// The holder's [label](crate::lock::LockBuilder::label), if it set one.
     pub label: Option<Label>,
-    /// Why the lock was last broken by hand. Kept for a week, on Redis nodes.
+    /// The reason given when the lock was last broken. Only Redis nodes keep it, for a week.
     pub broken: Option<Label>,
-    /// For a Redis node that grants no locks: how long that lasts if it rejoins now. This is zero unless
-    /// the node is, or will be, in quarantine.
+    /// For a Redis node that grants no locks, the time until it does if it rejoins now. This is zero
+    /// unless the node is, or will be, in quarantine.
     pub rejoin_in: Option<Duration>,
-    /// Whether its rejoin or its quarantine has begun.
+    /// Whether the node's rejoin or quarantine has begun.
     pub rejoining: bool,
-    /// Whether an older release wrote its record, which the first write of this one converts.
+    /// Whether an older release wrote the node record. The first write by this release converts it.
     pub older_format: bool,
     /// The first 1,000 entries of a Redis node's wait list, in order.
     pub waiters: Vec<Waiter>,
@@ -43,7 +43,7 @@ pub struct Inspection {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Server {
-    /// How it was found.
+    /// The kind of deployment that it belongs to.
     pub topology: Topology,
     /// Its address, without credentials.
     pub address: String,
@@ -53,7 +53,7 @@ pub struct Server {
     pub incarnation: Incarnation,
 }
 
-/// What a Redis URL names.
+/// The kind of deployment that a Redis URL refers to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Topology {
@@ -65,15 +65,17 @@ pub enum Topology {
     Cluster,
 }
 
-/// Who reads a Redis server's run ID and replication ID.
+/// How a Redis server's run ID and replication ID are read, which reveal its restarts and failovers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Incarnation {
-    /// The lock's scripts.
+    /// The lock's scripts read them on the server.
     ReadByScripts,
-    /// The client, because scripts may not call `INFO`. A single node also keeps its tokens above its clock.
+    /// The client reads them, because scripts may not call `INFO`. If there is only one node, its
+    /// tokens also stay above its clock's time in microseconds.
     ReadByClient,
-    /// Nobody. A single node keeps its tokens above its clock.
+    /// They cannot be read. If there is only one node, its tokens stay above its clock's time in
+    /// microseconds.
     Hidden,
 }
 

@@ -5,15 +5,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The longest text, in bytes.
 pub(crate) const MAX_BYTES: usize = 200;
 
-/// Text at a lock for people, and when it was written: who holds the lock, or why it was broken.
+/// A note for operators, such as who holds a lock or why it was broken, with the time when it was
+/// written.
 ///
-/// No decision depends on it.
+/// Labels do not affect locking.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Label {
     /// The text: one line of at most 200 bytes.
     pub text: String,
-    /// When, by the clock of who wrote it.
+    /// When it was written, by the writer's wall clock.
     pub since: SystemTime,
 }
 

@@ -1,74 +1,74 @@
-//! What went into an attempt's state machine and what came out of it: enough to run it again.
+//! Records the inputs and outputs of each attempt's state machine, so that the attempt can be replayed.
 
 use std::fmt;
 
 use crate::proto::session::Config;
 use crate::proto::{Input, Output, Owner, Timestamp, queue};
 
-/// Records every attempt: [`LockBuilder::recorder`](crate::LockBuilder::recorder).
+/// Receives every step of every attempt. Install one with
+/// [`LockBuilder::recorder`](crate::LockBuilder::recorder).
 ///
-/// The state machine decides by its inputs alone. With a record you can run
-/// [`Session`](crate::proto::Session) again, later and elsewhere, and must get the same outputs.
-/// That tells what happened in the field, and checks that the lock that ran is the machine that was
-/// model-checked.
+/// The state machine is deterministic: given the recorded inputs, a new
+/// [`Session`](crate::proto::Session) produces the same outputs. Use this to diagnose an incident, or
+/// to check a driver against the state machine.
 ///
-/// The lock calls it between the machine and the nodes, in order for each owner, on the task that
-/// serves the attempt. It must return quickly.
+/// The task that drives an attempt calls the recorder synchronously and in order, so its methods must
+/// return quickly.
 pub trait Recorder: Send + Sync + fmt::Debug {
-    /// One step of one attempt; the owner value names the attempt.
+    /// Records one step of an attempt on Redis nodes. `owner` identifies the attempt.
     fn record(&self, owner: Owner, step: Step<'_>);
 
-    /// One step of one acquisition on etcd or ZooKeeper, whose machine is
+    /// Records one step of an acquisition on PostgreSQL, etcd or ZooKeeper, whose state machine is
     /// [`Campaign`](queue::Campaign). The default does nothing.
     fn record_queue(&self, owner: Owner, step: QueueStep<'_>) {
         let _ = (owner, step);
     }
 }
 
-/// One step of one attempt.
+/// One step of an attempt on Redis nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step<'a> {
     /// The attempt begins.
     Start {
-        /// What is to be locked.
+        /// The lock name.
         resource: &'a str,
-        /// The settings of the machine.
+        /// The state machine's settings.
         config: &'a Config,
-        /// One more than the largest number known for the resource, or 0.
+        /// The lower bound that the client proposes for the token counter, or 0 if it knows none.
         hint: u64,
-        /// The time, on the lock's clock.
+        /// The time on the client's [`Clock`](super::clock::Clock).
         now: Timestamp,
     },
-    /// An input of the machine.
+    /// The state machine receives an input.
     Input {
-        /// The time, on the lock's clock.
+        /// The time on the client's [`Clock`](super::clock::Clock).
         now: Timestamp,
         /// The input.
         input: Input,
     },
-    /// All outputs of the step before. Not called if there were none.
+    /// The outputs of the previous step. This step is omitted if there are none.
     Outputs(&'a [Output]),
 }
 
-/// One step of one acquisition in a queue.
+/// One step of an acquisition on PostgreSQL, etcd or ZooKeeper.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QueueStep<'a> {
     /// The acquisition begins.
     Start {
-        /// What is to be locked.
+        /// The lock name.
         resource: &'a str,
-        /// The settings of the machine.
+        /// The state machine's settings.
         config: &'a queue::Config,
-        /// The time, on the lock's clock.
+        /// The time on the client's [`Clock`](super::clock::Clock).
         now: Timestamp,
     },
-    /// An input of the machine.
+    /// The state machine receives an input.
     Input {
-        /// The time, on the lock's clock.
+        /// The time on the client's [`Clock`](super::clock::Clock).
         now: Timestamp,
         /// The input.
         input: queue::Input,
     },
-    /// All outputs of the step before. Not called if there were none.
+    /// The outputs of the previous step. This step is omitted if there are none.
     Outputs(&'a [queue::Output]),
 }

@@ -1,4 +1,4 @@
-//! What each node said, for errors, logs and the command line.
+//! The replies of individual nodes, as included in errors, logs and the command line's output.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use crate::proto::join::JoinOutcome;
 use crate::proto::rejoin::Availability;
 use crate::proto::{NodeId, Quorum};
 
-/// Why one node did not do what it was asked.
+/// Why a request failed at one node.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The request never left: no connection.
+    /// There was no connection, so the request was not sent.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// The connection broke, or the answer did not come: the node may have done it.
+    /// The connection broke or the reply timed out. The node may have executed the request.
     #[error("no answer: {0}")]
     NoAnswer(String),
     /// The user may not run a command that the lock needs.
@@ -23,39 +23,38 @@ pub enum NodeError {
     /// The user name or the password is wrong, or missing.
     #[error("authentication failed: {0}; give user and password in the URL, as user:password@host:port")]
     Authentication(String),
-    /// No encrypted connection: one side does not trust the other, or does not speak TLS.
+    /// The TLS handshake failed: a certificate is not trusted, or one side does not use TLS.
     #[error(
         "TLS failed: {0}; give the CA that signed its certificate, and a client certificate if it \
          asks for one"
     )]
     Tls(String),
-    /// The node is a shard of a Redis Cluster, and its URL does not say so.
+    /// The node is a shard of a Redis Cluster, but its URL is not a `redis+cluster://` URL.
     #[error("a cluster shard: {0}; write redis+cluster://HOST:PORT, which counts as one node")]
     ClusterShard(String),
-    /// The server cannot do what the lock needs: it is too old, speaks another protocol, or has no such
-    /// database.
+    /// The server is too old, uses another protocol, or lacks the requested database.
     #[error("the server cannot be used: {0}; see \"Servers\" in docs/backends.md")]
     Unsupported(String),
     /// The node is a replica.
     #[error("a read-only replica: {0}; give the primary, or a redis+sentinel:// URL")]
     Replica(String),
-    /// The key holds data that is not a lock. It was not touched.
+    /// The key holds data that is not a lock, and was left unchanged.
     #[error("the key is not a lock: {0}; choose another resource name or a prefix")]
     NotALock(String),
-    /// The node's own bookkeeping holds something else. It was not touched.
+    /// One of redfence's own keys on the node holds unexpected data, and was left unchanged.
     #[error("damaged bookkeeping: {0}")]
     Damaged(String),
-    /// The node belongs to a cluster of another size: two clients have different lists of nodes.
+    /// The node belongs to a cluster of a different size: clients have different node lists.
     #[error(
         "it belongs to a cluster of {theirs} nodes, and this list has {ours}; give every client the same list"
     )]
     OtherSize {
-        /// The nodes of its cluster.
+        /// The number of nodes in its cluster.
         theirs: usize,
-        /// The nodes of this client's list.
+        /// The number of nodes in this client's list.
         ours: usize,
     },
-    /// The node belongs to another cluster than the others of the list.
+    /// The node belongs to a different cluster from the other nodes in the list.
     #[error("it belongs to another cluster; remove it from the list, or delete its data")]
     OtherCluster,
     /// Two addresses lead to one server.
@@ -64,10 +63,10 @@ pub enum NodeError {
         /// The other address, if it is known.
         Option<String>,
     ),
-    /// A newer release wrote the node record. It was not touched.
+    /// A newer release wrote the node record, which was left unchanged.
     #[error("written by a newer release ({0}); upgrade this client")]
     NewerFormat(String),
-    /// An older release wrote the node record, and this client may not convert it. It was not touched.
+    /// An older release wrote the node record, and this client is configured not to convert it.
     #[error(
         "written by an older release ({0}); allow this client to upgrade the nodes, which stops older clients"
     )]
@@ -75,10 +74,10 @@ pub enum NodeError {
     /// Another server has taken this node's place in the cluster.
     #[error("it was replaced by another server and never votes again; use the current list of nodes")]
     Replaced,
-    /// The numbers are used up.
+    /// The node's token counter has reached its maximum, 2^53 - 1.
     #[error("fencing tokens exhausted: {0}")]
     Exhausted(String),
-    /// The node answered with another error.
+    /// The node returned any other error.
     #[error("error: {0}")]
     Other(String),
 }
@@ -89,7 +88,7 @@ fn same_server(other: &Option<String>) -> String {
 }
 
 impl NodeError {
-    /// Whether trying again later cannot help: somebody must change something.
+    /// Whether retrying cannot help until the configuration or the node is changed.
     pub fn is_permanent(&self) -> bool {
         !matches!(self, Self::Unreachable(_) | Self::NoAnswer(_) | Self::Other(_))
     }
@@ -116,34 +115,34 @@ impl NodeError {
     }
 }
 
-/// What one node said last.
+/// The last reply of one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum NodeAnswer {
-    /// It has not answered.
+    /// The node has not replied.
     Silent,
-    /// The key is ours there.
+    /// The node granted the lock to this owner.
     Granted {
-        /// The node's number for the resource; 0 in classic mode.
+        /// The node's token counter for this lock; 0 in classic mode.
         number: u64,
     },
-    /// The key is another's.
+    /// Another owner has the key, or it is a waiter's turn.
     Taken {
-        /// How long it lives still, if the node told.
+        /// The remaining TTL, if the node reported one.
         remaining: Option<Duration>,
     },
-    /// The key is not ours (any more).
+    /// The node does not have this owner's key.
     NotMine,
-    /// The node has its epoch.
+    /// The node votes. In reply to a check of a lease, the node also has this owner's key.
     Ready,
-    /// The node is empty: it is new, it has restarted, or it lost its data. It does not vote until it
-    /// has joined.
+    /// The node does not grant locks. Either it is new or has restarted, and has not yet rejoined, or
+    /// it is in quarantine.
     Empty,
-    /// The key lives on.
+    /// The node extended the key.
     Extended,
-    /// The key is gone.
+    /// The node deleted the key.
     Released,
-    /// It could not.
+    /// The request failed at this node.
     Failed(NodeError),
 }
 
@@ -165,49 +164,49 @@ impl fmt::Display for NodeAnswer {
     }
 }
 
-/// One node, and what it answered.
+/// One node's entry in a [`Report`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeReport<A = NodeAnswer> {
-    /// Its place in the configured list.
+    /// The node's position in the configured list.
     pub node: NodeId,
-    /// Its address, without credentials.
+    /// The node's address, without credentials.
     pub address: String,
-    /// What it answered last.
+    /// The node's last reply.
     pub answer: A,
 }
 
-/// What every node answered, in the configured order.
+/// The last reply of each node, in the configured order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report<A = NodeAnswer>(Vec<NodeReport<A>>, Option<Box<Availability>>);
 
 impl<A> Report<A> {
-    /// The nodes, in the configured order.
+    /// Iterates over the entries, in the configured order.
     pub fn iter(&self) -> std::slice::Iter<'_, NodeReport<A>> {
         self.0.iter()
     }
 
-    /// How many nodes it reports on: none if the lock was not asked at all.
+    /// The number of entries; 0 if no request was sent.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether it reports on no node.
+    /// Whether the report has no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// What a node answered last; `None` if there is no such node.
+    /// The last reply of `node`, or `None` if the report has no such node.
     pub fn answer(&self, node: NodeId) -> Option<&A> {
         self.iter().find(|report| report.node == node).map(|report| &report.answer)
     }
 
-    /// How many nodes gave an answer that passes the test.
+    /// Counts the replies for which `test` returns true.
     pub fn count(&self, test: impl Fn(&A) -> bool) -> usize {
         self.iter().filter(|report| test(&report.answer)).count()
     }
 
-    /// Whether Redis nodes can grant fenced locks, and when they will. An inspection always has it, and a
-    /// failed acquisition has it if nodes without a vote are the reason.
+    /// Whether the Redis nodes can grant fenced locks, and if not, when they will. It is present after
+    /// every inspection, and after an acquisition that failed because of non-voting nodes.
     pub fn availability(&self) -> Option<Availability> {
         self.1.as_deref().copied()
     }
@@ -216,7 +215,7 @@ impl<A> Report<A> {
         Self(self.0, availability.map(Box::new))
     }
 
-    /// If no quorum votes: when one will, or the command that restores it.
+    /// If no quorum votes, a message that says when one will, or which command restores it.
     pub fn advice(&self) -> Option<String> {
         Some(match self.availability()? {
             Availability::Recovering(Duration::ZERO) => "the nodes can rejoin now".to_owned(),
@@ -254,7 +253,7 @@ impl<A> Report<A> {
 }
 
 impl<T> Report<Result<T, NodeError>> {
-    /// For an inspection: whether a quorum responded and can grant locks.
+    /// Whether a quorum responded to the inspection and can grant locks.
     pub fn is_ready(&self) -> bool {
         let votes = self.availability().is_none_or(|availability| availability == Availability::Ready);
         votes && !self.is_empty() && Quorum::of(self.len()).is_reached_by(self.count(Result::is_ok))

@@ -1,14 +1,15 @@
 //! The embedded node: one Redis node inside this process.
 //!
-//! It answers the Redis protocol (RESP2 and RESP3) on any byte stream, for this library and for
-//! other languages' Redlock clients. The lock's frequent scripts are not run as Lua: they are done by
-//! [`proto::node::perform`](crate::proto::node::perform), the code that the model checks, on the
-//! keys of this node; all other scripts run in a Lua of Redis' dialect (see the module `lua` for
-//! how far that goes). `tests/conformance` holds its answers to those of a real Redis.
+//! It serves the Redis protocol (RESP2 and RESP3) on any byte stream, to this library and to other
+//! Redlock clients. It is meant for tests, simulations and trials.
 //!
-//! For tests, for simulations and for trying things out. It keeps one database of strings and
-//! hashes in memory, and evicts nothing. It starts empty, unless it is given a log
-//! ([`NodeOptions::aof`]) that holds data.
+//! The lock's frequent scripts run natively, through
+//! [`proto::node::perform`](crate::proto::node::perform), the specification that the model checker
+//! uses. Other scripts run in an embedded Lua interpreter. The conformance tests compare the node's
+//! replies with those of a real Redis.
+//!
+//! The node keeps one database of strings, hashes and sorted sets in memory, and evicts nothing. It
+//! starts empty, unless it is given an existing [append-only file](NodeOptions::aof).
 //!
 //! ```
 //! use redfence::node::EmbeddedNode;
@@ -29,10 +30,9 @@
 //!
 //! # Commands
 //!
-//! It knows the commands that somebody here needs, and no others: the lock (the back end of Redis
-//! nodes), the lock's scripts, the store ([`RedisStore`](crate::memory::RedisStore)), other clients
-//! (redlock-py and node-redlock, with the Redis clients that carry them), the node's own log, and
-//! the tests, which look at nodes as a person would.
+//! The node implements only the commands below. The table says what needs each: the lock, its Lua
+//! scripts, the store ([`RedisStore`](crate::memory::RedisStore)), other clients (redlock-py and
+//! node-redlock), the node's append-only log, or the tests.
 #![doc = include_str!("commands.md")]
 
 mod aof;
@@ -77,7 +77,7 @@ use state::{Identity, Names, State};
 
 use crate::proto::mutant::Mutants;
 
-/// How an embedded node is to be.
+/// The settings of an [`EmbeddedNode`].
 #[derive(Clone, Default)]
 pub struct NodeOptions {
     clock: Option<Arc<Clock>>,
@@ -88,39 +88,40 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
-    /// No password, no log, a clock of its own.
+    /// Returns the defaults: no password, no persistence, and the system's time.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The clock that keys live by: milliseconds since the Unix epoch. It may run fast or slow and
-    /// may jump; a simulation gives each node its own. By default the wall clock at the start,
-    /// moved on by the monotonic clock.
+    /// Sets the clock by which keys expire, in milliseconds since the Unix epoch. It may drift or jump,
+    /// as in a simulation. The default starts at the wall-clock time and advances with the monotonic
+    /// clock.
     #[must_use]
     pub fn clock(mut self, clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         self.clock = Some(Arc::new(clock));
         self
     }
 
-    /// Answer only those who give this password, as the user `default`.
+    /// Requires clients to authenticate with this password, as the user `default`.
     #[must_use]
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.password = Some(password.into());
         self
     }
 
-    /// Keep the data in this file as well, in the format of Redis' append-only file. Every change
-    /// is on the disk before it is answered (`appendfsync always`). What the file holds already is
-    /// there again at the start; an end that a crash has torn is cut off, with a warning. The file
-    /// is compacted as it grows.
+    /// Persists the data in this file, in Redis's append-only format. Every change is synced before its
+    /// reply, as with `appendfsync always`, and the file is compacted as it grows.
+    ///
+    /// The node loads an existing file when it starts. An incomplete last record is truncated, with a
+    /// warning.
     #[must_use]
     pub fn aof(mut self, path: impl Into<PathBuf>) -> Self {
         self.aof = Some(path.into());
         self
     }
 
-    /// Draws the names of the server's lives from this number, so that a simulation can be repeated.
-    /// Two nodes must not have the same.
+    /// Seeds the generated run IDs and replication IDs, so that a simulation is reproducible. Give each
+    /// node a different seed.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
@@ -152,7 +153,7 @@ impl fmt::Debug for NodeOptions {
 #[derive(Clone, Debug)]
 pub struct Snapshot(Keyspace);
 
-/// One Redis node inside this process. Clones are the same node.
+/// One Redis node inside this process. Clones refer to the same node.
 #[derive(Clone)]
 pub struct EmbeddedNode {
     state: Arc<Mutex<State>>,
@@ -177,8 +178,8 @@ impl Default for EmbeddedNode {
 }
 
 impl EmbeddedNode {
-    /// A node as the options say. Fails only on the log: it cannot be opened, is damaged before its
-    /// end, or is in use.
+    /// Creates a node. Fails only if the append-only file cannot be opened, is in use, or is damaged
+    /// before its last record.
     pub fn new(options: &NodeOptions) -> io::Result<Self> {
         let mut node = Self::in_memory(options);
         if let Some(path) = &options.aof {
@@ -207,7 +208,7 @@ impl EmbeddedNode {
         }
     }
 
-    /// Answers the requests of one connection until it ends. The future may be dropped at any time.
+    /// Serves one connection until it closes. The future may be dropped at any time.
     pub async fn serve<S>(&self, stream: S) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -215,30 +216,31 @@ impl EmbeddedNode {
         serve::serve(self, stream, &self.stop).await
     }
 
-    /// Listens on a TCP address; port 0 chooses a free one. Must be called in a tokio runtime,
-    /// which then runs the node.
+    /// Listens on a TCP address; port 0 chooses a free port. The node runs on the current Tokio
+    /// runtime.
     pub async fn listen(&self, address: impl ToSocketAddrs) -> io::Result<NodeHandle> {
         NodeHandle::new(self.clone(), address).await
     }
 
-    /// The data as they are, to start the node from them later.
+    /// Copies the node's data, for a later [`restart_from`](Self::restart_from).
     pub fn snapshot(&self) -> Snapshot {
         let mut state = self.state();
         state.space.begin(self.now());
         Snapshot(state.space.clone())
     }
 
-    /// Starts the server again with all its data: no script, another run id, no connection.
+    /// Simulates a restart that keeps all data. The node closes its connections, forgets its loaded
+    /// scripts, and gets a new run ID.
     pub fn restart(&self) -> io::Result<()> {
         self.start_again(|_| {})
     }
 
-    /// Starts the server again with older data, as Redis does from its last dump.
+    /// Like [`restart`](Self::restart), but reverts to the snapshot, as when Redis loads an old dump.
     pub fn restart_from(&self, snapshot: &Snapshot) -> io::Result<()> {
         self.start_again(|space| space.restore(&snapshot.0))
     }
 
-    /// Starts the server again without any data.
+    /// Like [`restart`](Self::restart), but deletes all data.
     pub fn wipe(&self) -> io::Result<()> {
         self.start_again(Keyspace::clear)
     }
