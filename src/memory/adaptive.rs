@@ -3,20 +3,21 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The rule of [`Strategy::Adaptive`](super::Strategy::Adaptive), for each key and each handle by
-/// itself:
+/// The thresholds at which [`Strategy::Adaptive`](super::Strategy::Adaptive) starts and stops taking
+/// the lock. Each [`SharedMemory`](super::SharedMemory) decides separately for each key:
 ///
-/// * It begins optimistic. An update that meets `persist` conflicts in a row takes the lock, and so
-///   do the updates after it.
-/// * An update under the lock is calm if nobody else held the lock when it came, and its write met
-///   no conflict. After `calm` calm updates in a row the key is updated optimistically again.
+/// * Updates start optimistically. One that meets `persist` consecutive conflicts takes the lock, and
+///   so do later updates of that key.
+/// * A locked update is uncontended if it neither waited for the lock nor met a conflict. After `calm`
+///   of these in a row, the key is updated optimistically again.
 ///
-/// Both kinds of writer compare versions, so it harms no update if others are in the other phase.
+/// Locked and optimistic updates both check versions, so they can safely share a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AdaptiveRule {
-    /// Conflicts in a row after which the lock is taken; at least one.
+    /// The number of consecutive conflicts after which the lock is taken; at least one. Default: 3.
     pub persist: u32,
-    /// Calm updates in a row after which it is left.
+    /// The number of consecutive uncontended updates after which the lock is no longer taken. Default:
+    /// 16.
     pub calm: u32,
 }
 

@@ -26,7 +26,7 @@ pub const MAX_EMBEDDINGS: usize = 256;
 pub struct Put<'a> {
     /// The key.
     pub key: &'a str,
-    /// What happens to it.
+    /// The action on the key.
     pub action: Action<'a>,
     /// The version that the key must have; 0 if it was never written.
     pub expected: Option<u64>,
@@ -61,7 +61,7 @@ pub(super) struct Origin {
 pub enum Action<'a> {
     /// Stores a value.
     Set(&'a [u8]),
-    /// Removes the value. The version keeps counting and fencing marks remain.
+    /// Removes the value and increments the version. The recorded tokens remain.
     Remove,
     /// Only checks the fence and the version.
     Check,
@@ -72,9 +72,9 @@ pub enum Action<'a> {
 /// The embeddings of a written value.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Embeddings<'a> {
-    /// Those of the previous value.
+    /// Keeps the previous value's embeddings.
     Keep,
-    /// These, which may be none. All embeddings in a store have the same dimension.
+    /// Replaces them; an empty list removes them. All embeddings in a store have the same dimension.
     Set(&'a [Vec<f32>]),
 }
 
@@ -197,7 +197,7 @@ pub enum Committed {
     },
     /// A key does not have the expected version.
     Conflict {
-        /// The first such put.
+        /// The index of the first such put.
         index: usize,
         /// The current version.
         version: u64,
@@ -206,14 +206,14 @@ pub enum Committed {
     },
     /// A key has seen a larger token.
     Fenced {
-        /// The first such put.
+        /// The index of the first such put.
         index: usize,
-        /// That token.
+        /// The largest token seen.
         seen: FencingToken,
     },
     /// A lock holder has reserved the key of a [yielding](Put::yielding) put.
     Reserved {
-        /// The first such put.
+        /// The index of the first such put.
         index: usize,
     },
 }

@@ -15,8 +15,8 @@
 //! `{"redfence_dump":"end","records":N}`, so that an import detects missing lines. Input with neither
 //! marker is not checked. Dumps can be concatenated.
 //!
-//! Fencing marks, remembered operations and removed keys are not exported, and an export is not a
-//! snapshot. Stop all writers before moving a store.
+//! Recorded tokens, operation IDs and removed keys are not exported, and an export is not a snapshot.
+//! Stop all writers before moving a store.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Write};

@@ -23,9 +23,9 @@ pub struct Entry {
     pub embeddings: Vec<Vec<f32>>,
     /// In a vector search, the cosine similarity of the closest embedding. A zero vector scores 0.
     pub score: Option<f64>,
-    /// The first write since the key was last empty.
+    /// The time of the first write since the key was last empty.
     pub created_at: Option<SystemTime>,
-    /// The latest write.
+    /// The time of the latest write.
     pub updated_at: Option<SystemTime>,
     /// When it expires.
     pub expires_at: Option<SystemTime>,

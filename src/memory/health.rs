@@ -4,10 +4,10 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Capabilities {
-    /// All of `commit` and `fetch`: several keys, expiry, stored embeddings, receipts, reservations
-    /// and a fencing mark per lock.
+    /// Whether `commit` and `fetch` are fully supported: several keys, expiry, stored embeddings,
+    /// receipts, reservations, and a recorded token for each lock.
     pub transactions: bool,
-    /// Nearest-neighbour search.
+    /// Whether nearest-neighbour search is supported.
     pub vector_search: bool,
 }
 

@@ -46,7 +46,7 @@ pub enum KeyedWrite {
     },
     /// The store has seen a larger token.
     Fenced {
-        /// That token.
+        /// The largest token seen.
         seen: FencingToken,
     },
     /// A locked update has reserved the key.
@@ -61,7 +61,8 @@ impl Idempotency {
     /// How long a receipt is kept.
     pub const RETENTION: Duration = Duration::from_mins(10);
 
-    /// `request` is any description of the write that stays the same when it is resent.
+    /// Creates the idempotency key `name`. `request` is any description of the write that stays the
+    /// same when it is resent.
     pub fn new(name: impl AsRef<[u8]>, request: impl AsRef<[u8]>) -> Self {
         let request = Uuid::new_v5(&NAMESPACE, request.as_ref());
         Self { name: Uuid::new_v5(&NAMESPACE, name.as_ref()), request, attempt: request }

@@ -18,13 +18,13 @@ use super::{
     REMEMBERED, Read, Store, StoreError, Written, adapters, checked_key,
 };
 
-/// Values in this process; clones share them. Ends with the process.
+/// A store in this process's memory, without persistence. Clones share the same values.
 #[derive(Clone, Default)]
 pub struct InProcessStore {
     state: Arc<Mutex<State>>,
 }
 
-/// Without the values: they may be large, or secret.
+/// Omits the values, which may be large or secret.
 impl fmt::Debug for InProcessStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("InProcessStore").field("keys", &self.state().guards.len()).finish()

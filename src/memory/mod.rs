@@ -1,15 +1,17 @@
-//! Memory that a lock's tokens and its own versions guard.
+//! Shared values that several processes can update without losing a write.
 //!
-//! A lock alone cannot protect what it is taken for: a holder may be paused for longer than its
-//! lease, and a write may be late. So the memory takes part (`R9`): it remembers the largest
-//! fencing token it was shown, on **reads and writes**, and refuses smaller ones; it counts
-//! versions, so that a writer may say what its write was computed from; and it knows the writes it
-//! has done by their operations, so that a write whose answer was lost can be sent again.
+//! A lock alone cannot protect data: its holder may be paused beyond its lease, and a write may be
+//! delayed. A store therefore checks up to three things on each access:
 //!
-//! `guarded`, `operation` and `fence` say what that means, and do no IO and read no clock. A
-//! [`Store`] keeps such values: in this process, in SQLite, in Redis, in PostgreSQL, each saying
-//! the same in its own language. [`SharedMemory`] reads, computes and writes for its user, under a
-//! lock or by version; [`recipes`] are what agents do with that: budgets, task queues, fills.
+//! * **The fencing token.** The store records the largest token that it has seen, on **reads and
+//!   writes**, and rejects smaller ones.
+//! * **The version.** A write can require that the value has not changed since it was read.
+//! * **The operation ID.** A write whose reply was lost can be resent, and is applied only once.
+//!
+//! Start with [`SharedMemory`], which runs the whole read-modify-write cycle, under a lock or by
+//! version, and retries it. A [`Store`] holds the values: in this process, in SQLite, in Redis or in
+//! PostgreSQL. [`recipes`] builds budgets, task queues and cache fills on top. These need the Cargo
+//! feature `memory`.
 
 #[cfg(feature = "memory")]
 mod adapters;

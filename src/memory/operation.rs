@@ -3,7 +3,7 @@
 use super::Operation;
 use crate::lease::clock::random_bits;
 
-/// A fresh operation: 122 random bits.
+/// Generates an operation ID with 122 random bits.
 pub fn new_operation() -> Operation {
     Operation(random_bits())
 }

@@ -34,7 +34,7 @@ pub(super) struct Limits {
     rule: AdaptiveRule,
 }
 
-/// Memory that several writers update: a store, and the locks for it.
+/// Runs read-modify-write updates on a [`Store`], under a lock or by version, so that none is lost.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -66,12 +66,12 @@ impl fmt::Debug for SharedMemory {
 }
 
 impl SharedMemory {
-    /// Memory in this store, for optimistic updates.
+    /// Uses `store` without locks, which allows only [`Strategy::Optimistic`].
     pub fn new(store: impl Store) -> Self {
         Self::shared(Arc::new(store))
     }
 
-    /// The same with a store that is used elsewhere too.
+    /// Like [`new`](Self::new), for a store that is also used elsewhere.
     pub fn shared(store: Arc<dyn Store>) -> Self {
         let limits = Limits {
             max_attempts: 100,
@@ -95,54 +95,53 @@ impl SharedMemory {
         }
     }
 
-    /// With locks, for the other strategies. The lock of a key is the resource of that name, or
-    /// `memory:KEY` if the lock reserves that name for itself.
+    /// Adds the locks that [`Strategy::Locked`] and [`Strategy::Adaptive`] need. A key's lock has the
+    /// key's name, or `memory:KEY` if that name is reserved.
     pub fn with_locks(mut self, locks: DistributedLock) -> Self {
         self.locks = Some(locks);
         self
     }
 
-    /// One lock for all keys, of this name: for keys that are never used again, since a lock's
-    /// number is kept for ever.
+    /// Guards all keys with the one lock of this name, instead of one lock for each key. Locked updates
+    /// of different keys then wait for each other.
     pub fn one_lock(mut self, resource: &str) -> Self {
         self.resource = Some(Arc::from(resource));
         self
     }
 
-    /// Tries an update at most this many times, at least once. Default: 100.
+    /// Limits the attempts of an update; the minimum is one. Default: 100.
     pub fn max_attempts(mut self, max_attempts: u32) -> Self {
         self.limits.max_attempts = max_attempts.max(1);
         self
     }
 
-    /// Waits for a lock, or for a reserved key, for at most this long. Default: 1 minute.
+    /// Limits the wait for a lock, or for a key that a lock holder has reserved. Default: 1 minute.
     pub fn lock_timeout(mut self, lock_timeout: Duration) -> Self {
         self.limits.lock_timeout = lock_timeout;
         self
     }
 
-    /// Pauses between attempts: they double from `initial` to `max`, with jitter. Default: 2 ms and
-    /// 200 ms.
+    /// Sets the pauses between attempts, which double from `initial` to `max`, with jitter.
+    /// Default: 2 ms and 200 ms.
     pub fn backoff(mut self, initial: Duration, max: Duration) -> Self {
         self.limits.backoff = Backoff { initial, max };
         self
     }
 
-    /// Another rule for [`Strategy::Adaptive`].
+    /// Sets the thresholds of [`Strategy::Adaptive`].
     pub fn adaptive(mut self, rule: AdaptiveRule) -> Self {
         self.limits.rule = AdaptiveRule { persist: rule.persist.max(1), ..rule };
         self
     }
 
-    /// Uses another clock: for its pauses, and for the times that [`recipes`](super::recipes)
-    /// record. Default: the machine's.
+    /// Overrides the clock for pauses, and for the timestamps that [`recipes`](super::recipes) record.
+    /// Default: the system clock.
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
     }
 
-    /// Uses another source of chance: for the names of updates and for jitter. Default: the
-    /// operating system's.
+    /// Overrides the source of operation IDs and jitter. Default: the operating system's.
     pub fn entropy(mut self, entropy: Arc<dyn Entropy>) -> Self {
         self.entropy = entropy;
         self
@@ -163,22 +162,22 @@ impl SharedMemory {
         Operation(self.entropy.owner().to_bits())
     }
 
-    /// The store.
+    /// The underlying store.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.store
     }
 
-    /// The locks.
+    /// The locks given to [`with_locks`](Self::with_locks), if any.
     pub fn locks(&self) -> Option<&DistributedLock> {
         self.locks.as_ref()
     }
 
-    /// Whether [`Strategy::Adaptive`] takes the lock of this key now.
+    /// Whether [`Strategy::Adaptive`] currently takes the lock for this key.
     pub fn takes_lock(&self, key: &str) -> bool {
         self.phases.is_locked(key)
     }
 
-    /// Reads as it is, under no lock: what is read may be old when it is looked at.
+    /// Reads a value without a lock. Another writer may change it at any time afterwards.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -189,19 +188,21 @@ impl SharedMemory {
         })
     }
 
-    /// Computes a new value from the current one and writes it exactly once, even if others write at
-    /// the same time and answers are lost.
+    /// Computes a new value from the current one and writes it exactly once, despite concurrent writers
+    /// and lost replies.
     ///
-    /// `work` is run again whenever its result could not be written: it must have no effect but its
-    /// result. It is dropped half-way when its lease ends. The value keeps its embeddings and its
-    /// expiry; [`revise`](Self::revise) can change them. Dropping the future leaves the outcome unknown.
+    /// `work` runs again whenever its result cannot be written, so it must have no side effects. Its
+    /// future is dropped if the lease ends. The value keeps its embeddings and its expiry;
+    /// [`revise`](Self::revise) can change them. Dropping the update's future leaves the outcome
+    /// unknown.
     ///
-    /// Each new attempt is a `tracing` event of level `debug`. An update that begins again and again is
-    /// one of level `info`; a store that does not answer, tokens that it rejects, and updates that are
-    /// given up are warnings. Of these there is at most one a second for each cause.
+    /// Each retry is a `tracing` event at level `debug`, and persistent retries are reported at `info`.
+    /// An unresponsive store, rejected tokens and abandoned updates are warnings, at most one per
+    /// second for each cause.
     ///
     /// # Errors
-    /// An [`UpdateError`]; all but [`Unknown`](UpdateError::Unknown) say that nothing was written.
+    /// [`UpdateError`]. Every variant except [`Unknown`](UpdateError::Unknown) means that nothing was
+    /// written.
     pub async fn update<R, E, F>(
         &self,
         key: &str,

@@ -11,17 +11,17 @@ use super::{
     Written, adapters, is_reserved,
 };
 
-/// Longest key, in bytes.
+/// The maximum length of a key, in bytes.
 pub const MAX_KEY_BYTES: usize = 512;
 
-/// Largest value, in bytes: 16 MiB.
+/// The maximum size of a value, in bytes: 16 MiB.
 pub const MAX_VALUE_BYTES: usize = 16 << 20;
 
-/// Most numbers of one embedding.
+/// The maximum dimension of an embedding.
 pub const MAX_DIMENSION: usize = 8192;
 
-/// Memory that several processes share: values by key, each guarded as a
-/// [`Guarded`](super::Guarded) value is.
+/// A key-value store that checks fencing tokens, versions and operation IDs, as
+/// [`Guarded`](super::Guarded) specifies.
 ///
 /// Check your own implementation with [`conformance`](super::conformance). A store that wraps
 /// another must also forward the provided methods.
@@ -39,8 +39,7 @@ pub const MAX_DIMENSION: usize = 8192;
 /// ```
 #[async_trait]
 pub trait Store: fmt::Debug + Send + Sync + 'static {
-    /// Which store this is, for logs: without credentials and without data. Default: the name of its
-    /// type.
+    /// Identifies the store in logs, without credentials or data. The default is the name of its type.
     fn name(&self) -> &str {
         std::any::type_name::<Self>()
     }
@@ -53,23 +52,23 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// exclude holders with smaller tokens.
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError>;
 
-    /// Writes or removes a value, if the fence, the version and the operation of the change allow it.
-    /// The new value has no embeddings and no expiry; see [`Put::keeping`].
+    /// Writes or removes a value, if the change's token and version are accepted and its operation has
+    /// not been applied before. The new value has no embeddings and no expiry; see [`Put::keeping`].
     ///
     /// # Errors
-    /// After [`StoreError::Unknown`] the change may have been made: send the very same change
-    /// again, and it is made once.
+    /// After [`StoreError::Unknown`], the change may have been applied. Resend it with the same
+    /// operation ID, and it is applied only once.
     async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError>;
 
-    /// Keys that hold a value, in the order of their bytes: those that begin with `prefix`, are
-    /// larger than `after`, at most `limit`.
+    /// Lists up to `limit` keys that hold a value, start with `prefix` and sort after `after`, in byte
+    /// order.
     ///
     /// # Errors
     /// [`StoreError`].
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError>;
 
-    /// Forgets all about a key: value, version, largest token and operations. For keys that nobody
-    /// will use any more, since the store no longer rejects old tokens there.
+    /// Deletes a key's value, version, recorded tokens and operation IDs. Use it only for a key that
+    /// will not be used again, because the store no longer rejects old tokens for it.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -81,15 +80,13 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// [`StoreError`].
     async fn backend(&self) -> Result<Option<BackendId>, StoreError>;
 
-    /// Moves the store from one lock back end to another: from now on `to`'s tokens count, and
-    /// every mark begins anew.
+    /// Moves the store from one lock back end to another, and resets the recorded tokens.
     ///
-    /// Holders under the old back end are refused from this moment, those under the new one
-    /// admitted. Values, versions and operations stay, so optimistic writers notice nothing. Doing
-    /// it twice is harmless.
+    /// From then on, the store rejects tokens of `from` and accepts those of `to`. Values, versions and
+    /// operation IDs remain, so optimistic writers are not affected. Repeating the call is safe.
     ///
     /// # Errors
-    /// [`StoreError::OtherBackend`] if the store compares the tokens of neither.
+    /// [`StoreError::OtherBackend`] if the store's current back end is neither `from` nor `to`.
     async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError>;
 
     /// Forgets every recorded token and keeps the back end's name: for a lock service that was rebuilt
@@ -188,159 +185,160 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// One change of one key.
+/// A write or removal of one key, with its conditions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use = "a change does nothing before it is written"]
 pub struct Change<'a> {
     /// The new value; `None` removes it.
     pub value: Option<&'a [u8]>,
-    /// The writer's token. Without one no token is compared.
+    /// The writer's fencing token. If it is `None`, no token is checked.
     pub fence: Option<&'a Fence>,
-    /// The version that the new value was computed from; 0 for one that was never there. Without it
-    /// no version is compared.
+    /// The version that the new value was computed from; 0 if the key was never written. If it is
+    /// `None`, no version is checked.
     pub expected: Option<u64>,
-    /// Which change this is. The same change sent again is done once.
+    /// The operation ID. A change that is resent with the same ID is applied only once.
     pub operation: Operation,
 }
 
 impl<'a> Change<'a> {
-    /// A new value, as an operation of its own.
+    /// Sets the value, with a new operation ID.
     pub fn set(value: &'a [u8]) -> Self {
         Self { value: Some(value), fence: None, expected: None, operation: crate::memory::new_operation() }
     }
 
-    /// A removal, as an operation of its own. The version goes on counting.
+    /// Removes the value, with a new operation ID. A removal also increments the version.
     pub fn remove() -> Change<'static> {
         Change { value: None, fence: None, expected: None, operation: crate::memory::new_operation() }
     }
 
-    /// Only if no larger token has been seen.
+    /// Requires that the store has seen no larger token for the key.
     pub const fn under(mut self, fence: &'a Fence) -> Self {
         self.fence = Some(fence);
         self
     }
 
-    /// Only if nobody has written since this version.
+    /// Requires the key to have this version.
     pub const fn expecting(mut self, version: u64) -> Self {
         self.expected = Some(version);
         self
     }
 
-    /// As this operation: for a change that is prepared again.
+    /// Overrides the operation ID, so that a rebuilt change is recognized as a repetition.
     pub const fn by(mut self, operation: Operation) -> Self {
         self.operation = operation;
         self
     }
 }
 
-/// What a store could not do. Whether it was done is part of each answer.
+/// Why a store request failed. After [`Unknown`](Self::Unknown), it may still have been applied.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// No answer came: the change was made, or will be, or will not. Send the same operation again.
+    /// No reply arrived. The request may have been applied, or may be applied later. Resend it with the
+    /// same operation ID.
     #[error("{store}: no answer, so the request may have been applied; the same operation may be sent again")]
     Unknown {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
-        /// What happened.
+        /// The underlying error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The store was not reached, or was too busy: nothing was done. Trying again later makes
-    /// sense.
+    /// The store was unreachable or busy, and the request was not applied. Retry later.
     #[error("{store}: unreachable or busy, nothing was done")]
     Unavailable {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
-        /// What happened.
+        /// The underlying error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// A wrong password or a missing permission: nothing was done. Trying again makes no sense.
+    /// The password is wrong, or a permission is missing. The request was not applied, and retrying
+    /// cannot help.
     #[error("{store}: access denied, nothing was done; check user, password and permissions")]
     Denied {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
-        /// What it said.
+        /// The store's error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The server speaks no TLS, or its certificate is not trusted: nothing was done. Trying again
-    /// makes no sense.
+    /// The server does not support TLS, or its certificate is not trusted. The request was not applied,
+    /// and retrying cannot help.
     #[error(
         "{store}: no TLS connection, nothing was done; trust the CA that signed the certificate \
          (SSL_CERT_FILE, or sslrootcert of a PostgreSQL URL), or disable TLS (redis://, sslmode=disable)"
     )]
     Tls {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
-        /// What went wrong.
+        /// The underlying error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The store said no, and nothing was done. Trying again makes no sense.
+    /// The store rejected the request for another reason. It was not applied, and retrying cannot help.
     #[error("{store}: refused, nothing was done")]
     Refused {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
-        /// What it said.
+        /// The store's error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// A token of another back end than the one whose tokens this store compares.
+    /// The token comes from a different lock back end than the store's; see [`Store::change_backend`].
     #[error(
         "token from back end {shown}, but this store accepts tokens from {stored}; migrate it with `redfence memory change-backend {stored} {shown}` or Store::change_backend"
     )]
     OtherBackend {
-        /// Whose tokens it compares.
+        /// The back end whose tokens the store accepts.
         stored: BackendId,
-        /// Whose token it was shown.
+        /// The back end that issued the token.
         shown: BackendId,
     },
-    /// A key that cannot be one.
+    /// The key is empty, is too long, or contains a zero byte.
     #[error("key {key:?}: it must have 1 to {MAX_KEY_BYTES} bytes, none of them zero")]
     Key {
-        /// As given, cut short.
+        /// The key, truncated.
         key: String,
     },
-    /// A value that is too large.
+    /// The value exceeds [`MAX_VALUE_BYTES`].
     #[error("a value of {bytes} bytes; the maximum is {MAX_VALUE_BYTES}")]
     TooLarge {
-        /// Its size.
+        /// Its size in bytes.
         bytes: usize,
     },
-    /// The data is in a form that this version does not know.
+    /// The store has a schema version that this release does not support.
     #[error("{store}: its schema has version {found}, but this program supports up to {known}: upgrade it")]
     Schema {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
         /// The version found.
         found: i64,
-        /// The newest version known.
+        /// The newest supported version.
         known: i64,
     },
-    /// Not the address of such a store, or one that asks for what cannot be had.
+    /// The store's URL or path is malformed, or requests something unsupported.
     #[error("invalid store address: {problem}")]
     Address {
         /// What is wrong with it; without credentials.
         problem: String,
     },
-    /// An embedding of another length than those that the store holds.
+    /// The embedding's dimension differs from that of the stored embeddings.
     #[error(
         "an embedding of {given} dimensions, in a store whose embeddings have {stored}: use the same \
          embedding model for all values"
     )]
     Dimension {
-        /// The length of those that are there.
+        /// The dimension of the stored embeddings.
         stored: usize,
-        /// The length of this one.
+        /// The dimension of the given embedding.
         given: usize,
     },
-    /// An embedding that cannot be one.
+    /// The embedding is empty, exceeds [`MAX_DIMENSION`], or contains NaN or infinity.
     #[error("an embedding of {numbers} dimensions: it must have 1 to {MAX_DIMENSION}, all of them finite")]
     Embedding {
-        /// Its length.
+        /// Its dimension.
         numbers: usize,
     },
     /// The store lacks a feature that the request needs. Nothing was done.
     #[error("{store}: {what}")]
     Unsupported {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
         /// What is missing.
         what: String,
@@ -354,7 +352,7 @@ pub enum StoreError {
     /// The store has lost writes that it acknowledged earlier. This request did nothing.
     #[error("{store}: acknowledged writes were lost: {evidence}")]
     DataLoss {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
         /// What was observed, and how to recover.
         evidence: String,
@@ -364,7 +362,7 @@ pub enum StoreError {
         "{store}: acknowledged writes were lost: key {key:?} was evicted or deleted; forget it or import it again"
     )]
     KeyLost {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
         /// The key.
         key: String,
@@ -372,7 +370,7 @@ pub enum StoreError {
     /// There is no store, and [`existing_only`](super::StoreOptions::existing_only) forbids creating it.
     #[error("{store}: the store does not exist yet; it is created on first use")]
     NotCreated {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
     },
     /// The store has an older schema, and [`existing_only`](super::StoreOptions::existing_only) forbids
@@ -381,7 +379,7 @@ pub enum StoreError {
         "{store}: the store will be migrated on first use, after which older versions cannot write to it"
     )]
     NotMigrated {
-        /// Which store, without credentials.
+        /// The store's name, without credentials.
         store: String,
     },
 }
@@ -392,7 +390,7 @@ impl StoreError {
         super::fault::in_full(self)
     }
 
-    /// Whether sending the same again may work: it may after [`Unknown`](Self::Unknown) and
+    /// Whether resending the same request may succeed. This is true for [`Unknown`](Self::Unknown) and
     /// [`Unavailable`](Self::Unavailable).
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Unknown { .. } | Self::Unavailable { .. })

@@ -46,8 +46,7 @@ pub enum StoreUrl {
 }
 
 impl StoreUrl {
-    /// Connects to the store, or makes a new one in this process. In a Redis server its keys begin with
-    /// `prefix`.
+    /// Connects to the store, or creates one in this process. On Redis, its keys start with `prefix`.
     ///
     /// # Errors
     /// Any error from opening that kind of store, or [`StoreError::Address`] if its Cargo feature is

@@ -58,10 +58,10 @@ const KEEP_RESERVED: &str = "UPDATE redfence_value SET marks = '{}' WHERE id IN 
     SELECT id FROM redfence_value WHERE version = 0 AND marks IS NULL AND reserved > redfence_micros(now())
     FOR UPDATE SKIP LOCKED)";
 
-/// Values in one PostgreSQL database. Clones share a connection pool.
+/// A store in one PostgreSQL database. Clones share a connection pool.
 ///
-/// Vector search needs pgvector, which is enabled on opening if the server has it and the role may.
-/// Without it, embeddings are still stored.
+/// Vector search needs pgvector, which is enabled on opening if it is installed and the role has the
+/// privilege. Without it, embeddings are still stored.
 #[derive(Clone, Debug)]
 pub struct PostgresStore {
     link: Arc<Link>,
@@ -70,34 +70,36 @@ pub struct PostgresStore {
 }
 
 impl PostgresStore {
-    /// Connects to the database of this URL (`postgres://user:password@host/database`), and creates
-    /// what is needed there. Special characters in the password are percent-encoded: `%40` for `@`.
+    /// Connects to the database at `url` (`postgres://user:password@host/database`), and creates the
+    /// store's tables and functions if necessary. Percent-encode special characters in the password:
+    /// `%40` for `@`.
     ///
-    /// | `sslmode` | the connection is |
+    /// | `sslmode` | Connection |
     /// |---|---|
-    /// | none, `prefer`, `allow` | in plain text to this machine (a socket, `localhost`, a loopback address), over TLS to any other; never in plain text because a server offers nothing else |
-    /// | `disable` | in plain text: for networks that you trust |
-    /// | `require`, `verify-ca`, `verify-full` | over TLS, except on a Unix socket |
+    /// | none, `prefer`, `allow` | Plaintext to a local server; otherwise TLS, with no fallback |
+    /// | `disable` | Plaintext, for trusted networks |
+    /// | `require`, `verify-ca`, `verify-full` | TLS, except on a Unix socket |
     ///
-    /// Over TLS, the certificate must name the host, and must be signed by an authority that this
-    /// system trusts, or by one in the PEM file of `sslrootcert=FILE`. That is stricter than what
-    /// PostgreSQL's own clients do with `require` and `verify-ca`. A file of `sslrootcert` asks for
-    /// TLS by itself. `sslcert=FILE&sslkey=FILE` presents a client certificate.
+    /// A server is local if it is reached through a Unix socket, `localhost` or a loopback address.
+    ///
+    /// With TLS, the certificate must match the host name, and must be signed by an authority that the
+    /// system trusts or by one in the PEM file `sslrootcert=FILE`. This is stricter than libpq's
+    /// `require` and `verify-ca`. Setting `sslrootcert` implies TLS. `sslcert=FILE&sslkey=FILE`
+    /// presents a client certificate.
     ///
     /// `pool_size=N` limits the pool (default 10). Of several hosts, the primary is used.
     ///
     /// # Errors
-    /// [`StoreError::Address`] for what is no such URL, [`StoreError::Unavailable`] if there is no
-    /// connection, [`StoreError::Tls`] if the server has no TLS or a certificate that is not
-    /// trusted, [`StoreError::Denied`] for a wrong password or a missing permission,
-    /// [`StoreError::Schema`] if a newer version has been here, [`StoreError::Refused`] if the server
-    /// says no.
+    /// [`StoreError::Address`] for a malformed URL, [`StoreError::Unavailable`] if the server is
+    /// unreachable, [`StoreError::Tls`] if it has no TLS or an untrusted certificate,
+    /// [`StoreError::Denied`] for a wrong password or a missing permission, [`StoreError::Schema`] if a
+    /// newer release wrote the data, and [`StoreError::Refused`] for any other server error.
     pub async fn open(url: &str) -> Result<Self, StoreError> {
         Self::open_with(url, &StoreOptions::default()).await
     }
 
-    /// The same, with another bound on each wait than ten seconds. An answer that takes longer is
-    /// [`Unknown`](StoreError::Unknown).
+    /// Like [`open`](Self::open), but overrides the timeout of ten seconds. A request whose reply takes
+    /// longer fails with [`Unknown`](StoreError::Unknown).
     ///
     /// # Errors
     /// As [`open`](Self::open).

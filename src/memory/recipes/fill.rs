@@ -2,12 +2,12 @@
 
 use super::super::{Edit, SharedMemory, Strategy, UpdateError};
 
-/// What is at this key; if nothing is, what `fill` makes, which then stays there. Of all who miss
-/// at the same time, one fills and the others wait for it: for what is dear to make, such as an
-/// embedding, an index or the answer of a model.
+/// Returns the value of `key`. If there is none, computes it with `fill` and stores it. One caller
+/// computes while concurrent callers wait, which suits expensive values such as embeddings or LLM
+/// responses.
 ///
-/// The filler holds the lock of the key. If it dies or loses its lease another fills; both may then
-/// have run `fill`, and only one result is kept, which all get.
+/// The computing caller holds the key's lock. If it dies or loses its lease, another caller takes over.
+/// `fill` may then run twice, but only one result is stored, and every caller receives that one.
 ///
 /// # Errors
 /// As [`SharedMemory::update`] under [`Strategy::Locked`].

@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// A value that is not what this recipe keeps there: the key belongs to something else.
+/// The stored value does not have the recipe's format, so the key is used for something else.
 #[derive(Debug, thiserror::Error)]
 #[error("the value at this key is not in this recipe's format")]
 pub struct FormError(#[from] serde_json::Error);

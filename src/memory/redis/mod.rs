@@ -32,7 +32,11 @@ use durability::Settings;
 use layout::{CHUNK, COMMIT, FETCH, LIST, Layout};
 use link::Effect;
 
-/// Values in one Redis server. Clones share one connection.
+/// A store in one Redis server. Clones share one connection.
+///
+/// The server needs `maxmemory-policy noeviction`, `appendonly yes` and `appendfsync always`. If it
+/// loses writes, it can accept a stale token or apply an operation twice. Unsafe settings are logged as
+/// warnings.
 ///
 /// Embeddings are stored but cannot be searched.
 /// Filters, text search, offsets and ordering by time are evaluated in the client.
@@ -42,21 +46,23 @@ pub struct RedisStore {
 }
 
 impl RedisStore {
-    /// Connects to the server of this URL (`redis://`, `rediss://`, `redis+unix://`), or to the primary of a
-    /// `redis+sentinel://` or `redis+cluster://` URL. All keys begin with `prefix`, as in `memory:`; no store's
-    /// prefix may begin with another's. On a cluster, `{store}:` follows a prefix that has no hash tag.
+    /// Connects to the server at `url` (`redis://`, `rediss://`, `redis+unix://`), or to the primary of
+    /// a `redis+sentinel://` or `redis+cluster://` URL.
+    ///
+    /// All keys start with `prefix`, such as `memory:`. One store's prefix must not start with
+    /// another's. On a cluster, `{store}:` is appended to a prefix that has no hash tag.
     ///
     /// # Errors
-    /// [`StoreError::Address`] for what is no such URL, [`StoreError::Unavailable`] if there is no
-    /// connection, [`StoreError::Denied`] for a wrong password or a missing permission,
-    /// [`StoreError::Tls`] for a certificate that is not trusted, [`StoreError::Schema`] if what is
-    /// there is in the form of a newer version.
+    /// [`StoreError::Address`] for a malformed URL, [`StoreError::Unavailable`] if the server is
+    /// unreachable, [`StoreError::Denied`] for a wrong password or a missing permission,
+    /// [`StoreError::Tls`] for an untrusted certificate, and [`StoreError::Schema`] if a newer release
+    /// wrote the data.
     pub async fn open(url: &str, prefix: impl Into<Arc<str>>) -> Result<Self, StoreError> {
         Self::open_with(url, prefix.into(), &StoreOptions::default()).await
     }
 
-    /// The same, with another bound on each wait than five seconds. An answer that takes longer is
-    /// [`Unknown`](StoreError::Unknown).
+    /// Like [`open`](Self::open), but overrides the timeout of five seconds. A request whose reply
+    /// takes longer fails with [`Unknown`](StoreError::Unknown).
     ///
     /// # Errors
     /// As [`open`](Self::open).

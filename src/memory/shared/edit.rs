@@ -2,15 +2,15 @@
 
 use crate::memory::{Expiry, Put};
 
-/// What becomes of the value.
+/// The change that the work of an update asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Edit {
-    /// This is the new value.
+    /// Stores this value.
     Set(Vec<u8>),
-    /// It is removed.
+    /// Removes the value.
     Remove,
-    /// It stays as it is; nothing is written.
+    /// Leaves the value unchanged, and writes nothing.
     Keep,
 }
 

@@ -41,8 +41,8 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
         self.memory.get(&self.key).await?.map(|bytes| self.decode(&bytes)).transpose()
     }
 
-    /// Replaces the value by `change` of it, and returns what was written. `change` can run more than
-    /// once.
+    /// Passes the current value to `change`, stores the result, and returns it. `change` can run more
+    /// than once.
     ///
     /// # Errors
     /// As [`SharedMemory::update`], and [`UpdateError::Json`].

@@ -6,18 +6,18 @@ use crate::lock::error::AcquireError;
 use crate::memory::{Operation, StoreError};
 use crate::proto::FencingToken;
 
-/// An update that was made.
+/// The result of a successful update.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Updated {
-    /// The version that it made, or found where nothing was to change.
+    /// The version that the update wrote, or the current version if it wrote nothing.
     pub version: u64,
-    /// How often another had written meanwhile.
+    /// The number of attempts that conflicted with a concurrent write.
     pub conflicts: u32,
-    /// How often the lease ended before the write, or a larger token had been seen.
+    /// The number of leases that ended before the write, or whose token the store rejected.
     pub fenced: u32,
-    /// Whether it was made under the lock.
+    /// Whether the update took the lock.
     pub locked: bool,
-    /// Whether it had to wait for the lock.
+    /// Whether the update had to wait for the lock.
     pub waited: bool,
 }
 
@@ -28,13 +28,13 @@ pub enum UpdateError<E = Infallible> {
     /// The work itself failed; nothing was written.
     #[error("the work failed")]
     Work(#[source] E),
-    /// Others wrote every time. Nothing was written.
+    /// Every attempt conflicted with a concurrent write. Nothing was written.
     #[error(
         "gave up after {attempts} attempts: each conflicted with a concurrent write; use the lock for this \
          key in every writer"
     )]
     Conflicts {
-        /// Attempts made.
+        /// The number of attempts.
         attempts: u32,
     },
     /// Every lease ended before the work did. Nothing was written.
@@ -42,7 +42,7 @@ pub enum UpdateError<E = Infallible> {
         "gave up after {attempts} attempts: the lease ended every time before the write; use a longer ttl for the locks"
     )]
     LeaseLost {
-        /// Attempts made.
+        /// The number of attempts.
         attempts: u32,
     },
     /// The lock issues smaller tokens than the store has seen, and the store rejects them all. The
@@ -72,9 +72,9 @@ pub enum UpdateError<E = Infallible> {
     /// once. Only [`update_once`](super::SharedMemory::update_once) is safe to call again.
     #[error("the write may or may not have been applied")]
     Unknown {
-        /// Which operation.
+        /// The write's operation ID.
         operation: Operation,
-        /// What the store said last.
+        /// The store's last error.
         source: StoreError,
     },
     /// The store failed, and nothing was written.
@@ -91,7 +91,7 @@ pub enum UpdateError<E = Infallible> {
     Json {
         /// The value's key.
         key: String,
-        /// What did not fit.
+        /// The conversion error.
         source: serde_json::Error,
     },
 }
@@ -109,7 +109,7 @@ impl<E> UpdateError<E> {
         }
     }
 
-    /// Which error it is, in a word: for traces and metrics.
+    /// A short identifier of the variant, for traces and metrics.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Work(_) => "work_failed",
@@ -126,7 +126,7 @@ impl<E> UpdateError<E> {
         }
     }
 
-    /// The work's own error, or else what went wrong around it.
+    /// Returns `Ok` with the work's own error, or `Err` with any other error.
     pub fn split(self) -> Result<E, UpdateError> {
         self.recast()
     }

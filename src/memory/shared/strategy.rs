@@ -2,21 +2,21 @@
 
 use std::fmt;
 
-/// How an update keeps others out, or notices them.
+/// How an update deals with concurrent writers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 #[non_exhaustive]
 pub enum Strategy {
-    /// Under the lock of the key, with its fencing token: others wait. For long or expensive work,
-    /// such as the call of a model.
+    /// Takes the key's lock and uses its fencing token, so other writers wait. Use it for slow or
+    /// expensive work, such as an LLM call.
     ///
     /// The key is also reserved in the store, so optimistic updates of any process wait too. A direct
     /// [`Store::write`](crate::memory::Store::write) does not wait, and makes the work run again.
     /// Classic locks have no token and reserve nothing.
     Locked,
-    /// By version: a writer that finds another write computes again. For short work on keys that are
-    /// rarely shared.
+    /// Takes no lock, and runs the work again if the version has changed. Use it for quick work on keys
+    /// that are rarely shared.
     Optimistic,
-    /// By version until conflicts persist, then under the lock until they fade: see
+    /// Starts optimistically, and takes the lock while conflicts are frequent; see
     /// [`AdaptiveRule`](crate::memory::AdaptiveRule).
     #[default]
     Adaptive,

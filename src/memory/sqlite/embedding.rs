@@ -16,17 +16,17 @@ const _: () = assert!(MAX_EMBEDDINGS == 256, "row ids of the table `vector` depe
 /// The maximum number of results of [`SqliteStore::nearest`](super::SqliteStore::nearest).
 pub const MAX_NEIGHBOURS: usize = 4096;
 
-/// A document that is near.
+/// One result of [`SqliteStore::nearest`](super::SqliteStore::nearest).
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct Neighbour {
     /// Its key.
     pub key: String,
-    /// How far it is: the Euclidean distance.
+    /// The Euclidean distance between its embedding and the query.
     pub distance: f64,
     /// Its value.
     pub value: Vec<u8>,
-    /// The version of the value: what a change of it would expect.
+    /// The value's version, for a conditional write.
     pub version: u64,
 }
 

@@ -34,11 +34,11 @@ pub use embedding::{MAX_NEIGHBOURS, Neighbour};
 use rows::Rows;
 use thread::Thread;
 
-/// Values in an SQLite file, and embeddings to find them by. Clones share their connections; any
-/// number of processes may have the file open.
+/// A store in an SQLite file, with vector search. Clones share their connections. Any number of
+/// processes on one machine may open the file, but not over a network file system.
 ///
-/// Dropping the last clone blocks until the file is closed, for at most ten seconds. Unless another
-/// connection has the file open, that moves the write-ahead log into it.
+/// Dropping the last clone blocks until the file is closed, for at most ten seconds. This checkpoints
+/// the write-ahead log, unless another connection has the file open.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), redfence::memory::StoreError> {
@@ -59,13 +59,13 @@ pub struct SqliteStore {
 }
 
 impl SqliteStore {
-    /// Opens a file, and creates it if it is not there. An older schema is migrated.
+    /// Opens or creates the file. An older schema is migrated.
     ///
     /// # Errors
-    /// [`StoreError::Schema`] for the file of a newer version, [`StoreError::Refused`] for what is
-    /// not a file of this library or cannot be one, [`StoreError::Denied`] if it may not be opened,
-    /// [`StoreError::Unavailable`] if others keep it busy. [`StoreError::Address`] for SQLite's names
-    /// of databases in memory, such as `:memory:`: see [`open_in_memory`](Self::open_in_memory).
+    /// [`StoreError::Schema`] if a newer release wrote the file, [`StoreError::Refused`] if it is not a
+    /// redfence store and cannot become one, [`StoreError::Denied`] for a missing permission, and
+    /// [`StoreError::Unavailable`] if other connections keep it busy. SQLite's in-memory names, such as
+    /// `:memory:`, give [`StoreError::Address`]; use [`open_in_memory`](Self::open_in_memory) instead.
     pub async fn open(path: impl Into<PathBuf>) -> Result<Self, StoreError> {
         Self::open_with(path.into(), &StoreOptions::default()).await
     }
@@ -79,7 +79,7 @@ impl SqliteStore {
         Ok(Self { thread: start().await?, searches: start().await? })
     }
 
-    /// A store that ends with its last clone.
+    /// Creates a store in memory, whose data is lost when its last clone is dropped.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -90,16 +90,15 @@ impl SqliteStore {
         Ok(Self { searches: thread.clone(), thread })
     }
 
-    /// Changes a value together with its embedding, or neither. An embedding belongs to one value:
-    /// without one, as after [`write`](Store::write), there is none any more, and a removal removes
-    /// it.
+    /// Writes a value and its embedding atomically. The previous embedding is always removed, also if
+    /// `embedding` is `None` or the change is a removal.
     ///
-    /// All embeddings of a store have the length of the first. Once none is left, the next one may
-    /// have another: after a change of the model, remove the old ones or use a new file.
+    /// All embeddings in a store must have the same dimension. To change the embedding model, remove
+    /// all old embeddings or use a new file.
     ///
     /// # Errors
-    /// As [`write`](Store::write); [`StoreError::Dimension`] and [`StoreError::Embedding`], and
-    /// nothing was done.
+    /// As [`write`](Store::write). After [`StoreError::Dimension`] or [`StoreError::Embedding`],
+    /// nothing was written.
     pub async fn write_document(
         &self,
         key: &str,
@@ -110,11 +109,11 @@ impl SqliteStore {
         adapters::write(self, Put::of(key, change).embeddings(embedding.as_slice()), change.operation).await
     }
 
-    /// The documents whose embeddings are nearest to this one, the nearest first: at most `limit`,
-    /// and at most [`MAX_NEIGHBOURS`]. All embeddings are compared.
+    /// Returns the values whose embeddings are nearest to `to`, nearest first: at most `limit`, and at
+    /// most [`MAX_NEIGHBOURS`]. The search is exact.
     ///
     /// # Errors
-    /// [`StoreError::Dimension`], [`StoreError::Embedding`], and what makes any read fail.
+    /// [`StoreError::Dimension`] or [`StoreError::Embedding`] for a bad vector; any error of a read.
     pub async fn nearest(&self, to: &[f32], limit: usize) -> Result<Vec<Neighbour>, StoreError> {
         let to = checked_embedding(to)?.to_vec();
         // One look at the file: another process may put another length there in between.

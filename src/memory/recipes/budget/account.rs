@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::super::json::Format;
 
-/// How a budget stands.
+/// The state of a budget: its limit, its spending and its open reservations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Account {
     /// The most that may be spent.
     pub limit: u64,
-    /// What was spent, by what was settled.
+    /// The sum of all settlements.
     pub spent: u64,
     reserved: BTreeMap<String, Held>,
     #[serde(default, skip_serializing)]
@@ -26,12 +26,12 @@ struct Held {
 }
 
 impl Account {
-    /// What is reserved and not yet settled.
+    /// The sum of the open reservations.
     pub fn reserved(&self) -> u64 {
         self.reserved.values().map(|held| held.amount).fold(0, u64::saturating_add)
     }
 
-    /// What can still be reserved.
+    /// The amount that can still be reserved.
     pub fn available(&self) -> u64 {
         self.limit.saturating_sub(self.spent).saturating_sub(self.reserved())
     }
@@ -57,7 +57,7 @@ pub struct Totals {
     pub spent: u64,
     /// The sum of the open reservations.
     pub reserved: u64,
-    /// What can still be reserved.
+    /// The amount that can still be reserved.
     pub available: u64,
 }
 

@@ -31,8 +31,8 @@ pub(super) use batch::Batches;
 /// let budget = Budget::new(SharedMemory::new(InProcessStore::default()), "tokens/today");
 /// budget.open(1_000).await?;
 /// let call = budget.reserve(700).await?;                  // the most that the call can cost
-/// assert!(budget.reserve(700).await.is_err());            // somebody else would exceed it
-/// budget.settle(&call, 250).await?;                       // what it did cost
+/// assert!(budget.reserve(700).await.is_err());            // this would exceed the budget
+/// budget.settle(&call, 250).await?;                       // the actual cost
 /// assert_eq!(budget.account().await?.available(), 750);
 /// # Ok(()) }
 /// ```
@@ -44,7 +44,7 @@ pub struct Budget {
     idempotency_key: Option<Vec<u8>>,
 }
 
-/// What was taken from a budget and not yet settled.
+/// An amount that has been reserved from a budget and not yet settled.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[must_use = "a reservation that is not settled counts as spent"]
 pub struct Reservation {
@@ -53,17 +53,17 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// The reservation of this number, for a spender that settles it in another process.
+    /// Reconstructs a reservation from its ID and amount, to settle it in another process.
     pub fn known(id: impl Into<String>, amount: u64) -> Self {
         Self { id: id.into(), amount }
     }
 
-    /// Its number, which is unique.
+    /// The reservation's unique ID.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// How much was taken.
+    /// The reserved amount.
     pub fn amount(&self) -> u64 {
         self.amount
     }
@@ -85,12 +85,12 @@ pub enum Adjustment {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BudgetError {
-    /// It would be exceeded.
+    /// The reservation would exceed the budget.
     #[error("{asked} requested, {available} available of {limit}")]
     Exceeded {
-        /// Asked for.
+        /// The requested amount.
         asked: u64,
-        /// Available.
+        /// The available amount.
         available: u64,
         /// The limit.
         limit: u64,
@@ -98,21 +98,21 @@ pub enum BudgetError {
     /// More was spent than was reserved: reserve the most that a call can cost.
     #[error("{actual} spent, but only {reserved} reserved: it counts as {reserved}")]
     AboveReservation {
-        /// Spent.
+        /// The amount actually spent.
         actual: u64,
-        /// Reserved, and counted as spent now.
+        /// The reserved amount, which now counts as spent.
         reserved: u64,
     },
-    /// The reservation is settled already, by its holder or as abandoned.
+    /// The reservation has already been settled, by its holder or as abandoned.
     #[error("the reservation is already settled")]
     Settled,
-    /// There is no such budget yet.
+    /// The budget has not been [opened](Budget::open).
     #[error("there is no budget at this key: open it first")]
     NotOpen,
-    /// Something else is at its key.
+    /// The budget's key holds other data.
     #[error(transparent)]
     Form(#[from] FormError),
-    /// The memory failed.
+    /// The update of the store failed.
     #[error(transparent)]
     Memory(Box<UpdateError>),
     /// The idempotency key was already used for a different request.
@@ -136,12 +136,12 @@ impl BudgetError {
 }
 
 impl Budget {
-    /// The budget at this key.
+    /// Returns a handle to the budget stored at `key`.
     pub fn new(memory: SharedMemory, key: impl Into<String>) -> Self {
         Self { memory, key: key.into(), strategy: Strategy::Optimistic, idempotency_key: None }
     }
 
-    /// Another strategy than the optimistic one: its updates are short.
+    /// Overrides the update strategy. The default is optimistic, because budget updates are quick.
     pub fn strategy(mut self, strategy: Strategy) -> Self {
         self.strategy = strategy;
         self
@@ -153,15 +153,16 @@ impl Budget {
         Self { idempotency_key: Some(key.as_ref().to_vec()), ..self.clone() }
     }
 
-    /// Sets the limit, and begins the account if there is none. What was spent and reserved stays.
+    /// Sets the limit, and creates the budget if necessary. Existing spending and reservations remain.
     ///
     /// # Errors
-    /// A [`BudgetError`] of the memory.
+    /// [`BudgetError::Memory`] if the store fails, or [`BudgetError::Form`] if the key holds other
+    /// data.
     pub async fn open(&self, limit: u64) -> Result<(), BudgetError> {
         self.call(Request::Open(limit)).await.map(drop)
     }
 
-    /// Takes the most that something can cost, before it is spent.
+    /// Reserves `amount`. Call it before spending, with the most that the work can cost.
     ///
     /// # Errors
     /// [`BudgetError::Exceeded`] if that much is not available.
@@ -169,22 +170,27 @@ impl Budget {
         Ok(Reservation { id: self.call(Request::Reserve(amount)).await?.id, amount })
     }
 
-    /// Says what was spent of a reservation; the rest is available again. 0 gives all of it back.
+    /// Records `actual` as spent, and returns the rest of the reservation to the budget. Pass 0 to
+    /// cancel it.
     ///
     /// # Errors
-    /// [`BudgetError::Settled`] if it is settled; [`BudgetError::AboveReservation`] if more was
-    /// spent, which then counts as spent as far as it was reserved.
+    /// [`BudgetError::Settled`] if the reservation was already settled.
+    /// [`BudgetError::AboveReservation`] if `actual` exceeds it; the reserved amount then counts as
+    /// spent.
     pub async fn settle(&self, reservation: &Reservation, actual: u64) -> Result<(), BudgetError> {
         self.call(Request::Settle { id: reservation.id.clone(), actual }).await.map(drop)
     }
 
-    /// Counts reservations as spent in full that are older than this by the wall clock: of spenders
-    /// that died, and that may have spent it. Answers how much that was. So the budget is never
-    /// exceeded, whatever a clock says; a spender that was only slow is told
+    /// Settles, at their full amount, all reservations that are older than `age` by the wall clock.
+    /// Returns their sum.
+    ///
+    /// A spender that died may have spent its reservation, so the amount is not returned to the budget.
+    /// A wrong clock therefore cannot cause overspending. A spender that was only slow gets
     /// [`BudgetError::Settled`].
     ///
     /// # Errors
-    /// A [`BudgetError`] of the memory.
+    /// [`BudgetError::Memory`] if the store fails, or [`BudgetError::Form`] if the key holds other
+    /// data.
     pub async fn settle_abandoned(&self, age: Duration) -> Result<u64, BudgetError> {
         Ok(self.call(Request::SettleAbandoned(age)).await?.abandoned)
     }
@@ -202,10 +208,10 @@ impl Budget {
         Ok(self.call(request).await?.totals)
     }
 
-    /// How the budget stands: may be old when it is looked at.
+    /// Reads the budget's current state, without a lock.
     ///
     /// # Errors
-    /// [`BudgetError::NotOpen`] if there is none.
+    /// [`BudgetError::NotOpen`] if the budget does not exist.
     pub async fn account(&self) -> Result<Account, BudgetError> {
         self.check_key().map_err(BudgetError::memory)?;
         let (value, _) = transaction::read(&self.memory, &self.key).await.map_err(BudgetError::memory)?;

@@ -41,11 +41,11 @@ pub use repair::repair_queues;
 ///
 /// let queue = TaskQueue::new(SharedMemory::new(InProcessStore::default()), "ingest");
 /// assert!(queue.add("report-7", b"https://example.org/7").await?);
-/// assert!(!queue.add("report-7", b"again").await?, "it is there already");
+/// assert!(!queue.add("report-7", b"again").await?, "the task exists");
 /// let claim = queue.claim("agent-1", Duration::from_secs(60)).await?.expect("a task");
 /// assert!(queue.claim("agent-2", Duration::from_secs(60)).await?.is_none());
 /// queue.complete(&claim).await?;
-/// assert!(!queue.add("report-7", b"again").await?, "done is done");
+/// assert!(!queue.add("report-7", b"again").await?, "a completed task keeps its name");
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
@@ -57,14 +57,14 @@ pub struct TaskQueue {
     idempotency_key: Option<Vec<u8>>,
 }
 
-/// A task that its holder may work on until the claim ends.
+/// A worker's right to work on one task, until the claim expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Claim {
-    /// Which task.
+    /// The name of the task.
     pub task: String,
-    /// What is to be done.
+    /// The payload it was added with.
     pub payload: Vec<u8>,
-    /// The how manieth claim of this task it is, from 1.
+    /// The claim's number: 1 for a task's first claim, and one more for each later claim.
     pub number: u32,
 }
 
@@ -114,18 +114,18 @@ pub struct Purged {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TaskError {
-    /// The claim has ended, and the task was claimed again or is done. The work must not count.
+    /// The claim has ended, and the task was claimed again or completed. Discard the work.
     #[error("claim {number} of task {task:?} has ended: it was claimed again, or is done")]
     Stale {
-        /// Which task.
+        /// The name of the task.
         task: String,
-        /// Which claim.
+        /// The claim's number.
         number: u32,
     },
-    /// Something else is at a task's key.
+    /// A task's key holds other data.
     #[error(transparent)]
     Form(#[from] FormError),
-    /// The memory failed.
+    /// The update of the store failed.
     #[error(transparent)]
     Memory(Box<UpdateError>),
     /// The idempotency key was already used for a different request.
@@ -155,7 +155,7 @@ impl TaskError {
 }
 
 impl TaskQueue {
-    /// The queue of this name.
+    /// Returns a handle to the queue `name`.
     pub fn new(memory: SharedMemory, name: &str) -> Self {
         // With the length in front, no queue's prefix is the beginning of another's.
         let prefix = format!("{RESERVED}tasks/{}:{name}/", name.len());
@@ -175,10 +175,10 @@ impl TaskQueue {
         Self { idempotency_key: Some(key.as_ref().to_vec()), ..self.clone() }
     }
 
-    /// Adds a task; false if it was added before and has not been purged.
+    /// Adds a task. Returns false if a task of this name was added before and has not been purged.
     ///
     /// # Errors
-    /// A [`TaskError`] of the memory.
+    /// [`TaskError::Memory`] if the store fails.
     pub async fn add(&self, task: &str, payload: &[u8]) -> Result<bool, TaskError> {
         let request = Request::Add { task, max_attempts: self.max_attempts };
         let added = self.call(request, payload).await?.0 == Outcome::Done;
@@ -188,12 +188,15 @@ impl TaskQueue {
         Ok(added)
     }
 
-    /// Takes a task for as long as this, if one is free: never claimed, or claimed by somebody
-    /// whose time is over by this machine's wall clock. A clock that is wrong makes two work on one
-    /// task; only one of them can complete it.
+    /// Claims a free task for the duration `lease`, or returns `None` if there is none. A task is free
+    /// if it has no claim, or if its claim has expired by this machine's wall clock.
+    ///
+    /// With a wrong clock, two workers can run one task, but only the latest claim can complete it.
+    /// That protects only the queue: guard the worker's other writes with a lock, or with
+    /// [`Claim::number`].
     ///
     /// # Errors
-    /// A [`TaskError`] of the memory.
+    /// [`TaskError::Memory`] if the store fails.
     pub async fn claim(&self, holder: &str, lease: Duration) -> Result<Option<Claim>, TaskError> {
         Ok(match self.call(Request::Claim { holder, lease }, &[]).await? {
             (Outcome::Claimed { task, number }, payload) => Some(Claim { task, payload, number }),
@@ -201,10 +204,10 @@ impl TaskQueue {
         })
     }
 
-    /// Says that a task is done. Its payload is deleted; its name is kept until it is purged.
+    /// Completes a task. Its payload is deleted; its name is kept until it is purged.
     ///
     /// # Errors
-    /// [`TaskError::Stale`] if the task was claimed by another meanwhile: the work must not count.
+    /// [`TaskError::Stale`] if the task has been claimed again. Discard the work in that case.
     pub async fn complete(&self, claim: &Claim) -> Result<(), TaskError> {
         self.under(claim, Step::Complete).await
     }
@@ -217,7 +220,7 @@ impl TaskQueue {
         self.under(claim, Step::GiveBack).await
     }
 
-    /// Lets a claim live for this long from now.
+    /// Sets a claim to expire after `lease`, counted from now.
     ///
     /// # Errors
     /// As [`complete`](Self::complete).
@@ -225,10 +228,10 @@ impl TaskQueue {
         self.under(claim, Step::Extend(lease)).await
     }
 
-    /// How many tasks are open: waiting or claimed.
+    /// Counts the tasks that are waiting or claimed.
     ///
     /// # Errors
-    /// A [`TaskError`] of the memory.
+    /// [`TaskError::Memory`] if the store fails.
     pub async fn open_tasks(&self) -> Result<usize, TaskError> {
         Ok(self.counts().await?.open)
     }
