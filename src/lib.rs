@@ -1,58 +1,81 @@
-//! A distributed lock on 3 or 5 independent Redis nodes (Redlock), on etcd, on ZooKeeper, or in PostgreSQL.
+//! A distributed lock with fencing tokens, on independent Redis nodes (Redlock), PostgreSQL, etcd or
+//! ZooKeeper.
 //!
-//! Every holder gets a [`FencingToken`] that grows with each new holder. A store that checks the
-//! token on reads and writes loses no update, even when a holder is paused beyond its lease. The
-//! protocol of the Redis nodes is a pure state machine in the crate `redfence-proto`: the code that
-//! a model checker has searched is the code that runs here.
+//! A lock is a lease: it expires after its time to live (TTL) unless the holder extends it. A holder can
+//! be paused beyond its lease and then write, so each holder also gets a [`FencingToken`], which is larger
+//! than that of every earlier holder. A store that checks the token on reads and writes loses no update.
+//!
+//! This example appends to a value in such a store, which needs the Cargo feature `memory`:
 //!
 //! ```no_run
-//! use std::time::Duration;
-//! use redfence::DistributedLock;
-//!
+//! # #[cfg(feature = "memory")]
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! use std::time::Duration;
+//!
+//! use redfence::DistributedLock;
+//! use redfence::memory::{Change, Read, RedisStore, Store, Written};
+//!
 //! let locks = DistributedLock::builder()
 //!     .nodes(["redis://10.0.0.1:6379", "redis://10.0.0.2:6379", "redis://10.0.0.3:6379"])
-//!     .ttl(Duration::from_secs(10))
 //!     .build()?;
+//! let store = RedisStore::open("redis://10.0.0.4:6379", "memory:").await?;
 //!
-//! // Waits up to 5 s, extends the lock while the work runs, stops the work if the lock is lost.
-//! locks.run_timeout("invoices/42", Duration::from_secs(5), |lease| async move {
-//!     let token = lease.token();      // pass it to every read and write of what the lock protects
-//!     // .. the work ..
-//!     drop(token);
-//! }).await?;
+//! // Wait up to 5 s for the lock, and extend it until it is released.
+//! let key = "invoices/42";
+//! let guard = locks.lock(key).auto_extend(true).timeout(Duration::from_secs(5)).acquire().await?;
+//! let fence = guard.fence().ok_or("classic mode has no tokens")?;
+//!
+//! // The read records the token, so the store rejects all earlier holders from now on.
+//! let (mut value, version) = match store.read(key, Some(&fence)).await? {
+//!     Read::Value { value, version } => (value, version),
+//!     Read::Missing { version } => (Vec::new(), version),
+//!     Read::Fenced { .. } => return Err("a newer holder has taken over".into()),
+//! };
+//! value.extend_from_slice(b"paid\n");
+//!
+//! // If this process was paused and a newer holder has read the value, the write is rejected.
+//! let written = store.write(key, Change::set(&value).under(&fence).expecting(version)).await?;
+//! guard.release().await;
+//! if !matches!(written, Written::Applied { .. }) {
+//!     return Err("the write was rejected; acquire the lock and read again".into());
+//! }
 //! # Ok(()) }
 //! ```
 //!
+//! `SharedMemory::update` in [`memory`] does the same with retries. [`DistributedLock::run`] runs any
+//! future under a lock, and cancels it if the lock is lost.
+//!
 //! # Guarantees
 //!
-//! These hold on independent Redis nodes; `docs/deployments.md` covers the other deployments.
+//! These hold on independent Redis nodes, if all clients use one node list and restarts can be detected.
+//! `docs/deployments.md` in the repository covers the other deployments.
 //!
-//! * **Tokens are unique and increasing** while a majority keeps its data, whatever the clocks do. A
-//!   node that restarted does not vote until it has rejoined.
-//! * **A store that checks tokens loses no update.** It must check them on reads *and* on writes:
-//!   [`memory`] has such stores.
-//! * **Two holders do not overlap** while a majority keeps its data, no key is evicted, and clocks
-//!   stay within [`LockBuilder::drift`]. Use the token for what must not be lost.
-//! * **The holder learns of a loss before its keys can expire**, by [`Lease::lost`],
+//! * **Tokens are unique and increasing** while a majority keeps its data, regardless of clocks. A
+//!   restarted node does not vote until it has rejoined.
+//! * **A durable store that checks tokens loses no update.** It must check them on reads *and* on
+//!   writes, as the stores in [`memory`] do.
+//! * **Valid leases do not overlap** while a majority keeps its data, no key is evicted or deleted, and
+//!   clocks neither jump nor exceed the [drift allowance](LockBuilder::drift). The default of 1% covers
+//!   a node and a client together, so each clock must stay within about 0.5% of the true rate.
+//! * **The holder learns of a loss before its keys can expire**, through [`Lease::lost`],
 //!   [`Lease::is_held`] or [`Lease::cancellation_token`].
-//! * **Dropping a guard or an acquisition releases the lock** in the background.
+//! * **Dropping a guard or a pending acquisition releases the lock** in the background.
 //!
-//! `docs/safety.md` in the repository states each rule with its code and its scenarios.
-//! `docs/limitations.md` lists what Redlock cannot do.
+//! The protocol is a set of state machines in the crate `redfence-proto`, which the model checker runs
+//! too. `docs/safety.md` states each rule, and `docs/limitations.md` explains what Redlock cannot do.
 //!
 //! # Features
 //!
-//! | feature | adds |
+//! | Feature | Adds |
 //! |---|---|
 //! | `redis` (default) | the lock on Redis nodes: [`DistributedLock`], [`mod@lock`] |
 //! | `tls` (default) | `rediss://` nodes |
-//! | `memory` | [`memory`]: values that several writers update, in the process and in Redis |
-//! | `sqlite` | a store of [`memory`] in SQLite, with embeddings |
-//! | `postgres` | a store of [`memory`] in PostgreSQL, and locks there: [`LockBuilder::postgres`] |
+//! | `memory` | [`memory`]: shared values, with in-process and Redis stores |
+//! | `sqlite` | the SQLite store, with vector search |
+//! | `postgres` | the PostgreSQL store, and locks in PostgreSQL: [`LockBuilder::postgres`] |
 //! | `etcd`, `zookeeper` | locks on these services: [`LockBuilder::etcd`], [`LockBuilder::zookeeper`] |
 //! | `embedded` | a Redis node inside the process, for tests and trials |
-//! | `metrics` | `redfence::metrics`: what locks and memory measure, for any recorder of the crate `metrics` |
+//! | `metrics` | `redfence::metrics`: measurements for any recorder of the `metrics` crate |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -1,32 +1,36 @@
-//! The lock protocol as a state machine: no network, no clock, no dice.
+//! The protocols of `redfence`, as state machines without I/O, clocks or randomness.
+//!
+//! Applications should use the `redfence` crate. This one is for *hosts*: programs that supply the
+//! network, the time and random values. The production drivers, the simulation and the model checker are
+//! such hosts, and all run the same machines.
+//!
+//! | Machine | Decides |
+//! |---|---|
+//! | [`Session`] | One attempt on Redis nodes: acquiring, holding, extending and releasing a lock |
+//! | [`rejoin::Rejoin`] | How a new or restarted node receives the held leases and gets its vote |
+//! | [`Join`] | The epochs and token counters of a rejoin |
+//! | [`queue::Campaign`] | One acquisition on PostgreSQL, etcd or ZooKeeper |
+//!
+//! # Driving a session
 //!
 //! ```text
-//!  host                                   Session                                    host
-//!  Input::Reply{node, round, reply}  ->   Acquiring -> Held -> Lost           ->   Output::Send{to, round, request}
-//!  Input::Wake (the time has come)   ->        \        |       |             ->   Output::Event(Acquired, Lost, ..)
-//!  Input::Extend, Input::Release     ->         `-> Releasing <-'  -> Done    ->   poll_timeout: wake me then
+//!  Input                              Session                         Output
+//!  Reply{node, round, reply}   ->     Acquiring -> Held -> Lost   ->  Send{to, round, request}
+//!  Wake                        ->         |         |       |     ->  Event(Acquired, Lost, ..)
+//!  Extend, Release             ->         `---> Releasing <-' -> Done
 //! ```
 //!
-//! One [`session::Session`] is one attempt's life on one resource: ask every node, count, confirm
-//! if need be, hold for a while, extend, release, and clear up after answers that come late.
-//! [`rejoin::Rejoin`] gives a vote to nodes that are new, that restarted, or that lost their data. It
-//! copies the held leases to them, and uses a [`join::Join`] for epochs and token counters.
-//! [`queue::Campaign`] is the counterpart of a session where a server keeps a queue
-//! (PostgreSQL, etcd, ZooKeeper). Hosts run them unchanged: the model checker, the simulation and the live
-//! drivers (`src/backend/redlock/driver.rs`, `src/backend/queue/driver.rs`).
+//! A host must follow these rules:
 //!
-//! **The rule for hosts.** After `handle`, do every `Output` in order, then ask `poll_timeout` for
-//! the next wake-up. [`Session::operation`] says what a node executes for a request. Requests to one node are delivered in the order given, each after the one
-//! before has been answered or given up.
+//! 1. Pass each reply, timer and call to [`Session::handle`], with a time that never decreases.
+//! 2. Perform every [`Output`] in order. [`Session::operation`] returns what a node must execute for a
+//!    request.
+//! 3. Send a request to a node only after the previous one has been answered or abandoned. A release may
+//!    be sent earlier if it follows that request on the same connection.
+//! 4. Deliver the remaining requests even after the session is done.
+//! 5. After each input, call [`Session::poll_timeout`], and pass [`Input::Wake`] at that time.
 //!
-//! **What is absent here.** No IO, no clock, no randomness, and in a session no resource name and
-//! no allocation but the output list: owner values, hints and the time come in as arguments. Time that runs backwards is
-//! the host's to prevent.
-//!
-//! **Stability.** Items that were public in release 0.3.0 stay compatible. Items added later, including
-//! new methods of existing types, are unstable: any release may change or remove them. The exception is
-//! a type or function that `redfence` re-exports in its documented API, which is as stable as the rest
-//! of that crate.
+//! A session allocates only in the output list, and does not know the name of its lock.
 //!
 //! This example acquires a lock on three in-memory nodes:
 //!
@@ -77,6 +81,12 @@
 //! }
 //! assert_eq!(token.expect("all nodes are free").get(), 1);
 //! ```
+//!
+//! # Stability
+//!
+//! Items that were public in release 0.3.0 stay compatible. Items added later, including new methods of
+//! existing types, are unstable: any release may change or remove them. The exception is a type or
+//! function that `redfence` re-exports in its documented API, which is as stable as the rest of that crate.
 
 mod deprecated;
 pub mod diagnosis;
