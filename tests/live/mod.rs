@@ -5,6 +5,7 @@
 use redfence_testing as support;
 
 mod acquire;
+mod batches;
 mod checker;
 mod child;
 mod clock;
@@ -12,6 +13,7 @@ mod config;
 mod connections;
 mod credentials;
 mod crowds;
+mod driver;
 mod endurance;
 mod exclusion;
 mod extend;
@@ -49,6 +51,8 @@ pub(crate) fn tests() -> Vec<support::Live> {
         faults::tests(),
         exclusion::tests(),
         acquire::tests(),
+        batches::tests(),
+        driver::tests(),
         ttl::tests(),
         extend::tests(),
         watchdog::tests(),

@@ -22,11 +22,11 @@ pub(crate) fn tests() -> Vec<Live> {
 }
 
 /// The rights that release 0.2.0 documented.
-const RIGHTS_0_2_0: &str = "~* &redfence:* -@all +hello +info +eval +evalsha +get +set +del +pttl +pexpire \
+pub(super) const RIGHTS_0_2_0: &str = "~* &redfence:* -@all +hello +info +eval +evalsha +get +set +del +pttl +pexpire \
     +type +hmget +hset +hdel +publish +subscribe +unsubscribe +scan +strlen";
 
 /// The rights that release 0.3.0 added to them.
-const ADDED_IN_0_3_0: &str = "+time +zadd +zrem +zrange +zrank";
+pub(super) const ADDED_IN_0_3_0: &str = "+time +zadd +zrem +zrange +zrank";
 
 /// The rights in the line that people copy.
 fn documented() -> String {

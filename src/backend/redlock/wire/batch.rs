@@ -103,3 +103,36 @@ const fn hint(member: &Question) -> u64 {
         _ => 0,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::layout::Layout;
+    use super::super::precedence::ReleaseNotice;
+    use super::super::question::Tag;
+    use super::*;
+    use crate::proto::namespace::Namespace;
+    use crate::proto::{Owner, Stand};
+
+    #[test]
+    fn a_reply_with_a_misplaced_exception_grants_nothing() {
+        let keys = Arc::new(Arc::new(Layout::new(Namespace::default(), false, 3)).keys("", "lock"));
+        let operation =
+            Operation::Request(Request::Acquire { owner: Owner::from_bits(1), ttl: Ttl::MIN, hint: 5 });
+        let tag = Tag { session: 0, serial: 0 };
+        let member = Question::new(tag, &keys, operation, ReleaseNotice::default(), Precedence::Newcomer);
+        let members = vec![Arc::new(member); 3];
+        let granted = |listed: &[i64]| {
+            let epoch = Value::BulkString(b"7".to_vec());
+            let reply =
+                Value::Array([epoch].into_iter().chain(listed.iter().copied().map(Value::Int)).collect());
+            let mine = Reply::Mine(Stand { number: 5, epoch: 7 });
+            let is_granted = |outcome| matches!(outcome, Outcome::Usual(answer) if answer.reply == mine);
+            outcomes(&members, &reply).map(|outcomes| outcomes.map(is_granted).collect::<Vec<_>>())
+        };
+        assert_eq!(granted(&[]), Some(vec![true; 3]));
+        assert_eq!(granted(&[1, DECLINED, 3, 0]), Some(vec![false, true, false]));
+        for listed in [&[0, DECLINED][..], &[4, DECLINED], &[2, 0, 1, 0], &[2, 0, 2, 0], &[2]] {
+            assert_eq!(granted(listed), None, "{listed:?}");
+        }
+    }
+}
