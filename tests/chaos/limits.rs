@@ -1,5 +1,5 @@
 //! Outside the assumptions: an operator vouches that restarts lose nothing, and a node loses its last
-//! writes (S4 in `docs/limitations.md`). What it costs is shown here. Where nobody has vouched it costs
+//! writes (S4 in `docs/reference/redlock-failures.md`). What it costs is shown here. Where nobody has vouched it costs
 //! nothing: `faults::last_writes_lost`.
 
 use std::time::Duration;

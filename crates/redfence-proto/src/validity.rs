@@ -48,8 +48,9 @@ impl fmt::Display for Ttl {
 /// Clock error allowed for: a share of the TTL plus a constant.
 ///
 /// The default is that of the Redis page's reference client: 1 % of the TTL plus 2 ms (Redis
-/// expires keys with a granularity of about a millisecond). Exclusion holds only while every clock
-/// involved stays within it (`R4` in `docs/safety.md`); tokens do not depend on it.
+/// expires keys with a granularity of about a millisecond). It covers a node's and a client's error
+/// together, so by default exclusion needs each clock to stay within about 0.5% (`R4` in `docs/safety.md`).
+/// Tokens do not depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Drift {
     /// Relative clock error in parts per million of the TTL.

@@ -292,7 +292,7 @@ fn eviction(node: &Facts) -> Option<Finding> {
     let (policy, limit) = (node.eviction_policy()?, node.number("maxmemory")?);
     (limit > 0 && policy != "noeviction").then(|| {
         let what = format!("may evict locks: maxmemory-policy is {policy}");
-        let why = "a lock key that is evicted lets a second holder in (S7 in docs/limitations.md)";
+        let why = "a lock key that is evicted lets a second holder in (see docs/limitations.md)";
         finding(Severity::Problem, "eviction", what, why, "CONFIG SET maxmemory-policy noeviction")
     })
 }
@@ -402,8 +402,9 @@ fn clocks(facts: &[Facts]) -> Option<Finding> {
     let named: Vec<_> =
         off.iter().map(|(ahead, node)| format!("{node} by {:.1} s", ahead - median)).collect();
     let what = format!("clocks differ from that of most nodes: {}", named.join(", "));
-    let why = "when such a clock is stepped, locks expire early or late (S1 in docs/limitations.md)";
-    let next = "let the time service slew the clock, and not step it";
+    let why = "when such a clock is stepped, locks expire early or late (see docs/limitations.md)";
+    let next =
+        "let the time service slew the clock, by at most 0.5% (chrony: maxslewrate 1000), and not step it";
     Some(finding(Severity::Warning, "clocks", what, why, next))
 }
 
