@@ -32,8 +32,7 @@
 //! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model
 //! two_locks  holders of two locks around one key (the shipped fencing rule): a stateright model
 //! updates    an update of shared memory (the shipped machine) under lost replies: a stateright model
-//! waiting    waiters of one process for a lock that others hold (the shipped line and pauses)
-//! waitlist   wait lists on the nodes (the shipped waiter and list) under faults: a stateright model
+//! waitlist   wait lists on the nodes (the shipped acquisition and list) under faults: a stateright model
 //! writers    holders that are late, around the shipped reference of a guarded store
 //! ```
 
@@ -49,7 +48,6 @@ pub mod semaphore;
 pub mod trace;
 pub mod two_locks;
 pub mod updates;
-pub mod waiting;
 pub mod waitlist;
 pub mod walk;
 pub mod world;

@@ -20,18 +20,21 @@ mod etcd;
 pub(crate) mod failover;
 #[cfg(feature = "memory")]
 pub(crate) mod fault;
+mod portable;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 mod queue;
+mod recovery;
 pub(crate) mod redlock;
 #[cfg(any(feature = "tls", feature = "etcd"))]
 mod tls;
 pub(crate) mod topology;
+mod waiting;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -43,7 +46,10 @@ use self::etcd::Etcd;
 use self::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 use self::queue::Queue;
+pub use self::redlock::{ByteStream, ConnectFuture, Connector, JoinStep};
 use self::redlock::{Patience, Precedence, Redlock};
+pub(crate) use self::redlock::{Standing, Wish};
+pub(crate) use self::waiting::{Terms, Waiting};
 #[cfg(feature = "zookeeper")]
 use self::zookeeper::ZooKeeper;
 use crate::lease::clock::{Clock, Entropy};
@@ -81,17 +87,35 @@ impl Wanted {
     }
 }
 
-/// Why the lock is not to be had at present, as far as anybody has said so.
+/// The latest reason why a lock cannot be acquired. Clones share it. The default value records nothing.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct News(Arc<Mutex<Option<AcquireError>>>);
+pub(crate) struct News(Option<Arc<Mutex<Option<AcquireError>>>>);
 
 impl News {
+    pub(crate) fn new() -> Self {
+        Self(Some(Arc::default()))
+    }
+
+    fn error(&self) -> Option<MutexGuard<'_, Option<AcquireError>>> {
+        self.0.as_ref().map(|shared| shared.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     pub(crate) fn tell(&self, error: AcquireError) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+        if let Some(mut latest) = self.error() {
+            *latest = Some(error);
+        }
     }
 
     pub(crate) fn latest(&self) -> Option<AcquireError> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.error()?.clone()
+    }
+
+    /// For reuse with another lock.
+    pub(crate) fn cleared(self) -> Self {
+        if let Some(mut latest) = self.error() {
+            *latest = None;
+        }
+        self
     }
 }
 
@@ -170,20 +194,23 @@ impl Backend {
 
     /// Identifies the counters behind the tokens, so that a store never compares those of two namespaces.
     pub(crate) fn default_id(&self) -> BackendId {
-        match self.redlock("a namespace").map_or("", |redlock| redlock.cluster.namespace().chosen()) {
+        match self.as_redlock().map_or("", |redlock| redlock.cluster.namespace().chosen()) {
             "" => BackendId::new(self.name()),
             namespace => BackendId::new(format!("{}:{namespace}", self.name())),
         }
     }
 
-    /// Redlock, or the error that says that `what` is not supported by this back end.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
-        expect(unused_variables, reason = "without other back ends there is nothing to refuse")
+        allow(clippy::unnecessary_wraps, reason = "other features add other back ends")
     )]
-    pub(crate) fn redlock(&self, what: &'static str) -> Result<&Redlock, ConfigError> {
-        let backend = self.name();
-        on!(self, redlock => Ok(redlock), _ => Err(ConfigError::Unsupported { what, backend }))
+    fn as_redlock(&self) -> Option<&Redlock> {
+        on!(self, redlock => Some(redlock), _ => None)
+    }
+
+    /// Redlock, or the error that says that `what` is not supported by this back end.
+    fn redlock(&self, what: &'static str) -> Result<&Redlock, ConfigError> {
+        self.as_redlock().ok_or(ConfigError::Unsupported { what, backend: self.name() })
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {

@@ -1,29 +1,23 @@
 //! One acquisition: attempts, and the pauses between them.
 
 mod observed;
-mod pacing;
 mod semaphore;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::pacing::{Pacer, Waited};
-use super::DistributedLock;
 use super::check::{Defaults, checked_extend, checked_ttl};
 use super::guard::LockGuard;
-use super::portable::{self, PortableLease};
-use super::run::{self, RunError};
+use super::handle::DistributedLock;
+use super::portable::PortableLease;
 use super::turns::Place;
-use crate::backend::redlock::Precedence;
-use crate::backend::{Backend, News, Wait, Wanted};
+use crate::backend::{News, Terms, Wait, Waiting, Wanted};
 use crate::lease::clock::until;
 use crate::lease::error::{AcquireError, ConfigError};
-use crate::lease::report::NodeAnswer;
-use crate::lease::{Lease, one_line};
+use crate::lease::one_line;
 use crate::proto::Timestamp;
 use crate::proto::retry::Backoff;
 use crate::proto::semaphore::Size;
-use crate::proto::waiting::{Held, Snapshot};
 
 /// One acquisition with its own settings: [`DistributedLock::lock`] makes it.
 ///
@@ -39,7 +33,7 @@ use crate::proto::waiting::{Held, Snapshot};
 #[must_use = "nothing happens before acquire, try_acquire or run"]
 pub struct LockRequest {
     locks: DistributedLock,
-    resource: String,
+    resource: Arc<str>,
     defaults: Defaults,
     timeout: Option<Duration>,
     max_attempts: Option<u32>,
@@ -56,7 +50,7 @@ pub struct LockRequest {
 impl LockRequest {
     pub(super) fn new(locks: DistributedLock, resource: &str) -> Self {
         let defaults = locks.inner.defaults;
-        let (resource, label) = (resource.to_owned(), locks.inner.label.clone());
+        let (resource, label) = (resource.into(), locks.inner.label.clone());
         Self {
             locks,
             resource,
@@ -151,11 +145,8 @@ impl LockRequest {
     /// As [`DistributedLock::acquire`], and [`ConfigError::Unsupported`] on ZooKeeper.
     pub async fn acquire_portable(mut self) -> Result<PortableLease, AcquireError> {
         if !self.locks.capabilities().extend_by_owner {
-            return Err(ConfigError::Unsupported {
-                what: portable::WHAT,
-                backend: self.locks.backend_name(),
-            }
-            .into());
+            let (what, backend) = ("a portable lease", self.locks.backend_name());
+            return Err(ConfigError::Unsupported { what, backend }.into());
         }
         self.portable = true;
         let guard = self.observed(self.wait_for_lock()).await?;
@@ -171,121 +162,63 @@ impl LockRequest {
         if let Some(permits) = self.permits {
             return self.permit(permits, true).await;
         }
-        let backend = &self.locks.inner.backend;
-        let begun = backend.clock().now();
+        self.wait_at(self.place()).await
+    }
+
+    /// A request that limits its attempts makes them itself, and does not wait behind other tasks.
+    fn place(&self) -> Option<Place<'_>> {
+        self.max_attempts.is_none().then(|| self.locks.inner.turns.queue(&self.resource))
+    }
+
+    async fn wait_at(&self, mut place: Option<Place<'_>>) -> Result<LockGuard, AcquireError> {
+        let (backend, clock) = (&self.locks.inner.backend, self.locks.inner.backend.clock());
+        let (begun, news) = (clock.now(), place.as_ref().map_or_else(News::new, |place| place.news.clone()));
         let deadline = self.timeout.map(|timeout| begun + timeout);
-        let mut wanted = Wanted { deadline, ..self.wanted()? };
-        let mut pacer = Pacer::new(self, &self.resource, deadline);
-        // Who counts attempts wants to make them.
-        if self.max_attempts.is_some() {
-            return self.keep_trying(&mut wanted, begun, &mut pacer).await;
-        }
-        let place = self.locks.inner.turns.queue(&self.resource);
-        wanted.news = place.news().clone();
-        let mut waited = tokio::select! {
-            biased;
-            () = place.turn() => Waited::Attempt,
-            () = until(backend.clock(), deadline) => Waited::Over,
-        };
-        // Where it is known that the lock is taken, nobody needs to be asked.
-        if let (Waited::Attempt, Some(held)) = (waited, place.held()) {
-            waited = pacer.while_held(held).await;
-        }
-        if waited == Waited::Attempt && pacer.expects_others() {
-            waited = pacer.turn(&wanted.news).await;
-        }
-        if waited == Waited::Over {
-            let error = wanted.news.latest().unwrap_or_else(|| self.unheard());
-            return Err(error.after(backend.clock().now().since(begun), 0));
-        }
-        let acquired = self.keep_trying(&mut wanted, begun, &mut pacer).await;
-        if let Ok(guard) = &acquired {
-            self.tell_holder(&place, guard, pacer.snapshot());
-        }
-        acquired
-    }
-
-    /// Those behind in the line learn who has the lock.
-    fn tell_holder(&self, place: &Place<'_>, guard: &LockGuard, before: Snapshot) {
-        let backend = &self.locks.inner.backend;
-        let left = guard.remaining();
-        let (resource, waited) = (self.resource.clone(), Duration::ZERO);
-        let report = backend.said(NodeAnswer::Taken { remaining: Some(left) });
-        place.news().tell(AcquireError::Contended { resource, waited, attempts: 0, report });
-        // A service with a queue is asked for the next place at once.
-        if matches!(backend, Backend::Redlock(_)) {
-            place.hold(Held { until: backend.clock().now() + left, before });
-        }
-    }
-
-    /// The first in line has had no answer yet.
-    fn unheard(&self) -> AcquireError {
-        let backend = &self.locks.inner.backend;
-        let quorum = backend.quorum();
-        AcquireError::NoQuorum {
-            resource: self.resource.clone(),
-            needed: quorum.needed(),
-            nodes: quorum.nodes(),
-            waited: Duration::ZERO,
-            attempts: 0,
-            report: backend.said(NodeAnswer::Silent),
-        }
-    }
-
-    async fn keep_trying(
-        &self,
-        wanted: &mut Wanted,
-        begun: Timestamp,
-        pacer: &mut Pacer<'_>,
-    ) -> Result<LockGuard, AcquireError> {
-        let (backend, deadline) = (&self.locks.inner.backend, wanted.deadline);
-        let mut attempt = 0;
-        loop {
-            let before = pacer.snapshot();
-            wanted.precedence = pacer.precedence();
-            attempt += 1;
-            let last = self.max_attempts.is_some_and(|max| attempt >= max);
-            let error = match backend.attempt(wanted, self.queue_wait(deadline)).await {
-                Ok(hold) => {
-                    pacer.acquired();
-                    return Ok(LockGuard::new(hold));
+        let mut wanted = Wanted { deadline, news, ..self.wanted()? };
+        let (mut terms, mut now) = (self.terms(&self.resource, &wanted, begun), begun);
+        if let Some(place) = &mut place
+            && let Some(turn) = place.turn.take()
+        {
+            tokio::select! {
+                biased;
+                _ = turn => (terms.holder, now) = (place.holder(), clock.now()),
+                () = until(clock, deadline) => {
+                    let error = wanted.news.latest().unwrap_or_else(|| backend.unheard(&self.resource));
+                    return Err(error.after(clock.now().since(begun), 0));
                 }
+            }
+        }
+        let mut waiting = Waiting::new(backend, terms, now);
+        let guard = loop {
+            wanted.precedence = waiting.next().await?;
+            let error = match backend.attempt(&wanted, self.queue_wait(deadline)).await {
+                Ok(hold) => break LockGuard::new(hold),
                 Err(error) => error,
             };
-            // An attempt that the end of the time cut short has not heard all: what is known is older.
-            let over = deadline.is_some_and(|at| at <= backend.clock().now());
-            let error = match wanted.news.latest() {
-                Some(known) if error.is_undecided() || (over && error.is_cut_short()) => known,
-                _ => error,
-            };
-            let error = error.after(backend.clock().now().since(begun), attempt);
-            // A caller that lost its place in the queue must decide itself whether to queue again; those
-            // behind him have lost nothing.
-            let place_lost = matches!(error, AcquireError::PlaceLost { .. });
-            if !place_lost {
-                wanted.news.tell(error.clone());
-            }
-            if last || !error.is_retryable() || place_lost {
-                return Err(error);
-            }
-            if pacer.after(&error, before, &wanted.news).await == Waited::Over {
-                // The wait list may have said something newer.
-                let error = wanted.news.latest().unwrap_or(error);
-                return Err(error.after(backend.clock().now().since(begun), attempt));
-            }
+            // An attempt that too few nodes have answered says less than the failure before it.
+            let is_over = deadline.is_some_and(|at| at <= clock.now());
+            let is_vague = error.is_undecided() || (is_over && error.is_cut_short());
+            waiting.failed(wanted.news.latest().filter(|_| is_vague).unwrap_or(error))?;
+        };
+        waiting.won();
+        if let Some(place) = &place {
+            place.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
         }
+        Ok(guard)
     }
 
-    /// Runs work under the lock; see [`DistributedLock::run`].
-    ///
-    /// # Errors
-    /// As [`DistributedLock::run`].
-    pub async fn run<T, F>(self, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
-    where
-        F: Future<Output = T>,
-    {
-        let guard = self.auto_extend(true).acquire().await?;
-        run::run(guard, work).await
+    fn terms<'a>(&'a self, resource: &'a str, wanted: &Wanted, begun: Timestamp) -> Terms<'a> {
+        Terms {
+            resource,
+            any_permit: self.permits.is_some(),
+            label: self.label.as_deref(),
+            backoff: self.defaults.backoff,
+            max_attempts: self.max_attempts,
+            begun,
+            deadline: wanted.deadline,
+            news: wanted.news.clone(),
+            holder: None,
+        }
     }
 
     /// How long one attempt may stand in a queue.
@@ -309,7 +242,7 @@ impl LockRequest {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(ConfigError::NoRuntime);
         }
-        let (label, precedence, size) = (self.label.clone(), Precedence::Newcomer, self.size);
+        let (label, precedence, size) = (self.label.clone(), Default::default(), self.size);
         Ok(Wanted { resource, ttl, extend, deadline: None, news: News::default(), label, precedence, size })
     }
 }

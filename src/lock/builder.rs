@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::DistributedLock;
 use super::check::{Defaults, HOUR, checked_ttl, in_range};
-use crate::backend::redlock::Connector;
-use crate::backend::{Backend, BackendConfig, Endpoint};
+use super::handle::DistributedLock;
+use crate::backend::{Backend, BackendConfig, Connector, Endpoint};
 use crate::credentials::CredentialsProvider;
 use crate::lease::clock::{Clock, Entropy, SystemClock, SystemEntropy};
 use crate::lease::error::ConfigError;

@@ -1,7 +1,8 @@
 //! The public face of the lock, the same for every back end.
 //!
-//! `builder` collects the settings, `check` rejects arguments that cannot work, `acquire` makes
-//! attempts until one succeeds, `guard` is the handle of the holder, `run` runs work under a lock,
+//! `handle` is the client itself, `builder` collects the settings, `check` rejects arguments that cannot
+//! work, `acquire` makes attempts until one succeeds, `turns` orders the waiters of one process,
+//! `guard` is the handle of the holder, `run` runs work under a lock,
 //! `overview` sums up what the nodes say of a lock, `recovery` bootstraps and rejoins nodes,
 //! `portable` lets other processes continue a lease.
 //! Some modules come from the ground floor, because back ends use them too: [`clock`] is the only
@@ -12,7 +13,7 @@ mod acquire;
 mod builder;
 mod check;
 mod guard;
-mod offers;
+mod handle;
 mod overview;
 mod portable;
 #[cfg(feature = "postgres")]
@@ -22,7 +23,6 @@ mod run;
 mod turns;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::Instrument;
@@ -31,14 +31,16 @@ pub use acquire::LockRequest;
 pub use builder::LockBuilder;
 pub use check::MAX_RESOURCE_BYTES;
 pub use guard::LockGuard;
+pub use handle::DistributedLock;
 pub use overview::{Broken, Listing, LockState, Overview};
 pub use portable::PortableLease;
+pub use recovery::{FirstStart, Joined, Nodes};
 pub use run::RunError;
 
 #[cfg(feature = "postgres")]
 pub use crate::backend::postgres::{PostgresDeployment, PostgresReplication};
-pub use crate::backend::redlock::{ByteStream, ConnectFuture, Connector, JoinStep};
 pub use crate::backend::topology::regroup_urls;
+pub use crate::backend::{ByteStream, ConnectFuture, Connector, JoinStep};
 pub use crate::deprecated::lock::*;
 pub use crate::lease::{
     Capabilities, Incarnation, Inspection, Label, Lease, ReleaseReport, Server, Topology, Waiter, clock,
@@ -50,72 +52,15 @@ pub use crate::proto::rejoin::Availability;
 pub use crate::proto::replication::Wait;
 pub use crate::proto::session::{LostReason, Mode, ReleaseOutcome};
 
-use crate::backend::Backend;
-use crate::proto::{NodeSet, Owner, Quorum};
+use crate::proto::{Owner, Quorum};
 use crate::spans;
-use check::Defaults;
 use error::{AcquireError, ConfigError};
-use offers::Offers;
 use report::{NodeError, Report};
-use turns::Turns;
-
-/// A distributed lock on a quorum of independent Redis nodes, on etcd, on ZooKeeper or in PostgreSQL.
-///
-/// One value serves any number of resources and tasks. Clones share its connections, and it opens a
-/// connection when it first needs one.
-///
-/// ```no_run
-/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// use std::time::Duration;
-/// use redfence::DistributedLock;
-///
-/// let locks = DistributedLock::builder()
-///     .nodes(["redis://10.0.0.1:6379", "redis://10.0.0.2:6379", "redis://10.0.0.3:6379"])
-///     .ttl(Duration::from_secs(10))
-///     .build()?;
-///
-/// let guard = locks.acquire_timeout("invoices/42", Duration::from_secs(5)).await?;
-/// let token = guard.token();      // pass it to every read and write of what the lock protects
-/// // .. work, while guard.is_held() ..
-/// guard.release().await;
-/// # Ok(()) }
-/// ```
-///
-/// A lock that relies on timeouts cannot exclude by itself: a holder may be paused for longer than
-/// its lease. Protect what must not be lost with the fencing token as well, on reads and on writes
-/// (`docs/safety.md`, `R9`).
-#[derive(Clone, Debug)]
-pub struct DistributedLock {
-    inner: Arc<Inner>,
-}
-
-#[derive(Debug)]
-struct Inner {
-    backend: Backend,
-    defaults: Defaults,
-    id: BackendId,
-    label: Option<Arc<str>>,
-    turns: Turns,
-    offers: Offers,
-}
 
 impl DistributedLock {
     /// Starts to build a lock.
     pub fn builder() -> LockBuilder {
         LockBuilder::default()
-    }
-
-    fn new(backend: Backend, defaults: Defaults, id: BackendId, label: Option<Arc<str>>) -> Self {
-        Self {
-            inner: Arc::new(Inner {
-                backend,
-                defaults,
-                id,
-                label,
-                turns: Turns::default(),
-                offers: Offers::default(),
-            }),
-        }
     }
 
     /// Tries once, and does not wait for another holder. A vote that simultaneous callers split is
@@ -254,13 +199,8 @@ impl DistributedLock {
     /// # }
     /// ```
     pub async fn list(&self) -> Listing {
-        let without_vote = async {
-            match self.inner.backend.redlock("votes") {
-                Ok(redlock) => redlock.cluster.without_vote().await,
-                Err(_) => NodeSet::EMPTY,
-            }
-        };
-        let (without_vote, told) = futures_util::future::join(without_vote, self.inner.backend.list()).await;
+        let backend = &self.inner.backend;
+        let (without_vote, told) = futures_util::future::join(backend.without_vote(), backend.list()).await;
         Listing::of(told, without_vote, self.quorum())
     }
 
@@ -359,33 +299,4 @@ impl DistributedLock {
         let _ = tokio::time::timeout(timeout, draining).await;
         drained
     }
-
-    fn checked(&self, resource: &str) -> Result<String, ConfigError> {
-        check::checked_resource(self.inner.backend.prefix(), resource)
-    }
 }
-
-/// What an operator knows of a cluster that starts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct FirstStart {
-    /// Tokens begin above this number: 0 for a new cluster; at least the largest token ever used for
-    /// one that replaces an older cluster.
-    pub floor: u64,
-    /// A restart of these nodes loses nothing: each runs with `appendfsync always`, and has no replica
-    /// that may be promoted. They then vote at once after a restart. If it is not so, a token can
-    /// repeat.
-    pub trust_restarts: bool,
-}
-
-/// How a join of nodes ended.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Joined {
-    /// What became of it.
-    pub outcome: JoinOutcome,
-    /// Nodes that failed or refused their step, with the reason.
-    pub report: Report,
-}
-
-/// Nodes by their place in the configured list, as a [`JoinOutcome`] names them.
-pub type Nodes = NodeSet;

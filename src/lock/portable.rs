@@ -7,15 +7,15 @@ use std::time::Duration;
 use tracing::Instrument;
 
 use super::check::checked_ttl;
-use super::error::{ConfigError, ExtendError};
-use super::report::{NodeAnswer, Report};
-use super::{DistributedLock, Label, LockGuard, LostReason, ReleaseOutcome, ReleaseReport};
-use crate::backend::redlock::{Patience, Standing};
-use crate::proto::validity::valid_until;
+use super::guard::LockGuard;
+use super::handle::DistributedLock;
+use crate::backend::Standing;
+use crate::lease::error::ExtendError;
+use crate::lease::report::{NodeAnswer, Report};
+use crate::lease::{Label, ReleaseReport};
+use crate::proto::session::{LostReason, ReleaseOutcome};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl, Verdict};
 use crate::spans;
-
-pub(super) const WHAT: &str = "a portable lease";
 
 /// The pause between releases that the service has not answered.
 const RELEASE_PAUSE: Duration = Duration::from_millis(250);
@@ -60,10 +60,7 @@ impl DistributedLock {
                 .or_else(|| [stored].into_iter().chain(stored.unconverted()).find(|owner| is_ours(*owner)));
             found.is_some_and(|owner| owner.converted() == stored.converted())
         };
-        let (standing, report) = match self.inner.backend.redlock(WHAT) {
-            Ok(redlock) => redlock.find(&resource, ttl, recognise).await,
-            Err(_) => self.locate(&resource, recognise).await,
-        };
+        let (standing, report) = self.inner.backend.find(&resource, ttl, recognise).await;
         match (standing, found) {
             (Standing::Held(until), Some(owner)) => Ok(PortableLease {
                 locks: self.clone(),
@@ -79,29 +76,6 @@ impl DistributedLock {
             (Standing::Unknown, _) => Err(ExtendError::NoQuorum { remaining: Duration::ZERO, report }),
             _ => Err(ExtendError::Lost(LostReason::QuorumGone)),
         }
-    }
-
-    /// Looks for the lease on a back end with a queue.
-    async fn locate(&self, resource: &str, is_ours: impl FnMut(Owner) -> bool) -> (Standing, Report) {
-        let backend = &self.inner.backend;
-        let start = backend.clock().now();
-        let seen = match Box::pin(backend.inspect(resource))
-            .await
-            .into_iter()
-            .next()
-            .map(|service| service.answer)
-        {
-            Some(Ok(seen)) => seen,
-            Some(Err(error)) => return (Standing::Unknown, backend.said(NodeAnswer::Failed(error))),
-            None => return (Standing::Unknown, backend.said(NodeAnswer::Silent)),
-        };
-        if !seen.holder.and_then(|holder| holder.parse().ok()).is_some_and(is_ours) {
-            return (Standing::Lost, backend.said(NodeAnswer::NotMine));
-        }
-        // etcd rounds the remaining life down to seconds, so zero does not mean that it has ended.
-        let life = seen.remaining.and_then(Ttl::from_duration);
-        let until = life.map_or(start, |life| valid_until(start, life, backend.drift()));
-        (Standing::Held(until), backend.said(NodeAnswer::Ready))
     }
 }
 
@@ -158,11 +132,7 @@ impl PortableLease {
     /// # Errors
     /// [`ExtendError::Lost`] if it is not held, [`ExtendError::NoQuorum`] if too few nodes answer.
     pub async fn verify(&self) -> Result<(), ExtendError> {
-        let seen = match self.locks.inner.backend.redlock(WHAT) {
-            Ok(redlock) => redlock.check(&self.resource, self.owner, self.ttl).await,
-            Err(_) => self.locks.locate(&self.resource, |owner| owner == self.owner).await,
-        };
-        self.learn(seen).await
+        self.learn(self.locks.inner.backend.check(&self.resource, self.owner, self.ttl).await).await
     }
 
     /// Extends the lock to at least `ttl` from now. Calls may overlap, also between processes.
@@ -172,7 +142,8 @@ impl PortableLease {
     pub async fn extend(&self, ttl: Duration) -> Result<(), ExtendError> {
         let ttl = checked_ttl(ttl, self.locks.inner.backend.drift())?;
         let span = spans::extend(&self.resource, self.owner);
-        let extended = self.learn(self.renew(ttl).instrument(span.clone()).await?).await;
+        let renewing = self.locks.inner.backend.renew(&self.resource, self.owner, ttl, self.label.clone());
+        let extended = self.learn(renewing.instrument(span.clone()).await?).await;
         let outcome = match &extended {
             Ok(()) => "extended",
             Err(ExtendError::Lost(_)) => "lost",
@@ -193,19 +164,14 @@ impl PortableLease {
     pub async fn release(&self) -> ReleaseReport {
         let (backend, span) = (&self.locks.inner.backend, spans::release(&self.resource, self.owner));
         let token = self.token.map_or(0, FencingToken::get);
-        let releasing = async {
-            match backend.redlock(WHAT).ok() {
-                Some(redlock) => redlock.release(&self.resource, self.owner, self.ttl, token).await,
-                None => Box::pin(backend.release_owner(&self.resource, self.owner)).await,
-            }
-        };
-        let report = releasing.instrument(span.clone()).await;
-        let outcome = match self.verdict(&report, &NodeAnswer::Released) {
+        let report =
+            backend.release(&self.resource, self.owner, self.ttl, token).instrument(span.clone()).await;
+        let outcome = match backend.verdict(&report, &NodeAnswer::Released) {
             Verdict::Won => ReleaseOutcome::Released,
             Verdict::Lost => ReleaseOutcome::NotHeld,
             Verdict::Pending => ReleaseOutcome::Unknown,
         };
-        if outcome == ReleaseOutcome::Unknown && backend.redlock(WHAT).is_err() {
+        if outcome == ReleaseOutcome::Unknown && !backend.repeats_releases() {
             self.keep_releasing();
         }
         spans::end(&span, spans::released(outcome));
@@ -214,7 +180,7 @@ impl PortableLease {
         ReleaseReport { outcome, report }
     }
 
-    /// Until the service answers, or the entry has expired. The Redis back end repeats its own releases.
+    /// Until the service answers, or the entry has expired.
     fn keep_releasing(&self) {
         let (locks, resource, owner) = (self.locks.clone(), self.resource.clone(), self.owner);
         // etcd restarts the TTL of every lease when it elects a leader.
@@ -241,51 +207,19 @@ impl PortableLease {
         self.hold.iter().for_each(|hold| hold.end(reason, self.now(), self.valid_until()));
     }
 
-    async fn renew(&self, ttl: Ttl) -> Result<(Standing, Report), ConfigError> {
-        let (backend, start) = (&self.locks.inner.backend, self.now());
-        if let Ok(redlock) = backend.redlock(WHAT) {
-            return Ok(redlock
-                .renew(&self.resource, self.owner, ttl, self.label.clone(), Patience::Quorum)
-                .await);
-        }
-        let report = match Box::pin(backend.extend_owner(&self.resource, self.owner, ttl)).await {
-            // The etcd lease ended between two requests.
-            Err(ConfigError::TtlFixed { granted, .. }) if granted.is_zero() => {
-                backend.said(NodeAnswer::NotMine)
-            }
-            report => report?,
-        };
-        let standing = match self.verdict(&report, &NodeAnswer::Extended) {
-            Verdict::Won => Standing::Held(valid_until(start, ttl, backend.drift())),
-            Verdict::Lost => Standing::Lost,
-            Verdict::Pending => Standing::Unknown,
-        };
-        Ok((standing, report))
-    }
-
     async fn learn(&self, (standing, report): (Standing, Report)) -> Result<(), ExtendError> {
         match standing {
             Standing::Held(until) => {
                 self.valid_until.fetch_max(until.as_micros(), Ordering::AcqRel);
                 Ok(())
             }
-            Standing::Lost if self.was_released(&report).await => {
+            Standing::Lost if self.locks.inner.backend.was_released(self.owner, &report).await => {
                 Err(ExtendError::Lost(LostReason::Released))
             }
             Standing::Lost if self.remaining().is_zero() => Err(ExtendError::Lost(LostReason::Expired)),
             Standing::Lost => Err(ExtendError::Lost(LostReason::QuorumGone)),
             Standing::Unknown => Err(ExtendError::NoQuorum { remaining: self.remaining(), report }),
         }
-    }
-
-    async fn was_released(&self, report: &Report) -> bool {
-        let Ok(redlock) = self.locks.inner.backend.redlock(WHAT) else { return false };
-        redlock.was_released(self.owner, report).await
-    }
-
-    fn verdict(&self, report: &Report, done: &NodeAnswer) -> Verdict {
-        let count = |wanted: &NodeAnswer| report.count(|answer| answer == wanted);
-        self.locks.quorum().verdict(count(done), count(&NodeAnswer::NotMine))
     }
 
     fn now(&self) -> Timestamp {

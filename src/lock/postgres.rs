@@ -1,6 +1,6 @@
 //! What only a lock in PostgreSQL can report.
 
-use super::DistributedLock;
+use super::handle::DistributedLock;
 use crate::backend::Backend;
 use crate::backend::postgres::PostgresDeployment;
 use crate::lease::report::NodeError;

@@ -1,14 +1,38 @@
 //! What an operator or a server does about the nodes themselves: bootstrap, rejoin, readiness.
 
-use super::error::ConfigError;
-use super::report::{NodeError, Report};
-use super::{DistributedLock, FirstStart, Inspection, JoinStep, Joined, Nodes};
-use crate::backend::redlock::Wish;
-use crate::proto::join::Start;
+use super::handle::DistributedLock;
+use crate::backend::{JoinStep, Wish};
+use crate::lease::Inspection;
+use crate::lease::error::ConfigError;
+use crate::lease::report::{NodeError, Report};
+use crate::proto::NodeSet;
+use crate::proto::join::{JoinOutcome, Start};
 use crate::proto::message::MAX_NUMBER;
 
-/// A valid resource name, for probes that are about the nodes.
-const PROBE: &str = "readiness";
+/// What an operator knows of a cluster that starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FirstStart {
+    /// Tokens begin above this number: 0 for a new cluster; at least the largest token ever used for
+    /// one that replaces an older cluster.
+    pub floor: u64,
+    /// A restart of these nodes loses nothing: each runs with `appendfsync always`, and has no replica
+    /// that may be promoted. They then vote at once after a restart. If it is not so, a token can
+    /// repeat.
+    pub trust_restarts: bool,
+}
+
+/// How a join of nodes ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Joined {
+    /// What became of it.
+    pub outcome: JoinOutcome,
+    /// Nodes that failed or refused their step, with the reason.
+    pub report: Report,
+}
+
+/// Nodes by their place in the configured list, as a [`JoinOutcome`] names them.
+pub type Nodes = NodeSet;
 
 impl DistributedLock {
     /// Bootstraps the nodes, also after a majority has lost its token counters. Clients bootstrap new
@@ -56,7 +80,7 @@ impl DistributedLock {
     /// As [`init`](Self::init).
     pub async fn amend(&self, first: FirstStart) -> Result<Report, ConfigError> {
         let FirstStart { floor, trust_restarts } = checked(first)?;
-        Ok(self.inner.backend.redlock("a token floor")?.cluster.amend(floor, trust_restarts).await)
+        self.inner.backend.amend(floor, trust_restarts).await
     }
 
     /// Restores the vote of nodes that are new, restarted or lost their data (`R10`). `step` is called
@@ -75,8 +99,7 @@ impl DistributedLock {
     }
 
     async fn joined(&self, wish: Option<Wish>, step: impl FnMut(JoinStep)) -> Result<Joined, ConfigError> {
-        let redlock = self.inner.backend.redlock("initializing or rejoining nodes")?;
-        let (outcome, report) = redlock.joins.by_hand(wish, step).await;
+        let (outcome, report) = self.inner.backend.join(wish, step).await?;
         Ok(Joined { outcome, report })
     }
 
@@ -84,32 +107,20 @@ impl DistributedLock {
     /// Spawn it in a program that can be idle for long; it runs until it is dropped. On other back
     /// ends it returns at once.
     pub async fn monitor(&self) {
-        if let Ok(redlock) = self.inner.backend.redlock("monitoring") {
-            redlock.joins.monitor().await;
-        }
+        self.inner.backend.monitor().await;
     }
 
     /// Probes every node for a readiness check; see [`Report::is_ready`]. Unless
     /// [`auto_join`](super::LockBuilder::auto_join) is off, it first restores a missing quorum, as an
     /// acquisition would. It never converts the nodes of an older release.
     pub async fn readiness(&self) -> Report<Result<Inspection, NodeError>> {
-        let backend = &self.inner.backend;
-        let Ok(redlock) = backend.redlock("a join of nodes") else { return backend.inspect(PROBE).await };
-        let seen = redlock.cluster.examine(PROBE, true).await;
-        let is_current = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format)) == 0;
-        match is_current && redlock.joins.recover_if_due(seen.availability()).await {
-            true => redlock.cluster.examine(PROBE, true).await,
-            false => seen,
-        }
+        self.inner.backend.readiness().await
     }
 
     /// Waits for a background rejoin, which takes longer on distant nodes, and for the conversion of an older
     /// release's leases, but not for a quarantine. Returns at once if there is neither. Cancel-safe.
     pub async fn finish_rejoin(&self) {
-        if let Ok(redlock) = self.inner.backend.redlock("a join of nodes") {
-            redlock.joins.drain().await;
-            redlock.cluster.finish_conversion().await;
-        }
+        self.inner.backend.finish_rejoin().await;
     }
 }
 

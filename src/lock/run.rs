@@ -1,7 +1,8 @@
 //! Work under a lock, stopped when the lock is lost.
 
+use super::acquire::LockRequest;
 use super::guard::LockGuard;
-use super::{DistributedLock, LockRequest};
+use super::handle::DistributedLock;
 use crate::lease::Lease;
 use crate::lease::error::AcquireError;
 use crate::lease::report::Report;
@@ -54,6 +55,18 @@ impl DistributedLock {
 }
 
 impl LockRequest {
+    /// Runs work under the lock; see [`DistributedLock::run`].
+    ///
+    /// # Errors
+    /// As [`DistributedLock::run`].
+    pub async fn run<T, F>(self, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
+    where
+        F: Future<Output = T>,
+    {
+        let guard = self.auto_extend(true).acquire().await?;
+        run(guard, work).await
+    }
+
     /// Runs work that can fail under the lock; see [`DistributedLock::try_run`].
     ///
     /// # Errors
@@ -72,7 +85,7 @@ fn told(report: &Report) -> String {
 }
 
 /// Runs the work while the guard holds. A panic in the work drops the guard, which releases.
-pub(super) async fn run<T, F>(guard: LockGuard, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
+async fn run<T, F>(guard: LockGuard, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
 where
     F: Future<Output = T>,
 {

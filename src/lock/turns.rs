@@ -1,125 +1,149 @@
-//! Waiters of one process stand in line for each lock, first come first served. Only the first of them
-//! talks to the nodes: what waiting costs the nodes does not depend on how many wait.
+//! Orders the waiters of one process for each lock. Only the first asks the nodes, so the load on the
+//! nodes does not depend on how many tasks wait.
 
-use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::Notify;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::backend::News;
-use crate::proto::waiting::{self, Held, Ticket};
+use crate::lease::Lease;
+use crate::lease::error::AcquireError;
+use crate::proto::semaphore::Size;
 
-/// The lines of one lock, by resource.
+const MAX_SPARE: usize = 1024;
+
 #[derive(Debug, Default)]
-pub(super) struct Turns {
-    lines: Mutex<HashMap<String, Line>>,
+pub(super) struct Turns(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    lines: HashMap<Arc<str>, Line>,
+    /// Taken from lines that have ended, so that an uncontended acquisition allocates nothing.
+    spare: Vec<News>,
 }
 
 #[derive(Debug, Default)]
 struct Line {
-    waiters: waiting::Line<Arc<Notify>>,
-    /// What the one whose turn it is has learnt: those behind report it, too.
+    /// The ticket whose turn it is, and the latest one.
+    first: u64,
+    last: u64,
+    /// The other waiters. Dropping a sender wakes its waiter.
+    behind: BTreeMap<u64, oneshot::Sender<()>>,
+    /// Those that wait for a semaphore of this size.
+    offers: BTreeMap<u64, (Size, mpsc::Sender<u32>)>,
+    /// The first waiter's latest error, which the others report too.
     news: News,
+    /// The lease of the last waiter that acquired the lock.
+    holder: Option<Lease>,
 }
 
-/// A place in a line. Dropping it leaves the line, and hands the turn on.
+/// A place in a line. Dropping it leaves the line, and passes the turn on.
 pub(super) struct Place<'a> {
     turns: &'a Turns,
     resource: &'a str,
-    ticket: Ticket,
-    called: Arc<Notify>,
-    news: News,
+    ticket: u64,
+    /// `None` if the line was empty.
+    pub(super) turn: Option<oneshot::Receiver<()>>,
+    pub(super) news: News,
 }
 
 impl Turns {
-    fn lines(&self) -> MutexGuard<'_, HashMap<String, Line>> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn is_empty(&self, resource: &str) -> bool {
-        !self.lines().contains_key(resource)
+        !self.state().lines.contains_key(resource)
     }
 
     /// Goes to the end of the line.
-    pub(super) fn queue<'a>(&'a self, resource: &'a str) -> Place<'a> {
-        let called = Arc::<Notify>::default();
-        let mut lines = self.lines();
-        let line = lines.entry(resource.to_owned()).or_default();
-        let ticket = line.waiters.enter(Arc::clone(&called));
-        Place { turns: self, resource, ticket, called, news: line.news.clone() }
+    pub(super) fn queue<'a>(&'a self, resource: &'a Arc<str>) -> Place<'a> {
+        let State { lines, spare } = &mut *self.state();
+        let (line, turn) = match lines.entry(Arc::clone(resource)) {
+            Entry::Vacant(entry) => {
+                (entry.insert(Line { news: spare.pop().unwrap_or_else(News::new), ..Line::default() }), None)
+            }
+            Entry::Occupied(entry) => {
+                let (line, (call, turn)) = (entry.into_mut(), oneshot::channel());
+                line.last += 1;
+                line.behind.insert(line.last, call);
+                (line, Some(turn))
+            }
+        };
+        Place { turns: self, resource, ticket: line.last, turn, news: line.news.clone() }
+    }
+
+    /// Offers one free permit to each of the earliest waiters for a semaphore's `queue`. They would
+    /// otherwise pass through it one at a time, at several round trips each, however many permits are free.
+    pub(super) fn offer(&self, queue: &str, size: Size, permits: impl Iterator<Item = u32>) {
+        let state = self.state();
+        let waiters = state.lines.get(queue).into_iter().flat_map(|line| line.offers.values());
+        for ((_, waiter), permit) in waiters.filter(|(theirs, _)| *theirs == size).zip(permits) {
+            // It may not have read its previous offer yet.
+            let _ = waiter.try_send(permit);
+        }
     }
 }
 
 impl Place<'_> {
-    /// The line is there as long as somebody is in it.
-    fn line<T>(&self, ask: impl FnOnce(&mut waiting::Line<Arc<Notify>>) -> T) -> Option<T> {
-        self.turns.lines().get_mut(self.resource).map(|line| ask(&mut line.waiters))
+    fn line<T>(&self, visit: impl FnOnce(&mut Line) -> T) -> Option<T> {
+        self.turns.state().lines.get_mut(self.resource).map(visit)
     }
 
-    /// Waits for the turn, which lasts as long as the place.
-    pub(super) async fn turn(&self) {
-        while self.line(|line| line.is_first(self.ticket)) == Some(false) {
-            self.called.notified().await;
+    pub(super) fn accept_offers(&self, size: Size, offers: mpsc::Sender<u32>) {
+        self.line(|line| line.offers.insert(self.ticket, (size, offers)));
+    }
+
+    pub(super) fn holder(&self) -> Option<Lease> {
+        self.line(|line| line.holder.clone()).flatten()
+    }
+
+    /// Tells the other waiters, if there are any, that this one has acquired the lock.
+    pub(super) fn acquired(&self, lease: &Lease, held: impl FnOnce() -> AcquireError) {
+        let tell = |line: &mut Line| (!line.behind.is_empty()).then(|| line.holder.replace(lease.clone()));
+        if self.line(tell).flatten().is_some() {
+            self.news.tell(held());
         }
-    }
-
-    /// What the one whose turn it is has learnt last.
-    pub(super) fn news(&self) -> &News {
-        &self.news
-    }
-
-    /// Who had his turn before, and got the lock.
-    pub(super) fn held(&self) -> Option<Held> {
-        self.line(|line| line.held()).flatten()
-    }
-
-    /// Tells those behind that the lock is held now.
-    pub(super) fn hold(&self, held: Held) {
-        self.line(|line| line.hold(held));
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut lines = self.turns.lines();
+        let State { lines, spare } = &mut *self.turns.state();
         let Some(line) = lines.get_mut(self.resource) else { return };
-        if let Some(next) = line.waiters.leave(self.ticket) {
-            next.notify_one();
-        }
-        if line.waiters.is_empty() {
-            lines.remove(self.resource);
+        line.offers.remove(&self.ticket);
+        if line.first != self.ticket {
+            line.behind.remove(&self.ticket);
+        } else if let Some((next, _)) = line.behind.pop_first() {
+            line.first = next;
+        } else if let Some(line) = lines.remove(self.resource).filter(|_| spare.len() < MAX_SPARE) {
+            spare.push(line.news.cleared());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::oneshot::error::TryRecvError;
+
     use super::*;
 
-    #[tokio::test]
-    async fn turns_come_in_order_and_who_goes_away_is_passed_over() {
-        let turns = Arc::<Turns>::default();
-        let order = Arc::<Mutex<Vec<u32>>>::default();
-        let first = turns.queue("a");
-        first.turn().await;
-        let waiters: Vec<_> = (0..4)
-            .map(|number| {
-                let (turns, order) = (Arc::clone(&turns), Arc::clone(&order));
-                tokio::spawn(async move {
-                    let place = turns.queue("a");
-                    place.turn().await;
-                    order.lock().unwrap().push(number);
-                })
-            })
-            .collect();
-        tokio::task::yield_now().await;
-        assert_eq!(turns.lines().len(), 1);
-        waiters[1].abort();
-        drop(first);
-        for waiter in waiters {
-            let _ = waiter.await;
-        }
-        assert_eq!(*order.lock().unwrap(), [0, 2, 3]);
-        assert!(turns.lines().is_empty(), "nothing is left of a line");
+    #[test]
+    fn turns_come_in_order_and_a_waiter_that_leaves_is_passed_over() {
+        let (turns, name) = (Turns::default(), Arc::from("a"));
+        let waits =
+            |place: &mut Place<'_>| place.turn.as_mut().unwrap().try_recv() == Err(TryRecvError::Empty);
+        let [a, mut b, c, mut d] = [(); 4].map(|()| turns.queue(&name));
+        a.news.tell(AcquireError::Shutdown);
+        drop(c);
+        assert!(a.turn.is_none() && waits(&mut b) && waits(&mut d));
+        drop(a);
+        assert!(!waits(&mut b) && waits(&mut d));
+        drop(b);
+        assert!(!waits(&mut d) && d.news.latest().is_some());
+        drop(d);
+        assert!(turns.is_empty("a") && turns.queue(&name).news.latest().is_none());
     }
 }

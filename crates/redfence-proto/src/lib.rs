@@ -78,6 +78,7 @@
 //! assert_eq!(token.expect("all nodes are free").get(), 1);
 //! ```
 
+pub mod acquisition;
 mod deprecated;
 pub mod diagnosis;
 mod display;
@@ -117,6 +118,9 @@ pub mod symmetry;
 pub mod tally;
 pub mod time;
 pub mod validity;
+#[cfg_attr(not(test), deprecated(since = "0.4.0", note = "use `acquisition`"))]
+#[allow(deprecated)]
+#[path = "deprecated/waiting.rs"]
 pub mod waiting;
 pub mod waitlist;
 

@@ -1,9 +1,10 @@
-//! One client: the host of a shipped [`Waiter`], and its attempts.
+//! One client: the host of a shipped [`Acquisition`], and its attempts.
 
 use std::time::Duration;
 
+use redfence_proto::acquisition::{Acquisition, Config, Failure, Input, Output, Rank, Start, Step, Wakeup};
 use redfence_proto::retry::Backoff;
-use redfence_proto::waitlist::{Config, Input, Notice, Output, Reply, Waiter};
+use redfence_proto::waitlist::Notice;
 use redfence_proto::{NodeId, NodeSet, Timestamp};
 
 use super::network::{Message, Network, Outcome};
@@ -17,6 +18,8 @@ const CONFIG: Config = Config {
     quorum: QUORUM,
     backoff: Backoff { initial: Duration::from_millis(4), max: Duration::from_millis(250) },
     node_timeout: Duration::from_millis(50),
+    deadline: None,
+    max_attempts: None,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -37,9 +40,8 @@ pub(super) struct Client {
     pub(super) paused: bool,
     /// A node has called this waiter since its last poll, so its timer is shorter than a turn.
     pub(super) called: bool,
-    waiter: Option<Waiter<3>>,
-    /// The nodes that have announced a release since the last [`Input::Released`].
-    releases: NodeSet,
+    pub(super) subscribed: bool,
+    machine: Option<Acquisition<3>>,
 }
 
 impl Client {
@@ -50,8 +52,8 @@ impl Client {
             stage: Stage::Idle,
             paused: false,
             called: false,
-            waiter: None,
-            releases: NodeSet::EMPTY,
+            subscribed: false,
+            machine: None,
         }
     }
 
@@ -60,27 +62,26 @@ impl Client {
     }
 
     pub(super) fn waits_as(&self, member: Member) -> bool {
-        self.waiter.is_some() && self.member == member
+        self.is_listed() && self.member == member
     }
 
     pub(super) fn ticket(&self) -> Option<u64> {
-        self.waiter.as_ref()?.ticket()
+        self.machine.as_ref()?.waiter()?.ticket()
     }
 
     pub(super) fn has_timer(&self) -> bool {
-        self.waiter.as_ref().is_some_and(|waiter| waiter.poll_timeout().is_some())
+        self.machine.as_ref().is_some_and(|machine| machine.poll_timeout(&CONFIG).is_some())
     }
 
-    pub(super) fn wants_releases(&self) -> bool {
-        self.waiter.as_ref().is_some_and(Waiter::wants_releases)
+    fn is_listed(&self) -> bool {
+        self.machine.as_ref().is_some_and(|machine| machine.waiter().is_some())
     }
 
     /// Whether this client would react to a reply or notice.
     pub(super) fn heeds(&self, message: Message) -> bool {
         match message {
-            Message::Listed(member, _) | Message::Notice(member, _) | Message::Released(member) => {
-                self.waits_as(member)
-            }
+            Message::Listed(member, _) | Message::Notice(member, _) => self.waits_as(member),
+            Message::Released(member) => self.subscribed && self.member == member,
             Message::Answer { .. } if self.stage == Stage::Dead => false,
             Message::Answer { outcome: Outcome::Won, member, granted } => member.is_some() && !granted,
             Message::Answer { outcome, .. } => outcome == Outcome::Open,
@@ -88,23 +89,19 @@ impl Client {
         }
     }
 
-    pub(super) fn enter(&mut self, network: &mut Network) {
-        let mut outputs = Vec::new();
+    /// `busy`: the client expects others, and enters the lists without an attempt.
+    pub(super) fn begin(&mut self, busy: bool, network: &mut Network) {
+        let (machine, output) =
+            Acquisition::new(&CONFIG, Start { wakeup: Wakeup::Turn, busy, follows: false }, NOW);
         self.member.serial += 1;
-        (self.stage, self.waiter) = (Stage::Waiting, Some(Waiter::new(&CONFIG, NOW, &mut outputs)));
-        self.follow(outputs, network);
+        (self.stage, self.machine) = (Stage::Waiting, Some(machine));
+        self.follow(output, network);
     }
 
     /// Goes to the back of the lists.
     pub(super) fn enter_anew(&mut self, network: &mut Network) {
         self.cancel(network);
-        self.enter(network);
-    }
-
-    pub(super) fn attempt(&mut self, network: &mut Network) {
-        self.stage = Stage::Attempting { granted: NodeSet::EMPTY, refused: NodeSet::EMPTY };
-        let member = self.waiter.is_some().then_some(self.member);
-        self.send(network, QUORUM.all(), Message::Acquire(member, Outcome::Open));
+        self.begin(true, network);
     }
 
     pub(super) fn release(&mut self, network: &mut Network) {
@@ -114,7 +111,7 @@ impl Client {
 
     pub(super) fn cancel(&mut self, network: &mut Network) {
         self.abandon_attempt(network);
-        self.leave(network, QUORUM.all());
+        self.leave(network, self.to_leave(false));
         self.stop(Stage::Idle);
     }
 
@@ -124,16 +121,14 @@ impl Client {
     }
 
     pub(super) fn handle(&mut self, input: Input, network: &mut Network) {
-        let mut outputs = Vec::new();
-        if let Some(waiter) = &mut self.waiter {
-            waiter.handle(&CONFIG, NOW, input, 0.0, &mut outputs);
-        }
+        let Some(machine) = &mut self.machine else { return };
+        let output = machine.handle(&CONFIG, NOW, input, 0.0);
         match input {
             Input::Notice(_, Notice::Go) => self.called = true,
-            Input::Wake | Input::Failed { .. } => self.called = false,
+            Input::Wake | Input::Failed(_) => self.called = false,
             _ => {}
         }
-        self.follow(outputs, network);
+        self.follow(output, network);
     }
 
     pub(super) fn receive(
@@ -144,15 +139,9 @@ impl Client {
         mutant: Option<Mutant>,
     ) {
         match message {
-            Message::Listed(_, standing) => self.handle(Input::Reply(node, Reply::Listed(standing)), network),
+            Message::Listed(_, reply) => self.handle(Input::Reply(node, reply), network),
             Message::Notice(_, notice) => self.handle(Input::Notice(node, notice), network),
-            Message::Released(_) => {
-                self.releases.insert(node);
-                if QUORUM.is_reached_by(self.releases.len()) {
-                    self.releases = NodeSet::EMPTY;
-                    self.handle(Input::Released, network);
-                }
-            }
+            Message::Released(_) => self.handle(Input::Released(node), network),
             Message::Answer { outcome: Outcome::Open, granted, .. } => {
                 self.tally(node, granted, network, mutant)
             }
@@ -174,7 +163,7 @@ impl Client {
         let (granted, refused) = (*granted, *refused);
         if QUORUM.is_reached_by(granted.len()) {
             network.decide(self.member.client, Outcome::Won);
-            let overtaken = self.waiter.as_ref().map(Waiter::overtaken).unwrap_or_default();
+            let overtaken = self.to_leave(true);
             let listed = match mutant {
                 Some(Mutant::StaysWhereRefused) => overtaken,
                 Some(Mutant::StaysWhereOvertaken) => refused,
@@ -183,18 +172,19 @@ impl Client {
             self.leave(network, listed);
             self.stop(Stage::Holding);
         } else if QUORUM.is_blocked_by(refused.len()) {
-            if self.waiter.is_none() || mutant == Some(Mutant::FreshTicket) {
+            if mutant == Some(Mutant::FreshTicket) {
                 self.enter_anew(network);
             } else {
                 self.abandon_attempt(network);
-                self.handle(Input::Failed { contended: true }, network);
+                let failure = Failure::Contended { free_in: None, split: !granted.is_empty() };
+                self.handle(Input::Failed(failure), network);
             }
         }
     }
 
     /// [`Mutant::TurnIsLock`].
     pub(super) fn presume_win(&mut self, network: &mut Network) {
-        if self.waiter.is_some() && matches!(self.stage, Stage::Attempting { .. }) {
+        if self.is_listed() && matches!(self.stage, Stage::Attempting { .. }) {
             network.decide(self.member.client, Outcome::Won);
             self.leave(network, QUORUM.all());
             self.stop(Stage::Holding);
@@ -209,18 +199,30 @@ impl Client {
         }
     }
 
-    fn follow(&mut self, outputs: Vec<Output>, network: &mut Network) {
-        for output in outputs {
-            match output {
-                Output::Enter { to, ticket } => self.send(network, to, Message::Enter(self.member, ticket)),
-                Output::Attempt => self.attempt(network),
-                Output::Unordered => unreachable!("no node of the model denies the list"),
-            }
+    fn follow(&mut self, Output { enter, ticket, subscribe, denied, step }: Output, network: &mut Network) {
+        self.send(network, enter, Message::Enter(self.member, ticket));
+        if denied {
+            self.send(network, QUORUM.all(), Message::Leave(self.member));
         }
+        match step {
+            Some(Step::Attempt(rank)) => {
+                self.stage = Stage::Attempting { granted: NodeSet::EMPTY, refused: NodeSet::EMPTY };
+                let member = (rank == Rank::Listed).then_some(self.member);
+                self.send(network, QUORUM.all(), Message::Acquire(member, rank, Outcome::Open));
+            }
+            Some(Step::GiveUp) => unreachable!("no wait of the model is limited"),
+            None => {}
+        }
+        self.subscribed |= !subscribe.is_empty();
+        subscribe.iter().for_each(|node| self.handle(Input::Subscribed(node), network));
+    }
+
+    fn to_leave(&self, won: bool) -> NodeSet {
+        self.machine.as_ref().map(|machine| machine.to_leave(&CONFIG, won)).unwrap_or_default()
     }
 
     fn leave(&self, network: &mut Network, nodes: NodeSet) {
-        if self.waiter.is_some() {
+        if self.is_listed() {
             self.send(network, nodes, Message::Leave(self.member));
         }
     }

@@ -1,9 +1,9 @@
-//! Three nodes with wait lists, and clients that wait with the shipped `Waiter`.
+//! Three nodes with wait lists, and clients that wait with the shipped `Acquisition`.
 //!
 //! The nodes run the shipped `waitlist::node` functions. An attempt is a tally of grants without tokens.
 //! Time is abstract: a waiter's timer, a turn and an abandoned key expire only when no message is in
 //! flight, in any order. The exception is that a running waiter which was called polls before its turn
-//! expires.
+//! expires. A subscription takes effect at once.
 
 mod client;
 mod network;
@@ -27,6 +27,8 @@ pub struct WaitlistModel {
     pub start: Start,
     /// How many acquisitions each client may begin after the initial state.
     pub rounds: [u8; CLIENTS],
+    /// The clients whose ACL denies the lists.
+    pub denied: [bool; CLIENTS],
     /// The orders in which messages arrive.
     pub timing: Timing,
     /// The kinds of fault that can occur.

@@ -1,6 +1,7 @@
 //! The messages in flight, and the orders in which they can arrive.
 
-use redfence_proto::waitlist::{Notice, Standing};
+use redfence_proto::acquisition::Rank;
+use redfence_proto::waitlist::{Notice, Reply};
 use redfence_proto::{NodeId, NodeSet};
 
 use super::Timing;
@@ -40,9 +41,9 @@ pub(super) enum Outcome {
 pub(super) enum Message {
     Enter(Member, Option<u64>),
     Leave(Member),
-    Acquire(Option<Member>, Outcome),
+    Acquire(Option<Member>, Rank, Outcome),
     Release,
-    Listed(Member, Standing),
+    Listed(Member, Reply),
     Answer { member: Option<Member>, outcome: Outcome, granted: bool },
     Notice(Member, Notice),
     Released(Member),
@@ -111,7 +112,7 @@ impl Network {
     /// Marks the messages of this client's open attempt, so that a later attempt does not count them.
     pub(super) fn decide(&mut self, client: u8, decided: Outcome) {
         for (lane, message) in &mut self.messages {
-            if let Message::Acquire(_, outcome) | Message::Answer { outcome, .. } = message
+            if let Message::Acquire(.., outcome) | Message::Answer { outcome, .. } = message
                 && lane.client == client
                 && *outcome == Outcome::Open
             {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use redfence_proto::waitlist::Notice;
 use redfence_proto::waitlist::node::{self, Entry, Store};
 
-use super::{CLIENTS, Mutant};
+use super::CLIENTS;
 
 /// The remaining life of every key and turn. It only affects timers, which are abstract.
 const REMAINING: Duration = Duration::from_secs(1);
@@ -41,8 +41,8 @@ pub(super) struct Script<'a> {
 
 impl Script<'_> {
     /// Returns whether the lock was granted.
-    pub(super) fn acquire(&mut self, client: u8, member: Option<Member>, mutant: Option<Mutant>) -> bool {
-        let reserved = node::reserved_for(self, member.as_ref()).is_some() && mutant != Some(Mutant::NoGate);
+    pub(super) fn acquire(&mut self, client: u8, member: Option<Member>, is_gated: bool) -> bool {
+        let reserved = node::reserved_for(self, member.as_ref()).is_some() && is_gated;
         if reserved || self.node.key.is_some() {
             return false;
         }

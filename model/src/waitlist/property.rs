@@ -59,10 +59,6 @@ pub(super) fn all(model: &WaitlistModel) -> Vec<Property<WaitlistModel>> {
     let mut properties = vec![
         Property::always("mutual-exclusion", |_, state: &State| holders(state) <= 1),
         Property::always("progress", serves_somebody),
-        Property::always("bounded-overtaking", |model: &WaitlistModel, state: &State| {
-            let bound = model.overtakes_per_fault * (model.fault_budget - state.faults_left);
-            state.order.places.iter().all(|place| place.overtaken <= bound)
-        }),
         Property::always("no-entry-left", |_, state: &State| {
             let mut members = state.nodes.iter().flat_map(Node::known).map(|entry| entry.member);
             state.network.lanes().next().is_some()
@@ -79,12 +75,22 @@ pub(super) fn all(model: &WaitlistModel) -> Vec<Property<WaitlistModel>> {
             state.faults_left == 0 && state.clients.iter().all(finished)
         }),
     ];
-    if model.rounds != [0; CLIENTS] {
+    if model.denied.contains(&true) {
+        properties.push(Property::sometimes("waiter-without-list", |_, state: &State| {
+            state.clients.iter().any(|client| client.subscribed && !client.waits_as(client.member))
+        }));
+    } else {
+        properties.push(Property::always("bounded-overtaking", |model: &WaitlistModel, state: &State| {
+            let bound = model.overtakes_per_fault * (model.fault_budget - state.faults_left);
+            state.order.places.iter().all(|place| place.overtaken <= bound)
+        }));
+    }
+    if model.rounds != [0; CLIENTS] && model.denied != [true; CLIENTS] {
         properties.push(Property::sometimes("later-client-waits", |_, state: &State| {
             state.order.places.iter().any(|place| place.later.contains(&true))
         }));
     }
-    if model.faults.contains(&Fault::Pause) {
+    if model.faults.contains(&Fault::Pause) && model.denied != [true; CLIENTS] {
         properties.push(Property::sometimes("waiter-meets-holder", |_, state: &State| {
             let refused = |client: &Client| {
                 client.ticket().is_some()

@@ -1,6 +1,7 @@
 //! The global state: which steps are possible, and what they do.
 
-use redfence_proto::waitlist::{Input, node};
+use redfence_proto::acquisition::{Input, Rank};
+use redfence_proto::waitlist::{Reply, node};
 use redfence_proto::{NodeId, NodeSet};
 
 use super::client::{Client, Stage};
@@ -36,7 +37,7 @@ impl State {
             }
             Start::ThreeHeads => {
                 for (client, node) in QUORUM.all().iter().enumerate() {
-                    state.clients[client].enter(&mut state.network);
+                    state.clients[client].begin(true, &mut state.network);
                     let lane = Lane { client: client as u8, node, kind: Kind::ListRequests };
                     state.apply(model, Action::Deliver(lane));
                 }
@@ -140,8 +141,8 @@ impl State {
             self.faults_left -= 1;
         }
         match action {
-            Try(client) => self.clients[client].attempt(&mut self.network),
-            Enter(client) => self.clients[client].enter(&mut self.network),
+            Try(client) => self.clients[client].begin(false, &mut self.network),
+            Enter(client) => self.clients[client].begin(true, &mut self.network),
             Release(client) => self.clients[client].release(&mut self.network),
             Deliver(lane) => self.deliver(model, lane),
             Delay(lane) => self.network.delay(lane),
@@ -205,18 +206,23 @@ impl State {
         let mut script = Script { node: &mut self.nodes[lane.node.index()], listening, notices: Vec::new() };
         let (mut reply, mut released) = (None, false);
         match request {
+            Message::Enter(member, _) if model.denied[usize::from(lane.client)] => {
+                reply = Some(Message::Listed(member, Reply::Denied));
+            }
             Message::Enter(member, ticket) => {
-                reply = Some(Message::Listed(member, node::enter(&mut script, &member, ticket)))
+                reply =
+                    Some(Message::Listed(member, Reply::Listed(node::enter(&mut script, &member, ticket))))
             }
             Message::Leave(member) => node::leave(&mut script, &member),
-            Message::Acquire(member, outcome) => {
-                let granted = script.acquire(lane.client, member, model.mutant);
+            Message::Acquire(member, rank, outcome) => {
+                let is_gated = rank != Rank::Unordered && model.mutant != Some(Mutant::NoGate);
+                let granted = script.acquire(lane.client, member, is_gated);
                 reply = Some(Message::Answer { member, outcome, granted });
             }
             Message::Release => released = script.release(lane.client),
             _ => unreachable!("only requests are sent to a node"),
         }
-        let subscribers = self.clients.iter().filter(|client| released && client.wants_releases());
+        let subscribers = self.clients.iter().filter(|client| released && client.subscribed);
         let announced = subscribers.map(|client| (client.member, Message::Released(client.member)));
         let notices =
             script.notices.into_iter().map(|(member, notice)| (member, Message::Notice(member, notice)));

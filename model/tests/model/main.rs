@@ -26,7 +26,6 @@ mod trace;
 mod traces;
 mod two_locks;
 mod updates;
-mod waiting;
 mod waitlist;
 mod walks;
 mod writers;

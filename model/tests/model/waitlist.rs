@@ -13,6 +13,7 @@ fn strict(start: Start, rounds: [u8; 3], timing: Timing) -> WaitlistModel {
     WaitlistModel {
         start,
         rounds,
+        denied: [false; 3],
         timing,
         faults: &[],
         fault_budget: 0,
@@ -42,33 +43,47 @@ fn violates(model: WaitlistModel, property: &'static str) {
 
 #[test]
 fn two_clients_are_served_in_order() {
-    holds(strict(Free, [2, 2, 0], Delays(0)), 31_710);
-    holds(strict(Free, [1, 1, 0], Delays(2)), 799_407);
+    holds(strict(Free, [2, 2, 0], Delays(0)), 13_679);
+    holds(strict(Free, [1, 1, 0], Delays(2)), 717_786);
 }
 
 #[test]
 fn three_clients_are_served_in_order() {
-    holds(strict(Held, [1, 1, 1], Delays(0)), 132_799);
-    holds(strict(Held, [0, 1, 1], Delays(1)), 235_585);
+    holds(strict(Held, [1, 1, 1], Delays(0)), 111_915);
+    holds(strict(Held, [0, 1, 1], Delays(1)), 226_054);
 }
 
 #[test]
 fn three_different_heads_converge() {
-    holds(strict(ThreeHeads, [1, 0, 0], Delays(1)), 375_825);
-    holds(faulty(ThreeHeads, [0, 0, 0], ANY_FAULT, 1), 272_395);
+    holds(strict(ThreeHeads, [1, 0, 0], Delays(1)), 377_227);
+    holds(faulty(ThreeHeads, [0, 0, 0], ANY_FAULT, 1), 275_990);
 }
 
 #[test]
 fn no_fault_stops_progress() {
-    holds(faulty(Held, [0, 1, 1], ANY_FAULT, 1), 219_645);
-    holds(faulty(Held, [1, 1, 0], ANY_FAULT, 2), 676_463);
+    holds(faulty(Held, [0, 1, 1], ANY_FAULT, 1), 204_839);
+    holds(faulty(Held, [1, 1, 0], ANY_FAULT, 2), 625_572);
 }
 
 #[test]
 fn an_expiry_lets_two_later_acquisitions_pass_and_no_more() {
     let model = faulty(Held, [0, 3, 1], &[Expiry], 1);
-    holds(model, 261_188);
+    holds(model, 160_360);
     violates(WaitlistModel { overtakes_per_fault: 1, ..model }, "bounded-overtaking");
+}
+
+#[test]
+fn clients_that_are_denied_the_lists_are_served() {
+    holds(WaitlistModel { denied: [false, true, false], ..faulty(Held, [1, 1, 0], ANY_FAULT, 1) }, 22_444);
+    holds(WaitlistModel { denied: [true; 3], ..faulty(Held, [0, 1, 1], ANY_FAULT, 1) }, 125_767);
+}
+
+/// The subscription alone suffices, until a release is lost.
+#[test]
+fn a_release_wakes_a_client_without_the_lists() {
+    let unordered = |model| WaitlistModel { denied: [true; 3], mutant: Some(Mutant::NoPolling), ..model };
+    holds(unordered(strict(Held, [0, 1, 0], Delays(0))), 185);
+    violates(unordered(faulty(Held, [0, 1, 0], &[LostNotice], 2)), "progress");
 }
 
 /// A grant removes the ticket from that node, so a later client can draw the same ticket.
@@ -102,18 +117,18 @@ fn each_wrong_rule_is_caught() {
 #[ignore = "long"]
 fn in_any_order_a_ticket_on_a_quorum_is_not_overtaken() {
     let model = strict(Free, [1, 1, 0], AnyRequestOrder);
-    holds(WaitlistModel { protection: Protection::WhileOnQuorum, ..model }, 4_657_488);
+    holds(WaitlistModel { protection: Protection::WhileOnQuorum, ..model }, 4_189_353);
 }
 
 #[test]
 #[ignore = "long"]
 fn any_fault_lets_at_most_two_later_acquisitions_pass() {
-    holds(faulty(Held, [0, 3, 1], ANY_FAULT, 1), 1_323_804);
-    holds(faulty(Held, [3, 1, 0], ANY_FAULT, 1), 898_966);
+    holds(faulty(Held, [0, 3, 1], ANY_FAULT, 1), 799_387);
+    holds(faulty(Held, [3, 1, 0], ANY_FAULT, 1), 478_674);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_fault_with_a_delay_does_not_stop_progress() {
-    holds(WaitlistModel { timing: Delays(1), ..faulty(Held, [1, 1, 0], ANY_FAULT, 1) }, 2_850_075);
+    holds(WaitlistModel { timing: Delays(1), ..faulty(Held, [1, 1, 0], ANY_FAULT, 1) }, 2_646_940);
 }

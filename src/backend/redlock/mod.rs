@@ -13,9 +13,8 @@ mod wire;
 
 pub(crate) use leases::attempt::Redlock;
 pub(crate) use leases::by_owner::{Patience, Standing};
-pub(crate) use nodes::notifications::Subscription;
 pub use recovery::rejoin::JoinStep;
 pub(crate) use recovery::rejoin::Wish;
 pub use transport::dialer::{ByteStream, ConnectFuture, Connector};
-pub(crate) use waiting::waitlist::{Precedence, Queued, Turn};
+pub(crate) use waiting::waitlist::{Precedence, Queued};
 pub(super) use wire::question::explain;

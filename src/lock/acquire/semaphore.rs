@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select_all};
+use tokio::sync::mpsc;
 
 use super::LockRequest;
-use super::pacing::{Pacer, Waited};
-use crate::backend::{Backend, Wait, Wanted};
+use crate::backend::{Backend, News, Terms, Wait, Waiting, Wanted};
 use crate::lease::clock::until;
 use crate::lease::error::{AcquireError, ConfigError};
-use crate::lease::report::NodeAnswer;
-use crate::lock::DistributedLock;
 use crate::lock::check::HOUR;
 use crate::lock::guard::LockGuard;
+use crate::lock::handle::DistributedLock;
 use crate::proto::Timestamp;
 use crate::proto::retry::Backoff;
 use crate::proto::semaphore::{Advice, Size, Survey, permit_name, queue_name};
@@ -28,9 +27,6 @@ const READS: u32 = 48;
 
 /// Pauses between those reads.
 const PAUSE: Backoff = Backoff { initial: Duration::from_millis(2), max: Duration::from_millis(64) };
-
-/// How long a dead first waiter blocks the queue on Redis, unless the TTL is shorter or the nodes distant.
-const QUEUE_TTL: Duration = Duration::from_secs(3);
 
 impl DistributedLock {
     /// Prepares the acquisition of one of `permits` permits, from 1 to 1024: at most that many holders
@@ -71,7 +67,7 @@ impl LockRequest {
             let backend = &self.locks.inner.backend;
             let (begun, waits) = (backend.clock().now(), waits && self.max_attempts != Some(1));
             let deadline = self.timeout.filter(|_| waits).map(|timeout| begun + timeout);
-            let wanted = Wanted { deadline, size: Some(size), ..self.wanted()? };
+            let wanted = Wanted { deadline, news: News::new(), size: Some(size), ..self.wanted()? };
             self.locks.checked(&queue_name(&self.resource))?;
             let mut claim = Claim { request: self, backend, size, wanted, begun, reads: 0 };
             let acquired = if waits { claim.wait().await } else { claim.try_once().await };
@@ -116,54 +112,45 @@ impl Claim<'_> {
                 taken => return taken,
             }
         }
-        let queue = self.queue(name);
-        let mut queuing = std::pin::pin!(queue.wait_for_lock());
-        let mut inbox = self.request.locks.inner.offers.register(&self.request.resource, self.size);
+        let queue = self.queue(&name);
+        let (place, (sender, mut offers)) = (queue.place(), mpsc::channel(1));
+        place.iter().for_each(|place| place.accept_offers(self.size, sender.clone()));
+        let mut queuing = std::pin::pin!(queue.wait_at(place));
         let first = loop {
             tokio::select! {
                 biased;
-                Some(index) = inbox.next() => if let Ok(guard) = self.take(index).await {
+                Some(index) = offers.recv() => if let Ok(guard) = self.take(index).await {
                     return Ok(guard);
                 },
                 first = &mut queuing => break first,
             }
         };
-        drop(inbox);
         let _first = first.map_err(|error| match error {
             // The queue's TTL says nothing about the permits.
             AcquireError::Contended { .. } => self.full(),
             error => self.unless_cut_short(error),
         })?;
-        self.wait_as_first().await
+        self.wait_as_first(&name).await
     }
 
-    async fn wait_as_first(&mut self) -> Result<LockGuard, AcquireError> {
+    async fn wait_as_first(&mut self, queue: &str) -> Result<LockGuard, AcquireError> {
         // All permits announce their releases on one channel.
-        let watched = permit_name(&self.request.resource, 0);
-        let mut pacer = Pacer::new(self.request, &watched, self.wanted.deadline);
+        let (request, watched) = (self.request, permit_name(&self.request.resource, 0));
+        let max_attempts = request.max_attempts.map(|max| max.saturating_sub(self.reads));
+        let terms = Terms { max_attempts, ..request.terms(&watched, &self.wanted, self.begun) };
+        let mut waiting = Waiting::new(self.backend, terms, self.backend.clock().now());
         loop {
-            let before = pacer.snapshot();
+            waiting.next().await?;
             let taken = match self.read(true).await? {
                 (Advice::Take(index), survey) => {
-                    self.request.locks.inner.offers.make(
-                        &self.request.resource,
-                        self.size,
-                        survey.spare(index),
-                    );
+                    request.locks.inner.turns.offer(queue, self.size, survey.spare(index));
                     self.take(index).await
                 }
-                _ if self.backend.redlock("notifications").is_ok() => Err(self.full()),
-                _ => self.race().await,
+                _ if self.backend.queues_attempts() => self.race().await,
+                _ => Err(self.full()),
             };
-            let error = match taken {
-                Err(error) if error.is_retryable() => self.unless_cut_short(error),
-                taken => return taken,
-            };
-            self.wanted.news.tell(error.clone());
-            let last = self.request.max_attempts.is_some_and(|max| self.reads >= max);
-            if last || pacer.back_off(&error, before).await == Waited::Over {
-                return Err(error);
-            }
+            let Err(error) = taken else { return taken };
+            waiting.failed(self.unless_cut_short(error))?;
         }
     }
 
@@ -173,7 +160,7 @@ impl Claim<'_> {
             biased;
             survey = self.backend.survey_permits(&self.request.resource, self.size) => survey,
             () = until(self.backend.clock(), self.wanted.deadline) => {
-                return Err(self.wanted.news.latest().unwrap_or_else(|| self.request.unheard()));
+                return Err(self.wanted.news.latest().unwrap_or_else(|| self.backend.unheard(&self.request.resource)));
             }
         };
         let chance = if self.reads == 0 { 0.0 } else { self.backend.entropy().chance() };
@@ -181,7 +168,7 @@ impl Claim<'_> {
         match survey.advice(queued, chance) {
             _ if !survey.has_quorum() => Ok((Advice::Take(0), survey)),
             Advice::Mismatch(theirs) => {
-                let (resource, ours) = (self.request.resource.clone(), self.size.get());
+                let (resource, ours) = (self.request.resource.to_string(), self.size.get());
                 Err(AcquireError::PermitsMismatch { resource, ours, theirs: theirs.get() })
             }
             advice => Ok((advice, survey)),
@@ -204,24 +191,18 @@ impl Claim<'_> {
     }
 
     /// The request for the lock that orders the waiters.
-    fn queue(&self, name: String) -> LockRequest {
+    fn queue(&self, name: &str) -> LockRequest {
         let mut queue = self.request.clone().auto_extend(true).max_hold(HOUR * 24 * 365);
-        (queue.resource, queue.permits, queue.size, queue.portable) = (name, None, Some(self.size), false);
+        (queue.resource, queue.permits, queue.size, queue.portable) =
+            (name.into(), None, Some(self.size), false);
         queue.defaults.extend_interval = None;
-        if let Ok(redlock) = self.backend.redlock("node timeouts") {
-            let ttl = QUEUE_TTL.max(redlock.cluster.settings.node_timeout * 4);
-            queue.defaults.ttl = queue.defaults.ttl.min(Duration::from_secs(ttl.as_secs()));
-        }
-        // A timeout of zero would mean trying once, for however long that takes.
-        let left = |at: Timestamp| at.since(self.backend.clock().now()).max(Duration::from_micros(1));
-        queue.timeout = self.wanted.deadline.map(left);
+        queue.defaults.ttl = queue.defaults.ttl.min(self.backend.semaphore_queue_ttl());
+        queue.timeout = self.wanted.deadline.map(|at| at.since(self.backend.clock().now()));
         queue
     }
 
     fn full(&self) -> AcquireError {
-        let report = self.backend.said(NodeAnswer::Taken { remaining: None });
-        let resource = self.request.resource.clone();
-        AcquireError::Contended { resource, waited: Duration::ZERO, attempts: 0, report }
+        self.backend.held(&self.request.resource, None)
     }
 
     /// An attempt that the deadline interrupted says less than the failure before it.
@@ -237,7 +218,7 @@ impl Claim<'_> {
         | AcquireError::NoQuorum { resource, .. }
         | AcquireError::PlaceLost { resource, .. } = &mut error
         {
-            resource.clone_from(&self.request.resource);
+            *resource = self.request.resource.to_string();
         }
         error.after(self.backend.clock().now().since(self.begun), self.reads)
     }

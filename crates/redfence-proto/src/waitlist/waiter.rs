@@ -223,8 +223,13 @@ impl<const MAX: usize> Waiter<MAX> {
         self.next_poll = Some(self.next_poll.map_or(at, |next| next.min(at)));
     }
 
-    fn attempt(&mut self, out: &mut Vec<Output>) {
+    /// An attempt begins, with or without the turn.
+    pub(crate) fn begin_attempt(&mut self) {
         (self.phase, self.overtaken) = (Phase::Attempting, self.pending);
+    }
+
+    fn attempt(&mut self, out: &mut Vec<Output>) {
+        self.begin_attempt();
         out.push(Output::Attempt);
     }
 

@@ -1,6 +1,6 @@
 //! All nodes of one lock: asking them, and waiting for their answers.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -8,7 +8,6 @@ use tokio_util::task::TaskTracker;
 
 use super::listing;
 use super::node::{Common, Node};
-use super::notifications::{Change, Subscription};
 use crate::backend::redlock::leases::driver::Failed;
 use crate::backend::redlock::recovery::rejoin::Wish;
 use crate::backend::redlock::wire::handshake::Greeting;
@@ -273,27 +272,6 @@ impl Cluster {
     pub(crate) fn given_up(&self, best: u64) -> Failed {
         let (reason, elapsed) = (AcquireFailure::GivenUp, Duration::ZERO);
         Failed { reason, elapsed, best, report: self.silence(), signs: Signs::default() }
-    }
-
-    /// The notifications of a resource's releases.
-    pub(crate) fn subscribe(&self, resource: &str) -> Arc<Subscription> {
-        self.subscribe_to(&self.keys(resource).channel)
-    }
-
-    pub(crate) fn subscribe_to(&self, channel: &str) -> Arc<Subscription> {
-        self.common.notifications.subscribe(channel, |changes| self.change_subscriptions(changes))
-    }
-
-    pub(crate) fn unsubscribe_if_idle(&self, channel: &str) {
-        self.common.notifications.unsubscribe_if_idle(channel, |changes| self.change_subscriptions(changes));
-    }
-
-    fn change_subscriptions(&self, changes: &[Change]) {
-        for node in self.nodes.iter() {
-            node.changes.lock().unwrap_or_else(PoisonError::into_inner).extend(changes.iter().cloned());
-            let node = Arc::clone(node);
-            self.tasks.spawn(async move { node.follow_changes().await });
-        }
     }
 
     /// Waits for the scans that are converting the leases of older clients.

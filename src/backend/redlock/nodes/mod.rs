@@ -4,7 +4,6 @@ pub(crate) mod cluster;
 pub(crate) mod extensions;
 pub(crate) mod labels;
 pub(crate) mod listing;
-pub(crate) mod mailboxes;
 pub(crate) mod node;
 pub(crate) mod notifications;
 pub(crate) mod numbers;

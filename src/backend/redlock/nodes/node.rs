@@ -1,7 +1,6 @@
 //! One node as the driver sees it: it is greeted before anything is asked on a connection (`R10`), and
 //! asked again where a connection has died under a request.
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -16,7 +15,7 @@ use tracing::{Instrument, Span};
 
 use super::extensions::Extensions;
 use super::labels;
-use super::notifications::{Change, Notifications};
+use super::notifications::Notifications;
 use super::numbers::Numbers;
 use super::replicated::replicated;
 use crate::backend::redlock::transport::connection::Connection;
@@ -107,12 +106,6 @@ pub(crate) struct Node {
     pub(crate) converting: Mutex<()>,
     traffic: Traffic,
     pub(crate) extensions: Extensions,
-    /// Changes of what is heard on this node's connection, in the order in which they were decided.
-    pub(crate) changes: std::sync::Mutex<VecDeque<Change>>,
-    /// Held while changes are carried out.
-    changing: Mutex<()>,
-    /// The connection on which this client's own channel is subscribed.
-    listening: AtomicU64,
     #[cfg(feature = "metrics")]
     skew: super::skew::Skew,
 }
@@ -203,9 +196,6 @@ impl Node {
             greetings: Greetings::default(),
             traffic: Traffic::default(),
             extensions: Extensions::default(),
-            changes: std::sync::Mutex::default(),
-            changing: Mutex::default(),
-            listening: AtomicU64::new(0),
             #[cfg(feature = "metrics")]
             skew: super::skew::Skew::default(),
         })
@@ -555,45 +545,5 @@ impl Node {
             self.common.highest.fetch_max(high, Ordering::Relaxed);
         }
         *known = objection;
-    }
-
-    /// Subscribes to this client's own channel, once for each connection.
-    pub(crate) async fn listen(
-        &self,
-        connection: &Connection,
-        generation: u64,
-        channel: &str,
-    ) -> Result<(), RedisError> {
-        if self.listening.load(Ordering::Relaxed) != generation {
-            connection.subscribe(&[channel.to_owned()]).await?;
-            self.listening.fetch_max(generation, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    /// Carries out what was decided about the channels to hear, one change after the other: an
-    /// UNSUBSCRIBE must not overtake the SUBSCRIBE that came after it. Failing is harmless, since
-    /// waiters poll as well.
-    pub(crate) async fn follow_changes(&self) {
-        let _one_at_a_time = self.changing.lock().await;
-        loop {
-            let next = self.changes.lock().unwrap_or_else(std::sync::PoisonError::into_inner).pop_front();
-            let Some(change) = next else { return };
-            let done = self.link.with_connection(|connection, _| async move {
-                match change {
-                    Change::Subscribe(channel) => {
-                        let channels = [channel];
-                        connection.subscribe(&channels).await?;
-                        self.common.notifications.confirmed(self.id, &channels);
-                        Ok(())
-                    }
-                    Change::Unsubscribe(channels) => connection.unsubscribe(&channels).await,
-                }
-            });
-            if let Err(failure) = done.await {
-                let error = NodeError::from(failure);
-                tracing::debug!(node = %self.address, %error, "no release notifications from this node");
-            }
-        }
     }
 }

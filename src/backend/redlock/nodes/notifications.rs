@@ -1,49 +1,46 @@
-//! Wakes waiters when a node publishes a release.
+//! Delivers what the nodes publish to the waiters of this client.
 //!
-//! A notification is a hint only. Polling finds a release that nobody published or heard: another
-//! client's, a lost message, a node that forbids subscriptions. A notification without a release
-//! costs one attempt.
+//! Notices of the wait lists arrive on one channel for the whole client, and releases on the channel of
+//! their lock. Both are hints: polling finds a release that nobody published or heard.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use redis::{PushInfo, PushKind, Value};
-use tokio::sync::Notify;
+use redis::{PushInfo, PushKind, RedisError, Value};
+use tokio::sync::mpsc::UnboundedSender;
 
-use super::mailboxes::Mailboxes;
 use super::numbers::Numbers;
+use crate::backend::redlock::transport::connection::Connection;
 use crate::backend::redlock::wire::layout::Layout;
+use crate::proto::acquisition::Input;
 use crate::proto::scripts::Slot;
-use crate::proto::waiting::{Releases, Snapshot};
+use crate::proto::tally::MAX_NODES;
+use crate::proto::waitlist::Notice;
 use crate::proto::waitlist::scripts::CHANNEL_PREFIX;
-use crate::proto::{NodeId, Owner, Quorum};
+use crate::proto::{NodeId, Owner};
 
-/// Subscriptions without a waiter that are kept: subscribing for every wait would cost more than it
-/// saves.
-const MAX_IDLE: usize = 64;
-
-/// All subscriptions of one lock, by channel.
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
     /// Clients of earlier releases count their rivals by this number.
     process: OnceLock<u32>,
-    by_channel: Mutex<HashMap<String, Arc<Subscription>>>,
-    pub(crate) mailboxes: Mailboxes,
+    state: Mutex<State>,
+    /// For each node, the connection on which this client's own channel is subscribed.
+    listening: [AtomicU64; MAX_NODES],
+    /// Keeps one waiter's UNSUBSCRIBE from overtaking another's SUBSCRIBE at a node.
+    changing: [tokio::sync::Mutex<()>; MAX_NODES],
 }
 
-/// The releases of one resource, as the nodes publish them.
 #[derive(Debug, Default)]
-pub(crate) struct Subscription {
-    releases: Mutex<Releases>,
-    changed: Notify,
-}
-
-/// What the nodes must be asked.
-#[derive(Clone, Debug)]
-pub(crate) enum Change {
-    Subscribe(String),
-    Unsubscribe(Vec<String>),
+struct State {
+    /// Names this client's channel. Drawn for the first waiter.
+    client: Option<u64>,
+    issued: u64,
+    /// By serial number.
+    waiters: BTreeMap<u64, (Slot, UnboundedSender<Input>)>,
+    /// The waiters that want the releases of each channel.
+    subscribers: HashMap<String, Vec<u64>>,
 }
 
 /// What a release tells whoever waits.
@@ -68,119 +65,118 @@ impl ReleaseNotice {
 }
 
 impl Notifications {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Named by the first of its owners, which are unique.
     pub(crate) fn process(&self, owner: Owner) -> u32 {
         *self.process.get_or_init(|| owner.to_bits() as u32)
     }
 
-    /// The subscription of a channel. `decided` receives what follows for the nodes, in the order in
-    /// which it was decided for all channels; nothing, if the channel is heard already.
-    pub(crate) fn subscribe(&self, channel: &str, decided: impl FnOnce(&[Change])) -> Arc<Subscription> {
-        let mut by_channel = self.by_channel.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(subscription) = by_channel.get(channel) {
-            return Arc::clone(subscription);
-        }
-        let mut changes = vec![Change::Subscribe(channel.to_owned())];
-        if by_channel.len() >= MAX_IDLE {
-            let idle = by_channel.extract_if(|_, subscription| Arc::strong_count(subscription) == 1);
-            let idle: Vec<_> = idle.map(|(channel, _)| channel).collect();
-            if !idle.is_empty() {
-                changes.push(Change::Unsubscribe(idle));
+    /// Registers a waiter. Returns the client's ID and the waiter's serial number.
+    pub(crate) fn open(
+        &self,
+        slot: Slot,
+        inputs: UnboundedSender<Input>,
+        draw: impl FnOnce() -> u64,
+    ) -> (u64, u64) {
+        let State { client, issued, waiters, .. } = &mut *self.state();
+        *issued += 1;
+        waiters.insert(*issued, (slot, inputs));
+        (*client.get_or_insert_with(draw), *issued)
+    }
+
+    /// Delivers the releases of `channel` to this waiter from now on.
+    pub(crate) fn watch(&self, serial: u64, channel: &str) {
+        self.state().subscribers.entry(channel.to_owned()).or_default().push(serial);
+    }
+
+    pub(crate) fn close(&self, serial: u64, channel: &str) {
+        let State { waiters, subscribers, .. } = &mut *self.state();
+        waiters.remove(&serial);
+        if let Some(serials) = subscribers.get_mut(channel) {
+            serials.retain(|other| *other != serial);
+            if serials.is_empty() {
+                subscribers.remove(channel);
             }
         }
-        let subscription = Arc::<Subscription>::default();
-        by_channel.insert(channel.to_owned(), Arc::clone(&subscription));
-        decided(&changes);
-        subscription
     }
 
-    /// Ends a subscription that no waiter uses. A busy lock would otherwise tell every release to every
-    /// client that ever subscribed.
-    pub(crate) fn unsubscribe_if_idle(&self, channel: &str, decided: impl FnOnce(&[Change])) {
-        let mut by_channel = self.by_channel.lock().unwrap_or_else(PoisonError::into_inner);
-        if by_channel.get(channel).is_some_and(|subscription| Arc::strong_count(subscription) == 1) {
-            by_channel.remove(channel);
-            decided(&[Change::Unsubscribe(vec![channel.to_owned()])]);
+    /// Subscribes to this client's own channel, once for each connection.
+    pub(crate) async fn listen(
+        &self,
+        node: NodeId,
+        (connection, generation): (&Connection, u64),
+        channel: &str,
+    ) -> Result<(), RedisError> {
+        if self.listening[node.index()].load(Ordering::Relaxed) != generation {
+            connection.subscribe(&[channel.to_owned()]).await?;
+            self.listening[node.index()].fetch_max(generation, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Subscribes to a lock's channel if a waiter watches it, and otherwise unsubscribes.
+    pub(crate) async fn update(
+        &self,
+        node: NodeId,
+        connection: &Connection,
+        channel: &str,
+    ) -> Result<(), RedisError> {
+        let (_in_order, channels) = (self.changing[node.index()].lock().await, [channel.to_owned()]);
+        let is_watched = self.state().subscribers.contains_key(channel);
+        if is_watched {
+            connection.subscribe(&channels).await
+        } else {
+            connection.unsubscribe(&channels).await
         }
     }
 
-    pub(crate) fn channels(&self) -> Vec<String> {
-        self.by_channel.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
-    }
-
-    /// A node has confirmed these subscriptions.
-    pub(crate) fn confirmed(&self, node: NodeId, channels: &[String]) {
-        let by_channel = self.by_channel.lock().unwrap_or_else(PoisonError::into_inner);
-        for subscription in channels.iter().filter_map(|channel| by_channel.get(channel)) {
-            subscription.releases().subscribed(node);
-        }
-    }
-
-    /// The connection to a node is gone, and all that it heard with it.
+    /// The connection to a node has ended, and its subscriptions with it.
     pub(crate) fn deaf(&self, node: NodeId) {
-        let by_channel = self.by_channel.lock().unwrap_or_else(PoisonError::into_inner);
-        for subscription in by_channel.values() {
-            subscription.releases().deaf(node);
+        for (_, inputs) in self.state().waiters.values() {
+            let _ = inputs.send(Input::Disconnected(node));
         }
-        self.mailboxes.disconnected();
     }
 
     /// Takes a message from a node's connection.
     pub(crate) fn notify(&self, node: NodeId, push: &PushInfo, layout: &Layout, numbers: &Numbers) {
-        let text = |value: &Value| match value {
-            Value::BulkString(bytes) => String::from_utf8(bytes.clone()).ok(),
-            _ => None,
-        };
-        let (PushKind::Message, [channel, told]) = (&push.kind, push.data.as_slice()) else { return };
-        let Some(channel) = text(channel) else { return };
-        let Some(name) = channel.strip_prefix(layout.namespace.as_str()) else { return };
-        if name.starts_with(CHANNEL_PREFIX) {
-            text(told).and_then(|message| self.mailboxes.deliver(node, &message, numbers));
+        let (PushKind::Message, [Value::BulkString(channel), Value::BulkString(message)]) =
+            (&push.kind, &push.data[..])
+        else {
             return;
-        }
-        // Other clients say something else, or nothing.
-        let told = text(told).and_then(|told| ReleaseNotice::read(&told));
-        if let (Some(slot), Some(told)) = (Slot::of_channel(name), told) {
-            numbers.learn_from_rival(slot, told.best);
-        }
-        let by_channel = self.by_channel.lock().unwrap_or_else(PoisonError::into_inner);
-        let subscription = by_channel.get(&channel).cloned();
-        drop(by_channel);
-        if let Some(subscription) = subscription {
-            subscription.notify(node);
+        };
+        let (channel, message) = (String::from_utf8_lossy(channel), String::from_utf8_lossy(message));
+        let state = self.state();
+        let deliver = |serial: u64, input, detail: &str| {
+            let Some((slot, inputs)) = state.waiters.get(&serial) else { return };
+            // Other clients publish something else, or nothing.
+            if let Some(release) = ReleaseNotice::read(detail) {
+                numbers.learn_from_rival(*slot, release.best);
+            }
+            let _ = inputs.send(input);
+        };
+        if let Some(serials) = state.subscribers.get(&*channel) {
+            serials.iter().for_each(|serial| deliver(*serial, Input::Released(node), &message));
+        } else if channel
+            .strip_prefix(layout.namespace.as_str())
+            .is_some_and(|name| name.starts_with(CHANNEL_PREFIX))
+            && let Some((notice, serial, detail)) = read_notice(&message)
+        {
+            deliver(serial, Input::Notice(node, notice), detail);
         }
     }
 }
 
-impl Subscription {
-    fn releases(&self) -> MutexGuard<'_, Releases> {
-        self.releases.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn notify(&self, node: NodeId) {
-        self.releases().publish(node);
-        self.changed.notify_waiters();
-    }
-
-    /// Whether a quorum of nodes tells every release.
-    pub(crate) fn stands(&self, quorum: Quorum) -> bool {
-        self.releases().stands(quorum)
-    }
-
-    pub(crate) fn snapshot(&self) -> Snapshot {
-        self.releases().snapshot()
-    }
-
-    /// Waits until a quorum of nodes has published a release since the snapshot.
-    pub(crate) async fn notified_since(&self, before: Snapshot, quorum: Quorum) {
-        loop {
-            let changed = self.changed.notified();
-            tokio::pin!(changed);
-            changed.as_mut().enable();
-            if self.releases().told_since(&before, quorum) {
-                return;
-            }
-            changed.await;
-        }
-    }
+/// Reads a message of the form `KIND SERIAL DETAIL`.
+fn read_notice(message: &str) -> Option<(Notice, u64, &str)> {
+    let (kind, rest) = message.split_once(' ')?;
+    let (serial, detail) = rest.split_once(' ')?;
+    let notice = match kind {
+        "go" => Notice::Go,
+        "next" => Notice::Next,
+        _ => return None,
+    };
+    Some((notice, serial.parse().ok()?, detail))
 }

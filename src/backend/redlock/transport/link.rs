@@ -206,7 +206,7 @@ impl Link {
                 state.not_before = None;
                 state.last_error = NodeError::Unreachable(String::new());
                 self.advance();
-                self.hear_again(connection.clone());
+                self.common.notifications.deaf(self.id);
                 Ok((connection, state.generation))
             }
             Err(error) => {
@@ -254,20 +254,6 @@ impl Link {
         let (connection, pump) = Connection::new(stream, clock, stall, replicas, hear);
         tokio::spawn(pump);
         Ok(Open(connection, self.common.clock.now()))
-    }
-
-    /// A new connection hears what the old one heard.
-    fn hear_again(&self, connection: Connection) {
-        let (id, notifications) = (self.id, Arc::clone(&self.common.notifications));
-        notifications.deaf(id);
-        let channels = notifications.channels();
-        if !channels.is_empty() {
-            tokio::spawn(async move {
-                if connection.subscribe(&channels).await.is_ok() {
-                    notifications.confirmed(id, &channels);
-                }
-            });
-        }
     }
 
     /// Gives this connection up, unless there is a newer one.

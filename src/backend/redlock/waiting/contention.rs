@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::proto::Timestamp;
+use crate::proto::acquisition::Wakeup;
 
 /// Forgetting a busy lock costs one refused attempt.
 const MAX_BUSY: usize = 1024;
@@ -26,10 +27,11 @@ impl Contention {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the last acquisition waited behind others. The next one then enters the list at once.
-    pub(crate) fn is_busy(&self, resource: &str) -> bool {
+    /// How a new waiter is woken, and whether the last acquisition of this lock waited behind others.
+    pub(crate) fn outlook(&self, resource: &str, now: Timestamp) -> (Wakeup, bool) {
         let state = self.state();
-        !state.busy.is_empty() && state.busy.contains(resource)
+        let is_denied = state.denied.is_some_and(|at| now.since(at) < RECHECK);
+        (if is_denied { Wakeup::Release } else { Wakeup::Turn }, state.busy.contains(resource))
     }
 
     pub(crate) fn set_busy(&self, resource: &str, busy: bool) {
@@ -42,10 +44,6 @@ impl Contention {
             }
             state.busy.insert(resource.to_owned());
         }
-    }
-
-    pub(crate) fn is_denied(&self, now: Timestamp) -> bool {
-        self.state().denied.is_some_and(|at| now.since(at) < RECHECK)
     }
 
     pub(crate) fn deny(&self, now: Timestamp) {

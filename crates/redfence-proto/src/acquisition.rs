@@ -1,0 +1,415 @@
+//! One acquisition that may wait: when it attempts, enters the wait lists, and gives up (`R13`, `R17`).
+//!
+//! ```text
+//! Following   the previous waiter of this process holds the lock: wait for it without asking the nodes
+//! Attempting  the host makes one attempt, and reports a failure
+//! Listed      wait for the turn in the nodes' lists, as a `Waiter` decides
+//! Pausing     outside the lists: wait for a release, the holder's expiry or the end of the backoff
+//! ```
+//!
+//! Every notice is a hint, and a timer makes up for one that is lost. No decision here affects mutual
+//! exclusion, since only an attempt acquires the lock.
+
+#[cfg(test)]
+mod tests;
+
+use core::time::Duration;
+
+use crate::retry::Backoff;
+use crate::tally::MAX_NODES;
+use crate::waitlist::{self, Notice, Reply, Waiter};
+use crate::{NodeId, NodeSet, Quorum, Timestamp};
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+/// The settings of an [`Acquisition`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Config {
+    /// The nodes.
+    pub quorum: Quorum,
+    /// The pauses between attempts.
+    pub backoff: Backoff,
+    /// How long to wait for a quorum of replies from the lists.
+    pub node_timeout: Duration,
+    /// When to give up.
+    pub deadline: Option<Timestamp>,
+    /// After how many attempts to give up. Such attempts are made at the pace of the backoff.
+    pub max_attempts: Option<u32>,
+}
+
+impl Config {
+    /// The settings for the wait lists.
+    pub fn list(&self) -> waitlist::Config {
+        // Attempts at the pace of the backoff replace most polls.
+        let max = self.backoff.max.saturating_mul(if self.max_attempts.is_some() { 4 } else { 1 });
+        let backoff = Backoff { max, ..self.backoff };
+        waitlist::Config { quorum: self.quorum, backoff, node_timeout: self.node_timeout }
+    }
+}
+
+/// What can end a wait, besides a timer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Wakeup {
+    /// A turn in the wait lists.
+    Turn,
+    /// A release that the nodes publish: for a semaphore's first waiter, or where the lists are denied.
+    Release,
+    /// Nothing, because each attempt waits in the service's own queue.
+    None,
+}
+
+/// What the client knows when an acquisition begins.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Start {
+    /// How it will be woken.
+    pub wakeup: Wakeup,
+    /// The last acquisition of this lock waited behind others, so an attempt would probably be refused.
+    pub busy: bool,
+    /// The previous waiter of this process has acquired the lock. [`Input::Vacated`] reports its end.
+    pub follows: bool,
+}
+
+/// Why an attempt failed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Failure {
+    /// Other clients have the lock or the turn.
+    Contended {
+        /// The time until their keys expire on a quorum, if known.
+        free_in: Option<Duration>,
+        /// A minority granted the attempt.
+        split: bool,
+    },
+    /// A fault that may pass.
+    Transient,
+    /// Another attempt cannot succeed, or the caller must decide about it.
+    Final,
+}
+
+/// What the host tells an [`Acquisition`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Input {
+    /// The attempt failed.
+    Failed(Failure),
+    /// Exactly one for each node of [`Output::enter`].
+    Reply(NodeId, Reply),
+    /// A node has published a notice for this waiter.
+    Notice(NodeId, Notice),
+    /// A node has confirmed [`Output::subscribe`].
+    Subscribed(NodeId),
+    /// A node has published a release.
+    Released(NodeId),
+    /// The connection to a node was lost, and with it the subscription and perhaps a notice.
+    Disconnected(NodeId),
+    /// The lease of this process's previous waiter has ended.
+    Vacated,
+    /// The time from [`Acquisition::poll_timeout`] has come.
+    Wake,
+}
+
+/// What an [`Acquisition`] asks of its host after one input, in the order of the fields.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[must_use]
+pub struct Output {
+    /// Enter the list at these nodes. Repeating it is how a waiter polls.
+    pub enter: NodeSet,
+    /// The ticket to enter with. `None` asks each node for a new one.
+    pub ticket: Option<u64>,
+    /// Subscribe to the lock's releases at these nodes, until the acquisition ends.
+    pub subscribe: NodeSet,
+    /// No quorum lets this client use the lists. Leave them all.
+    pub denied: bool,
+    /// The end of the wait.
+    pub step: Option<Step>,
+}
+
+/// How a wait ends.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Step {
+    /// Make one attempt.
+    Attempt(Rank),
+    /// Report the latest error.
+    GiveUp,
+}
+
+/// How an attempt relates to the wait lists.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Rank {
+    /// It is refused during a waiter's turn.
+    Newcomer,
+    /// It names this waiter's entry.
+    Listed,
+    /// It ignores the lists, which would otherwise starve a client that cannot enter them.
+    Unordered,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Phase {
+    Following {
+        until: Timestamp,
+        busy: bool,
+    },
+    Attempting,
+    /// With limited attempts, the next is due at this time even without a turn.
+    Listed(Option<Timestamp>),
+    /// `wakes`: a release ends the pause.
+    Pausing {
+        until: Timestamp,
+        wakes: bool,
+    },
+    Over,
+}
+
+/// One acquisition, on up to `MAX` nodes.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Acquisition<const MAX: usize = MAX_NODES> {
+    phase: Phase,
+    wakeup: Wakeup,
+    /// Its entry in the lists.
+    waiter: Option<Waiter<MAX>>,
+    attempts_left: Option<u32>,
+    /// Nodes that were asked for a subscription on their current connection, and those that confirmed it.
+    asked: NodeSet,
+    subscribed: NodeSet,
+    /// Nodes that have published a release since the latest attempt began.
+    released: NodeSet,
+    /// An attempt was refused while the lists could not be used.
+    refused: bool,
+    /// The exponent of the backoff. A release resets it.
+    pauses: u8,
+    /// Split votes outside the lists.
+    splits: u8,
+}
+
+impl<const MAX: usize> Acquisition<MAX> {
+    /// Begins an acquisition. It allocates nothing unless it enters the lists.
+    pub fn new(config: &Config, start: Start, now: Timestamp) -> (Self, Output) {
+        let mut new = Self {
+            phase: Phase::Over,
+            wakeup: start.wakeup,
+            waiter: None,
+            attempts_left: config.max_attempts,
+            asked: NodeSet::EMPTY,
+            subscribed: NodeSet::EMPTY,
+            released: NodeSet::EMPTY,
+            refused: false,
+            pauses: 0,
+            splits: 0,
+        };
+        let (mut out, busy) = (Output::default(), start.busy && config.max_attempts.is_none());
+        if start.follows {
+            // Only briefly: another process can release or break that lease, and only the nodes report that.
+            let patience = (config.list().turn_timeout() / 8).min(config.backoff.max);
+            new.phase = Phase::Following { until: now + patience, busy };
+        } else {
+            new.approach(config, now, busy, &mut out);
+        }
+        (new, out)
+    }
+
+    /// Takes one input. `chance` is a random number in 0..1.
+    pub fn handle(&mut self, config: &Config, now: Timestamp, input: Input, chance: f64) -> Output {
+        let (mut out, is_late) = (Output::default(), config.deadline.is_some_and(|at| at <= now));
+        match (self.phase, input) {
+            (Phase::Over, _) => {}
+            (Phase::Attempting, Input::Failed(failure)) => {
+                match is_late || failure == Failure::Final || self.attempts_left == Some(0) {
+                    true => self.give_up(&mut out),
+                    false => self.failed(config, now, failure, chance, &mut out),
+                }
+            }
+            (phase, _) if is_late && phase != Phase::Attempting => self.give_up(&mut out),
+            (Phase::Following { busy, .. }, Input::Vacated) => self.approach(config, now, busy, &mut out),
+            (Phase::Following { until, .. }, Input::Wake) if until <= now => {
+                self.approach(config, now, true, &mut out);
+            }
+            (Phase::Pausing { until, .. } | Phase::Listed(Some(until)), Input::Wake) if until <= now => {
+                self.attempt(&mut out);
+            }
+            (_, input) => {
+                if let Some(input) = self.note(config, now, input) {
+                    self.advance(config, now, input, chance, &mut out);
+                }
+            }
+        }
+        if let Phase::Pausing { wakes: true, .. } = self.phase
+            && config.quorum.is_reached_by(self.released.len())
+        {
+            self.pauses = 0;
+            // A release wakes a waiter of every process. After split votes they spread their attempts.
+            let until = now + (MILLISECOND * (1 << (self.splits / 2))).mul_f64(chance);
+            match self.splits {
+                0 => self.attempt(&mut out),
+                _ => self.phase = Phase::Pausing { until, wakes: false },
+            }
+        }
+        out
+    }
+
+    /// When to send [`Input::Wake`]; `None` during an attempt and after the end.
+    pub fn poll_timeout(&self, config: &Config) -> Option<Timestamp> {
+        let own = match self.phase {
+            Phase::Attempting | Phase::Over => return None,
+            Phase::Following { until, .. } | Phase::Pausing { until, .. } => Some(until),
+            Phase::Listed(until) => until,
+        };
+        [own, self.waiter.as_ref().and_then(Waiter::poll_timeout), config.deadline]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Its entry in the wait lists, if it has one.
+    pub fn waiter(&self) -> Option<&Waiter<MAX>> {
+        self.waiter.as_ref()
+    }
+
+    /// The nodes whose lists to leave when the acquisition ends, also by cancellation. A winner must also
+    /// leave the nodes that did not grant the lock.
+    pub fn to_leave(&self, config: &Config, won: bool) -> NodeSet {
+        let nodes = |waiter: &Waiter<MAX>| if won { waiter.overtaken() } else { config.quorum.all() };
+        self.waiter.as_ref().map(nodes).unwrap_or_default()
+    }
+
+    /// The first contact with the nodes.
+    fn approach(&mut self, config: &Config, now: Timestamp, busy: bool, out: &mut Output) {
+        if busy && self.wakeup == Wakeup::Turn {
+            self.phase = Phase::Listed(None);
+            self.enter(config, now, out);
+        } else {
+            self.attempt(out);
+        }
+    }
+
+    fn attempt(&mut self, out: &mut Output) {
+        (self.phase, self.released) = (Phase::Attempting, NodeSet::EMPTY);
+        self.attempts_left = self.attempts_left.map(|left| left.saturating_sub(1));
+        let rank = match &mut self.waiter {
+            Some(waiter) => {
+                waiter.begin_attempt();
+                Rank::Listed
+            }
+            None if self.refused => Rank::Unordered,
+            None => Rank::Newcomer,
+        };
+        out.step = Some(Step::Attempt(rank));
+    }
+
+    fn give_up(&mut self, out: &mut Output) {
+        (self.phase, out.step) = (Phase::Over, Some(Step::GiveUp));
+    }
+
+    fn failed(&mut self, config: &Config, now: Timestamp, failure: Failure, chance: f64, out: &mut Output) {
+        let contended = matches!(failure, Failure::Contended { .. });
+        if self.waiter.is_some() || (contended && self.wakeup == Wakeup::Turn) {
+            self.phase = Phase::Listed(config.max_attempts.map(|_| now + self.back_off(config, chance)));
+            return match self.waiter {
+                Some(_) => self.advance(config, now, waitlist::Input::Failed { contended }, chance, out),
+                None => self.enter(config, now, out),
+            };
+        }
+        let wakes = contended && self.wakeup == Wakeup::Release;
+        // With a subscription, polls only find what nobody published.
+        let mut pause = match wakes && self.hears_releases(config) {
+            true => config.backoff.delay(u32::MAX, chance),
+            false => self.back_off(config, chance),
+        };
+        if let Failure::Contended { free_in, split } = failure {
+            pause = free_in.map_or(pause, |free_in| pause.min(free_in.saturating_add(MILLISECOND)));
+            self.splits = (self.splits + u8::from(split)).min(16);
+        }
+        if wakes {
+            self.refused = true;
+            self.subscribe(config, out);
+        }
+        self.phase = Phase::Pausing { until: now + pause, wakes };
+    }
+
+    fn back_off(&mut self, config: &Config, chance: f64) -> Duration {
+        let pause = config.backoff.delay(self.pauses.into(), chance);
+        self.pauses = self.pauses.saturating_add(1);
+        pause
+    }
+
+    fn hears_releases(&self, config: &Config) -> bool {
+        config.quorum.is_reached_by(self.subscribed.len())
+    }
+
+    fn subscribe(&mut self, config: &Config, out: &mut Output) {
+        (out.subscribe, self.asked) = (config.quorum.all().without(self.asked), config.quorum.all());
+    }
+
+    /// Keeps track of subscriptions and releases. Returns what the input means for the entry in the lists.
+    fn note(&mut self, config: &Config, now: Timestamp, input: Input) -> Option<waitlist::Input> {
+        // An extra attempt closes each gap in the subscription, unless attempts are limited.
+        let (heard, closes_gaps) = (self.hears_releases(config), config.max_attempts.is_none());
+        match input {
+            Input::Subscribed(node) => {
+                self.asked.insert(node);
+                self.subscribed.insert(node);
+                if closes_gaps && !heard && self.hears_releases(config) && self.waiter.is_none() {
+                    self.released = config.quorum.all();
+                }
+                None
+            }
+            Input::Disconnected(node) => {
+                self.asked.remove(node);
+                self.subscribed.remove(node);
+                let is_deaf = closes_gaps && heard && !self.hears_releases(config);
+                if is_deaf && let Phase::Pausing { until, .. } = &mut self.phase {
+                    *until = (*until).min(now + config.list().turn_timeout());
+                }
+                Some(waitlist::Input::Disconnected)
+            }
+            Input::Released(node) => {
+                self.released.insert(node);
+                let is_free = self.waiter.is_some() && config.quorum.is_reached_by(self.released.len());
+                is_free.then(|| {
+                    self.released = NodeSet::EMPTY;
+                    waitlist::Input::Released
+                })
+            }
+            Input::Reply(node, reply) => Some(waitlist::Input::Reply(node, reply)),
+            Input::Notice(node, notice) => Some(waitlist::Input::Notice(node, notice)),
+            Input::Wake => Some(waitlist::Input::Wake),
+            Input::Failed(_) | Input::Vacated => None,
+        }
+    }
+
+    fn enter(&mut self, config: &Config, now: Timestamp, out: &mut Output) {
+        let mut requests = Vec::new();
+        self.waiter = Some(Waiter::new(&config.list(), now, &mut requests));
+        self.follow(requests, out);
+    }
+
+    fn advance(
+        &mut self,
+        config: &Config,
+        now: Timestamp,
+        input: waitlist::Input,
+        chance: f64,
+        out: &mut Output,
+    ) {
+        let (Some(waiter), mut requests) = (&mut self.waiter, Vec::new()) else { return };
+        waiter.handle(&config.list(), now, input, chance, &mut requests);
+        // Only after a reply, so that a subscription that fails is repeated at the pace of the polls.
+        if waiter.wants_releases() && matches!(input, waitlist::Input::Reply(_, Reply::Listed(_))) {
+            self.subscribe(config, out);
+        }
+        self.follow(requests, out);
+    }
+
+    fn follow(&mut self, requests: Vec<waitlist::Output>, out: &mut Output) {
+        for request in requests {
+            match request {
+                waitlist::Output::Enter { to, ticket } => {
+                    (out.enter, out.ticket) = (out.enter.union(to), ticket)
+                }
+                waitlist::Output::Attempt => self.attempt(out),
+                waitlist::Output::Unordered => {
+                    (self.waiter, self.wakeup, out.denied) = (None, Wakeup::Release, true);
+                    self.attempt(out);
+                }
+            }
+        }
+    }
+}

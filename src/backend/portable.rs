@@ -1,0 +1,94 @@
+//! Requests about a lease that is known only by its owner value.
+
+use super::Backend;
+use super::redlock::{Patience, Standing};
+use crate::lease::Label;
+use crate::lease::error::ConfigError;
+use crate::lease::report::{NodeAnswer, Report};
+use crate::proto::validity::valid_until;
+use crate::proto::{Owner, Ttl, Verdict};
+
+impl Backend {
+    /// Looks for a lease whose owner `is_ours`, and that was granted with `ttl`.
+    pub(crate) async fn find(
+        &self,
+        resource: &str,
+        ttl: Ttl,
+        is_ours: impl FnMut(Owner) -> bool,
+    ) -> (Standing, Report) {
+        if let Some(redlock) = self.as_redlock() {
+            return redlock.find(resource, ttl, is_ours).await;
+        }
+        let start = self.clock().now();
+        let seen = match self.inspect(resource).await.into_iter().next().map(|service| service.answer) {
+            Some(Ok(seen)) => seen,
+            Some(Err(error)) => return (Standing::Unknown, self.said(NodeAnswer::Failed(error))),
+            None => return (Standing::Unknown, self.said(NodeAnswer::Silent)),
+        };
+        if !seen.holder.and_then(|holder| holder.parse().ok()).is_some_and(is_ours) {
+            return (Standing::Lost, self.said(NodeAnswer::NotMine));
+        }
+        // etcd rounds the remaining life down to seconds, so zero does not mean that it has ended.
+        let life = seen.remaining.and_then(Ttl::from_duration);
+        let until = life.map_or(start, |life| valid_until(start, life, self.drift()));
+        (Standing::Held(until), self.said(NodeAnswer::Ready))
+    }
+
+    /// The same for a known owner.
+    pub(crate) async fn check(&self, resource: &str, owner: Owner, ttl: Ttl) -> (Standing, Report) {
+        match self.as_redlock() {
+            Some(redlock) => redlock.check(resource, owner, ttl).await,
+            None => self.find(resource, ttl, |found| found == owner).await,
+        }
+    }
+
+    /// Extends the lease, and returns as soon as the result is known.
+    pub(crate) async fn renew(
+        &self,
+        resource: &str,
+        owner: Owner,
+        ttl: Ttl,
+        label: Option<Label>,
+    ) -> Result<(Standing, Report), ConfigError> {
+        let start = self.clock().now();
+        if let Some(redlock) = self.as_redlock() {
+            return Ok(redlock.renew(resource, owner, ttl, label, Patience::Quorum).await);
+        }
+        let report = match self.extend_owner(resource, owner, ttl).await {
+            // The etcd lease ended between two requests.
+            Err(ConfigError::TtlFixed { granted, .. }) if granted.is_zero() => self.said(NodeAnswer::NotMine),
+            report => report?,
+        };
+        let standing = match self.verdict(&report, &NodeAnswer::Extended) {
+            Verdict::Won => Standing::Held(valid_until(start, ttl, self.drift())),
+            Verdict::Lost => Standing::Lost,
+            Verdict::Pending => Standing::Unknown,
+        };
+        Ok((standing, report))
+    }
+
+    /// Releases the lease. `token` is passed on to waiters as a hint.
+    pub(crate) async fn release(&self, resource: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
+        match self.as_redlock() {
+            Some(redlock) => redlock.release(resource, owner, ttl, token).await,
+            None => self.release_owner(resource, owner).await,
+        }
+    }
+
+    /// Whether [`release`](Self::release) repeats an unanswered request in the background.
+    pub(crate) fn repeats_releases(&self) -> bool {
+        self.as_redlock().is_some()
+    }
+
+    /// Whether a lease that `report` shows as lost is known to have been released.
+    pub(crate) async fn was_released(&self, owner: Owner, report: &Report) -> bool {
+        let Some(redlock) = self.as_redlock() else { return false };
+        redlock.was_released(owner, report).await
+    }
+
+    /// Whether a quorum has answered `done`, or cannot any more.
+    pub(crate) fn verdict(&self, report: &Report, done: &NodeAnswer) -> Verdict {
+        let count = |wanted: &NodeAnswer| report.count(|answer| answer == wanted);
+        self.quorum().verdict(count(done), count(&NodeAnswer::NotMine))
+    }
+}

@@ -1,0 +1,262 @@
+//! Runs an [`Acquisition`] on any back end. The machine makes every decision.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::redlock::{Precedence, Queued, Redlock};
+use super::{Backend, News};
+use crate::lease::Lease;
+use crate::lease::clock::until;
+use crate::lease::error::AcquireError;
+use crate::lease::report::{NodeAnswer, Report};
+use crate::proto::Timestamp;
+use crate::proto::acquisition::{Acquisition, Config, Failure, Input, Output, Rank, Start, Step, Wakeup};
+use crate::proto::retry::Backoff;
+use crate::proto::waitlist::{Notice, Obstacle, Reply, Standing};
+
+/// What a caller waits for, and within which limits.
+pub(crate) struct Terms<'a> {
+    pub(crate) resource: &'a str,
+    /// The release of any permit of the same semaphore ends the wait, and no wait list is used.
+    pub(crate) any_permit: bool,
+    pub(crate) label: Option<&'a str>,
+    pub(crate) backoff: Backoff,
+    pub(crate) max_attempts: Option<u32>,
+    pub(crate) begun: Timestamp,
+    pub(crate) deadline: Option<Timestamp>,
+    /// Receives each new reason to wait.
+    pub(crate) news: News,
+    /// The lease of the previous waiter of this process.
+    pub(crate) holder: Option<Lease>,
+}
+
+/// The waits between the attempts of one acquisition. Dropping it leaves the wait lists.
+pub(crate) struct Waiting<'a> {
+    backend: &'a Backend,
+    redlock: Option<&'a Redlock>,
+    terms: Terms<'a>,
+    config: Config,
+    machine: Acquisition,
+    step: Option<Step>,
+    /// Boxed, because most acquisitions never wait.
+    queued: Option<Box<Queued>>,
+    attempts: u32,
+    /// When a notice last said that the lock is free.
+    freed: Option<Timestamp>,
+    /// It began behind a holder of its own process, whose release is no sign of other clients.
+    follows: bool,
+    /// It has waited behind other clients.
+    is_busy: bool,
+    won: bool,
+}
+
+impl<'a> Waiting<'a> {
+    pub(crate) fn new(backend: &'a Backend, mut terms: Terms<'a>, now: Timestamp) -> Self {
+        let redlock = backend.as_redlock();
+        // A service with a queue is asked for the next place at once.
+        terms.holder = terms.holder.take().filter(|_| redlock.is_some());
+        let (wakeup, busy) = match redlock {
+            Some(_) if terms.any_permit => (Wakeup::Release, false),
+            Some(redlock) => redlock.contention.outlook(terms.resource, now),
+            None => (Wakeup::None, false),
+        };
+        let follows = terms.holder.is_some();
+        let config = Config {
+            quorum: backend.quorum(),
+            backoff: terms.backoff,
+            node_timeout: redlock.map_or(Duration::ZERO, |redlock| redlock.cluster.settings.node_timeout),
+            deadline: terms.deadline,
+            max_attempts: terms.max_attempts,
+        };
+        let (machine, output) = Acquisition::new(&config, Start { wakeup, busy, follows }, now);
+        let mut waiting = Self {
+            backend,
+            redlock,
+            terms,
+            config,
+            machine,
+            step: None,
+            queued: None,
+            attempts: 0,
+            freed: None,
+            follows,
+            is_busy: false,
+            won: false,
+        };
+        waiting.carry_out(output);
+        waiting
+    }
+
+    /// Waits until an attempt is due, or returns the latest error when the time is over.
+    pub(crate) async fn next(&mut self) -> Result<Precedence, AcquireError> {
+        if self.step.is_none() {
+            self.wait().await;
+        }
+        let Some(Step::Attempt(rank)) = self.step.take() else {
+            let error = self.terms.news.latest().unwrap_or_else(|| self.backend.unheard(self.terms.resource));
+            return Err(self.dated(error));
+        };
+        self.attempts = self.attempts.saturating_add(1);
+        Ok(match (rank, &self.queued) {
+            (Rank::Listed, Some(queued)) => queued.precedence(),
+            (Rank::Unordered, _) => Precedence::Unordered,
+            _ => Precedence::Newcomer,
+        })
+    }
+
+    /// Reports a failed attempt. Returns the error if no other attempt follows.
+    pub(crate) fn failed(&mut self, error: AcquireError) -> Result<(), AcquireError> {
+        while let Some(input) = self.queued.as_mut().and_then(|queued| queued.inputs.try_recv().ok()) {
+            self.handle(input);
+        }
+        let (error, quorum) = (self.dated(error), self.config.quorum);
+        // The caller decides whether to queue again, and the waiters behind it have lost nothing. A
+        // semaphore's first waiter keeps its place by holding the queue's lock.
+        let is_place_lost = matches!(error, AcquireError::PlaceLost { .. }) && !self.terms.any_permit;
+        let failure = match &error {
+            AcquireError::Contended { report, .. } => Failure::Contended {
+                free_in: quorum.free_after(&mut report.taken_for()),
+                split: report.count(|answer| matches!(answer, NodeAnswer::Granted { .. })) > 0,
+            },
+            error if error.is_retryable() && !is_place_lost => Failure::Transient,
+            _ => Failure::Final,
+        };
+        if !is_place_lost {
+            self.terms.news.tell(error.clone());
+        }
+        self.handle(Input::Failed(failure));
+        if self.step.is_none() {
+            self.freed = None;
+        }
+        if self.step == Some(Step::GiveUp) { Err(error) } else { Ok(()) }
+    }
+
+    /// Reports that the attempt has acquired the lock.
+    pub(crate) fn won(&mut self) {
+        let resource = self.terms.resource;
+        self.won = true;
+        if let (Some(redlock), Some(_)) = (self.redlock, self.machine.waiter()) {
+            redlock.contention.set_busy(resource, self.is_busy);
+        }
+        if let Some(freed) = self.freed {
+            let handoff = self.backend.clock().now().since(freed);
+            tracing::debug!(resource, ?handoff, "taken over");
+            metered!(handed_off(self.backend.name(), handoff));
+        }
+    }
+
+    /// Passes inputs to the machine until it has a step.
+    fn wait(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let clock = self.backend.clock();
+            let (mut armed, mut timer) = (None, pin!(until(clock, None)));
+            while self.step.is_none() {
+                let timeout = self.machine.poll_timeout(&self.config);
+                if std::mem::replace(&mut armed, timeout) != timeout {
+                    timer.set(until(clock, timeout));
+                }
+                let (queued, holder) = (&mut self.queued, &self.terms.holder);
+                let input = tokio::select! {
+                    biased;
+                    Some(input) = async { queued.as_mut()?.inputs.recv().await } => input,
+                    Some(_) = async { Some(holder.as_ref()?.lost().await) } => Input::Vacated,
+                    () = &mut timer => {
+                        armed = None;
+                        timer.set(until(clock, None));
+                        Input::Wake
+                    }
+                };
+                self.handle(input);
+            }
+        })
+    }
+
+    fn handle(&mut self, input: Input) {
+        let now = self.backend.clock().now();
+        match input {
+            Input::Notice(_, Notice::Go) => {
+                (self.freed, self.is_busy) = (Some(now), self.is_busy || !self.follows)
+            }
+            Input::Released(_) => self.freed = Some(now),
+            Input::Vacated => (self.freed, self.terms.holder) = (Some(now), None),
+            Input::Reply(node, reply) => {
+                if let Reply::Listed(Standing { position, obstacle, .. }) = reply {
+                    self.is_busy |= position > 0 || matches!(obstacle, Some(Obstacle::Turn(_)));
+                }
+                if let Some(report) = self.queued.as_mut().and_then(|queued| queued.obstruction(node, reply))
+                {
+                    self.terms.news.tell(contended(self.terms.resource, report));
+                }
+            }
+            _ => {}
+        }
+        let output = self.machine.handle(&self.config, now, input, self.backend.entropy().chance());
+        self.carry_out(output);
+    }
+
+    fn carry_out(&mut self, Output { enter, ticket, subscribe, denied, step }: Output) {
+        self.step = step;
+        let Some(redlock) = self.redlock.filter(|_| denied || !enter.union(subscribe).is_empty()) else {
+            return;
+        };
+        let Terms { resource, label, .. } = self.terms;
+        let open = || Box::new(Queued::new(&redlock.cluster, resource, self.config.list(), label));
+        let queued = self.queued.get_or_insert_with(open);
+        queued.enter(enter, ticket);
+        queued.subscribe(subscribe);
+        if denied {
+            queued.leave(self.config.quorum.all());
+            redlock.contention.deny(self.backend.clock().now());
+        }
+    }
+
+    fn dated(&self, error: AcquireError) -> AcquireError {
+        error.after(self.backend.clock().now().since(self.terms.begun), self.attempts)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if let Some(queued) = &self.queued {
+            queued.leave(self.machine.to_leave(&self.config, self.won));
+        }
+    }
+}
+
+impl Backend {
+    /// The error of a waiter that has had no answer yet.
+    pub(crate) fn unheard(&self, resource: &str) -> AcquireError {
+        AcquireError::NoQuorum {
+            resource: resource.to_owned(),
+            needed: self.quorum().needed(),
+            nodes: self.quorum().nodes(),
+            waited: Duration::ZERO,
+            attempts: 0,
+            report: self.said(NodeAnswer::Silent),
+        }
+    }
+
+    /// The error for a lock that is known to be held, without an attempt.
+    pub(crate) fn held(&self, resource: &str, remaining: Option<Duration>) -> AcquireError {
+        contended(resource, self.said(NodeAnswer::Taken { remaining }))
+    }
+
+    /// Whether an attempt can wait in the service's queue. Otherwise the caller waits between attempts.
+    pub(crate) fn queues_attempts(&self) -> bool {
+        self.as_redlock().is_none()
+    }
+
+    /// The longest useful TTL for the lock that orders a semaphore's waiters. A dead first waiter blocks
+    /// the others for this long.
+    pub(crate) fn semaphore_queue_ttl(&self) -> Duration {
+        self.as_redlock().map_or(Duration::MAX, |redlock| {
+            Duration::from_secs((redlock.cluster.settings.node_timeout * 4).as_secs().max(3))
+        })
+    }
+}
+
+fn contended(resource: &str, report: Report) -> AcquireError {
+    AcquireError::Contended { resource: resource.to_owned(), waited: Duration::ZERO, attempts: 0, report }
+}

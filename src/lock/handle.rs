@@ -1,0 +1,58 @@
+//! The lock client, and the state that its clones share.
+
+use std::sync::Arc;
+
+use super::check::{self, Defaults};
+use super::turns::Turns;
+use crate::backend::Backend;
+use crate::lease::error::ConfigError;
+use crate::proto::memory::BackendId;
+
+/// A distributed lock on a quorum of independent Redis nodes, on etcd, on ZooKeeper or in PostgreSQL.
+///
+/// One value serves any number of resources and tasks. Clones share its connections, and it opens a
+/// connection when it first needs one.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+/// use redfence::DistributedLock;
+///
+/// let locks = DistributedLock::builder()
+///     .nodes(["redis://10.0.0.1:6379", "redis://10.0.0.2:6379", "redis://10.0.0.3:6379"])
+///     .ttl(Duration::from_secs(10))
+///     .build()?;
+///
+/// let guard = locks.acquire_timeout("invoices/42", Duration::from_secs(5)).await?;
+/// let token = guard.token();      // pass it to every read and write of what the lock protects
+/// // .. work, while guard.is_held() ..
+/// guard.release().await;
+/// # Ok(()) }
+/// ```
+///
+/// A lock that relies on timeouts cannot exclude by itself: a holder may be paused for longer than
+/// its lease. Protect what must not be lost with the fencing token as well, on reads and on writes
+/// (`docs/safety.md`, `R9`).
+#[derive(Clone, Debug)]
+pub struct DistributedLock {
+    pub(super) inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+pub(super) struct Inner {
+    pub(super) backend: Backend,
+    pub(super) defaults: Defaults,
+    pub(super) id: BackendId,
+    pub(super) label: Option<Arc<str>>,
+    pub(super) turns: Turns,
+}
+
+impl DistributedLock {
+    pub(super) fn new(backend: Backend, defaults: Defaults, id: BackendId, label: Option<Arc<str>>) -> Self {
+        Self { inner: Arc::new(Inner { backend, defaults, id, label, turns: Turns::default() }) }
+    }
+
+    pub(super) fn checked(&self, resource: &str) -> Result<String, ConfigError> {
+        check::checked_resource(self.inner.backend.prefix(), resource)
+    }
+}
