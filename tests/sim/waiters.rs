@@ -155,6 +155,42 @@ fn paused_waiters_in_a_row_are_passed_over() {
     check(2, BUSY, 3, |world| (0..3).for_each(|worker| world.pauses(Host::Worker(worker)).pause(2_500_000)));
 }
 
+/// Only a poll ends an unused turn, and the notice that asks for one goes to another paused waiter.
+#[test]
+fn ten_paused_waiters_delay_a_free_lock_by_about_ten_turns() {
+    const PAUSED: u8 = 10;
+    let turn = ms(500);
+    for permits in [None, Some(1)] {
+        let (done, served) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+        let (released, acquired) = (Arc::clone(&done), Arc::clone(&served));
+        // A semaphore's first waiter holds the queue instead of being listed. It stays awake.
+        let first_paused = 1 + u8::from(permits.is_some());
+        let last = first_paused + PAUSED;
+        let job: Job = Arc::new(move |worker| {
+            let (released, acquired) = (Arc::clone(&released), Arc::clone(&acquired));
+            Box::pin(async move {
+                let (Host::Worker(index), locks) = (worker.host, &worker.locks) else { return };
+                worker.clock.sleep(ms(if index == 0 { 0 } else { 400 + 60 * u64::from(index) })).await;
+                let request =
+                    permits.map_or_else(|| locks.lock("r"), |permits| locks.semaphore("r", permits));
+                let guard = request.acquire().await.expect("its turn");
+                acquired.store(index == last, Ordering::Relaxed);
+                while !released.load(Ordering::Relaxed) {
+                    worker.clock.sleep(ms(10)).await;
+                }
+                guard.release().await;
+            })
+        });
+        let mut world = World::new(Shape { tick: ms(2), ..shape(usize::from(last) + 1, 30_000, 500) }, &job);
+        world.run_until(ms(1_500), |_| false);
+        (first_paused..last).for_each(|worker| world.pauses(Host::Worker(worker)).pause(60_000_000));
+        done.store(true, Ordering::Relaxed);
+        let is_served = |_: &mut World| served.load(Ordering::Relaxed);
+        assert!(!world.run_until(turn * 9, is_served), "{permits:?}: each paused waiter has a turn");
+        assert!(world.run_until(turn * 4, is_served), "{permits:?}: not served after thirteen turns");
+    }
+}
+
 #[test]
 fn cancelled_waiters_delay_nobody() {
     check(1, Load { patience: Some(ms(200)), ..BUSY }, 2, |_| {});

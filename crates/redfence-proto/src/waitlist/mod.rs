@@ -6,11 +6,13 @@
 //!
 //! A release gives the *turn* to the first waiter and wakes it. While the turn lasts, the node refuses
 //! everyone else. The second waiter is told that it is next, and takes over if the turn expires unused.
+//! If that waiter is silent too, the others find the list stalled, and poll at the end of each turn.
 //! A waiter with an earlier ticket takes the turn from a later one, so nodes that disagree converge.
 //!
 //! The list only adds refusals. Losing it costs order, and never exclusion or a token.
 //!
-//! [`node`] is one node's side, [`Waiter`] the client's, and [`scripts`] the former in Lua.
+//! [`node`] is one node's side, and [`scripts`] the same in Lua. [`Waiter`] is the client's side, and the
+//! state of an [`Acquisition`](crate::acquisition::Acquisition) while it is listed.
 
 pub mod node;
 pub mod scripts;

@@ -132,8 +132,23 @@ fn polls_get_rarer_with_the_position() {
         host.pause()
     };
     let pauses = [0, 1, 10, 100, 1000].map(pause);
-    assert_eq!(pauses.map(|pause| pause.as_millis()), [250, 350, 1250, 5000, 5000]);
+    assert_eq!(pauses.map(|pause| pause.as_millis()), [250, 275, 500, 2750, 5000]);
     assert!(pauses.iter().all(|pause| *pause < CONFIG.list_life()));
+}
+
+#[test]
+fn a_waiter_polls_at_the_end_of_a_turn_only_while_the_list_is_stalled() {
+    let mut host = Host::new();
+    let mut pause = |position, obstacle| {
+        host.all_reply(Reply::Listed(Standing { ticket: 1, position, obstacle: Some(obstacle) }));
+        let pause = host.pause();
+        assert_eq!(host.wake(), [Output::Enter { to: ALL, ticket: Some(1) }]);
+        pause.as_millis()
+    };
+    let (turn, held) = (Obstacle::Turn(CONFIG.turn_timeout()), Obstacle::Held(Duration::from_secs(60)));
+    assert_eq!([pause(40, turn), pause(20, turn), pause(20, held)], [1250, 750, 750]);
+    assert_eq!([pause(18, turn), pause(17, turn), pause(16, turn)], [281, 271, 261]);
+    assert_eq!(pause(10, turn), 500);
 }
 
 #[test]

@@ -13,6 +13,10 @@ const RAREST_POLL: Duration = Duration::from_secs(5);
 /// Spreads the polls that follow the holder's expiry, per position.
 const STAGGER: Duration = Duration::from_millis(10);
 
+/// A list in which a waiter advances by at most this many positions between two polls may be stalled: the
+/// release starts one turn, and the poll another.
+const STALLED: u32 = 2;
+
 /// The settings of a [`Waiter`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
@@ -112,6 +116,8 @@ pub struct Waiter<const MAX: usize = MAX_NODES> {
     overtaken: NodeSet,
     /// Consecutive polls that found this waiter first, behind a holder.
     polls_as_first: u8,
+    /// If the next poll finds this position or a later one, the turns are probably not being used.
+    stalled_at: u32,
     /// Failed attempts, and how many of the latest in a row were faults.
     failures: u8,
     faults: u8,
@@ -135,6 +141,7 @@ impl<const MAX: usize> Waiter<MAX> {
             called: NodeSet::EMPTY,
             overtaken: NodeSet::EMPTY,
             polls_as_first: 0,
+            stalled_at: 0,
             failures: 0,
             faults: 0,
             not_before: now,
@@ -304,6 +311,7 @@ impl<const MAX: usize> Waiter<MAX> {
             return;
         }
         let largest = self.standings().map(|(_, standing)| standing.ticket).max().unwrap_or(0);
+        let was_listed = self.ticket.is_some();
         let ticket = *self.ticket.get_or_insert(largest);
         let wrong = self.standings().filter(|(_, standing)| standing.ticket != ticket).map(|(node, _)| node);
         let wrong = wrong.collect::<NodeSet>().without(self.pending);
@@ -311,12 +319,15 @@ impl<const MAX: usize> Waiter<MAX> {
             self.standings().filter(|(_, standing)| standing.ticket == ticket && standing.obstacle.is_none());
         self.called = self.called.union(turns.map(|(node, _)| node).collect());
         self.enter(wrong, out);
-        let (position, pause) = self.outlook(config, chance);
+        let position = of_quorum(quorum, self.standings().map(|(_, standing)| standing.position));
+        let mut is_stalled = false;
         if self.phase != Phase::Waiting {
             self.polls_as_first = if position == 0 { (self.polls_as_first + 1).min(2) } else { 0 };
+            is_stalled = was_listed && position >= self.stalled_at;
+            self.stalled_at = position.saturating_sub(STALLED);
         }
         self.phase = Phase::Waiting;
-        self.wake_by(now + pause);
+        self.wake_by(now + self.pause(config, position, is_stalled, chance));
     }
 
     fn failed_nodes(&self) -> usize {
@@ -330,20 +341,22 @@ impl<const MAX: usize> Waiter<MAX> {
         })
     }
 
-    /// This waiter's position at a quorum, and the pause before its next poll. Polls only make up for
-    /// lost notices, so they get rarer with the position, and their total grows slowly with the list.
-    fn outlook(&self, config: &Config, chance: f64) -> (u32, Duration) {
-        let position = of_quorum(config.quorum, self.standings().map(|(_, standing)| standing.position));
+    /// The pause before the next poll. Polls make up for lost notices, so they get rarer with the position,
+    /// and their total grows slowly with the list.
+    ///
+    /// Only a poll passes on an unused turn, and the first waiter may be as silent as the one that was called.
+    /// In a stalled list, every waiter therefore polls when the turn ends.
+    fn pause(&self, config: &Config, position: u32, is_stalled: bool, chance: f64) -> Duration {
         let free = self.standings().map(|(_, standing)| match standing.obstacle {
             None => Duration::ZERO,
-            Some(Obstacle::Turn(_)) if position > 0 => Duration::MAX,
+            Some(Obstacle::Turn(_)) if position > 0 && !is_stalled => Duration::MAX,
             Some(Obstacle::Held(left) | Obstacle::Turn(left)) => left,
         });
         let free =
             of_quorum(config.quorum, free).saturating_add(STAGGER * position + Duration::from_millis(1));
         let base = config.backoff.delay(u32::MAX, chance);
-        let behind = (config.turn_timeout() * position).min(RAREST_POLL.saturating_sub(base));
-        (position, base.saturating_add(behind).min(free))
+        let behind = (config.turn_timeout() / 4 * position).min(RAREST_POLL.saturating_sub(base));
+        base.saturating_add(behind).min(free)
     }
 }
 
