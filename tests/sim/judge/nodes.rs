@@ -90,6 +90,7 @@ impl Nodes {
             What::Served(served) => match &served.answer {
                 None => {
                     let Some(step) = node.read(served, self.mutants, findings) else { return };
+                    findings.batched += u64::from(served.is_batched());
                     let wrong = votes::at_one_node(&step);
                     let run = self.joins.see(self.quorum, *host, served, &step);
                     let told = |text| format!("{host} at {at}us, {:?}: {text}", served.call);
@@ -98,6 +99,10 @@ impl Nodes {
                 Some(answer) => node.answered(served, answer, *at, *host, findings),
             },
             What::Touched(millis) => node.data.pass_to(*millis),
+            What::Declined(served) => {
+                node.data.pass_to(served.millis);
+                node.scripts.extend(served.script);
+            }
             What::Wiped => node.data = Keyspace::default(),
             What::Evicted { lock, record } => node.data.evict(lock.as_deref(), *record),
             What::Saved(millis) => {

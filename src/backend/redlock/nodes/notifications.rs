@@ -4,7 +4,6 @@
 //! their lock. Both are hints: polling finds a release that nobody published or heard.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -12,7 +11,8 @@ use redis::{PushInfo, PushKind, RedisError, Value};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::numbers::Numbers;
-use crate::backend::redlock::transport::connection::Connection;
+use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::wire::ReleaseNotice;
 use crate::backend::redlock::wire::layout::Layout;
 use crate::proto::acquisition::Input;
 use crate::proto::scripts::Slot;
@@ -41,27 +41,6 @@ struct State {
     waiters: BTreeMap<u64, (Slot, UnboundedSender<Input>)>,
     /// The waiters that want the releases of each channel.
     subscribers: HashMap<String, Vec<u64>>,
-}
-
-/// What a release tells whoever waits.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ReleaseNotice {
-    /// The largest number that its owner has heard of.
-    pub(crate) best: u64,
-    pub(crate) process: u32,
-}
-
-impl fmt::Display for ReleaseNotice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.best, self.process)
-    }
-}
-
-impl ReleaseNotice {
-    pub(crate) fn read(text: &str) -> Option<Self> {
-        let (best, process) = text.split_once(' ')?;
-        Some(Self { best: best.parse().ok()?, process: process.parse().ok()? })
-    }
 }
 
 impl Notifications {

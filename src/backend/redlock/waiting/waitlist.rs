@@ -9,37 +9,14 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::backend::redlock::nodes::cluster::Cluster;
-use crate::backend::redlock::nodes::node::Node;
+use crate::backend::redlock::nodes::{Cluster, Node};
 use crate::backend::redlock::wire::layout::Keys;
+use crate::backend::redlock::wire::{Listing, Precedence};
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::acquisition::Input;
 use crate::proto::waitlist::{Config, Obstacle, Reply, Standing, scripts};
 use crate::proto::{NodeId, NodeSet};
-
-/// How an attempt relates to the wait list.
-#[derive(Clone, Debug, Default)]
-pub(crate) enum Precedence {
-    /// It is refused during a waiter's turn.
-    #[default]
-    Newcomer,
-    /// It belongs to this waiter.
-    Listed(Arc<Entry>),
-    /// Its client cannot use the list, and ignores it.
-    Unordered,
-}
-
-impl Precedence {
-    /// The argument of the acquire script.
-    pub(crate) fn argument(&self) -> Option<&str> {
-        match self {
-            Self::Newcomer => None,
-            Self::Listed(entry) => Some(entry.member()),
-            Self::Unordered => Some(scripts::UNORDERED),
-        }
-    }
-}
 
 #[derive(Clone, Copy, Debug)]
 enum Request {
@@ -52,7 +29,7 @@ enum Request {
 
 /// One waiter's entry in the lists. A winning attempt keeps it, to leave the nodes that refused it.
 #[derive(Debug)]
-pub(crate) struct Entry {
+struct Entry {
     courier: Arc<Courier>,
     /// The requests to each node. A drain waits for their tokens.
     lanes: Vec<UnboundedSender<(Request, TaskTrackerToken)>>,
@@ -71,13 +48,14 @@ impl Entry {
             let _ = self.lanes[node.index()].send((request, self.tasks.token()));
         }
     }
+}
 
-    pub(crate) fn member(&self) -> &str {
+impl Listing for Entry {
+    fn member(&self) -> &str {
         &self.courier.member
     }
 
-    /// Removes the entry from these nodes, in the background.
-    pub(crate) fn leave(&self, nodes: NodeSet) {
+    fn leave(self: Arc<Self>, nodes: NodeSet) {
         let mut entered = self.entered();
         self.send(entered.intersection(nodes), Request::Leave);
         *entered = entered.without(nodes);
@@ -196,7 +174,7 @@ impl Queued {
     }
 
     pub(crate) fn precedence(&self) -> Precedence {
-        Precedence::Listed(Arc::clone(&self.entry))
+        Precedence::Listed(Arc::clone(&self.entry) as Arc<dyn Listing>)
     }
 
     pub(crate) fn enter(&self, nodes: NodeSet, ticket: Option<u64>) {
@@ -206,7 +184,7 @@ impl Queued {
     }
 
     pub(crate) fn leave(&self, nodes: NodeSet) {
-        self.entry.leave(nodes);
+        Arc::clone(&self.entry).leave(nodes);
     }
 
     pub(crate) fn subscribe(&mut self, nodes: NodeSet) {
