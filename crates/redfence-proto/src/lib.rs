@@ -88,6 +88,7 @@
 //! existing types, are unstable: any release may change or remove them. The exception is a type or
 //! function that `redfence` re-exports in its documented API, which is as stable as the rest of that crate.
 
+pub mod acquisition;
 pub mod batch;
 mod deprecated;
 pub mod diagnosis;
@@ -129,6 +130,9 @@ pub mod symmetry;
 pub mod tally;
 pub mod time;
 pub mod validity;
+#[cfg_attr(not(test), deprecated(since = "0.4.0", note = "use `acquisition`"))]
+#[allow(deprecated)]
+#[path = "deprecated/waiting.rs"]
 pub mod waiting;
 pub mod waitlist;
 

@@ -1,6 +1,6 @@
 //! All nodes of one lock: asking them, and waiting for their answers.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, join_all};
@@ -10,7 +10,6 @@ use tokio_util::task::TaskTracker;
 use super::common::Common;
 use super::listing;
 use super::node::Node;
-use super::notifications::{Change, Subscription};
 use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::Inspection;
 use crate::lease::clock::{Clock, Entropy};
@@ -227,27 +226,6 @@ impl Cluster {
     /// What is known before any node has answered.
     pub(crate) fn silence(&self) -> Report {
         self.report(std::iter::repeat(NodeAnswer::Silent))
-    }
-
-    /// The notifications of a resource's releases.
-    pub(crate) fn subscribe(&self, resource: &str) -> Arc<Subscription> {
-        self.subscribe_to(&self.keys(resource).channel)
-    }
-
-    pub(crate) fn subscribe_to(&self, channel: &str) -> Arc<Subscription> {
-        self.common.notifications.subscribe(channel, |changes| self.change_subscriptions(changes))
-    }
-
-    pub(crate) fn unsubscribe_if_idle(&self, channel: &str) {
-        self.common.notifications.unsubscribe_if_idle(channel, |changes| self.change_subscriptions(changes));
-    }
-
-    fn change_subscriptions(&self, changes: &[Change]) {
-        for node in self.nodes.iter() {
-            node.changes.lock().unwrap_or_else(PoisonError::into_inner).extend(changes.iter().cloned());
-            let node = Arc::clone(node);
-            self.tasks.spawn(async move { node.follow_changes().await });
-        }
     }
 
     /// Waits for the scans that are converting the leases of older clients.

@@ -70,19 +70,9 @@ impl Common {
 }
 
 impl Observer for Common {
-    /// A new connection hears what the old one heard.
     fn opened(&self, node: NodeId, generation: u64, pump: Pump) {
-        let (connection, notifications) = (pump.connection().clone(), Arc::clone(&self.notifications));
         self.host.adopt(node, generation, pump);
-        notifications.deaf(node);
-        let channels = notifications.channels();
-        if !channels.is_empty() {
-            tokio::spawn(async move {
-                if connection.subscribe(&channels).await.is_ok() {
-                    notifications.confirmed(node, &channels);
-                }
-            });
-        }
+        self.notifications.deaf(node);
     }
 
     fn pushed(&self, node: NodeId, push: &PushInfo) {

@@ -5,9 +5,8 @@ mod common;
 mod inspection;
 pub(crate) mod labels;
 pub(crate) mod listing;
-pub(crate) mod mailboxes;
 mod node;
-pub(crate) mod notifications;
+mod notifications;
 mod numbers;
 mod permits;
 #[cfg(feature = "metrics")]

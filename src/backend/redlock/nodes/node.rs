@@ -1,6 +1,5 @@
 //! One node, and what its latest handshake has said (`R10`).
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -10,7 +9,6 @@ use redis::{FromRedisValue, Pipeline, RedisError};
 use tokio::sync::Mutex;
 
 use super::common::Common;
-use super::notifications::Change;
 use super::traffic::Traffic;
 use crate::backend::redlock::transport::{Connection, Dialer, Link};
 use crate::backend::redlock::wire::handshake::{self, Greeting};
@@ -32,12 +30,6 @@ pub(crate) struct Node {
     /// Held while the leases of older clients are converted.
     pub(crate) converting: Mutex<()>,
     pub(super) traffic: Traffic,
-    /// Changes of what is heard on this node's connection, in the order in which they were decided.
-    pub(crate) changes: std::sync::Mutex<VecDeque<Change>>,
-    /// Held while changes are carried out.
-    changing: Mutex<()>,
-    /// The connection on which this client's own channel is subscribed.
-    listening: AtomicU64,
     #[cfg(feature = "metrics")]
     skew: super::skew::Skew,
 }
@@ -82,9 +74,6 @@ impl Node {
             common: Arc::clone(common),
             greetings: Greetings::default(),
             traffic: Traffic::default(),
-            changes: std::sync::Mutex::default(),
-            changing: Mutex::default(),
-            listening: AtomicU64::new(0),
             #[cfg(feature = "metrics")]
             skew: super::skew::Skew::default(),
         })
@@ -241,45 +230,5 @@ impl Node {
             self.common.highest.fetch_max(high, Ordering::Relaxed);
         }
         *known = objection;
-    }
-
-    /// Subscribes to this client's own channel, once for each connection.
-    pub(crate) async fn listen(
-        &self,
-        connection: &Connection,
-        generation: u64,
-        channel: &str,
-    ) -> Result<(), RedisError> {
-        if self.listening.load(Ordering::Relaxed) != generation {
-            connection.subscribe(&[channel.to_owned()]).await?;
-            self.listening.fetch_max(generation, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    /// Carries out what was decided about the channels to hear, one change after the other: an
-    /// UNSUBSCRIBE must not overtake the SUBSCRIBE that came after it. Failing is harmless, since
-    /// waiters poll as well.
-    pub(crate) async fn follow_changes(&self) {
-        let _one_at_a_time = self.changing.lock().await;
-        loop {
-            let next = self.changes.lock().unwrap_or_else(std::sync::PoisonError::into_inner).pop_front();
-            let Some(change) = next else { return };
-            let done = self.link.with_connection(|connection, _| async move {
-                match change {
-                    Change::Subscribe(channel) => {
-                        let channels = [channel];
-                        connection.subscribe(&channels).await?;
-                        self.common.notifications.confirmed(self.id, &channels);
-                        Ok(())
-                    }
-                    Change::Unsubscribe(channels) => connection.unsubscribe(&channels).await,
-                }
-            });
-            if let Err(failure) = done.await {
-                let error = NodeError::from(failure);
-                tracing::debug!(node = %self.address, %error, "no release notifications from this node");
-            }
-        }
     }
 }
