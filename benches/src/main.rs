@@ -29,6 +29,9 @@ struct Args {
     /// Only pairs of the candidate with this name: for a profiler.
     #[arg(long, value_name = "NAME")]
     only: Option<String>,
+    /// Only pairs with this many tasks, 1 or 64: for a profiler.
+    #[arg(long, value_parser = ["1", "64"])]
+    tasks: Option<String>,
     /// Draws what grows, as SVG.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
@@ -90,7 +93,11 @@ fn main() {
     }
     let wanted = |table| args.tables.is_empty() || args.tables.contains(&table);
     if wanted(Table::Pairs) {
-        tables::pairs::make(args.rounds, args.only.as_deref());
+        tables::pairs::make(
+            args.rounds,
+            args.only.as_deref(),
+            args.tasks.and_then(|tasks| tasks.parse().ok()),
+        );
     }
     if wanted(Table::Rounds) {
         tables::rounds::make();

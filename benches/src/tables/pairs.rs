@@ -10,16 +10,16 @@ use crate::candidates::{Candidate, NODES};
 use crate::cost::{Cost, cost, median};
 use crate::support::{Cluster, Options};
 
-pub(crate) fn make(rounds: usize, only: Option<&str>) {
+pub(crate) fn make(rounds: usize, only: Option<&str>, only_tasks: Option<u32>) {
     let one = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     for nodes in [NODES, 3, 1] {
-        one.block_on(compare("one thread", nodes, rounds, only));
+        one.block_on(compare("one thread", nodes, rounds, only, only_tasks));
     }
     let many = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-    many.block_on(compare("several threads", NODES, rounds, only));
+    many.block_on(compare("several threads", NODES, rounds, only, only_tasks));
 }
 
-async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>) {
+async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>, only_tasks: Option<u32>) {
     let nodes = Cluster::with(count, &Options::new().append_only(false));
     let urls = nodes.urls();
     let candidates = [
@@ -31,6 +31,9 @@ async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>)
     ];
     let candidates = candidates.map(|(name, candidate)| (name, Arc::new(candidate)));
     for (tasks, pairs, fresh) in [(1, 1_000, false), (1, 1_000, true), (64, 100, false), (64, 100, true)] {
+        if only_tasks.is_some_and(|only| only != tasks) {
+            continue;
+        }
         let takes_part = |(name, candidate): &&(&str, Arc<Candidate>)| {
             let can = tasks == 1 || !matches!(**candidate, Candidate::Wire(_));
             can && only.is_none_or(|only| only == *name)
