@@ -127,9 +127,10 @@ impl Drop for LockGuard {
         if self.settled {
             return;
         }
+        // Before the loss, which wakes the next waiter of this process.
+        let leaving = self.hold.releases.as_ref().map(|releases| releases.begin(self.resource()));
         self.hold.lease.lose(LostReason::Released);
-        if let Some(releases) = &self.hold.releases {
-            let leaving = releases.begin(self.hold.lease.resource());
+        if let Some(leaving) = leaving {
             // Where nobody hears it any more, the release was asked for already.
             self.hold.commands.send(Box::new(Command::LetGo(leaving)));
         }

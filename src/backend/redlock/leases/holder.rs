@@ -55,6 +55,8 @@ pub(super) struct Holder {
     signs: Signs,
     /// Nodes that answered the first request without granting it.
     ungranted: NodeSet,
+    /// Nodes that have not answered it.
+    unheard: NodeSet,
     /// Where the verdict goes, until it is there.
     decided: Option<oneshot::Sender<Verdict>>,
     lease: Option<Attended>,
@@ -150,6 +152,7 @@ impl Holder {
             said: vec![NodeAnswer::Silent; cluster.nodes.len()],
             work: Work::new(spans::attempt(resource, owner)),
             _tracked: cluster.tasks.token(),
+            unheard: cluster.settings.quorum.all(),
             attempt,
             exchange,
             start,
@@ -247,6 +250,9 @@ impl Holder {
         }
         if round == Round::Grant && !matches!(answer.reply, Reply::Mine(_)) {
             self.ungranted.insert(node);
+        }
+        if round == Round::Grant {
+            self.unheard.remove(node);
             self.leave_lists();
         }
         if round != Round::Release && self.signs.note(node, answer.reply) {
@@ -257,9 +263,12 @@ impl Holder {
     }
 
     /// A grant removes the winner from that node's wait list. The other nodes must be told.
-    fn leave_lists(&self) {
+    fn leave_lists(&mut self) {
         if let (Precedence::Listed(entry), Some(_)) = (&self.attempt.precedence, &self.lease) {
-            Arc::clone(entry).leave(self.ungranted);
+            Arc::clone(entry).leave(std::mem::take(&mut self.ungranted));
+            if self.unheard.is_empty() {
+                self.attempt.precedence = Precedence::Unordered;
+            }
         }
     }
 
