@@ -55,7 +55,7 @@ pub use crate::proto::session::{LostReason, Mode, ReleaseOutcome};
 use crate::proto::{Owner, Quorum};
 use crate::spans;
 use error::{AcquireError, ConfigError};
-use report::{NodeError, Report};
+use report::{NodeAnswer, NodeError, Report};
 
 impl DistributedLock {
     /// Starts to build a lock.
@@ -236,7 +236,11 @@ impl DistributedLock {
             let (resource, quorum) = (resource.to_owned(), self.quorum());
             let (needed, nodes, waited) =
                 (quorum.needed(), quorum.nodes(), self.inner.backend.clock().now().since(start));
-            let error = AcquireError::NoQuorum { resource, needed, nodes, waited, attempts: 1, report };
+            let refuses = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(e) if e.is_permanent());
+            let error = match quorum.is_blocked_by(report.count(refuses)) {
+                true => AcquireError::Unusable { resource, needed, nodes, report },
+                false => AcquireError::NoQuorum { resource, needed, nodes, waited, attempts: 1, report },
+            };
             return Ok(Broken { former, token: None, next: Some(error) });
         }
         // Every grant raises the number, and so this token is above the old one.
