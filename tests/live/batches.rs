@@ -14,6 +14,7 @@ pub(crate) fn tests() -> Vec<Live> {
         current_thread:
             sixty_four_locks_share_a_few_script_calls,
             a_bad_key_does_not_fail_its_neighbours,
+            a_batch_that_stops_halfway_grants_nothing_and_names_the_cause,
             the_users_of_earlier_releases_take_many_locks_at_once
     ]
 }
@@ -101,6 +102,23 @@ async fn a_bad_key_does_not_fail_its_neighbours() {
         assert_eq!(finish(&locks, &nodes, guards).await.len(), 3);
     }
     assert_eq!(nodes[0].get("job/2").as_deref(), Some("no TTL"));
+}
+
+async fn a_batch_that_stops_halfway_grants_nothing_and_names_the_cause() {
+    let user = format!("app on >secret {RIGHTS_0_2_0} {ADDED_IN_0_3_0}");
+    let nodes = Cluster::with(3, &Options::new().append_only(false).user(&user));
+    bootstrap(&nodes).await;
+    let locks = builder(nodes.iter().map(|node| node.url_as("app", "secret"))).build().expect("a lock");
+    let guards = acquire_all(&locks, &names(4)).await.into_iter().map(|guard| guard.expect("free"));
+    finish(&locks, &nodes, guards.collect()).await;
+    // The script sets the keys, and then fails to raise their numbers.
+    nodes.iter().for_each(|node| node.ask::<()>(&["ACL", "SETUSER", "app", "-hset"]));
+    for acquired in acquire_all(&locks, &names(4)).await {
+        let error = acquired.expect_err("no number was raised");
+        assert!(!format!("{error:?}").contains("SameServer"), "{error}");
+    }
+    assert!(locks.drain(SOON).await);
+    assert!(nodes.iter().all(|node| !names(4).iter().any(|name| node.exists(name))));
 }
 
 async fn the_users_of_earlier_releases_take_many_locks_at_once() {

@@ -59,7 +59,8 @@ impl Visit {
     /// The answers to one call of a direct message, unless they need [`conclude`](Self::conclude).
     pub(crate) fn read(&self, call: Call, reply: &Result<Value, RedisError>) -> Option<Vec<Answer>> {
         let answers = self.message.read(call, reply.as_ref().ok()?)?;
-        let is_plain = !answers.iter().any(|answer| self.is_unconfirmed(answer, self.node.epoch()));
+        let is_plain = self.node.objection().is_none()
+            && !answers.iter().any(|answer| self.is_unconfirmed(answer, self.node.epoch()));
         is_plain.then(|| self.noted(self.message.members(call), answers))
     }
 
@@ -168,6 +169,11 @@ impl Visit {
         mut answers: Vec<Answer>,
     ) -> Result<Vec<Answer>, RedisError> {
         let (node, known) = (&self.node, self.node.epoch());
+        // The request may have been sent behind the handshake that raised it.
+        if let Some(objection) = node.objection().filter(|_| self.message.first().is_for_a_lock()) {
+            let grants = answers.iter_mut().filter(|answer| matches!(answer.reply, Reply::Mine(_)));
+            grants.for_each(|grant| *grant = Answer::voided(objection.clone()));
+        }
         if !answers.iter().any(|answer| self.is_unconfirmed(answer, known)) {
             return Ok(answers);
         }
@@ -221,7 +227,10 @@ impl Visit {
         let (node, now, mut answered) = (&self.node, self.node.common.clock.now(), false);
         for (question, Answer { reply, answer }) in questions.iter().zip(&answers) {
             #[cfg(feature = "metrics")]
-            self.measure(question, answer, now);
+            // A panic of the user's recorder must not end the driver.
+            drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                self.measure(question, answer, now);
+            })));
             answered |=
                 !matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_) | NodeError::Unreachable(_)));
             if let NodeAnswer::Failed(

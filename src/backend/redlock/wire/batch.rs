@@ -120,7 +120,7 @@ mod tests {
             Operation::Request(Request::Acquire { owner: Owner::from_bits(1), ttl: Ttl::MIN, hint: 5 });
         let tag = Tag { session: 0, serial: 0 };
         let member = Question::new(tag, &keys, operation, ReleaseNotice::default(), Precedence::Newcomer);
-        let members = vec![Arc::new(member); 3];
+        let members: Vec<_> = std::iter::repeat_n(Arc::new(member), 3).collect();
         let granted = |listed: &[i64]| {
             let epoch = Value::BulkString(b"7".to_vec());
             let reply =

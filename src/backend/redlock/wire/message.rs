@@ -11,6 +11,7 @@ use super::question::Question;
 use super::reply::{Answer, strange};
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::Connection;
+use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::batch::{DECLINED, MAX_MEMBERS};
 use crate::proto::{NodeId, NodeSet};
 
@@ -112,9 +113,10 @@ impl Message {
         again: Option<u64>,
     ) -> Result<Vec<Answer>, RedisError> {
         let members = self.members(call);
-        let conclude = |member, outcome| conclude(member, node, connection.clone(), outcome, again);
+        let conclude =
+            |member, outcome, failure| conclude(member, (node, connection.clone()), outcome, failure, again);
         let Some(kind) = call.batch else {
-            return Ok(vec![conclude(&members[0], Outcome::Reply(&reply)).await?]);
+            return Ok(vec![conclude(&members[0], Outcome::Reply(&reply), None).await?]);
         };
         if matches!(&reply, Value::ServerError(error) if is_unknown_script(&error.clone().into())) {
             members.iter().for_each(|member| member.scatter(node));
@@ -131,17 +133,20 @@ impl Message {
             }
             None => return Ok(vec![Answer::failed(strange(&reply)).of_two(); members.len()]),
         };
+        let failure = reply.clone().extract_error().err();
+        let members = members.iter().zip(outcomes);
         let answers: Vec<_> =
-            members.iter().zip(outcomes).map(|(member, outcome)| conclude(member, outcome)).collect();
+            members.map(|(member, outcome)| conclude(member, outcome, failure.as_ref())).collect();
         try_join_all(answers).await
     }
 }
 
+/// `failure`: the error of the member's batch.
 async fn conclude(
     member: &Question,
-    node: NodeId,
-    mut connection: Connection,
+    (node, mut connection): (NodeId, Connection),
     outcome: Outcome<'_>,
+    failure: Option<&RedisError>,
     again: Option<u64>,
 ) -> Result<Answer, RedisError> {
     let reply = match outcome {
@@ -152,7 +157,15 @@ async fn conclude(
             connection.ask(&member.command(connection.sight().is_blind()).get_packed_command()).await?
         }
     };
-    member.conclude(node, &mut connection, reply, again).await.or_else(refusal)
+    let again = again.filter(|_| failure.is_none());
+    let answer = member.conclude(node, &mut connection, reply, again).await.or_else(refusal)?;
+    Ok(match (failure, &answer.answer) {
+        // The batch stopped after it had set this key, and possibly before it had raised the number.
+        (Some(failure), NodeAnswer::Failed(NodeError::SameServer(None))) => {
+            Answer::voided(explain(failure, true))
+        }
+        _ => answer,
+    })
 }
 
 /// An error of the server is an answer. One of the connection stays an error.
