@@ -3,19 +3,22 @@
 use std::sync::{Arc, OnceLock};
 
 use redfence::lock::recorder::{Recorder, Step};
-use redfence::lock::{LostReason, ReleaseOutcome};
+use redfence::lock::{ByteStream, ConnectFuture, Connector, LostReason, ReleaseOutcome};
 use redfence_proto::Owner;
+use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 
-use crate::live::setup::{LONG, NAME, SOON, bootstrap, builder, diskless, locks, warm};
-use crate::live::support::{Live, live_tests};
+use crate::live::setup::{LONG, NAME, SOON, bootstrap, builder, diskless, locks, reach_all, warm};
+use crate::live::support::{Live, live_tests, wait_until};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
         sync:
-            a_lease_outlives_the_runtime_that_opened_the_connections;
+            a_lease_outlives_the_runtime_that_opened_the_connections,
+            a_caller_that_drops_a_guard_and_blocks_does_not_stop_the_driver;
         current_thread:
-            a_recorder_that_panics_ends_only_its_own_lease
+            a_recorder_that_panics_ends_only_its_own_lease,
+            a_connector_that_panics_fails_only_its_node
     ]
 }
 
@@ -32,6 +35,41 @@ fn a_lease_outlives_the_runtime_that_opened_the_connections() {
         guard.extend(LONG * 2).await.expect("still held");
         assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released);
     });
+}
+
+fn a_caller_that_drops_a_guard_and_blocks_does_not_stop_the_driver() {
+    let nodes = diskless(3);
+    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
+    let caller = runtime.spawn(async move {
+        let locks = locks(&nodes);
+        warm(&locks).await;
+        let guard = locks.acquire_timeout(NAME, SOON).await.expect("free");
+        reach_all(&locks).await;
+        drop(guard);
+        wait_until(SOON, || nodes.iter().all(|node| !node.exists(NAME)));
+    });
+    runtime.block_on(caller).expect("no panic");
+}
+
+/// Panics when it is asked for this address.
+#[derive(Debug)]
+struct Allergic(String);
+
+impl Connector for Allergic {
+    fn connect<'a>(&'a self, address: &'a str) -> ConnectFuture<'a> {
+        assert!(!self.0.contains(address), "on purpose: the connector panics");
+        Box::pin(async move { Ok(Box::new(TcpStream::connect(address).await?) as Box<dyn ByteStream>) })
+    }
+}
+
+async fn a_connector_that_panics_fails_only_its_node() {
+    let nodes = diskless(3);
+    bootstrap(&nodes).await;
+    let connector = Arc::new(Allergic(nodes[2].url()));
+    let locks = builder(nodes.urls()).connector(connector).build().expect("a lock");
+    let guard = locks.acquire_timeout(NAME, SOON).await.expect("two nodes grant it");
+    guard.extend(LONG * 2).await.expect("still held");
+    assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released);
 }
 
 /// Panics at every step of one owner.

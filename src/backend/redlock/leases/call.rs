@@ -8,7 +8,7 @@ use tracing::Span;
 
 use super::client::Leases;
 use super::exchange::Exchange;
-use super::table::{Entry, Outbox, Signal};
+use super::table::{Entry, Outbox, Signal, ask};
 use crate::backend::redlock::nodes::{Cluster, Node, Visit, Wait};
 use crate::backend::redlock::recovery::Joins;
 use crate::backend::redlock::wire::layout::Keys;
@@ -212,15 +212,10 @@ impl Call {
             return outbox.questions.push((question, to));
         }
         for id in to.iter() {
-            let (node, question) =
-                (Arc::clone(&self.exchange.cluster.nodes[id.index()]), Arc::clone(&question));
-            let (tag, asking) = (question.tag, ask_alone(node, question, self.unconverted));
-            outbox.errands.push(Box::pin(async move {
-                vec![(
-                    tag.session,
-                    Signal::Answer(id, tag.serial, asking.await.unwrap_or_else(Answer::failed)),
-                )]
-            }));
+            let node = Arc::clone(&self.exchange.cluster.nodes[id.index()]);
+            let asking = ask_alone(node, Arc::clone(&question), self.unconverted);
+            let answers = Box::pin(async { vec![asking.await.unwrap_or_else(Answer::failed)] });
+            outbox.errands.push(ask(id, std::slice::from_ref(&question), answers));
         }
     }
 }

@@ -9,14 +9,13 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::inbox::{Inbox, Post};
-use super::table::{Errand, Signal, Table};
+use super::table::{Errand, Signal, Table, ask, signals};
 use crate::backend::redlock::nodes::{Cluster, Visit};
 use crate::backend::redlock::transport::Pump;
-use crate::backend::redlock::wire::{Answer, Call, Message, Question};
+use crate::backend::redlock::wire::{Call, Message};
 use crate::lease::clock::{Clock, SleepFuture};
 use crate::proto::{NodeId, Timestamp};
 
@@ -128,12 +127,8 @@ impl Driver {
                     Some(answers) => signals(*node, visit.message.members(call), answers)
                         .for_each(|(id, signal)| self.table.signal(id, signal)),
                     None => {
-                        let (node, message) = (*node, Arc::clone(&visit.message));
-                        let answers = visit.conclude(call, pump.connection().clone(), reply);
-                        self.errands
-                            .push(Box::pin(answers.map(move |answers| {
-                                signals(node, message.members(call), answers).collect()
-                            })));
+                        let answers = Arc::clone(&visit).conclude(call, pump.connection().clone(), reply);
+                        self.errands.push(ask(*node, visit.message.members(call), answers));
                     }
                 }
             }
@@ -163,10 +158,7 @@ impl Driver {
                     socket.pump.send(bytes, calls.len(), now);
                     socket.calls.extend(calls.iter().map(|call| (Arc::clone(&visit), *call)));
                 } else {
-                    let message = Arc::clone(&message);
-                    self.errands.push(Box::pin(
-                        visit.ask().map(move |answers| signals(node, &message.questions, answers).collect()),
-                    ));
+                    self.errands.push(ask(node, &message.questions, visit.ask()));
                 }
             }
         }
@@ -186,15 +178,4 @@ impl Driver {
         self.timer = Some((at, if is_due { Box::pin(std::future::ready(())) } else { sleep }));
         is_due
     }
-}
-
-fn signals(
-    node: NodeId,
-    questions: &[Arc<Question>],
-    answers: Vec<Answer>,
-) -> impl Iterator<Item = (u64, Signal)> {
-    let signal = move |(question, answer): (&Arc<Question>, _)| {
-        (question.tag.session, Signal::Answer(node, question.tag.serial, answer))
-    };
-    questions.iter().zip(answers).map(signal)
 }

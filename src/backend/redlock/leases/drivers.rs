@@ -1,7 +1,7 @@
 //! Finds or starts the driver.
 //!
-//! A lock client has one for each runtime that uses it, so that no lease depends on a runtime that may be
-//! blocked or shut down while its holder runs.
+//! A lock client has one for each runtime that uses it, so that a lease survives the shutdown of other
+//! runtimes. A connection is served by the driver of the runtime that opened it.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

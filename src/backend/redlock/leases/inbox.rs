@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
+use tokio::runtime::{Handle, RuntimeFlavor};
+
 use super::table::Entry;
 use crate::backend::redlock::nodes::Cluster;
 use crate::backend::redlock::transport::Pump;
@@ -84,8 +86,13 @@ pub(super) struct Line {
 impl Commands for Line {
     fn send(&self, command: Box<Command>) -> bool {
         let is_last = !matches!(*command, Command::Extend { .. });
-        !self.is_closed.fetch_or(is_last, Ordering::Relaxed)
-            && self.inbox.post(Post::Command(self.session, Some(command))).is_none()
+        let is_awaited = matches!(*command, Command::Extend { .. } | Command::Release { .. });
+        let is_sent = !self.is_closed.fetch_or(is_last, Ordering::Relaxed)
+            && self.inbox.post(Post::Command(self.session, Some(command))).is_none();
+        if !is_awaited {
+            share_the_driver();
+        }
+        is_sent
     }
 }
 
@@ -93,6 +100,17 @@ impl Drop for Line {
     fn drop(&mut self) {
         if !*self.is_closed.get_mut() {
             self.inbox.post(Post::Command(self.session, None));
+            share_the_driver();
         }
+    }
+}
+
+/// Tokio reserves the task woken last for the thread that woke it. A caller that goes on to block that thread
+/// would stop every lease of the driver, so an empty task takes the reservation.
+fn share_the_driver() {
+    if let Ok(runtime) = Handle::try_current()
+        && runtime.runtime_flavor() == RuntimeFlavor::MultiThread
+    {
+        runtime.spawn(async {});
     }
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 
 use crate::backend::redlock::wire::{Answer, Question};
 use crate::lease::Command;
+use crate::lease::report::NodeError;
 use crate::proto::{NodeId, NodeSet, Timestamp};
 
 /// A session, and the caller whom it serves.
@@ -36,6 +37,32 @@ pub(super) enum Signal {
 
 /// Work that ends with signals for sessions.
 pub(super) type Errand = BoxFuture<'static, Vec<(u64, Signal)>>;
+
+/// An errand that gets the answers of `node` to these questions. A user's connector or source of
+/// credentials runs in it, and its panic must not end the driver.
+pub(super) fn ask(
+    node: NodeId,
+    questions: &[Arc<Question>],
+    answers: BoxFuture<'static, Vec<Answer>>,
+) -> Errand {
+    let questions = questions.to_vec();
+    Box::pin(AssertUnwindSafe(answers).catch_unwind().map(move |answers| {
+        let panicked =
+            |_| vec![Answer::voided(NodeError::Other("the request panicked".into())); questions.len()];
+        signals(node, &questions, answers.unwrap_or_else(panicked)).collect()
+    }))
+}
+
+pub(super) fn signals(
+    node: NodeId,
+    questions: &[Arc<Question>],
+    answers: Vec<Answer>,
+) -> impl Iterator<Item = (u64, Signal)> {
+    let signal = move |(question, answer): (&Arc<Question>, _)| {
+        (question.tag.session, Signal::Answer(node, question.tag.serial, answer))
+    };
+    questions.iter().zip(answers).map(signal)
+}
 
 /// What the sessions ask of the driver.
 #[derive(Default)]
