@@ -12,7 +12,8 @@ use super::super::json::Format;
 pub struct Account {
     /// The most that may be spent.
     pub limit: u64,
-    /// The sum of all settlements.
+    /// The sum of all settlements. [Settling in full](super::Budget::settle_in_full) can take it beyond the
+    /// limit.
     pub spent: u64,
     reserved: BTreeMap<String, Held>,
     #[serde(default, skip_serializing)]
@@ -67,6 +68,7 @@ pub(super) enum Request {
     Open(u64),
     Reserve(u64),
     Settle { id: String, actual: u64 },
+    SettleInFull { id: String, actual: u64 },
     SettleAbandoned(Duration),
 }
 
@@ -122,6 +124,12 @@ impl Call {
                 if actual > held.amount {
                     return Outcome::AboveReservation { actual, reserved: held.amount };
                 }
+            }
+            Request::SettleInFull { ref id, actual } => {
+                if account.reserved.remove(id).is_none() {
+                    return Outcome::Settled;
+                }
+                account.spent = account.spent.saturating_add(actual);
             }
             Request::SettleAbandoned(age) => {
                 let before = account.reserved();

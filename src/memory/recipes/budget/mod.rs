@@ -79,6 +79,8 @@ pub enum Adjustment {
     Settle(Reservation, u64),
     /// As [`Budget::settle_abandoned`].
     SettleAbandoned(Duration),
+    /// As [`Budget::settle_in_full`].
+    SettleInFull(Reservation, u64),
 }
 
 /// Why a budget call failed. See [outcomes](super#outcomes) for whether it was applied.
@@ -95,8 +97,11 @@ pub enum BudgetError {
         /// The limit.
         limit: u64,
     },
-    /// More was spent than was reserved: reserve the most that a call can cost.
-    #[error("{actual} spent, but only {reserved} reserved: it counts as {reserved}")]
+    /// More was spent than was reserved. Reserve the most that a call can cost, or use
+    /// [`Budget::settle_in_full`].
+    #[error(
+        "{actual} spent, but only {reserved} reserved: it counts as {reserved}; settle in full to record an overrun"
+    )]
     AboveReservation {
         /// The amount actually spent.
         actual: u64,
@@ -181,6 +186,15 @@ impl Budget {
         self.call(Request::Settle { id: reservation.id.clone(), actual }).await.map(drop)
     }
 
+    /// Like [`settle`](Self::settle), but records all of `actual` even if it exceeds the reservation or the
+    /// limit. Later reservations get only what is left. Use it when the cost is not known in advance.
+    ///
+    /// # Errors
+    /// [`BudgetError::Settled`] if the reservation was already settled.
+    pub async fn settle_in_full(&self, reservation: &Reservation, actual: u64) -> Result<(), BudgetError> {
+        self.call(Request::SettleInFull { id: reservation.id.clone(), actual }).await.map(drop)
+    }
+
     /// Settles, at their full amount, all reservations that are older than `age` by the wall clock.
     /// Returns their sum.
     ///
@@ -203,6 +217,7 @@ impl Budget {
         let request = match adjustment {
             Adjustment::Open(limit) => Request::Open(limit),
             Adjustment::Settle(Reservation { id, .. }, actual) => Request::Settle { id, actual },
+            Adjustment::SettleInFull(Reservation { id, .. }, actual) => Request::SettleInFull { id, actual },
             Adjustment::SettleAbandoned(age) => Request::SettleAbandoned(age),
         };
         Ok(self.call(request).await?.totals)
@@ -314,6 +329,26 @@ mod tests {
         let error = budget.settle(&two, 9).await.unwrap_err();
         assert!(matches!(error, BudgetError::AboveReservation { actual: 9, reserved: 8 }), "{error}");
         assert_eq!(budget.account().await.unwrap().available(), 0);
+    }
+
+    #[tokio::test]
+    async fn an_overrun_that_is_settled_in_full_limits_later_reservations() {
+        let budget = budget();
+        budget.open(1_000).await.unwrap();
+        let mut calls = 0;
+        while let Ok(reservation) = budget.reserve(100).await {
+            calls += 1;
+            for _ in 0..2 {
+                budget.idempotent(reservation.id()).settle_in_full(&reservation, 400).await.unwrap();
+            }
+            assert!(matches!(budget.settle_in_full(&reservation, 400).await, Err(BudgetError::Settled)));
+        }
+        let account = budget.account().await.unwrap();
+        assert_eq!((calls, account.spent, account.reserved(), account.available()), (3, 1_200, 0, 0));
+
+        let unreserved = budget.reserve(0).await.unwrap();
+        let totals = budget.adjust(Adjustment::SettleInFull(unreserved, u64::MAX)).await.unwrap();
+        assert_eq!((totals.spent, totals.available), (u64::MAX, 0));
     }
 
     #[tokio::test]

@@ -53,6 +53,10 @@ pub(super) struct Spent {
     reservation: Reserved,
     /// The actual cost. The remainder becomes available again.
     spent: u64,
+    /// Records all of `spent`, even beyond the reservation and the limit, instead of failing with
+    /// `above_reservation`.
+    #[serde(default)]
+    in_full: bool,
 }
 
 /// Selects reservations whose clients have probably crashed.
@@ -158,11 +162,12 @@ pub(super) async fn settle(
     client: Client,
     Path(name): Path<String>,
     call: Mutation,
-    Json(Spent { reservation, spent }): Json<Spent>,
+    Json(Spent { reservation, spent, in_full }): Json<Spent>,
 ) -> Result<Response, Problem> {
     let reservation = Reservation::known(reservation.id, reservation.amount);
     let budget = daemon.budget_call(&client, Right::Spend, &name, call.key())?;
-    let totals = budget.adjust(Adjustment::Settle(reservation, spent)).await.map_err(refused)?;
+    let settle = if in_full { Adjustment::SettleInFull } else { Adjustment::Settle };
+    let totals = budget.adjust(settle(reservation, spent)).await.map_err(refused)?;
     Ok(if_readable(totals, &client, &name))
 }
 
