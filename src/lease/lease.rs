@@ -101,7 +101,7 @@ impl Lease {
 
     /// The token with its back end and lock name: what a store checks on reads and writes.
     ///
-    /// `None` in classic mode only.
+    /// `None` in classic mode, and for the lease of a task's claim.
     pub fn fence(&self) -> Option<Fence> {
         Some(Fence::new(self.state.backend.get()?.clone(), self.token()?).for_lock(self.resource()))
     }
@@ -170,6 +170,16 @@ impl Lease {
                 () = self.state.stop.cancelled() => {}
                 () = self.state.clock.sleep(self.remaining()) => {}
             }
+        }
+    }
+
+    /// Runs `work` until it ends or the lease is lost.
+    pub(crate) async fn protect<T>(&self, work: impl Future<Output = T>) -> Result<T, LostReason> {
+        tokio::select! {
+            biased;
+            reason = self.lost() => Err(reason),
+            // Work that blocks its thread can outlast the lease within a single poll.
+            done = work => self.lost_reason().map_or(Ok(done), Err),
         }
     }
 

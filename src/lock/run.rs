@@ -89,13 +89,7 @@ async fn run<T, F>(guard: LockGuard, work: impl FnOnce(Lease) -> F) -> Result<T,
 where
     F: Future<Output = T>,
 {
-    let work = work(guard.lease().clone());
-    let ended = tokio::select! {
-        biased;
-        reason = guard.lost() => Err(reason),
-        // Work that blocks its thread can outlast the lease within a single poll.
-        done = work => guard.lost_reason().map_or(Ok(done), Err),
-    };
+    let ended = guard.protect(work(guard.lease().clone())).await;
     let done = ended.map_err(|reason| {
         let (resource, report) = (guard.resource().to_owned(), guard.refusals().unwrap_or_default());
         RunError::Lost { resource, reason, report }

@@ -147,6 +147,12 @@ impl SharedMemory {
         self
     }
 
+    /// The same locks and settings on another store.
+    pub(super) fn with_store(&self, store: Arc<dyn Store>) -> Self {
+        // Calls through different stores must not share a write.
+        Self { store, recipes: Arc::default(), ..self.clone() }
+    }
+
     /// Milliseconds since 1970, by the wall clock.
     pub(super) fn unix_millis(&self) -> u64 {
         self.clock.unix_micros() / 1000

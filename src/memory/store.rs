@@ -382,6 +382,15 @@ pub enum StoreError {
         /// The store's name, without credentials.
         store: String,
     },
+    /// The request was made [under a claim](super::recipes::TaskQueue::fenced) that is no longer the latest
+    /// of its task. It was not applied, and never will be.
+    #[error("claim {number} of task {task:?} has ended, so nothing was done; stop the work on this task")]
+    StaleClaim {
+        /// The name of the task.
+        task: String,
+        /// The claim's number.
+        number: u32,
+    },
 }
 
 impl StoreError {

@@ -31,7 +31,8 @@ pub use budget::{Account, Adjustment, Budget, BudgetError, Reservation, Totals};
 pub use fill::get_or_fill;
 pub use json::FormError;
 pub use tasks::{
-    Claim, DeadTask, DeadTasks, OpenTask, OpenTasks, Purged, TaskCounts, TaskError, TaskQueue, repair_queues,
+    Claim, ClaimGuard, DeadTask, DeadTasks, OpenTask, OpenTasks, Purged, TaskCounts, TaskError, TaskQueue,
+    repair_queues,
 };
 
 /// Process-local state, shared by the clones of a `SharedMemory`.

@@ -74,6 +74,7 @@ impl SharedMemory {
             UpdateError::Work(_)
             | UpdateError::NoLocks
             | UpdateError::KeyReused
+            | UpdateError::Store(StoreError::StaleClaim { .. })
             | UpdateError::Json { .. } => return,
             UpdateError::Conflicts { .. } | UpdateError::Reserved => (Cause::Conflicts, error.to_string()),
             UpdateError::LeaseLost { .. } => (Cause::LeaseLost, error.to_string()),

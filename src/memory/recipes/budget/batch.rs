@@ -196,6 +196,9 @@ fn duplicate_cause(error: &StoreError) -> StoreError {
             StoreError::DataLoss { store: store.clone(), evidence: evidence.clone() }
         }
         StoreError::KeyLost { store, key } => StoreError::KeyLost { store: store.clone(), key: key.clone() },
+        StoreError::StaleClaim { task, number } => {
+            StoreError::StaleClaim { task: task.clone(), number: *number }
+        }
         StoreError::TooLarge { bytes } => StoreError::TooLarge { bytes: *bytes },
         _ => StoreError::Refused { store: "the budget's store".to_owned(), source },
     }

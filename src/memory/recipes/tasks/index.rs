@@ -25,7 +25,7 @@ pub(super) struct Entry {
     pub(super) id: String,
     pub(super) task: String,
     pub(super) time: u64,
-    /// Whether `time` is the end of a claim.
+    /// Whether `time` is the end of a claim or of a delay.
     pub(super) held: bool,
     /// The version of the record that the entry's writer replaces.
     base: u64,
@@ -64,7 +64,8 @@ impl TaskQueue {
 
     /// The writes that replace version `base` of a record.
     pub(super) fn save(&self, task: &str, record: &mut Record, base: u64) -> Result<Vec<Write>, FormError> {
-        let (index, time, held) = (record.index.prefix(), record.time, u8::from(record.holder.is_some()));
+        let (index, time) = (record.index.prefix(), record.time);
+        let held = u8::from(record.holder.is_some() || record.delayed);
         let nonce = self.memory.new_operation().0 as u64;
         let old =
             std::mem::replace(&mut record.entry, format!("{index}{time:016x}.{held}.{base:x}.{nonce:x}"));

@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::super::transaction::query;
-use super::index::decode;
+use super::index::{self, decode};
 use super::record::{Index, Record};
 use super::{TaskError, TaskQueue};
 use crate::memory::batch::MAX_TIME;
@@ -38,6 +38,8 @@ pub struct OpenTask {
     pub holder: Option<String>,
     /// When the claim of `holder` expires or expired, at the latest in the year 2200.
     pub claimed_until: Option<SystemTime>,
+    /// When the task can be claimed, if it was added or given back with a delay that has not passed.
+    pub delayed_until: Option<SystemTime>,
 }
 
 /// One page of open tasks, in the byte order of their names.
@@ -99,7 +101,8 @@ impl TaskQueue {
         if record.index == Index::Done || record.is_dead(now) {
             return None;
         }
-        let Record { payload, claims, holder, time, .. } = record;
+        let Record { payload, claims, holder, time, entry, .. } = record;
+        let held = index::Entry::parse(&format!("{entry}/")).is_some_and(|entry| entry.held);
         let until = UNIX_EPOCH + Duration::from_micros(time.min(MAX_TIME.cast_unsigned()));
         Some(OpenTask {
             task: task.to_owned(),
@@ -107,6 +110,7 @@ impl TaskQueue {
             claims,
             claimed: holder.is_some() && time > now,
             claimed_until: holder.is_some().then_some(until),
+            delayed_until: (held && holder.is_none() && time > now).then_some(until),
             holder,
         })
     }

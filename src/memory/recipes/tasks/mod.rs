@@ -3,15 +3,18 @@
 //! A claim ends by itself, so that the task of a worker that died is claimed again
 //! (lobehub/lobehub#16821 is what happens without numbers: a step that outlasts its lock is done
 //! twice, and both count). The number rises with every claim of a task, and a completion under an
-//! older number is rejected, however late it comes. What the worker writes elsewhere needs the same
-//! protection: take the lock of what it writes to, or hand on the number.
+//! older number is rejected, however late it comes. So is a write to the queue's memory through
+//! [`TaskQueue::fenced`].
 
+mod fenced;
+mod guard;
 mod index;
 mod listing;
 mod migration;
 mod old;
 mod plan;
 mod record;
+mod renewal;
 mod repair;
 
 use std::num::NonZeroU32;
@@ -24,6 +27,8 @@ use super::json::FormError;
 use super::receipt::Receipt;
 use super::transaction;
 use crate::memory::{RESERVED, SharedMemory, StoreError, UpdateError};
+use crate::proto::session::LostReason;
+pub use guard::ClaimGuard;
 pub use listing::{OpenTask, OpenTasks};
 pub(super) use migration::Migrations;
 use plan::{Outcome, Request};
@@ -31,7 +36,8 @@ use record::{Index, Step};
 pub use repair::repair_queues;
 
 /// A queue of tasks in a shared memory. Its keys are separate from values and from other queues.
-/// Tasks are claimed in roughly the order in which they became free.
+/// Tasks are claimed in roughly the order in which they became free. Use [`acquire`](Self::acquire) for
+/// work that may outlast its claim.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), redfence::memory::recipes::TaskError> {
@@ -54,6 +60,7 @@ pub struct TaskQueue {
     name: String,
     prefix: String,
     max_attempts: Option<NonZeroU32>,
+    max_hold: Duration,
     idempotency_key: Option<Vec<u8>>,
 }
 
@@ -131,6 +138,17 @@ pub enum TaskError {
     /// The idempotency key was already used for a different request.
     #[error("this idempotency key was used for a different request; use a new key for each request")]
     KeyReused,
+    /// A [`ClaimGuard`] could not be renewed in time or reached its maximum hold, so another worker may
+    /// have the task.
+    #[error("claim {number} of task {task:?} was lost ({reason}) and the work was stopped")]
+    Lost {
+        /// The name of the task.
+        task: String,
+        /// The claim's number.
+        number: u32,
+        /// Why.
+        reason: LostReason,
+    },
 }
 
 impl From<UpdateError<Self>> for TaskError {
@@ -159,7 +177,8 @@ impl TaskQueue {
     pub fn new(memory: SharedMemory, name: &str) -> Self {
         // With the length in front, no queue's prefix is the beginning of another's.
         let prefix = format!("{RESERVED}tasks/{}:{name}/", name.len());
-        Self { memory, name: name.to_owned(), prefix, max_attempts: None, idempotency_key: None }
+        let max_hold = Duration::from_hours(24);
+        Self { memory, name: name.to_owned(), prefix, max_attempts: None, max_hold, idempotency_key: None }
     }
 
     /// Limits each task added through this handle to this many claims, at least one. A task is dead
@@ -180,7 +199,15 @@ impl TaskQueue {
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
     pub async fn add(&self, task: &str, payload: &[u8]) -> Result<bool, TaskError> {
-        let request = Request::Add { task, max_attempts: self.max_attempts };
+        self.add_after(task, payload, Duration::ZERO).await
+    }
+
+    /// Like [`add`](Self::add), for a task that can be claimed only after `delay`.
+    ///
+    /// # Errors
+    /// [`TaskError::Memory`] if the store fails.
+    pub async fn add_after(&self, task: &str, payload: &[u8], delay: Duration) -> Result<bool, TaskError> {
+        let request = Request::Add { task, max_attempts: self.max_attempts, delay };
         let added = self.call(request, payload).await?.0 == Outcome::Done;
         if !added {
             metered!(duplicate("task"));
@@ -192,8 +219,8 @@ impl TaskQueue {
     /// if it has no claim, or if its claim has expired by this machine's wall clock.
     ///
     /// With a wrong clock, two workers can run one task, but only the latest claim can complete it.
-    /// That protects only the queue: guard the worker's other writes with a lock, or with
-    /// [`Claim::number`].
+    /// Guard the worker's writes with [`fenced`](Self::fenced). The claim is not renewed; see
+    /// [`acquire`](Self::acquire).
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
@@ -218,6 +245,14 @@ impl TaskQueue {
     /// As [`complete`](Self::complete).
     pub async fn give_back(&self, claim: &Claim) -> Result<(), TaskError> {
         self.under(claim, Step::GiveBack).await
+    }
+
+    /// Like [`give_back`](Self::give_back), but the task can be claimed again only after `delay`.
+    ///
+    /// # Errors
+    /// As [`complete`](Self::complete).
+    pub async fn give_back_after(&self, claim: &Claim, delay: Duration) -> Result<(), TaskError> {
+        self.under(claim, if delay.is_zero() { Step::GiveBack } else { Step::GiveBackAfter(delay) }).await
     }
 
     /// Sets a claim to expire after `lease`, counted from now.

@@ -23,11 +23,29 @@ const MAX_PURGED: usize = 100;
 /// The arguments of a call. Receipts store a digest of this JSON.
 #[derive(Serialize)]
 pub(super) enum Request<'a> {
-    Add { task: &'a str, max_attempts: Option<NonZeroU32> },
-    Claim { holder: &'a str, lease: Duration },
-    Step { task: &'a str, number: u32, step: Step },
-    Retry { task: &'a str },
-    Purge { index: Index, age: Duration },
+    Add {
+        task: &'a str,
+        max_attempts: Option<NonZeroU32>,
+        // Without a delay, the digest is that of 0.3.0.
+        #[serde(skip_serializing_if = "Duration::is_zero")]
+        delay: Duration,
+    },
+    Claim {
+        holder: &'a str,
+        lease: Duration,
+    },
+    Step {
+        task: &'a str,
+        number: u32,
+        step: Step,
+    },
+    Retry {
+        task: &'a str,
+    },
+    Purge {
+        index: Index,
+        age: Duration,
+    },
 }
 
 impl Request<'_> {
@@ -78,7 +96,9 @@ impl TaskQueue {
         contended: bool,
     ) -> Result<Plan, TaskError> {
         match *request {
-            Request::Add { task, max_attempts } => self.plan_add(task, payload, max_attempts).await,
+            Request::Add { task, max_attempts, delay } => {
+                self.plan_add(task, payload, max_attempts, delay).await
+            }
             Request::Claim { holder, lease } => self.plan_claim(holder, lease, contended).await,
             Request::Step { task, number, step } => {
                 self.plan_change(task, |record| record.step(number, step, self.now())).await
@@ -93,6 +113,7 @@ impl TaskQueue {
         task: &str,
         payload: &[u8],
         max_attempts: Option<NonZeroU32>,
+        delay: Duration,
     ) -> Result<Plan, TaskError> {
         if payload.len() > MAX_PAYLOAD_BYTES {
             let bytes = payload.len() + (MAX_VALUE_BYTES - MAX_PAYLOAD_BYTES);
@@ -103,6 +124,7 @@ impl TaskQueue {
             return Ok(Plan::default());
         }
         let mut record = Record::new(payload.to_vec(), max_attempts, self.now());
+        record.delay(delay);
         Ok(Plan::done(self.save(task, &mut record, version)?))
     }
 

@@ -27,6 +27,7 @@ pub(super) enum Index {
 pub(super) enum Step {
     Complete,
     GiveBack,
+    GiveBackAfter(Duration),
     Extend(Duration),
 }
 
@@ -43,12 +44,37 @@ pub(super) struct Record {
     pub(super) entry: String,
     #[serde(skip)]
     pub(super) payload: Vec<u8>,
+    /// Whether this change makes the task wait until `time`. Only its index entry stores that.
+    #[serde(skip)]
+    pub(super) delayed: bool,
 }
 
 impl Record {
     pub(super) fn new(payload: Vec<u8>, max_attempts: Option<NonZeroU32>, now: u64) -> Self {
-        let (index, entry) = (Index::Due, String::new());
-        Self { format: Format, index, time: now, claims: 0, max_attempts, holder: None, entry, payload }
+        let (index, entry, delayed) = (Index::Due, String::new(), false);
+        Self {
+            format: Format,
+            index,
+            time: now,
+            claims: 0,
+            max_attempts,
+            holder: None,
+            entry,
+            payload,
+            delayed,
+        }
+    }
+
+    /// Postpones a task that has just become free. A dead task has nothing to wait for.
+    pub(super) fn delay(&mut self, delay: Duration) {
+        if self.index == Index::Due && !delay.is_zero() {
+            (self.time, self.delayed) = (self.time.saturating_add(micros(delay)), true);
+        }
+    }
+
+    /// Whether claim `number` is the latest and was not ended by its holder. It may have expired.
+    pub(super) fn is_claimed_by(&self, number: u32) -> bool {
+        self.claims == number && self.holder.is_some()
     }
 
     pub(super) fn claim(&mut self, holder: &str, lease: Duration, now: u64) {
@@ -63,12 +89,16 @@ impl Record {
 
     /// Returns false if claim `number` is stale.
     pub(super) fn step(&mut self, number: u32, step: Step, now: u64) -> bool {
-        if self.claims != number || self.holder.is_none() {
+        if !self.is_claimed_by(number) {
             return false;
         }
         match step {
             Step::Extend(lease) => self.time = self.time.max(now.saturating_add(micros(lease))),
             Step::GiveBack => self.release(self.index, now),
+            Step::GiveBackAfter(delay) => {
+                self.release(self.index, now);
+                self.delay(delay);
+            }
             Step::Complete => {
                 self.release(Index::Done, now);
                 self.payload.clear();

@@ -1,0 +1,176 @@
+//! A store that is usable only while one claim is the latest of its task.
+//!
+//! Every commit also checks the version of the task's record, so the store's own
+//! [rule](crate::proto::memory::fencing::admit) orders it against the next claim. The claim's number is not
+//! used as a fencing token: a key would keep a mark for every task that ever wrote it, and would refuse a
+//! task that was purged and added again.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use async_trait::async_trait;
+
+use super::index::decode;
+use super::{Claim, TaskQueue};
+use crate::memory::store::unsupported;
+use crate::memory::{
+    BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
+    Read, SharedMemory, Store, StoreError, Written, adapters, checked_key,
+};
+
+/// No record has this version, so a commit that expects it is either a replay or shows the record.
+const UNKNOWN_VERSION: u64 = i64::MAX as u64;
+
+impl TaskQueue {
+    /// This queue's memory, as the holder of `claim` may use it. Once the task is claimed again, given back
+    /// or completed, every write and every read of a single key fails with [`StoreError::StaleClaim`]. A
+    /// write is checked in the same transaction that applies it.
+    ///
+    /// A claim excludes only other claims of its task. Workers on different tasks that share a key must
+    /// [update](SharedMemory::update) it, under any strategy. Writes that were accepted stay, so a
+    /// successor must expect part of the work to be done.
+    ///
+    /// The store needs [transactions](Capabilities::transactions). Complete the task through this queue,
+    /// not through one on the returned memory.
+    pub fn fenced(&self, claim: &Claim) -> SharedMemory {
+        self.memory.with_store(Arc::new(Fenced {
+            store: Arc::clone(self.memory.store()),
+            record: self.record_key(&claim.task),
+            task: claim.task.clone(),
+            number: claim.number,
+            version: AtomicU64::new(UNKNOWN_VERSION),
+        }))
+    }
+}
+
+#[derive(Debug)]
+struct Fenced {
+    store: Arc<dyn Store>,
+    /// The key of the task's record.
+    record: String,
+    task: String,
+    number: u32,
+    /// A version of the record at which the claim was the latest. Every renewal outdates it.
+    version: AtomicU64,
+}
+
+impl Fenced {
+    /// Remembers this version of the record if it shows the claim, and fails otherwise.
+    fn accept(&self, record: Option<&[u8]>, version: u64) -> Result<(), StoreError> {
+        let record = record
+            .map(decode)
+            .transpose()
+            .map_err(|error| StoreError::Refused { store: self.name().to_owned(), source: error.into() })?;
+        if !record.is_some_and(|record| record.is_claimed_by(self.number)) {
+            return Err(StoreError::StaleClaim { task: self.task.clone(), number: self.number });
+        }
+        self.version.store(version, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn check_claim(&self) -> Result<(), StoreError> {
+        match self.store.read(&self.record, None).await? {
+            Read::Value { value, version } => self.accept(Some(&value), version),
+            Read::Missing { .. } | Read::Fenced { .. } => self.accept(None, 0),
+        }
+    }
+}
+
+#[async_trait]
+impl Store for Fenced {
+    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
+        if !self.capabilities().transactions {
+            return Err(unsupported(self.name(), "a write under a claim needs a store with transactions"));
+        }
+        // The check comes first, because a stamp refers to the last key.
+        let mut all = [&[Put::check(checked_key(&self.record)?)], puts].concat();
+        loop {
+            all[0].expected = Some(self.version.load(Ordering::Relaxed));
+            return Ok(match self.store.commit(&all, operation).await? {
+                Committed::Conflict { index: 0, version, value } => {
+                    self.accept(value.as_deref(), version)?;
+                    continue;
+                }
+                Committed::Conflict { index, version, value } => {
+                    Committed::Conflict { index: index - 1, version, value }
+                }
+                Committed::Applied { versions, replayed, receipt } => {
+                    Committed::Applied { versions: versions.into_iter().skip(1).collect(), replayed, receipt }
+                }
+                Committed::Fenced { index, seen } => {
+                    Committed::Fenced { index: index.saturating_sub(1), seen }
+                }
+                Committed::Reserved { index } => Committed::Reserved { index: index.saturating_sub(1) },
+            });
+        }
+    }
+
+    async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
+        // A locked update must be able to end its reservation after the claim has ended.
+        if !options.is_renewal() {
+            self.check_claim().await?;
+        }
+        self.store.fetch(key, options).await
+    }
+
+    async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
+        self.check_claim().await?;
+        self.store.touch(keys).await
+    }
+
+    async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
+        adapters::read(self, key, fence).await
+    }
+
+    async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
+        adapters::write(self, Put::of(key, change), change.operation).await
+    }
+
+    async fn forget(&self, key: &str) -> Result<(), StoreError> {
+        adapters::forget(self, key).await
+    }
+
+    fn name(&self) -> &str {
+        self.store.name()
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.store.capabilities()
+    }
+
+    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
+        self.store.keys(prefix, after, limit).await
+    }
+
+    async fn search(&self, query: &Query) -> Result<Page, StoreError> {
+        self.store.search(query).await
+    }
+
+    async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
+        self.store.count(prefix).await
+    }
+
+    async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
+        self.store.purge_expired(limit).await
+    }
+
+    async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
+        self.store.backend().await
+    }
+
+    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
+        self.store.change_backend(from, to).await
+    }
+
+    async fn reset_tokens(&self) -> Result<(), StoreError> {
+        self.store.reset_tokens().await
+    }
+
+    async fn ready(&self) -> Result<(), StoreError> {
+        self.store.ready().await
+    }
+
+    async fn check(&self) -> Result<Vec<Finding>, StoreError> {
+        self.store.check().await
+    }
+}

@@ -1,0 +1,191 @@
+//! A claim that is renewed in the background.
+
+use std::fmt;
+use std::ops::Deref;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::renewal::Renewal;
+use super::{Claim, TaskError, TaskQueue};
+use crate::lease::Lease;
+use crate::memory::store::invalid;
+use crate::memory::{SharedMemory, StoreError};
+use crate::proto::session::LostReason;
+use crate::proto::{Drift, Timestamp, Ttl};
+
+/// A claim that is renewed until the task is completed or given back. Dropping the guard gives the task
+/// back in the background, unless the claim is lost.
+///
+/// The guard dereferences to a [`Lease`], which reports the loss of the claim. The reason is
+/// [`QuorumGone`](LostReason::QuorumGone) if the store says that the claim is no longer the latest. The lease's
+/// token is the claim's number. It has no [`fence`](Lease::fence); write through [`memory`](Self::memory).
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+/// use redfence::memory::recipes::TaskQueue;
+/// use redfence::memory::{InProcessStore, SharedMemory};
+///
+/// let queue = TaskQueue::new(SharedMemory::new(InProcessStore::default()), "ingest");
+/// queue.add("report-7", b"https://example.org/7").await?;
+/// while let Some(guard) = queue.acquire("agent-1", Duration::from_secs(60)).await? {
+///     let ingested = guard.memory().json::<u64>("ingested");
+///     guard.run(ingested.update(|count| count.unwrap_or(0) + 1)).await??;
+///     guard.complete().await?;
+/// }
+/// # Ok(()) }
+/// ```
+#[must_use = "dropping the guard gives the task back"]
+pub struct ClaimGuard {
+    queue: TaskQueue,
+    claim: Claim,
+    memory: SharedMemory,
+    lease: Lease,
+    /// `None` once the renewal was told to stop.
+    renewal: Option<oneshot::Sender<()>>,
+}
+
+impl TaskQueue {
+    /// Limits how long a [`ClaimGuard`] from this handle is renewed, so that a stuck worker does not keep
+    /// its task for ever. Default: 24 hours.
+    pub fn max_hold(mut self, max_hold: Duration) -> Self {
+        self.max_hold = max_hold;
+        self
+    }
+
+    /// Claims a free task and renews the claim every third of `ttl`, or returns `None` if there is none.
+    /// The task of a worker that dies is free again after at most `ttl`.
+    ///
+    /// An [idempotency key](Self::idempotent) applies to the claim, not to the calls of the guard.
+    ///
+    /// # Errors
+    /// [`TaskError::Memory`] if the store fails, or if `ttl` is not between 4 ms and 24 days.
+    /// [`TaskError::Lost`] or [`TaskError::Stale`] if the claim ended before it could be returned.
+    pub async fn acquire(&self, holder: &str, ttl: Duration) -> Result<Option<ClaimGuard>, TaskError> {
+        let (ttl, asked) = (checked_ttl(ttl)?, self.memory.clock.now());
+        let Some(claim) = self.claim(holder, ttl.as_duration()).await? else { return Ok(None) };
+        match self.idempotency_key {
+            // The claim may be the recorded result of a much earlier call.
+            Some(_) => self.hold(claim, ttl.as_duration()).await.map(Some),
+            None => self.without_key().guard(claim, ttl, asked).await.map(Some),
+        }
+    }
+
+    /// Extends an existing claim to `ttl`, and renews it as [`acquire`](Self::acquire) does.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire).
+    pub async fn hold(&self, claim: Claim, ttl: Duration) -> Result<ClaimGuard, TaskError> {
+        let (queue, ttl, asked) = (self.without_key(), checked_ttl(ttl)?, self.memory.clock.now());
+        queue.extend(&claim, ttl.as_duration()).await?;
+        queue.guard(claim, ttl, asked).await
+    }
+
+    fn without_key(&self) -> Self {
+        Self { idempotency_key: None, ..self.clone() }
+    }
+
+    async fn guard(self, claim: Claim, ttl: Ttl, asked: Timestamp) -> Result<ClaimGuard, TaskError> {
+        let (lease, renewal) = Renewal::start(self.clone(), &claim, ttl, asked).await?;
+        Ok(ClaimGuard { memory: self.fenced(&claim), queue: self, claim, lease, renewal: Some(renewal) })
+    }
+}
+
+fn checked_ttl(ttl: Duration) -> Result<Ttl, StoreError> {
+    let min = Drift::default().min_ttl();
+    let whole = u64::try_from(ttl.as_millis()).ok().and_then(Ttl::from_millis).filter(|_| ttl >= min);
+    whole.ok_or_else(|| invalid(format!("a renewed claim needs a TTL of {min:?} to 24 days, not {ttl:?}")))
+}
+
+impl ClaimGuard {
+    /// The task, its payload and the claim's number.
+    pub fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    /// The lease, for other tasks. It does not keep the claim alive.
+    pub fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// The queue's memory, [fenced](TaskQueue::fenced) by this claim.
+    pub fn memory(&self) -> &SharedMemory {
+        &self.memory
+    }
+
+    /// Runs `work`, and drops it if the claim is lost. It does not complete the task.
+    ///
+    /// # Errors
+    /// [`TaskError::Stale`] if the claim is no longer the latest, and [`TaskError::Lost`] after any other
+    /// loss.
+    pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, TaskError> {
+        self.lease.protect(work).await.map_err(|reason| {
+            let (task, number) = (self.claim.task.clone(), self.claim.number);
+            match reason {
+                LostReason::QuorumGone => TaskError::Stale { task, number },
+                reason => TaskError::Lost { task, number, reason },
+            }
+        })
+    }
+
+    /// Completes the task. This also succeeds after a loss, if no other worker has claimed it since.
+    ///
+    /// # Errors
+    /// As [`TaskQueue::complete`]. The claim is then left to expire.
+    pub async fn complete(mut self) -> Result<(), TaskError> {
+        self.stop();
+        self.queue.complete(&self.claim).await
+    }
+
+    /// Gives the task back at once.
+    ///
+    /// # Errors
+    /// As [`complete`](Self::complete).
+    pub async fn give_back(self) -> Result<(), TaskError> {
+        self.give_back_after(Duration::ZERO).await
+    }
+
+    /// Gives the task back, to be claimed no sooner than after `delay`.
+    ///
+    /// # Errors
+    /// As [`complete`](Self::complete).
+    pub async fn give_back_after(mut self, delay: Duration) -> Result<(), TaskError> {
+        self.stop();
+        self.queue.give_back_after(&self.claim, delay).await
+    }
+
+    /// Stops the renewal and returns the claim, which lasts until its TTL ends. The lease counts as released.
+    pub fn keep(mut self) -> Claim {
+        self.stop();
+        self.claim.clone()
+    }
+
+    fn stop(&mut self) {
+        self.lease.lose(LostReason::Released);
+        if let Some(renewal) = self.renewal.take() {
+            // After a loss, nobody receives it.
+            let _ = renewal.send(());
+        }
+    }
+}
+
+impl Drop for ClaimGuard {
+    fn drop(&mut self) {
+        self.lease.lose(LostReason::Released);
+    }
+}
+
+impl Deref for ClaimGuard {
+    type Target = Lease;
+
+    fn deref(&self) -> &Lease {
+        &self.lease
+    }
+}
+
+impl fmt::Debug for ClaimGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ClaimGuard").field(&self.lease).finish()
+    }
+}

@@ -1,0 +1,159 @@
+//! Performs the requests of a [`Campaign`] for one claim.
+//!
+//! The machine that holds locks on PostgreSQL, etcd and ZooKeeper decides when to renew and when the claim
+//! is lost. To it, a claim is a place that is first in its queue.
+
+use std::future::pending;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use super::{Claim, TaskError, TaskQueue};
+use crate::lease::clock::until;
+use crate::lease::{Attended, Lease};
+use crate::memory::fault::in_full;
+use crate::proto::mutant::Mutants;
+use crate::proto::queue::{
+    AcquireFailure, Campaign, Config, Enqueued, Event, Fault, Input, Liveness, Output, WaitMode,
+};
+use crate::proto::session::{AutoExtend, LostReason};
+use crate::proto::{Drift, FencingToken, Owner, Timestamp, Ttl};
+
+pub(super) struct Renewal {
+    queue: TaskQueue,
+    /// Without its payload.
+    claim: Claim,
+    ttl: Duration,
+    config: Config,
+    campaign: Campaign,
+    outputs: Vec<Output>,
+    /// The extension in flight, and when it was sent.
+    request: Option<(Timestamp, BoxFuture<'static, Result<(), TaskError>>)>,
+    last_error: Option<TaskError>,
+}
+
+impl Renewal {
+    /// Renews `claim` until the returned sender is used. Dropping it gives the task back.
+    ///
+    /// The claim must last for `ttl` from `asked`.
+    pub(super) async fn start(
+        queue: TaskQueue,
+        claim: &Claim,
+        ttl: Ttl,
+        asked: Timestamp,
+    ) -> Result<(Lease, oneshot::Sender<()>), TaskError> {
+        let ttl = ttl.as_duration();
+        let config = Config {
+            wait: WaitMode::OnlyIfFree,
+            until: None,
+            extend: Some(AutoExtend { interval: ttl / 3, max_hold: queue.max_hold }),
+            liveness: Liveness::Lease,
+            drift: Drift::default(),
+            retry: queue.memory.limits.backoff,
+            leave_rounds: 0,
+            watch_after: Duration::ZERO,
+            mutants: Mutants::default(),
+        };
+        let mut outputs = Vec::new();
+        let campaign = Campaign::new(&config, asked, &mut outputs);
+        let token = FencingToken::from_wire(claim.number.into());
+        let claim = Claim { task: claim.task.clone(), payload: Vec::new(), number: claim.number };
+        let mut renewal =
+            Self { queue, claim, ttl, config, campaign, outputs, request: None, last_error: None };
+        renewal.handle(Input::Entered(Ok(Some(Enqueued { token, granted: ttl, first: true }))));
+        let (valid_until, cap) = match renewal.next().await {
+            Event::Acquired { valid_until, cap, .. } => (valid_until, cap),
+            event => {
+                let Claim { task, number, .. } = renewal.claim;
+                let refused =
+                    matches!(event, Event::Failed(AcquireFailure::PlaceLost | AcquireFailure::Unavailable));
+                let expired = TaskError::Lost { task, number, reason: LostReason::Expired };
+                return Err(renewal.last_error.filter(|_| refused).unwrap_or(expired));
+            }
+        };
+        let Self { queue, claim, .. } = &renewal;
+        let (resource, clock) = (format!("{}/{}", queue.name, claim.task), queue.memory.clock.clone());
+        let owner = Owner::from_bits(queue.memory.new_operation().0);
+        let lease = Lease::new(resource, owner, Some(token), valid_until, cap, clock);
+        let (stop, stopped) = oneshot::channel();
+        tokio::spawn(renewal.run(Attended::new(lease.clone()), stopped));
+        Ok((lease, stop))
+    }
+
+    async fn run(mut self, lease: Attended, mut stopped: oneshot::Receiver<()>) {
+        let dropped = loop {
+            let event = tokio::select! {
+                biased;
+                stop = &mut stopped => break stop.is_err(),
+                event = self.next() => event,
+            };
+            let (queue, task) = (&self.queue.name, &self.claim.task);
+            match event {
+                Event::Extended { valid_until, .. } => lease.prolong(valid_until),
+                Event::NotExtended { .. } => {
+                    let error = self.last_error.take().map(|error| in_full(&error));
+                    tracing::warn!(queue, task, error, "the claim was not extended");
+                }
+                // The claim is left to expire, because its work may not have stopped yet.
+                Event::Lost(reason) => {
+                    tracing::warn!(queue, task, %reason, "the claim is lost");
+                    lease.lose(reason);
+                    return;
+                }
+                _ => {}
+            }
+        };
+        lease.leave();
+        self.request = None;
+        if dropped && let Err(TaskError::Memory(error)) = self.queue.give_back(&self.claim).await {
+            let (queue, task, error) = (&self.queue.name, &self.claim.task, in_full(&*error));
+            tracing::warn!(queue, task, error, "the task was not given back; its claim is left to expire");
+        }
+    }
+
+    /// Performs requests until the machine reports an event. Cancel-safe.
+    async fn next(&mut self) -> Event {
+        loop {
+            while !self.outputs.is_empty() {
+                match self.outputs.remove(0) {
+                    Output::Event(event) => return event,
+                    Output::Renew { asked } => {
+                        let (queue, claim, ttl) = (self.queue.clone(), self.claim.clone(), self.ttl);
+                        self.request =
+                            Some((asked, Box::pin(async move { queue.extend(&claim, ttl).await })));
+                    }
+                    _ => {}
+                }
+            }
+            let answered = async {
+                match &mut self.request {
+                    Some((asked, request)) => (*asked, request.await),
+                    None => pending().await,
+                }
+            };
+            let wake = self.campaign.poll_timeout(&self.config);
+            let answer = tokio::select! {
+                biased;
+                answer = answered => Some(answer),
+                () = until(&*self.queue.memory.clock, wake) => None,
+            };
+            let input = answer.map_or(Input::Wake, |(asked, answer)| self.answered(asked, answer));
+            self.handle(input);
+        }
+    }
+
+    fn answered(&mut self, asked: Timestamp, answer: Result<(), TaskError>) -> Input {
+        (self.request, self.last_error) = (None, answer.err());
+        let answer = match self.last_error {
+            None => Ok(()),
+            Some(TaskError::Stale { .. }) => Err(Fault::Gone),
+            Some(_) => Err(Fault::Failed),
+        };
+        Input::Renewed { asked, answer }
+    }
+
+    fn handle(&mut self, input: Input) {
+        self.campaign.handle(&self.config, self.queue.memory.clock.now(), input, &mut self.outputs);
+    }
+}
