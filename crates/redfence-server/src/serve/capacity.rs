@@ -30,6 +30,8 @@ pub(super) struct Capacity {
     value_reads: Arc<Semaphore>,
     page_reads: Arc<Semaphore>,
     lock_listings: Arc<Semaphore>,
+    /// The heartbeats and releases of claims are always admitted, but each loads its task's payload.
+    pub(super) claim_calls: Semaphore,
 }
 
 enum Lane<'a> {
@@ -51,6 +53,7 @@ impl Capacity {
             value_reads: permits(16),
             page_reads: permits(4),
             lock_listings: permits(2),
+            claim_calls: Semaphore::new(32),
         }
     }
 
@@ -75,9 +78,14 @@ impl Capacity {
             | ("DELETE", "/mcp") => Lane::Essential,
             ("GET", "/v1/leases/{lease_id}/events" | "/mcp") => Lane::Stream,
             ("GET" | "HEAD", "/v1/memory/{key}" | "/v1/entries/{key}") => Lane::Read(&self.value_reads),
-            (_, "/v1/memory" | "/v1/search" | "/v1/keys" | "/v1/tasks/{queue}/dead") => {
-                Lane::Read(&self.page_reads)
-            }
+            (
+                _,
+                "/v1/memory"
+                | "/v1/search"
+                | "/v1/keys"
+                | "/v1/tasks/{queue}/dead"
+                | "/v1/tasks/{queue}/open",
+            ) => Lane::Read(&self.page_reads),
             (_, "/v1/locks") => Lane::Read(&self.lock_listings),
             (_, "/v1/leases" | "/mcp") => Lane::Direct,
             _ => Lane::Ordinary,
@@ -135,7 +143,7 @@ pub(super) async fn admit(
     Ok(response.map(|body| charge.send(body, busy, [Some(slot), waiter])))
 }
 
-fn aborted() -> Problem {
+pub(super) fn aborted() -> Problem {
     Problem::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "internal",

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use metrics_exporter_prometheus::PrometheusHandle;
-use redfence::memory::Fence;
+use redfence::memory::{Fence, SharedMemory};
 
 use super::access::Access;
 use super::capacity::Capacity;
+use super::claim::ClaimId;
 use super::lease::{ClientLease, Lookup};
 use super::observe::JoinTrace;
 use super::parked::Parked;
 use super::portable::Registry;
 use super::problem::Problem;
 use crate::service::Service;
-use crate::service::client::Client;
+use crate::service::client::{Client, Right};
 
 /// The header that names the lease under which a client reads or writes.
 pub(super) const LEASE: &str = "redfence-lease";
@@ -58,8 +59,46 @@ impl Daemon {
 
     /// What a store compares, if the client names the lease under which it works.
     pub(super) async fn fence(&self, client: &Client, headers: &HeaderMap) -> Result<Option<Fence>, Problem> {
-        let Some(id) = headers.get(LEASE) else { return Ok(None) };
-        Ok(self.lease(id.to_str().unwrap_or_default(), client).await?.fence())
+        let Some(id) = Leases::named(headers)?.lock else { return Ok(None) };
+        Ok(self.lease(id, client).await?.fence())
+    }
+
+    /// The memory that checks a claim, if the client names one.
+    pub(super) fn claimed(
+        &self,
+        client: &Client,
+        headers: &HeaderMap,
+    ) -> Result<Option<SharedMemory>, Problem> {
+        let Some(ClaimId { queue, claim, .. }) = Leases::named(headers)?.claim else { return Ok(None) };
+        Ok(Some(self.queue(client, Right::Write, &queue)?.fenced(&claim)))
+    }
+}
+
+/// The leases in [`LEASE`]: that of a lock, that of a claim, or both with a comma between them.
+///
+/// They share a header so that a server that knows no claims refuses the request instead of ignoring one.
+#[derive(Default)]
+pub(super) struct Leases<'a> {
+    pub(super) lock: Option<&'a str>,
+    claim: Option<ClaimId>,
+}
+
+impl<'a> Leases<'a> {
+    pub(super) fn named(headers: &'a HeaderMap) -> Result<Self, Problem> {
+        let mut leases = Self::default();
+        let Some(list) = headers.get(LEASE) else { return Ok(leases) };
+        for id in list.to_str().unwrap_or_default().split(',').map(str::trim) {
+            let repeated = match ClaimId::parse(id) {
+                Some(claim) => leases.claim.replace(claim).is_some(),
+                None => leases.lock.replace(id).is_some(),
+            };
+            if repeated {
+                return Err(Problem::invalid(
+                    "Redfence-Lease: name at most one lock's lease and one claim's",
+                ));
+            }
+        }
+        Ok(leases)
     }
 }
 

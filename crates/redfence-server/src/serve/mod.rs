@@ -10,6 +10,7 @@ mod api;
 mod blob;
 mod buffers;
 mod capacity;
+mod claim;
 mod connections;
 mod daemon;
 mod error;

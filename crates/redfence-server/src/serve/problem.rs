@@ -50,7 +50,7 @@ pub(crate) struct ProblemDocument {
     /// `fenced`: the largest fencing token that the store has seen for this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) seen: Option<u64>,
-    /// `lost`: why the lock is lost. `fenced`: `tokens_behind` if the lease is still held.
+    /// `lost`: why the lock or the claim is lost. `fenced`: `tokens_behind` if the lease is still held.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
     /// `conflict`, `missing`: the current version.

@@ -7,7 +7,8 @@ use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::{LockState, Overview};
 use redfence::memory::recipes::{Budget, TaskQueue};
 use redfence::memory::{
-    Entry, Fence, Fetch, Page, Query, RESERVED, Read, Store, StoreError, UpdateError, is_reserved,
+    Entry, Fence, Fetch, Page, Query, RESERVED, Read, SharedMemory, Store, StoreError, UpdateError,
+    is_reserved,
 };
 use redfence::{FencingToken, Owner};
 
@@ -32,7 +33,7 @@ impl Service {
 
     pub(crate) fn writer<'a>(&'a self, client: &Client, key: &'a str) -> Result<Writer<'a>, Forbidden> {
         client.may(Right::Write, key)?;
-        Ok(Writer { service: self, key, may_read: client.can(Right::Read, key) })
+        Ok(Writer { service: self, memory: &self.memory, key, may_read: client.can(Right::Read, key) })
     }
 
     pub(crate) fn budget(&self, client: &Client, right: Right, name: &str) -> Result<Budget, Forbidden> {
@@ -68,7 +69,12 @@ impl Service {
     }
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    /// Reads through the memory of a claim, if there is one.
+    pub(crate) fn under(self, claimed: Option<&'a SharedMemory>) -> Self {
+        Self { store: claimed.map_or(self.store, |memory| &**memory.store()), ..self }
+    }
+
     pub(crate) async fn read(&self, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
         self.store.fetch(public(self.key)?, options).await
     }
@@ -152,7 +158,8 @@ pub(crate) fn reported(error: &StoreError) -> String {
     static LOGGED: AtomicU64 = AtomicU64::new(u64::MAX);
     let second = CLOCK.now().as_micros() / 1_000_000;
     let text = error.with_causes();
-    if !is_bad_input(error) && LOGGED.swap(second, Ordering::Relaxed) != second {
+    let refused = is_bad_input(error) || matches!(error, StoreError::StaleClaim { .. });
+    if !refused && LOGGED.swap(second, Ordering::Relaxed) != second {
         tracing::warn!(error = text, "a request to the store failed");
     }
     text

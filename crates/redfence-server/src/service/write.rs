@@ -7,7 +7,9 @@
 use std::time::Duration;
 
 use redfence::FencingToken;
-use redfence::memory::{Expiry, Fence, Idempotency, KeyedWrite, Put, Read, Store, StoreError, new_operation};
+use redfence::memory::{
+    Expiry, Fence, Idempotency, KeyedWrite, Put, Read, SharedMemory, Store, StoreError, new_operation,
+};
 
 use super::Service;
 use super::memory::public;
@@ -22,6 +24,7 @@ const MAX_NAME_BYTES: usize = 255;
 /// A key that a client may write.
 pub(crate) struct Writer<'a> {
     pub(super) service: &'a Service,
+    pub(super) memory: &'a SharedMemory,
     pub(super) key: &'a str,
     pub(super) may_read: bool,
 }
@@ -116,7 +119,13 @@ impl Condition {
     }
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    /// Writes through the memory of a claim, if there is one. [`StoreError::StaleClaim`] is then a
+    /// permanent refusal.
+    pub(crate) fn under(self, claimed: Option<&'a SharedMemory>) -> Self {
+        Self { memory: claimed.unwrap_or(self.memory), ..self }
+    }
+
     /// Whether a conflict includes the current value.
     pub(crate) fn may_read(&self) -> bool {
         self.may_read
@@ -175,7 +184,7 @@ impl Writer<'_> {
     }
 
     pub(super) fn store(&self) -> &dyn Store {
-        &**self.service.memory.store()
+        &**self.memory.store()
     }
 
     async fn outcome(&self, written: KeyedWrite) -> Result<Outcome, StoreError> {

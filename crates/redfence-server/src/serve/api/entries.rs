@@ -74,7 +74,7 @@ pub(super) struct ReadOptions {
     params(
         ReadOptions,
         ("key" = String, Path, description = "Name of the value"),
-        ("redfence-lease" = Option<String>, Header, description = "A `lease_id`; the request is fenced with its token"),
+        ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-reserve" = Option<bool>, Header, description = "Makes conditional writes without a lease wait until this lease writes or ends"),
         ("if-match" = Option<String>, Header, description = "Read only if one of these versions is current"),
         ("if-none-match" = Option<String>, Header, description = "Versions that the client already has"),
@@ -144,7 +144,7 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D
         ("if-match" = Option<String>, Header, description = "The version that the value was computed from"),
         ("if-none-match" = Option<String>, Header, description = "`*` writes only if there is no value"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
-        ("redfence-lease" = Option<String>, Header, description = "A `lease_id`; the request is fenced with its token"),
+        ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),

@@ -10,6 +10,7 @@ use futures_util::Stream;
 use futures_util::stream::unfold;
 use redfence::LostReason;
 
+use super::super::claim::ClaimId;
 use super::super::daemon::Daemon;
 use super::super::lease::ClientLease;
 use super::super::problem::{Problem, ProblemDocument};
@@ -40,6 +41,9 @@ pub(super) async fn stream(
     client: Client,
     Path(id): Path<String>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
+    if ClaimId::parse(&id).is_some() {
+        return Err(Problem::invalid("a claim has no event stream; its heartbeats report its loss"));
+    }
     let lease = daemon.lease(&id, &client).await?;
     let watch = Watch { known: lease.revision(), daemon, lease };
     let events = unfold(Some(watch), |watch| async { watch?.next().await });

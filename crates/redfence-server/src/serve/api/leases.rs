@@ -14,11 +14,12 @@ use serde::{Deserialize, Serialize};
 use tracing::Instrument;
 use utoipa::ToSchema;
 
+use super::super::claim::ClaimId;
 use super::super::daemon::{Daemon, Limits};
 use super::super::lease::{ClientLease, Lookup};
 use super::super::parked::{MAX_WAITER_BYTES, WAITER};
 use super::super::problem::{NodeSaid, Problem, ProblemDocument};
-use super::{MAX_WAIT, Shared, millis};
+use super::{MAX_WAIT, Shared, claims, millis};
 use crate::service::client::Client;
 use crate::service::leases::{Renewal, Terms};
 use crate::service::locks::{MAX_NOTE_BYTES, NotAcquired, Resource};
@@ -243,14 +244,14 @@ fn free_after(daemon: &Daemon, report: &Report) -> Option<u64> {
     daemon.locks.quorum().free_after(&mut left.collect::<Vec<_>>()).map(millis)
 }
 
-/// Extends a lock.
+/// Extends a lock or a claim.
 ///
 /// Send a heartbeat every third of the TTL. The lock expires one TTL after the last heartbeat.
 #[utoipa::path(post, path = "/v1/leases/{lease_id}/heartbeat", tag = "leases", operation_id = "heartbeat", request_body = Option<Heartbeat>,
-    params(("lease_id" = String, Path, description = "From `POST /v1/leases`")), responses(
+    params(("lease_id" = String, Path, description = "From `POST /v1/leases`, or from a claim")), responses(
     (status = 200, description = "The lock is held until the new deadline", body = Deadline),
     (status = 410, description = "`lost`: the lease has ended; stop work", body = ProblemDocument, content_type = "application/problem+json"),
-    (status = 503, description = "`no_quorum`: the deadline is unchanged. If this server knows the lease, `ms_left` is its remaining validity", body = ProblemDocument, content_type = "application/problem+json"),
+    (status = 503, description = "`no_quorum`: the deadline is unchanged. If this server knows the lease, `ms_left` is its remaining validity. For a claim, `unavailable` or `unknown`", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn heartbeat(
     State(daemon): Shared,
@@ -261,6 +262,12 @@ pub(super) async fn heartbeat(
 ) -> Result<Json<Deadline>, Problem> {
     let begun = daemon.clock.now();
     let ttl = requested_ttl(&headers, &body, daemon.limits)?;
+    if let Some(claim) = ClaimId::parse(&id) {
+        let ttl = ttl.unwrap_or(claim.ttl);
+        claims::extend(&daemon, &client, claim, ttl).await?;
+        let elapsed_ms = millis(daemon.clock.now().since(begun));
+        return Ok(Json(Deadline { elapsed_ms, validity_ms: millis(ttl).saturating_sub(elapsed_ms) }));
+    }
     let lease = daemon.find(&id, &client, Lookup::Unverified).await?;
     match lease.extend(ttl.unwrap_or(lease.ttl())).await {
         Ok(()) => Ok(Json(Deadline::since(begun, &daemon, &lease))),
@@ -283,14 +290,17 @@ fn requested_ttl(headers: &HeaderMap, body: &[u8], limits: Limits) -> Result<Opt
     asked.and_then(|asked| asked.ttl_ms).map(|ttl_ms| within("ttl_ms", ttl_ms, limits.ttl)).transpose()
 }
 
-/// Releases a lock.
+/// Releases a lock, or gives a claimed task back.
 #[utoipa::path(delete, path = "/v1/leases/{lease_id}", tag = "leases", operation_id = "release_lease",
-    params(("lease_id" = String, Path, description = "From `POST /v1/leases`")),
+    params(("lease_id" = String, Path, description = "From `POST /v1/leases`, or from a claim")),
     responses((status = 200, description = "The client must no longer rely on the lock; see `outcome`", body = Released)))]
 pub(super) async fn release(State(daemon): Shared, client: Client, Path(id): Path<String>) -> Json<Released> {
     use redfence::ReleaseOutcome;
     // In a task of its own: a client that goes away meanwhile wants its lock released all the same.
     let releasing = async move {
+        if let Some(claim) = ClaimId::parse(&id) {
+            return claims::release(&daemon, &client, claim).await;
+        }
         match daemon.find(&id, &client, Lookup::Unverified).await {
             Ok(lease) => lease.release().await,
             Err(ExtendError::Lost(_)) => ReleaseOutcome::NotHeld,

@@ -13,7 +13,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::super::blob::Blob;
-use super::super::daemon::{Daemon, LEASE};
+use super::super::daemon::{Daemon, LEASE, Leases};
 use super::super::lease::Lookup;
 use super::super::problem::{Problem, ProblemDocument};
 use super::conditions::{self, etag, single};
@@ -31,6 +31,9 @@ const RETENTION: &str = "redfence-idempotency-ms";
 /// On a read under a lease, makes optimistic writers wait.
 const RESERVE: &str = "redfence-reserve";
 
+/// The `reason` of `lost` for a claim that is no longer the latest of its task.
+pub(super) const STALE: &str = "stale";
+
 /// The result of a successful write.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Stored {
@@ -45,7 +48,7 @@ pub(super) struct Stored {
 #[utoipa::path(get, path = "/v1/memory/{key}", tag = "memory", operation_id = "read_memory",
     params(
         ("key" = String, Path, description = "Name of the value"),
-        ("redfence-lease" = Option<String>, Header, description = "A `lease_id`; the request is fenced with its token"),
+        ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-reserve" = Option<bool>, Header, description = "Makes conditional writes without a lease wait until this lease writes or ends"),
         ("if-match" = Option<String>, Header, description = "Read only if one of these versions is current"),
         ("if-none-match" = Option<String>, Header, description = "Versions that the client already has"),
@@ -81,7 +84,7 @@ pub(super) async fn read(
         ("if-match" = Option<String>, Header, description = "The version that the value was computed from"),
         ("if-none-match" = Option<String>, Header, description = "`*` writes only if there is no value"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
-        ("redfence-lease" = Option<String>, Header, description = "A `lease_id`; the request is fenced with its token"),
+        ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -105,7 +108,7 @@ pub(super) async fn write(
         ("key" = String, Path, description = "Name of the value"),
         ("if-match" = Option<String>, Header, description = "Delete only if this version is current"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
-        ("redfence-lease" = Option<String>, Header, description = "A `lease_id`; the request is fenced with its token"),
+        ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
     ), responses(
     (status = 200, description = "The value was deleted", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -130,12 +133,13 @@ pub(super) async fn fetch(
     embeddings: bool,
 ) -> Result<Entry, Problem> {
     let reader = daemon.reader(client, key)?;
+    let claimed = daemon.claimed(client, headers)?;
     conditions::refuse_dates(headers)?;
     let fence = daemon.fence(client, headers).await?;
     let mut options = Fetch::default();
     (options.fence, options.embeddings) = (fence.as_ref(), embeddings);
     let read = match single(headers, RESERVE)? {
-        None | Some(b"false") => reader.read(options).await,
+        None | Some(b"false") => reader.under(claimed.as_ref()).read(options).await,
         Some(b"true") if headers.contains_key(LEASE) => {
             let request = (Arc::clone(daemon), client.clone(), headers.clone());
             let held = move || {
@@ -147,7 +151,7 @@ pub(super) async fn fetch(
                         .is_err_and(|why| why.into_response().status() == StatusCode::GONE)
                 }
             };
-            daemon.writer(client, key)?.reserve(options, held).await
+            daemon.writer(client, key)?.under(claimed.as_ref()).reserve(options, held).await
         }
         Some(_) => return Err(Problem::invalid("Redfence-Reserve: use true, together with Redfence-Lease")),
     };
@@ -168,7 +172,8 @@ pub(super) async fn change(
     headers: &HeaderMap,
     content: Content<'_>,
 ) -> Result<Response, Problem> {
-    let writer = daemon.writer(client, key)?;
+    let claimed = daemon.claimed(client, headers)?;
+    let writer = daemon.writer(client, key)?.under(claimed.as_ref());
     let name = idempotency_key(headers)?.map_or_else(|| new_name().into_bytes(), <[u8]>::to_vec);
     let write = Write::new(&name, single(headers, LEASE)?, conditions::of_write(headers)?, content);
     let answered = match daemon.fence(client, headers).await.map_err(Problem::into_response) {
@@ -184,10 +189,14 @@ pub(super) async fn change(
         }
         Err(refusal) => return Ok(refusal),
     };
-    let mut response = answered.map_err(|error| {
-        let name =
-            matches!(error, StoreError::Unknown { .. }).then(|| String::from_utf8_lossy(&name).into_owned());
-        failed(&error).with(|document| document.idempotency_key = name)
+    let mut response = answered.or_else(|error| match error {
+        // This refusal holds for every send of the request.
+        StoreError::StaleClaim { .. } => Ok(failed(&error).into_response()),
+        StoreError::Unknown { .. } => {
+            let name = String::from_utf8_lossy(&name).into_owned();
+            Err(failed(&error).with(|document| document.idempotency_key = Some(name)))
+        }
+        _ => Err(failed(&error)),
     })?;
     if daemon.memory.store().capabilities().transactions {
         response.headers_mut().insert(RETENTION, HeaderValue::from(millis(Idempotency::RETENTION)));
@@ -229,7 +238,7 @@ fn fenced(seen: FencingToken) -> Problem {
 /// Like [`fenced`], and names the cause if the request's lease is still held.
 async fn diagnosed(daemon: &Daemon, client: &Client, headers: &HeaderMap, seen: FencingToken) -> Problem {
     let behind = async {
-        let lease = daemon.find(headers.get(LEASE)?.to_str().ok()?, client, Lookup::Unverified).await.ok()?;
+        let lease = daemon.find(Leases::named(headers).ok()?.lock?, client, Lookup::Unverified).await.ok()?;
         daemon.tokens_behind(&lease.fence()?, lease.owner(), seen).await
     };
     let Some(cause) = behind.await else { return fenced(seen) };
@@ -244,6 +253,7 @@ pub(super) fn failed(error: &StoreError) -> Problem {
         StoreError::Unknown { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unknown"),
         StoreError::Unavailable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
         StoreError::Unsupported { .. } => (StatusCode::NOT_IMPLEMENTED, "unsupported"),
+        StoreError::StaleClaim { .. } => return Problem::lost(STALE),
         _ if is_bad_input(error) => return Problem::invalid(error),
         _ => (StatusCode::BAD_GATEWAY, "store"),
     };

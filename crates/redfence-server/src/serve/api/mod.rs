@@ -1,6 +1,7 @@
 //! The calls, and the document that describes them: `docs/openapi.json`.
 
 mod budgets;
+mod claims;
 mod conditions;
 mod entries;
 mod events;

@@ -1,7 +1,7 @@
 //! Tasks that are each done once: claimed for a time, completed under the number of the claim.
 
 use std::num::NonZeroU32;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::super::blob::Blob;
+use super::super::claim::ClaimId;
 use super::super::problem::{Problem, ProblemDocument};
 use super::recipes::{Mutation, Unconditional, key_reused};
 use super::{Shared, memory, millis};
@@ -27,6 +28,9 @@ pub(super) struct NewTask {
     /// The task is dead after this many claims have expired or were given back. Default: no limit.
     #[schema(value_type = Option<u32>, minimum = 1)]
     max_attempts: Option<NonZeroU32>,
+    /// Milliseconds until the task can be claimed.
+    #[serde(default)]
+    delay_ms: u64,
 }
 
 /// Whether a task is new.
@@ -52,6 +56,9 @@ pub(super) struct Wanted {
     holder: String,
     /// Milliseconds until the claim expires and other workers can claim the task.
     claim_ms: u64,
+    /// Also returns a `lease_id`.
+    #[serde(default)]
+    lease: bool,
 }
 
 /// A claimed task.
@@ -62,6 +69,10 @@ pub(super) struct Claimed {
     /// The claim number, which starts at 1 and increases with each claim of this task. Pass it as a fencing
     /// token to the stores that the work writes to.
     number: u32,
+    /// Present if `lease` was true. Heartbeats under this id renew the claim for `claim_ms`, and
+    /// `Redfence-Lease` fences shared memory with it. Opaque and URL-safe.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_id: Option<String>,
 }
 
 /// Identifies a claim by its task name and claim number.
@@ -69,6 +80,16 @@ pub(super) struct Claimed {
 pub(super) struct Claim {
     task: String,
     number: u32,
+}
+
+/// A claim to end without completing its task.
+#[derive(Debug, Deserialize, ToSchema)]
+pub(super) struct GiveBack {
+    task: String,
+    number: u32,
+    /// Milliseconds until the task can be claimed again.
+    #[serde(default)]
+    delay_ms: u64,
 }
 
 /// A request to extend a claim.
@@ -114,6 +135,9 @@ struct OpenTask {
     /// When the claim of `holder` expires or expired, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     claimed_until_ms: Option<u64>,
+    /// When the task can be claimed, in Unix milliseconds, if its delay has not passed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delayed_until_ms: Option<u64>,
 }
 
 /// One page of dead tasks, oldest first.
@@ -177,7 +201,7 @@ fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
     Ok(limit)
 }
 
-fn refused(error: TaskError) -> Problem {
+pub(super) fn refused(error: TaskError) -> Problem {
     match &error {
         TaskError::Stale { .. } => Problem::new(StatusCode::CONFLICT, "stale", error),
         TaskError::KeyReused => key_reused(error),
@@ -194,13 +218,14 @@ pub(super) async fn add(
     client: Client,
     Path(name): Path<String>,
     call: Mutation,
-    Json(NewTask { task, payload, max_attempts }): Json<NewTask>,
+    Json(NewTask { task, payload, max_attempts, delay_ms }): Json<NewTask>,
 ) -> Result<Json<Added>, Problem> {
     let mut queue = daemon.queue_call(&client, &name, call.key())?;
     if let Some(limit) = max_attempts {
         queue = queue.max_attempts(limit.get());
     }
-    let added = queue.add(&task, &Vec::try_from(payload)?).await.map_err(refused)?;
+    let delay = Duration::from_millis(delay_ms);
+    let added = queue.add_after(&task, &Vec::try_from(payload)?, delay).await.map_err(refused)?;
     Ok(Json(Added { added }))
 }
 
@@ -229,13 +254,14 @@ pub(super) async fn claim(
     client: Client,
     Path(name): Path<String>,
     call: Mutation,
-    Json(Wanted { holder, claim_ms }): Json<Wanted>,
+    Json(Wanted { holder, claim_ms, lease }): Json<Wanted>,
 ) -> Result<Response, Problem> {
     let queue = daemon.claim_call(&client, &name, call.key())?;
     let claimed = queue.claim(&holder, Duration::from_millis(claim_ms)).await.map_err(refused)?;
     Ok(match claimed {
         Some(recipes::Claim { task, payload, number }) => {
-            Json(Claimed { task, payload: payload.into(), number }).into_response()
+            let lease_id = lease.then(|| ClaimId::new(&name, &task, number, claim_ms).encode());
+            Json(Claimed { task, payload: payload.into(), number, lease_id }).into_response()
         }
         None => StatusCode::NO_CONTENT.into_response(),
     })
@@ -280,7 +306,7 @@ pub(super) async fn extend(
 
 /// Releases a claim. The task moves to the end of the queue, or becomes dead if it has no attempts left.
 #[utoipa::path(post, path = "/v1/tasks/{queue}/give-back", tag = "tasks", operation_id = "give_task_back", params(("queue" = String, Path), Mutation),
-    request_body = Claim, responses(
+    request_body = GiveBack, responses(
     (status = 204, description = "The claim was released"),
     (status = 409, description = "`stale`: the claim is no longer current", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
@@ -289,10 +315,11 @@ pub(super) async fn give_back(
     client: Client,
     Path(name): Path<String>,
     call: Mutation,
-    Json(Claim { task, number }): Json<Claim>,
+    Json(GiveBack { task, number, delay_ms }): Json<GiveBack>,
 ) -> Result<StatusCode, Problem> {
     let queue = daemon.queue_call(&client, &name, call.key())?;
-    queue.give_back(&claim_of(task, number)).await.map_err(refused)?;
+    let delay = Duration::from_millis(delay_ms);
+    queue.give_back_after(&claim_of(task, number), delay).await.map_err(refused)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -311,15 +338,15 @@ pub(super) async fn open(
 ) -> Result<Json<OpenTasks>, Problem> {
     let queue = daemon.queue(&client, Right::Read, &name)?;
     let page = queue.list_open(after.as_deref(), page_size(limit)?).await.map_err(refused)?;
+    let unix = |time: SystemTime| millis(time.duration_since(UNIX_EPOCH).unwrap_or_default());
     let item = |open: recipes::OpenTask| OpenTask {
         task: open.task,
         payload: open.payload.into(),
         claims: open.claims,
         claimed: open.claimed,
         holder: open.holder,
-        claimed_until_ms: open
-            .claimed_until
-            .map(|until| millis(until.duration_since(UNIX_EPOCH).unwrap_or_default())),
+        claimed_until_ms: open.claimed_until.map(unix),
+        delayed_until_ms: open.delayed_until.map(unix),
     };
     Ok(Json(OpenTasks { tasks: page.tasks.into_iter().map(item).collect(), next: page.next }))
 }

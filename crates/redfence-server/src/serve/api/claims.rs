@@ -1,0 +1,51 @@
+//! Heartbeats and releases of leases that are claims.
+
+use std::time::Duration;
+
+use redfence::ReleaseOutcome;
+use redfence::memory::recipes::TaskError;
+
+use super::super::capacity::aborted;
+use super::super::claim::ClaimId;
+use super::super::daemon::Daemon;
+use super::super::problem::Problem;
+use super::memory::STALE;
+use super::tasks::refused;
+use crate::service::client::{Client, Right};
+
+/// Makes the claim last for at least `ttl` from the start of this call.
+pub(super) async fn extend(
+    daemon: &Daemon,
+    client: &Client,
+    id: ClaimId,
+    ttl: Duration,
+) -> Result<(), Problem> {
+    let queue = daemon.queue(client, Right::Write, &id.queue)?;
+    match run(daemon, async move { queue.extend(&id.claim, ttl).await }).await? {
+        true => Ok(()),
+        false => Err(Problem::lost(STALE)),
+    }
+}
+
+/// Gives the task back.
+pub(super) async fn release(daemon: &Daemon, client: &Client, id: ClaimId) -> ReleaseOutcome {
+    let Ok(queue) = daemon.queue(client, Right::Write, &id.queue) else { return ReleaseOutcome::NotHeld };
+    match run(daemon, async move { queue.give_back(&id.claim).await }).await {
+        Ok(true) => ReleaseOutcome::Released,
+        Ok(false) => ReleaseOutcome::NotHeld,
+        Err(_) => ReleaseOutcome::Unknown,
+    }
+}
+
+/// Runs a call on the store's threads. Returns false if the claim is stale.
+async fn run(
+    daemon: &Daemon,
+    call: impl Future<Output = Result<(), TaskError>> + Send + 'static,
+) -> Result<bool, Problem> {
+    let _turn = daemon.capacity.claim_calls.acquire().await;
+    match daemon.workers.run(call).await.ok_or_else(aborted)? {
+        Ok(()) => Ok(true),
+        Err(TaskError::Stale { .. }) => Ok(false),
+        Err(error) => Err(refused(error)),
+    }
+}
