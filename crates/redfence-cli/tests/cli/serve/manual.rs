@@ -1,10 +1,23 @@
-//! The curl session of `docs/serve.md`, run as written.
+//! The curl sessions of `docs/serve.md` and `docs/memory-api.md`, run as written.
 
 use super::Daemon;
 use crate::manual::{blocks, have_shell_tools};
 use crate::{finish, program};
 
 const PAGE: &str = include_str!("../../../../../docs/serve.md");
+const MEMORY_PAGE: &str = include_str!("../../../../../docs/memory-api.md");
+
+/// Runs a session against a server that stands in for its first line, and returns what it printed.
+fn run(session: &str) -> (Daemon, String) {
+    let (start, calls) = session.split_once('\n').unwrap();
+    assert!(start.starts_with("redfence serve --embedded 3 &"), "{start}");
+    let server = Daemon::start(&[]);
+    let calls = calls.replace("localhost:7420", &server.url);
+    let mut shell = program("sh", &["-ec", &calls]);
+    shell.env("no_proxy", "*");
+    let printed = finish(shell).expect(0).stdout;
+    (server, printed)
+}
 
 #[test]
 fn the_documented_session_stores_a_value_and_releases_its_lock() {
@@ -12,17 +25,26 @@ fn the_documented_session_stores_a_value_and_releases_its_lock() {
         return;
     }
     let [session] = blocks(PAGE, "sh")[..] else { panic!("a block is not tested") };
-    let (start, calls) = session.split_once('\n').unwrap();
-    assert!(start.starts_with("redfence serve --embedded 3 &"), "{start}");
-    let server = Daemon::start(&[]);
-
-    let calls = calls.replace("localhost:7420", &server.url);
-    let mut shell = program("sh", &["-ec", &calls]);
-    shell.env("no_proxy", "*");
-    let printed = finish(shell).expect(0).stdout;
+    let (server, printed) = run(session);
 
     assert_eq!(printed.matches("\"code\"").count(), 1, "only the first read fails: {printed}");
     assert!(printed.contains("\"missing\""), "{printed}");
     assert_eq!(server.get("/v1/memory/threads%2F42").expect(200).bytes, b"step 1");
     server.acquire("threads/42", 1000, 0).expect(201);
+}
+
+#[test]
+fn the_documented_writes_are_refused_when_they_are_late() {
+    if !have_shell_tools() {
+        return;
+    }
+    let (server, printed) = run(&blocks(MEMORY_PAGE, "sh").concat());
+
+    let codes: Vec<_> =
+        printed.split("\"code\":\"").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+    assert_eq!(codes, ["conflict", "lost"], "{printed}");
+    assert!(printed.contains("etag: \"1\""), "{printed}");
+    assert_eq!(server.get("/v1/memory/plan").expect(200).bytes, b"final");
+    assert_eq!(server.get("/v1/memory/report").expect(200).bytes, b"summary");
+    assert_eq!(server.get("/v1/tasks/reports").json()["open"], 0);
 }

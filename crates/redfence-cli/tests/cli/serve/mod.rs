@@ -1,6 +1,7 @@
 //! `redfence serve`, as its clients meet it.
 
 mod access;
+mod claims;
 mod daemon;
 mod entries;
 mod failures;
