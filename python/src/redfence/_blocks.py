@@ -28,10 +28,7 @@ class OpenBlocks(Generic[T]):
         """Opens a block. Returns whether it is in a generator, other than one that implements a context manager."""
         caller = _Caller(inspect.currentframe())
         self._open[caller] = value
-        frame = caller.frame
-        while frame is not None and (_is_plumbing(frame) or _is_contextlib(frame.f_back)):
-            frame = frame.f_back
-        return frame is not None and bool(frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR))
+        return _in_generator(caller.frame)
 
     def exit(self) -> T:
         """Closes the caller's block and returns its value."""
@@ -61,6 +58,17 @@ class _Caller:
     def __init__(self, frame: FrameType | None) -> None:
         self.frame = frame and frame.f_back and frame.f_back.f_back
         self.worker = current_worker()
+
+
+def entered_in_generator() -> bool:
+    """The result of `OpenBlocks.enter`, for a context manager with one block. Call it directly from `__enter__`."""
+    return _in_generator(_Caller(inspect.currentframe()).frame)
+
+
+def _in_generator(frame: FrameType | None) -> bool:
+    while frame is not None and (_is_plumbing(frame) or _is_contextlib(frame.f_back)):
+        frame = frame.f_back
+    return frame is not None and bool(frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR))
 
 
 def current_worker() -> asyncio.Task[Any] | threading.Thread:

@@ -92,7 +92,12 @@ class Wanted:
 class Grant:
     """A lock that was granted, as far as it is known without asking."""
 
-    def __init__(self, heartbeats: Heartbeats, resource: str, sent: float, answer: Mapping[str, Any]) -> None:
+    _locks = True
+    """False for a claim, which excludes only other claims of its task."""
+
+    def __init__(
+        self, heartbeats: Heartbeats, resource: str, sent: float, answer: Mapping[str, Any], *, renew: bool = True
+    ) -> None:
         self.resource = resource if answer.get("permit") is None else permit_name(resource, answer["permit"])
         self.id: str = answer["lease_id"]
         """Names the lease at the server. Keep it secret: it can release the lock."""
@@ -101,6 +106,7 @@ class Grant:
         self.backend_id: str = answer["backend_id"]
         """What issued the token: tokens of different back ends cannot be compared."""
         self._tenure = Tenure(self, resource, sent, answer)
+        self._tenure.renew = renew
         self._holder = this_process()
         self._heartbeats = heartbeats
         heartbeats.watch(self._tenure)
@@ -174,6 +180,9 @@ class Grant:
             self._tenure.writes.pop()
             if self._tenure.reason is not None:
                 self._tenure.end(self._tenure.reason)
+
+    def _refused(self, error: LeaseLost) -> None:
+        """Called when shared memory refuses a request under this lease. It may raise a more specific error."""
 
     def _end(self, reason: str) -> None:
         self._tenure.end(reason)

@@ -151,7 +151,7 @@ class Heartbeats:
             if tenure.ended():
                 self.tenures.discard(tenure)
                 continue
-            earliest = min(earliest, tenure.deadline.until)
+            earliest = min(earliest, tenure.deadline.until, tenure.hold_until)
             if not tenure.renew or self._endpoint.closed:
                 continue
             # Sending slightly early lets many leases share one scan.

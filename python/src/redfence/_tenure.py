@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 import weakref
 from collections.abc import Callable, Mapping
@@ -31,6 +32,8 @@ class Tenure:
         self.due = now() + self.deadline.pause(failed=False)
         """When to send the next heartbeat."""
         self.renew = True
+        self.hold_until = math.inf
+        """The end of a maximum hold that the server does not enforce."""
         self.expire_if_dropped = False
         self.warned = False
         """Whether the log already says that the lease was dropped."""
@@ -48,6 +51,8 @@ class Tenure:
         """Why the lease has ended, if it has."""
         if self.reason is None and self.deadline.remaining() <= 0:
             self.end("expired")
+        if self.reason is None and self.hold_until <= now():
+            self.end("max_hold")
         return self.reason
 
     def end(self, reason: str) -> None:

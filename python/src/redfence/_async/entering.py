@@ -11,11 +11,11 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, ParamSpec, TypeVar
 
 P = ParamSpec("P")
-T = TypeVar("T", bound=AbstractAsyncContextManager[Any])
+T = TypeVar("T", bound="AbstractAsyncContextManager[Any] | None", covariant=True)
 
 
 class Enterable(Coroutine[Any, Any, T]):
-    """A coroutine that is also the context manager that it returns."""
+    """A coroutine that is also the context manager that it returns. If it returns `None`, the block gets `None`."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
         self._coroutine = coroutine
@@ -34,11 +34,13 @@ class Enterable(Coroutine[Any, Any, T]):
 
     async def __aenter__(self) -> T:
         self._entered = await self._coroutine
-        await self._entered.__aenter__()
+        if self._entered is not None:
+            await self._entered.__aenter__()
         return self._entered
 
     async def __aexit__(self, *error: Any) -> None:
-        await self._entered.__aexit__(*error)
+        if self._entered is not None:
+            await self._entered.__aexit__(*error)
 
 
 def enterable(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Enterable[T]]:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from .. import _outcomes
 from .._blocks import current_worker
 from .._entries import Embedding, Vector, attributes, encoded, vector
-from .._grant import Grant
+from .._fencing import Leases, each, has_lock, under
 from ..errors import Conflict, LeaseLost, NotJSON, Rejected, Unavailable, Unknown, from_blob, to_blob
 from .settled import settled
 from .transport import AsyncTransport, path
@@ -64,13 +63,15 @@ class AsyncMemory(Generic[T]):
         item = await self.read(key)
         return default if item.value is None else item.value
 
-    async def read(self, key: str, *, lease: Grant | None = None, refresh_ttl: bool = False) -> AsyncItem[T]:
+    async def read(self, key: str, *, lease: Leases | None = None, refresh_ttl: bool = False) -> AsyncItem[T]:
         """The value and its version.
 
         Under a lease the memory also notes the fencing token, and keeps earlier holders out from then on. Read so
-        before you compute what you will write. `refresh_ttl` restarts the TTL of a value that has one.
+        before you compute what you will write. Under a claim that has ended, it raises `ClaimLost`. `refresh_ttl`
+        restarts the TTL of a value that has one.
         """
-        return await self._read(key, {} if lease is None else lease._header(), refresh_ttl)
+        with under(lease) as headers:
+            return await self._read(key, headers, refresh_ttl)
 
     async def _read(self, key: str, headers: dict[str, str], refresh_ttl: bool = False) -> AsyncItem[T]:
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
@@ -99,7 +100,7 @@ class AsyncMemory(Generic[T]):
         value: T,
         *,
         expected: int | None = None,
-        lease: Grant | None = None,
+        lease: Leases | None = None,
         embedding: Embedding | None = None,
         ttl: float | None = None,
         idempotency_key: str | None = None,
@@ -107,7 +108,8 @@ class AsyncMemory(Generic[T]):
         """Writes a value, and returns its version.
 
         With `expected` only if nobody has written since that version, else `Conflict`. With `lease` only if no later
-        holder was here, else `Fenced`. Without both the last write wins.
+        holder was here, else `Fenced`. Without both the last write wins. `lease` can also be a claim, which must still be
+        the latest of its task, else `ClaimLost`; or a tuple of a lock's lease and a claim.
 
         `embedding` is one vector or several, for `query`. The value expires after `ttl` seconds. If these are omitted,
         a write with `expected` keeps the current ones, and any other write clears them. `[]` and `math.inf` always
@@ -120,19 +122,18 @@ class AsyncMemory(Generic[T]):
         return await self._change("PUT", path("memory", key), expected, lease, idempotency_key, content=content)
 
     async def remove(
-        self, key: str, *, expected: int | None = None, lease: Grant | None = None, idempotency_key: str | None = None
+        self, key: str, *, expected: int | None = None, lease: Leases | None = None, idempotency_key: str | None = None
     ) -> int:
         """Removes a value, under the same conditions. The version goes on counting."""
         return await self._change("DELETE", path("memory", key), expected, lease, idempotency_key)
 
     async def _change(
-        self, method: str, target: str, expected: int | None, lease: Grant | None, key: str | None, **body: Any
+        self, method: str, target: str, expected: int | None, lease: Leases | None, key: str | None, **body: Any
     ) -> int:
-        headers = {} if lease is None else lease._header()
-        if expected is not None:
-            headers["if-match"] = f'"{expected}"'
         mutation = _outcomes.write(key, expected)
-        with nullcontext() if lease is None else lease._writing():
+        with under(lease, writing=True) as headers:
+            if expected is not None:
+                headers["if-match"] = f'"{expected}"'
             answer = await self._transport.call_again(method, target, mutation=mutation, headers=headers, **body)
         return int(answer.json()["version"])
 
@@ -143,7 +144,7 @@ class AsyncMemory(Generic[T]):
         *,
         lock: bool = False,
         wait: float | None = 60,
-        lease: Grant | None = None,
+        lease: Leases | None = None,
         embed: Callable[[T], Embedding | Awaitable[Embedding]] | None = None,
         ttl: float | None = None,
         idempotency_key: str | None = None,
@@ -153,6 +154,7 @@ class AsyncMemory(Generic[T]):
         `change` is called again when another has written meanwhile, so it must have no other effect. With `lock`
         others wait instead: for work that is long or dear, such as the call of a model. If you already hold the lock,
         pass its `lease`. `embed` computes the embedding of the new value; without it or `ttl`, the current one is kept.
+        With a claim as `lease`, the update is refused once the claim has ended, and `lock` still takes the lock.
 
         After `Unknown` the update may have been applied. After any other `RedfenceError` this call did not apply it.
 
@@ -161,22 +163,22 @@ class AsyncMemory(Generic[T]):
         removed. Such a call takes the lock if a holder keeps it waiting.
         """
 
-        async def attempts(lease: Grant | None) -> T:
+        async def attempts(lease: Leases | None) -> T:
             refused = None
             while True:
                 item = await self._read_for_update(key, lease)
                 # Checked after the read, so that `change` never sees its own result.
                 if idempotency_key is not None and await self._is_used(key, idempotency_key):
                     return cast(T, await self.get(key))
-                if idempotency_key is not None and lease is None and item.version == refused:
+                if idempotency_key is not None and not has_lock(lease) and item.version == refused:
                     # The key was reserved. The server refuses the same request from then on, except under a lease.
-                    return await self._locked(key, wait, attempts)
+                    return await self._locked(key, wait, lease, attempts)
                 value = await settled(change(item.value))
                 if await self._replace(item, value, lease, embed, ttl, idempotency_key):
                     return value
                 refused = item.version
 
-        return await self._locked(key, wait, attempts) if lock and lease is None else await attempts(lease)
+        return await self._locked(key, wait, lease, attempts) if lock and not has_lock(lease) else await attempts(lease)
 
     async def _is_used(self, key: str, idempotency_key: str) -> bool:
         """Whether a write of `key` was applied under this idempotency key. A refusal does not use it up."""
@@ -198,7 +200,7 @@ class AsyncMemory(Generic[T]):
         fill: Callable[[], T | Awaitable[T]],
         *,
         wait: float | None = 60,
-        lease: Grant | None = None,
+        lease: Leases | None = None,
         embed: Callable[[T], Embedding | Awaitable[Embedding]] | None = None,
         ttl: float | None = None,
     ) -> T:
@@ -207,7 +209,7 @@ class AsyncMemory(Generic[T]):
         Of all who miss it at the same time one fills, and the others wait for it. See `update` for the options.
         """
 
-        async def attempts(lease: Grant) -> T:
+        async def attempts(lease: Leases | None) -> T:
             # No write follows if the value exists, so this read must not reserve the key.
             item = await self.read(key, lease=lease)
             if not item.exists:
@@ -218,20 +220,21 @@ class AsyncMemory(Generic[T]):
                     item = await self.read(key, lease=lease)
             return cast(T, item.value)
 
-        if lease is not None:
+        if has_lock(lease):
             return await attempts(lease)
-        there = await self.read(key)
-        return cast(T, there.value) if there.exists else await self._locked(key, wait, attempts)
+        there = await self.read(key, lease=lease)
+        return cast(T, there.value) if there.exists else await self._locked(key, wait, lease, attempts)
 
-    async def _read_for_update(self, key: str, lease: Grant | None) -> AsyncItem[T]:
-        """Under a lease, this makes optimistic writers wait for the write that follows."""
-        return await self._read(key, {} if lease is None else {**lease._header(), "redfence-reserve": "true"})
+    async def _read_for_update(self, key: str, lease: Leases | None) -> AsyncItem[T]:
+        """Under a lock, this makes optimistic writers wait for the write that follows."""
+        with under(lease) as headers:
+            return await self._read(key, {**headers, "redfence-reserve": "true"} if has_lock(lease) else headers)
 
     async def _replace(
         self,
         item: AsyncItem[T],
         value: T,
-        lease: Grant | None,
+        lease: Leases | None,
         embed: Callable[[T], Any] | None,
         ttl: float | None,
         idempotency_key: str | None = None,
@@ -246,7 +249,9 @@ class AsyncMemory(Generic[T]):
             raise
         return True
 
-    async def _locked(self, key: str, wait: float | None, work: Callable[[Grant], T | Awaitable[T]]) -> T:
+    async def _locked(
+        self, key: str, wait: float | None, claim: Leases | None, work: Callable[[Leases], T | Awaitable[T]]
+    ) -> T:
         # Lock names with this prefix are reserved.
         key = f"memory:{key}" if key.startswith("redfence:") else key
         for held in self._transport.heartbeats.get().tenures.copy():
@@ -255,7 +260,7 @@ class AsyncMemory(Generic[T]):
         results: list[T] = []
         try:
             async with self._client.lock(key, wait=wait) as lease:
-                result = await settled(work(lease))
+                result = await settled(work((lease, *each(claim))))
                 results.append(result)
         except LeaseLost:
             # A write that the store accepted counts, even if the lock was lost afterwards.

@@ -2,18 +2,29 @@
 
 from __future__ import annotations
 
+import math
+import weakref
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, cast
+from typing import Any, cast, overload
 
 from .. import _outcomes
+from .._blocks import current_worker, entered_in_generator
+from .._claim import ClaimGrant
+from .._deadline import now
 from .._exchange import Response
 from .._fork import this_process
 from .._grant import milliseconds
-from ..errors import AboveReservation, RedfenceError, Settled, Unknown, from_blob, to_blob
+from .._tenure import VOLUNTARY
+from ..errors import AboveReservation, RedfenceError, Rejected, Settled, StaleClaim, Unknown, from_blob, to_blob
 from .entering import enterable
 from .transport import AsyncTransport, path
+from .waiting import AsyncBlock, AsyncWaitable, sleep
+
+# The longest pause between the attempts of a claim that waits for a task.
+POLL = 1.0
 
 
 @dataclass(frozen=True)
@@ -49,6 +60,8 @@ class OpenTask:
     """The holder of the latest claim, even an expired one. `None` if there is none, or it was given back."""
     claimed_until: float | None
     """When the claim of `holder` expires or expired, in Unix seconds."""
+    delayed_until: float | None = None
+    """When the task can be claimed, in Unix seconds, if its delay has not passed."""
 
 
 class AsyncBudget:
@@ -95,9 +108,13 @@ class AsyncReservation:
         self._in_doubt = False
         self._spender = this_process()
 
-    async def settle(self, spent: int, *, idempotency_key: str | None = None) -> Account:
-        """Says what it did cost. The rest is available again."""
-        body = {"reservation": self._reserved, "spent": spent}
+    async def settle(self, spent: int, *, in_full: bool = False, idempotency_key: str | None = None) -> Account:
+        """Says what it did cost. The rest is available again.
+
+        If `spent` exceeds the reservation, only that is counted and `AboveReservation` is raised. With `in_full`, all of
+        it is counted, even beyond the limit.
+        """
+        body = {"reservation": self._reserved, "spent": spent, "in_full": in_full}
         budget = self._budget
         try:
             answer = await _mutate(budget.transport, path("budgets", budget.name, "settle"), body, idempotency_key)
@@ -142,14 +159,16 @@ class AsyncTasks:
         payload: str | bytes = b"",
         *,
         max_attempts: int | None = None,
+        delay: float = 0,
         idempotency_key: str | None = None,
     ) -> bool:
         """Adds a task. False if there was one of this name before, done or not.
 
-        After `max_attempts` claims that expired or were given back, it moves to `dead`.
+        After `max_attempts` claims that expired or were given back, it moves to `dead`. It can first be claimed after
+        `delay` seconds.
         """
         payload = payload.encode() if isinstance(payload, str) else payload
-        body = {"task": task, "payload": to_blob(payload)}
+        body = {"task": task, "payload": to_blob(payload), "delay_ms": milliseconds("delay", delay)}
         if max_attempts is not None:
             body["max_attempts"] = max_attempts
         answer = await _mutate(self.transport, path("tasks", self.name), body, idempotency_key)
@@ -173,11 +192,52 @@ class AsyncTasks:
                 return
             params["after"] = page["next"]
 
-    async def claim(self, holder: str, lease: float = 60, *, idempotency_key: str | None = None) -> AsyncClaim | None:
-        """Takes a task for this many seconds, if one is free."""
-        body = {"holder": holder, "claim_ms": milliseconds("lease", lease)}
-        answer = await _mutate(self.transport, path("tasks", self.name, "claim"), body, idempotency_key)
-        return None if answer.status_code == 204 else AsyncClaim(self, answer.json())
+    @overload
+    @enterable
+    async def claim(self, holder: str, lease: float = 60, *, wait: None, max_hold: float = ...) -> AsyncClaim: ...
+
+    @overload
+    @enterable
+    async def claim(
+        self,
+        holder: str,
+        lease: float = 60,
+        *,
+        wait: float | None = ...,
+        max_hold: float = ...,
+        idempotency_key: str | None = None,
+    ) -> AsyncClaim | None: ...
+
+    @enterable
+    async def claim(
+        self,
+        holder: str,
+        lease: float = 60,
+        *,
+        wait: float | None = 0,
+        max_hold: float = 86_400,
+        idempotency_key: str | None = None,
+    ) -> AsyncClaim | None:
+        """Takes a task for `lease` seconds. Returns `None` if none becomes free in `wait` seconds; `None` has no limit.
+
+        In an `async with` block the claim is renewed, for at most `max_hold` seconds.
+        """
+        ms = milliseconds("lease", lease)
+        until, pause = math.inf if wait is None else now() + milliseconds("wait", wait) / 1000, 0.02
+        if not max_hold > 0:
+            raise Rejected(f"max_hold must be a positive number of seconds, not {max_hold!r}")
+        if idempotency_key is not None and wait != 0:
+            raise Rejected("wait cannot be combined with idempotency_key, which repeats the first result")
+        body = {"holder": holder, "claim_ms": ms, "lease": True}
+        while True:
+            sent = now()
+            answer = await _mutate(self.transport, path("tasks", self.name, "claim"), body, idempotency_key)
+            if answer.status_code != 204:
+                return AsyncClaim(self, answer.json(), sent, ms, max_hold, keyed=idempotency_key is not None)
+            if now() >= until:
+                return None
+            pause = min(2 * pause, POLL)
+            await sleep(min(pause, max(0.0, until - now())))
 
     async def dead(self) -> AsyncIterator[DeadTask]:
         """The tasks that have used up their attempts."""
@@ -210,31 +270,103 @@ class AsyncTasks:
                 return purged
 
 
-class AsyncClaim:
-    """A task to work on until its claim ends."""
+class AsyncClaim(ClaimGrant, AsyncWaitable):
+    """A task to work on until its claim ends. Pass it as `lease` to shared memory.
 
-    def __init__(self, tasks: AsyncTasks, claimed: dict[str, Any]) -> None:
+    An `async with` block renews the claim. Its end completes the task, and an exception gives the task back, unless
+    the block has done either itself. If the claim was lost, the end raises `ClaimLost` instead.
+    """
+
+    def __init__(
+        self, tasks: AsyncTasks, claimed: dict[str, Any], sent: float, ms: int, max_hold: float, keyed: bool
+    ) -> None:
+        super().__init__(tasks.transport.heartbeats.get(), tasks.name, sent, ms, claimed)
         self._tasks = tasks
-        self.task: str = claimed["task"]
-        self.payload: bytes = from_blob(claimed["payload"])
-        self.number: int = claimed["number"]
-        """Rises with each claim of the task. Pass it to whatever the work writes to."""
+        self._ms = ms
+        self._max_hold = max_hold
+        # The result of a call with the caller's idempotency key can be minutes old.
+        self._keyed = keyed
+        self._block: AsyncBlock | None = None
+        self._decided = False
+        self._completed_by_block = False
 
     async def complete(self, *, idempotency_key: str | None = None) -> None:
         """Says that the task is done. Raises `StaleClaim` if another has claimed it: this work must not count."""
-        await self._say("complete", idempotency_key)
+        if not self._completed_by_block:
+            await self._finish("complete", idempotency_key)
 
-    async def give_back(self, *, idempotency_key: str | None = None) -> None:
-        """Lets others claim the task."""
-        await self._say("give-back", idempotency_key)
+    async def give_back(self, *, delay: float = 0, idempotency_key: str | None = None) -> None:
+        """Lets others claim the task, after `delay` seconds."""
+        # Also if `delay` is invalid, the end of the block must not complete the task.
+        self._decided = True
+        await self._finish("give-back", idempotency_key, delay_ms=milliseconds("delay", delay))
 
     async def extend(self, lease: float, *, idempotency_key: str | None = None) -> None:
         """Lets the claim live for this many seconds from now."""
-        await self._say("extend", idempotency_key, claim_ms=milliseconds("lease", lease))
+        await self._extend(milliseconds("lease", lease), idempotency_key)
+
+    async def __aenter__(self) -> AsyncClaim:
+        self._require_lease()
+        if self._block is not None or self._inherited:
+            raise Rejected("a claim can be in one block at a time, and only in the process that made it")
+        if self._keyed or self.remaining * 1000 < self._ms * 0.75:
+            with suppress(StaleClaim):
+                await self._extend(self._ms, None)
+        self.check()
+        tenure = self._tenure
+        tenure.worker, tenure.in_generator = weakref.ref(current_worker()), entered_in_generator()
+        tenure.hold_until, tenure.due = now() + self._max_hold, now() + self._ms / 4000
+        self._block = AsyncBlock(self)
+        self.renew = True
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            failed = cast(AsyncBlock, self._block).leave(kind)
+            # After a loss the work may have stopped early, so the claim is left to expire.
+            if self.held and not self._decided:
+                if kind is None:
+                    await self._finish("complete", None)
+                    self._completed_by_block = True
+                else:
+                    await self._fail_block()
+        finally:
+            self._block = None
+            self._end("released")
+        if not failed and self.lost_reason not in VOLUNTARY:
+            raise self._lost(self.lost_reason or "released") from error
+
+    async def _fail_block(self) -> None:
+        """Tries once to give the task back. Otherwise the claim expires, and the error of the work says more."""
+        self._end("released")
+        with suppress(RedfenceError):
+            await self._tasks.transport.call("DELETE", self._tenure.path)
+
+    async def _extend(self, ms: int, key: str | None) -> None:
+        sent = now()
+        await self._say("extend", key, claim_ms=ms)
+        if key is None:
+            self._extended(sent, ms, revive=self._block is None)
+
+    async def _finish(self, what: str, key: str | None, **more: int) -> None:
+        self._decided = True
+        # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
+        with self._writing():
+            await self._say(what, key, **more)
+            self._tenure.reason = "released"
+            self._end("released")
 
     async def _say(self, what: str, key: str | None, **more: int) -> None:
         body = {"task": self.task, "number": self.number, **more}
-        await _mutate(self._tasks.transport, path("tasks", self._tasks.name, what), body, key)
+        try:
+            await _mutate(self._tasks.transport, path("tasks", self._tasks.name, what), body, key)
+        except StaleClaim as error:
+            self._end("stale")
+            if self._block is None:
+                raise
+            raise self._lost("stale", error.problem) from None
 
 
 async def _mutate(transport: AsyncTransport, target: str, body: Any, key: str | None, method: str = "POST") -> Response:
@@ -242,7 +374,7 @@ async def _mutate(transport: AsyncTransport, target: str, body: Any, key: str | 
 
 
 def _open_task(listed: dict[str, Any]) -> OpenTask:
-    until = listed.get("claimed_until_ms")
+    until, delayed = listed.get("claimed_until_ms"), listed.get("delayed_until_ms")
     return OpenTask(
         task=listed["task"],
         payload=from_blob(listed["payload"]),
@@ -250,6 +382,7 @@ def _open_task(listed: dict[str, Any]) -> OpenTask:
         claimed=listed["claimed"],
         holder=listed.get("holder"),
         claimed_until=None if until is None else until / 1000,
+        delayed_until=None if delayed is None else delayed / 1000,
     )
 
 

@@ -7,14 +7,13 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterator, Callable, Mapping
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from .. import _outcomes
 from .._blocks import current_worker
 from .._entries import Embedding, Vector, attributes, encoded, vector
-from .._grant import Grant
+from .._fencing import Leases, each, has_lock, under
 from ..errors import Conflict, LeaseLost, NotJSON, Rejected, Unavailable, Unknown, from_blob, to_blob
 from .transport import Transport, path
 
@@ -65,13 +64,15 @@ class Memory(Generic[T]):
         item = self.read(key)
         return default if item.value is None else item.value
 
-    def read(self, key: str, *, lease: Grant | None = None, refresh_ttl: bool = False) -> Item[T]:
+    def read(self, key: str, *, lease: Leases | None = None, refresh_ttl: bool = False) -> Item[T]:
         """The value and its version.
 
         Under a lease the memory also notes the fencing token, and keeps earlier holders out from then on. Read so
-        before you compute what you will write. `refresh_ttl` restarts the TTL of a value that has one.
+        before you compute what you will write. Under a claim that has ended, it raises `ClaimLost`. `refresh_ttl`
+        restarts the TTL of a value that has one.
         """
-        return self._read(key, {} if lease is None else lease._header(), refresh_ttl)
+        with under(lease) as headers:
+            return self._read(key, headers, refresh_ttl)
 
     def _read(self, key: str, headers: dict[str, str], refresh_ttl: bool = False) -> Item[T]:
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
@@ -100,7 +101,7 @@ class Memory(Generic[T]):
         value: T,
         *,
         expected: int | None = None,
-        lease: Grant | None = None,
+        lease: Leases | None = None,
         embedding: Embedding | None = None,
         ttl: float | None = None,
         idempotency_key: str | None = None,
@@ -108,7 +109,8 @@ class Memory(Generic[T]):
         """Writes a value, and returns its version.
 
         With `expected` only if nobody has written since that version, else `Conflict`. With `lease` only if no later
-        holder was here, else `Fenced`. Without both the last write wins.
+        holder was here, else `Fenced`. Without both the last write wins. `lease` can also be a claim, which must still be
+        the latest of its task, else `ClaimLost`; or a tuple of a lock's lease and a claim.
 
         `embedding` is one vector or several, for `query`. The value expires after `ttl` seconds. If these are omitted,
         a write with `expected` keeps the current ones, and any other write clears them. `[]` and `math.inf` always
@@ -121,19 +123,18 @@ class Memory(Generic[T]):
         return self._change("PUT", path("memory", key), expected, lease, idempotency_key, content=content)
 
     def remove(
-        self, key: str, *, expected: int | None = None, lease: Grant | None = None, idempotency_key: str | None = None
+        self, key: str, *, expected: int | None = None, lease: Leases | None = None, idempotency_key: str | None = None
     ) -> int:
         """Removes a value, under the same conditions. The version goes on counting."""
         return self._change("DELETE", path("memory", key), expected, lease, idempotency_key)
 
     def _change(
-        self, method: str, target: str, expected: int | None, lease: Grant | None, key: str | None, **body: Any
+        self, method: str, target: str, expected: int | None, lease: Leases | None, key: str | None, **body: Any
     ) -> int:
-        headers = {} if lease is None else lease._header()
-        if expected is not None:
-            headers["if-match"] = f'"{expected}"'
         mutation = _outcomes.write(key, expected)
-        with nullcontext() if lease is None else lease._writing():
+        with under(lease, writing=True) as headers:
+            if expected is not None:
+                headers["if-match"] = f'"{expected}"'
             answer = self._transport.call_again(method, target, mutation=mutation, headers=headers, **body)
         return int(answer.json()["version"])
 
@@ -144,7 +145,7 @@ class Memory(Generic[T]):
         *,
         lock: bool = False,
         wait: float | None = 60,
-        lease: Grant | None = None,
+        lease: Leases | None = None,
         embed: Callable[[T], Embedding] | None = None,
         ttl: float | None = None,
         idempotency_key: str | None = None,
@@ -154,6 +155,7 @@ class Memory(Generic[T]):
         `change` is called again when another has written meanwhile, so it must have no other effect. With `lock`
         others wait instead: for work that is long or dear, such as the call of a model. If you already hold the lock,
         pass its `lease`. `embed` computes the embedding of the new value; without it or `ttl`, the current one is kept.
+        With a claim as `lease`, the update is refused once the claim has ended, and `lock` still takes the lock.
 
         After `Unknown` the update may have been applied. After any other `RedfenceError` this call did not apply it.
 
@@ -162,22 +164,22 @@ class Memory(Generic[T]):
         removed. Such a call takes the lock if a holder keeps it waiting.
         """
 
-        def attempts(lease: Grant | None) -> T:
+        def attempts(lease: Leases | None) -> T:
             refused = None
             while True:
                 item = self._read_for_update(key, lease)
                 # Checked after the read, so that `change` never sees its own result.
                 if idempotency_key is not None and self._is_used(key, idempotency_key):
                     return cast(T, self.get(key))
-                if idempotency_key is not None and lease is None and item.version == refused:
+                if idempotency_key is not None and not has_lock(lease) and item.version == refused:
                     # The key was reserved. The server refuses the same request from then on, except under a lease.
-                    return self._locked(key, wait, attempts)
+                    return self._locked(key, wait, lease, attempts)
                 value = change(item.value)
                 if self._replace(item, value, lease, embed, ttl, idempotency_key):
                     return value
                 refused = item.version
 
-        return self._locked(key, wait, attempts) if lock and lease is None else attempts(lease)
+        return self._locked(key, wait, lease, attempts) if lock and not has_lock(lease) else attempts(lease)
 
     def _is_used(self, key: str, idempotency_key: str) -> bool:
         """Whether a write of `key` was applied under this idempotency key. A refusal does not use it up."""
@@ -199,7 +201,7 @@ class Memory(Generic[T]):
         fill: Callable[[], T],
         *,
         wait: float | None = 60,
-        lease: Grant | None = None,
+        lease: Leases | None = None,
         embed: Callable[[T], Embedding] | None = None,
         ttl: float | None = None,
     ) -> T:
@@ -208,7 +210,7 @@ class Memory(Generic[T]):
         Of all who miss it at the same time one fills, and the others wait for it. See `update` for the options.
         """
 
-        def attempts(lease: Grant) -> T:
+        def attempts(lease: Leases | None) -> T:
             # No write follows if the value exists, so this read must not reserve the key.
             item = self.read(key, lease=lease)
             if not item.exists:
@@ -219,20 +221,21 @@ class Memory(Generic[T]):
                     item = self.read(key, lease=lease)
             return cast(T, item.value)
 
-        if lease is not None:
+        if has_lock(lease):
             return attempts(lease)
-        there = self.read(key)
-        return cast(T, there.value) if there.exists else self._locked(key, wait, attempts)
+        there = self.read(key, lease=lease)
+        return cast(T, there.value) if there.exists else self._locked(key, wait, lease, attempts)
 
-    def _read_for_update(self, key: str, lease: Grant | None) -> Item[T]:
-        """Under a lease, this makes optimistic writers wait for the write that follows."""
-        return self._read(key, {} if lease is None else {**lease._header(), "redfence-reserve": "true"})
+    def _read_for_update(self, key: str, lease: Leases | None) -> Item[T]:
+        """Under a lock, this makes optimistic writers wait for the write that follows."""
+        with under(lease) as headers:
+            return self._read(key, {**headers, "redfence-reserve": "true"} if has_lock(lease) else headers)
 
     def _replace(
         self,
         item: Item[T],
         value: T,
-        lease: Grant | None,
+        lease: Leases | None,
         embed: Callable[[T], Any] | None,
         ttl: float | None,
         idempotency_key: str | None = None,
@@ -247,7 +250,9 @@ class Memory(Generic[T]):
             raise
         return True
 
-    def _locked(self, key: str, wait: float | None, work: Callable[[Grant], T]) -> T:
+    def _locked(
+        self, key: str, wait: float | None, claim: Leases | None, work: Callable[[Leases], T]
+    ) -> T:
         # Lock names with this prefix are reserved.
         key = f"memory:{key}" if key.startswith("redfence:") else key
         for held in self._transport.heartbeats.get().tenures.copy():
@@ -256,7 +261,7 @@ class Memory(Generic[T]):
         results: list[T] = []
         try:
             with self._client.lock(key, wait=wait) as lease:
-                result = work(lease)
+                result = work((lease, *each(claim)))
                 results.append(result)
         except LeaseLost:
             # A write that the store accepted counts, even if the lock was lost afterwards.

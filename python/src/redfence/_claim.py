@@ -1,0 +1,74 @@
+"""What blocking and async claims have in common: a claim is a lease whose state is in the store."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NoReturn
+
+from ._grant import Grant
+from ._heartbeats import Heartbeats
+from .errors import LeaseLost, StaleClaim, Unsupported, from_blob
+
+
+class ClaimLost(LeaseLost, StaleClaim):
+    """The claim has ended, and another worker may have the task. Stop the work.
+
+    `reason` is `stale` if the task was claimed again, given back or completed; otherwise as for a lock.
+    """
+
+
+class ClaimGrant(Grant):
+    """A claim that was granted, as far as it is known without asking."""
+
+    _locks = False
+
+    # Unlike the lease of a lock, a claim can be copied.
+    __reduce__ = object.__reduce__  # type: ignore[assignment]
+
+    def __init__(self, heartbeats: Heartbeats, queue: str, sent: float, ms: int, claimed: Mapping[str, Any]) -> None:
+        self.task: str = claimed["task"]
+        self.payload: bytes = from_blob(claimed["payload"])
+        self.number: int = claimed["number"]
+        """Rises with each claim of the task. Pass it to other systems that the work writes to."""
+        answer = {"lease_id": claimed.get("lease_id", ""), "token": self.number, "backend_id": "", **_validity(ms)}
+        # No lock can have a name with this prefix.
+        super().__init__(heartbeats, f"redfence:task/{queue}/{self.task}", sent, answer, renew=False)
+
+    def check(self) -> None:
+        """Raises `ClaimLost` if the claim has ended. Call it between the steps of long work."""
+        reason = self.lost_reason
+        if reason is not None:
+            raise self._lost(reason)
+
+    def detach(self) -> NoReturn:
+        """A claim cannot be detached."""
+        raise Unsupported("a claim cannot be detached; give the task back instead")
+
+    def _lost(self, reason: str, problem: Mapping[str, Any] | None = None) -> ClaimLost:
+        return ClaimLost(f"claim {self.number} of task {self.task!r} has ended ({reason})", problem, reason=reason)
+
+    def _header(self) -> dict[str, str]:
+        """The store decides whether the claim is still the latest, so any process may ask."""
+        self._require_lease()
+        return {"redfence-lease": self.id}
+
+    def _require_lease(self) -> None:
+        if not self.id:
+            raise Unsupported("renewing a claim or writing under it needs a server of version 0.4.0 or later")
+
+    def _refused(self, error: LeaseLost) -> None:
+        if error.reason == "stale":
+            self._end("stale")
+            raise self._lost("stale", error.problem) from None
+
+    def _extended(self, sent: float, ms: int, revive: bool) -> None:
+        """Counts an extension. Unlike a lock, an expired claim can be extended until its task is claimed again."""
+        self._tenure.ended()
+        self._tenure.deadline.extend(sent, _validity(ms))
+        if revive and self._tenure.reason == "expired":
+            self._tenure.reason = None
+            self._heartbeats.watch(self._tenure)
+
+
+def _validity(ms: int) -> dict[str, int]:
+    return {"elapsed_ms": 0, "validity_ms": ms}

@@ -1,0 +1,36 @@
+"""The leases that a request to shared memory is made under: that of a lock, that of a claim, both or none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from ._grant import Grant
+from .errors import LeaseLost
+
+Leases = Grant | tuple[Grant, ...]
+
+
+def each(leases: Leases | None) -> tuple[Grant, ...]:
+    """The argument `lease` as a tuple."""
+    return () if leases is None else leases if isinstance(leases, tuple) else (leases,)
+
+
+def has_lock(leases: Leases | None) -> bool:
+    """Whether one of them is the lease of a lock."""
+    return any(lease._locks for lease in each(leases))
+
+
+@contextmanager
+def under(leases: Leases | None, *, writing: bool = False) -> Iterator[dict[str, str]]:
+    """Surrounds one request, and yields its headers."""
+    ids = ", ".join(lease._header()["redfence-lease"] for lease in each(leases))
+    with ExitStack() as writes:
+        for lease in each(leases) if writing else ():
+            writes.enter_context(lease._writing())
+        try:
+            yield {"redfence-lease": ids} if ids else {}
+        except LeaseLost as error:
+            for lease in each(leases):
+                lease._refused(error)
+            raise
