@@ -14,12 +14,10 @@ from __future__ import annotations
 
 from ._async.client import AsyncClient
 from ._async.leases import AsyncLease
-from ._async.recipes import AsyncClaim
 from ._claim import ClaimLost
 from ._start import local, local_async, shared, shared_async
 from ._sync.client import Client
 from ._sync.leases import Lease
-from ._sync.recipes import Claim
 from .errors import (
     AboveReservation,
     Busy,
@@ -43,11 +41,9 @@ from .server import Server
 
 __all__ = [
     "AboveReservation",
-    "AsyncClaim",
     "AsyncClient",
     "AsyncLease",
     "Busy",
-    "Claim",
     "ClaimLost",
     "Client",
     "Conflict",
