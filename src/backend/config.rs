@@ -153,10 +153,12 @@ pub(crate) struct Tls {
     pub(crate) authority_file: Option<PathBuf>,
     /// Where to read `identity` for each connection.
     pub(crate) identity_files: Option<(PathBuf, PathBuf)>,
+    /// Whether the system's authorities are trusted beside `authority`.
+    pub(crate) keeps_system_authorities: bool,
 }
 
 impl Tls {
-    pub(super) fn is_given(&self) -> bool {
+    pub(crate) fn is_given(&self) -> bool {
         self.authority.is_some() || self.identity.is_some() || self.files().next().is_some()
     }
 

@@ -7,9 +7,3 @@ use rustls::crypto::CryptoProvider;
 pub(crate) fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
-
-/// Sets the process-wide provider, unless there is one. Without it, client libraries panic in a program that links two.
-#[cfg(feature = "tls")]
-pub(crate) fn install_default() {
-    let _ = provider().install_default();
-}

@@ -11,7 +11,7 @@
 //! **Nothing here imports from `lock` or `memory`**; `tests/repository/rooms.rs` checks it.
 
 pub(crate) mod address;
-mod config;
+pub(crate) mod config;
 pub(crate) mod connector;
 #[cfg(any(feature = "tls", feature = "etcd", feature = "postgres"))]
 pub(crate) mod crypto;
@@ -29,8 +29,8 @@ mod queue;
 mod recovery;
 mod redis_error;
 pub(crate) mod redlock;
-#[cfg(any(feature = "tls", feature = "etcd"))]
-mod tls;
+#[cfg(any(feature = "tls", feature = "etcd", feature = "postgres"))]
+pub(crate) mod tls;
 pub(crate) mod topology;
 mod waiting;
 #[cfg(feature = "zookeeper")]

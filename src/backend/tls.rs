@@ -1,4 +1,10 @@
-//! Certificates, read before anything connects: a wrong one is told early.
+//! The TLS settings of locks and stores. Certificates are read before anything connects, so that a wrong one
+//! is reported early.
+
+#[cfg(any(feature = "tls", feature = "postgres"))]
+mod client;
+#[cfg(any(feature = "tls", feature = "postgres"))]
+mod verifier;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,7 +12,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::config::Tls;
+#[cfg(any(feature = "tls", feature = "postgres"))]
+pub(crate) use self::{client::Client, verifier::Verify};
+pub(crate) use super::config::Tls;
 
 /// What a client shows to servers that ask for it.
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
@@ -33,18 +41,11 @@ impl<T: Clone + Send + 'static> Reloading<T> {
                 tracing::warn!(%error, "keeping the previous TLS certificates");
             }
         }
-        self.last_valid.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
+        self.last()
     }
 
-    /// The current certificates, for connections that the Redis client library opens.
-    #[cfg(feature = "tls")]
-    pub(super) async fn certificates(self: &Arc<Self>) -> redis::TlsCertificates {
-        self.current().await;
-        let Tls { authority, identity, .. } =
-            self.last_valid.lock().unwrap_or_else(PoisonError::into_inner).0.clone();
-        let client_tls =
-            identity.map(|(client_cert, client_key)| redis::ClientTlsConfig { client_cert, client_key });
-        redis::TlsCertificates { client_tls, root_cert: authority }
+    fn last(&self) -> T {
+        self.last_valid.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
     }
 
     fn reload(&self) -> Result<(), String> {
@@ -98,33 +99,6 @@ impl Tls {
         rustls::sign::CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider)
             .map_err(|error| format!("the TLS client certificate: {error}"))?;
         Ok(Some((chain, key)))
-    }
-
-    /// How to speak with Redis nodes.
-    #[cfg(feature = "tls")]
-    pub(super) fn client(&self) -> Result<rustls::ClientConfig, String> {
-        let mut trusted = rustls::RootCertStore::empty();
-        match self.authorities()? {
-            Some(authorities) => {
-                for authority in authorities {
-                    trusted.add(authority).map_err(|error| format!("the TLS authority: {error}"))?;
-                }
-            }
-            // Systems list certificates that nobody can read. Without any, the handshake says what is wrong.
-            None => drop(trusted.add_parsable_certificates(rustls_native_certs::load_native_certs().certs)),
-        }
-        // Named, because a program that links two providers has no default.
-        let provider = Arc::new(super::crypto::provider());
-        let config = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(trusted);
-        match self.identity()? {
-            Some((chain, key)) => config
-                .with_client_auth_cert(chain, key)
-                .map_err(|error| format!("the TLS client certificate: {error}")),
-            None => Ok(config.with_no_client_auth()),
-        }
     }
 }
 

@@ -1,10 +1,12 @@
 //! Settings for opening a store.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::StoreError;
 use super::fault::Verdict;
+use crate::backend::config::Tls;
 use crate::credentials::{Credentials, CredentialsProvider};
 
 /// Settings for [`StoreUrl::open_with`](super::StoreUrl::open_with). A store ignores those that do
@@ -17,6 +19,7 @@ pub struct StoreOptions {
     pub(super) pool_size: Option<usize>,
     pub(super) credentials: Option<Arc<dyn CredentialsProvider>>,
     pub(super) existing_only: bool,
+    pub(super) tls: Tls,
 }
 
 impl StoreOptions {
@@ -34,6 +37,39 @@ impl StoreOptions {
     /// Asks `provider` at every new connection. Its answer overrides the URL.
     pub fn credentials(self, provider: Arc<dyn CredentialsProvider>) -> Self {
         Self { credentials: Some(provider), ..self }
+    }
+
+    /// The certificates to trust at a `rediss://` server, in PEM: authorities, or the server's own. Default:
+    /// the system's authorities.
+    pub fn tls_authority(mut self, pem: impl Into<Vec<u8>>) -> Self {
+        (self.tls.authority, self.tls.authority_file) = (Some(pem.into()), None);
+        self
+    }
+
+    /// Like [`tls_authority`](Self::tls_authority), from a file that is read again for each new
+    /// connection. If it becomes invalid, a warning is logged and its last valid contents are used.
+    pub fn tls_authority_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.tls.authority_file = Some(path.into());
+        self
+    }
+
+    /// Trusts the system's authorities in addition to [`tls_authority`](Self::tls_authority).
+    pub fn tls_system_authorities(mut self) -> Self {
+        self.tls.keeps_system_authorities = true;
+        self
+    }
+
+    /// The client certificate chain and its key in PEM, for a server that asks for one (`tls-auth-clients`).
+    pub fn tls_identity(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
+        (self.tls.identity, self.tls.identity_files) = (Some((certificate.into(), key.into())), None);
+        self
+    }
+
+    /// Like [`tls_identity`](Self::tls_identity), from files that are read again for each new connection.
+    /// While they are invalid or do not match, a warning is logged and the last valid pair is used.
+    pub fn tls_identity_files(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        self.tls.identity_files = Some((certificate.into(), key.into()));
+        self
     }
 
     /// Fails with [`StoreError::NotCreated`] or [`StoreError::NotMigrated`] instead of creating or

@@ -3,6 +3,8 @@
 //! The host asks all of [`Election::members`] at once and passes each answer to [`Election::hear`]. Once
 //! [`Election::has_enough`], it waits only briefly for the others. [`Election::result`] is valid at any time.
 //! [`replication`](crate::replication) says when a primary must be confirmed in this way.
+//!
+//! One server can have several addresses, so servers are compared as [`Server`] describes.
 
 /// Who is asked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,22 +24,47 @@ pub enum Purpose {
     Confirmation,
 }
 
+/// A server, as one member describes it. `A` is an address.
+///
+/// Two descriptions are of the same server if they have the same ID, or if they have the same address, or if
+/// other descriptions link them in these ways. The address counts because a Sentinel learns an ID late: it has
+/// none just after a failover, and an outdated one just after a restart.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Server<A> {
+    /// Where it is reached.
+    pub address: A,
+    /// Its run ID or cluster node ID. Empty if unknown.
+    pub id: String,
+}
+
+impl<A: PartialEq> Server<A> {
+    /// A server whose ID is unknown.
+    pub const fn at(address: A) -> Self {
+        Self { address, id: String::new() }
+    }
+
+    /// Whether these two descriptions alone show that they are of the same server.
+    pub fn is(&self, other: &Self) -> bool {
+        self.address == other.address || (!self.id.is_empty() && self.id == other.id)
+    }
+}
+
 /// What one member reports. `A` is an address, and `D` whatever else the host learns with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum View<A, D> {
     /// This server is the primary.
-    Primary(A, D),
+    Primary(Server<A>, D),
     /// This Sentinel is replacing this primary.
-    Replacing(A),
+    Replacing(Server<A>),
 }
 
 /// The primary.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Elected<A, D> {
-    /// Its address.
-    pub primary: A,
-    /// From the last member that named it.
-    pub detail: D,
+#[derive(PartialEq, Eq, Debug)]
+pub struct Elected<'a, A, D> {
+    /// As most members describe it.
+    pub primary: &'a Server<A>,
+    /// From the last member that described it so.
+    pub detail: &'a D,
     /// Whether a majority of all voters named it.
     pub by_majority: bool,
 }
@@ -60,8 +87,13 @@ pub struct Election<A, D> {
     purpose: Purpose,
     /// The voters come first.
     members: Vec<A>,
+    /// The number of voters' addresses.
+    listed: usize,
+    /// The voters that have answered, each once.
+    heard: Vec<Server<A>>,
+    /// `listed`, less the addresses that turned out to lead to a voter that had already answered.
     voters: usize,
-    /// Each view, and whether it is a voter's.
+    /// Each view, and whether it is a vote.
     views: Vec<(bool, View<A, D>)>,
 }
 
@@ -81,7 +113,7 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
                 members.push(member.clone());
             }
         }
-        Self { electorate, purpose, members, voters, views: Vec::new() }
+        Self { electorate, purpose, members, listed: voters, heard: Vec::new(), voters, views: Vec::new() }
     }
 
     /// Whom to ask.
@@ -89,9 +121,16 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
         &self.members
     }
 
-    /// Takes the answer of one member.
-    pub fn hear(&mut self, member: &A, view: View<A, D>) {
-        self.views.push((self.members[..self.voters].contains(member), view));
+    /// Takes the answer of one member. A voter that answers at two addresses has one vote.
+    pub fn hear(&mut self, member: Server<A>, view: View<A, D>) {
+        let is_listed = self.members[..self.listed].contains(&member.address);
+        let votes = is_listed && !self.heard.iter().any(|earlier| earlier.is(&member));
+        if votes {
+            self.heard.push(member);
+        } else if is_listed && !self.heard.iter().any(|earlier| earlier.address == member.address) {
+            self.voters = self.heard.len().max(self.voters - 1);
+        }
+        self.views.push((votes, view));
     }
 
     /// Whether enough voters have named a primary, not necessarily the same one.
@@ -107,27 +146,46 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
     ///
     /// # Errors
     /// Why they do not determine one.
-    pub fn result(&self) -> Result<Elected<&A, &D>, Undecided<&A>> {
+    pub fn result(&self) -> Result<Elected<'_, A, D>, Undecided<&A>> {
         let is_replaced = |primary| {
-            self.views.iter().any(|(_, view)| matches!(view, View::Replacing(old) if old == primary))
+            self.views
+                .iter()
+                .any(|(_, view)| matches!(view, View::Replacing(old) if self.are_one(old, primary)))
         };
         let named: Vec<_> = self.named().filter(|(_, primary, _)| !is_replaced(*primary)).collect();
-        let mentions = |primary| named.iter().filter(|(_, other, _)| *other == primary).count();
-        let Some(&(_, primary, detail)) = named.iter().max_by_key(|(_, primary, _)| mentions(*primary))
-        else {
+        let naming = |primary| named.iter().filter(move |(_, other, _)| self.are_one(other, primary));
+        let mentions = |primary| naming(primary).count();
+        let alike = |primary| named.iter().filter(|(_, other, _)| *other == primary).count();
+        let most_named = named.iter().max_by_key(|(_, primary, _)| (mentions(*primary), alike(*primary)));
+        let Some(&(_, primary, detail)) = most_named else {
             return Err(if self.views.is_empty() { Undecided::Silence } else { Undecided::Failover });
         };
-        let is_rival =
-            |other| self.electorate == Electorate::Sentinels || mentions(other) == mentions(primary);
-        if let Some(&(_, other, _)) = named.iter().find(|(_, other, _)| *other != primary && is_rival(*other))
-        {
-            return Err(Undecided::Rivals(primary, other));
+        let is_rival = |other| {
+            !self.are_one(other, primary)
+                && (self.electorate == Electorate::Sentinels || mentions(other) == mentions(primary))
+        };
+        if let Some((_, other, _)) = named.iter().find(|(_, other, _)| is_rival(*other)) {
+            return Err(Undecided::Rivals(&primary.address, &other.address));
         }
-        let votes = named.iter().filter(|(is_voter, other, _)| *is_voter && *other == primary).count();
+        let votes = naming(primary).filter(|(is_voter, ..)| *is_voter).count();
         Ok(Elected { primary, detail, by_majority: votes * 2 > self.voters })
     }
 
-    fn named(&self) -> impl Iterator<Item = (bool, &A, &D)> {
+    /// Whether both describe the same server, given the answers so far.
+    pub fn are_one(&self, one: &Server<A>, other: &Server<A>) -> bool {
+        let mut rest: Vec<_> =
+            self.views.iter().map(|(_, View::Primary(server, _) | View::Replacing(server))| server).collect();
+        let mut linked = vec![one];
+        while let Some(next) = linked.pop() {
+            if next.is(other) {
+                return true;
+            }
+            linked.extend(rest.extract_if(.., |server| server.is(next)));
+        }
+        false
+    }
+
+    fn named(&self) -> impl Iterator<Item = (bool, &Server<A>, &D)> {
         self.views.iter().filter_map(|(is_voter, view)| match view {
             View::Primary(primary, detail) => Some((*is_voter, primary, detail)),
             View::Replacing(_) => None,
@@ -140,20 +198,69 @@ mod tests {
     use super::Electorate::{Cluster, Sentinels};
     use super::*;
 
-    /// Members 1 to 3 vote and 4 does not. The detail of a view is its member, and a negative address is a
+    /// The units are its address. The tens are its ID, if there are any.
+    fn server(code: i8) -> Server<i8> {
+        Server { address: code % 10, id: if code < 10 { String::new() } else { (code / 10).to_string() } }
+    }
+
+    /// Members 1 to 3 vote and 4 does not. The detail of a view is its member, and a negative server is a
     /// primary that is being replaced.
     fn after(electorate: Electorate, purpose: Purpose, views: &[(i8, i8)]) -> Election<i8, i8> {
         let mut election = Election::new(electorate, purpose, &[1], &[1, 2, 3], &[4]);
         for &(member, named) in views {
-            let view = if named < 0 { View::Replacing(-named) } else { View::Primary(named, member) };
-            election.hear(&member, view);
+            let view = if named < 0 {
+                View::Replacing(server(-named))
+            } else {
+                View::Primary(server(named), member)
+            };
+            election.hear(server(member), view);
         }
         election
     }
 
+    type Outcome<'a> = Result<(&'a i8, &'a i8, bool), Undecided<&'a i8>>;
+
+    fn outcome(election: &Election<i8, i8>) -> Outcome<'_> {
+        election.result().map(|elected| (&elected.primary.address, elected.detail, elected.by_majority))
+    }
+
+    #[test]
+    fn r19_a_primary_is_one_server_under_all_its_addresses() {
+        for (views, expected) in [
+            (&[(1, 17), (2, 17), (3, 18)][..], Ok((&7, &2, true))),
+            (&[(1, 17), (2, 18)], Ok((&8, &2, true))),
+            // One Sentinel has no ID yet, or one from before a restart.
+            (&[(1, 7), (2, 17), (3, 18)], Ok((&8, &3, true))),
+            (&[(1, 27), (2, 17), (3, 18)], Ok((&8, &3, true))),
+            (&[(1, 17), (2, 17), (3, 28)], Err(Undecided::Rivals(&7, &8))),
+            (&[(1, 17), (2, 17), (3, 8)], Err(Undecided::Rivals(&7, &8))),
+            (&[(1, 17), (2, 17), (3, -18)], Err(Undecided::Failover)),
+            (&[(1, 7), (2, 17), (3, -18)], Err(Undecided::Failover)),
+        ] {
+            assert_eq!(outcome(&after(Sentinels, Purpose::Confirmation, views)), expected, "{views:?}");
+        }
+        let cluster = after(Cluster, Purpose::Confirmation, &[(1, 17), (2, 18), (3, 29)]);
+        assert_eq!(outcome(&cluster), Ok((&8, &2, true)));
+        let is_elected = |known| cluster.are_one(&server(known), cluster.result().unwrap().primary);
+        assert_eq!([7, 16, 9, 26, 6].map(is_elected), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn r19_a_voter_with_two_addresses_has_one_vote() {
+        for (views, expected) in [
+            (&[(11, 7), (12, 7)][..], Ok((&7, &12, false))),
+            (&[(11, 7), (11, 7), (11, 7)], Ok((&7, &11, false))),
+            (&[(11, 7), (12, 7), (23, 7)], Ok((&7, &23, true))),
+            (&[(11, 7), (12, 7), (13, 7)], Ok((&7, &13, true))),
+            (&[(11, 7), (12, -7), (23, 7)], Err(Undecided::Failover)),
+        ] {
+            assert_eq!(outcome(&after(Sentinels, Purpose::Confirmation, views)), expected, "{views:?}");
+        }
+    }
+
     #[test]
     fn r19_sentinels_must_agree_and_report_no_failover() {
-        let elected = |primary, detail, by_majority| Ok(Elected { primary, detail, by_majority });
+        let elected = |primary, detail, by_majority| Ok((primary, detail, by_majority));
         for (views, expected) in [
             (&[][..], Err(Undecided::Silence)),
             (&[(1, 7)], elected(&7, &1, false)),
@@ -162,19 +269,19 @@ mod tests {
             (&[(1, 7), (2, 7), (3, -7)], Err(Undecided::Failover)),
             (&[(1, 7), (2, -7), (3, 8)], elected(&8, &3, false)),
         ] {
-            assert_eq!(after(Sentinels, Purpose::Confirmation, views).result(), expected, "{views:?}");
+            assert_eq!(outcome(&after(Sentinels, Purpose::Confirmation, views)), expected, "{views:?}");
         }
     }
 
     #[test]
     fn r19_most_members_of_a_cluster_decide_but_only_primaries_make_a_majority() {
-        let elected = |primary, detail, by_majority| Ok(Elected { primary, detail, by_majority });
+        let elected = |primary, detail, by_majority| Ok((primary, detail, by_majority));
         for (views, expected) in [
             (&[(1, 7), (2, 7), (3, 8)][..], elected(&7, &2, true)),
             (&[(1, 7), (4, 7), (3, 8)], elected(&7, &4, false)),
             (&[(1, 7), (2, 8)], Err(Undecided::Rivals(&8, &7))),
         ] {
-            assert_eq!(after(Cluster, Purpose::Confirmation, views).result(), expected, "{views:?}");
+            assert_eq!(outcome(&after(Cluster, Purpose::Confirmation, views)), expected, "{views:?}");
         }
     }
 
@@ -198,8 +305,8 @@ mod tests {
         {
             let mut election = new(primaries);
             assert_eq!(election.members(), members);
-            election.hear(&1, View::Primary(7, ()));
-            election.hear(&2, View::Primary(7, ()));
+            election.hear(server(1), View::Primary(server(7), ()));
+            election.hear(server(2), View::Primary(server(7), ()));
             assert_eq!(
                 (election.has_enough(), election.result().unwrap().by_majority),
                 (is_majority, is_majority)

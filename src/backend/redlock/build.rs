@@ -14,8 +14,6 @@ use super::nodes::{Cluster, Common, Node, Settings};
 use super::transport::{Dialer, Limits};
 use super::wire::layout::Layout;
 use crate::backend::config::{BackendConfig, Endpoint, Tls};
-#[cfg(feature = "tls")]
-use crate::backend::tls::Reloading;
 use crate::backend::topology::{Access, Group, Target, regroup_urls};
 use crate::lease::Topology;
 use crate::lease::clock::{Clock, Entropy};
@@ -64,13 +62,14 @@ impl Leases {
             votes: crate::metrics::Votes::new(quorum),
         });
         #[cfg(feature = "tls")]
-        let tls = tls_connector(&infos, &config.tls)?;
+        let tls = tls_client(&targets, &config.tls)?;
         let access = Access {
             credentials: config.credentials.clone(),
             #[cfg(feature = "tls")]
             tls,
             patience: limits.connect * 2,
             confirmation: limits.connect * 3 / 4,
+            tcp_user_timeout: Some(Duration::from_secs(10)),
         };
         let node = |(index, target): (usize, Target)| {
             let group = Group::new(&target, common.layout.namespace.as_str(), access.clone());
@@ -162,17 +161,15 @@ fn quorum(nodes: usize, allow_weak: bool) -> Result<Quorum, ConfigError> {
 
 /// TLS for the nodes that want it. Reading the system's authorities takes a moment.
 #[cfg(feature = "tls")]
-fn tls_connector(
-    infos: &[ConnectionInfo],
-    tls: &Tls,
-) -> Result<Option<Arc<Reloading<tokio_rustls::TlsConnector>>>, ConfigError> {
-    let encrypted = |info: &ConnectionInfo| matches!(info.addr(), ConnectionAddr::TcpTls { .. });
-    let Some(index) = infos.iter().position(encrypted) else { return Ok(None) };
-    let bad = |reason| ConfigError::BadNode { place: index + 1, reason };
-    if infos.iter().any(|info| matches!(info.addr(), ConnectionAddr::TcpTls { insecure: true, .. })) {
-        return Err(bad("certificate verification cannot be disabled: remove #insecure".to_owned()));
+fn tls_client(targets: &[Target], tls: &Tls) -> Result<Option<crate::backend::tls::Client>, ConfigError> {
+    let mut client = None;
+    for (index, target) in targets.iter().enumerate() {
+        let bad = |reason| ConfigError::BadNode { place: index + 1, reason };
+        if target.encrypts().map_err(bad)? && client.is_none() {
+            client = Some(crate::backend::tls::Client::new(tls).map_err(bad)?);
+        }
     }
-    Reloading::new(tls, |tls| Ok(Arc::new(tls.client()?).into())).map(Some).map_err(bad)
+    Ok(client)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 
 use redis::{ConnectionAddr, Value};
 
-use super::group::{Group, Members, View, failure};
+use super::group::{Group, Members, Server, View, failure};
 use crate::lease::report::NodeError;
 
 /// The primaries that are asked in a large cluster.
@@ -15,14 +15,15 @@ const MAX_PRIMARIES: usize = 9;
 /// One entry of `CLUSTER SLOTS`.
 struct Range {
     slots: std::ops::RangeInclusive<usize>,
-    primary: ConnectionAddr,
+    primary: Server,
     replicas: Vec<ConnectionAddr>,
 }
 
 pub(super) async fn ask(group: &Group, member: &ConnectionAddr) -> Result<View, NodeError> {
     let login = group.login(member).await?;
     let asking = async {
-        redis::cmd("CLUSTER").arg("SLOTS").query_async(&mut group.connect(member, &login).await?).await
+        let mut server = group.connect(member, &login).await?;
+        redis::cmd("CLUSTER").arg("SLOTS").query_async(&mut server.connection).await
     };
     let entries: Vec<Vec<Value>> = asking.await.map_err(|error| match failure(member, &error) {
         failure
@@ -39,12 +40,13 @@ pub(super) async fn ask(group: &Group, member: &ConnectionAddr) -> Result<View, 
     let Some(ours) = ranges.iter().find(|range| range.slots.contains(&group.slot)) else {
         return Err(NodeError::Unreachable(format!("{member} knows no server for slot {}", group.slot)));
     };
-    let mut primaries = vec![ours.primary.clone()];
+    let mut primaries = vec![&ours.primary];
     for Range { primary, .. } in &ranges {
-        if primaries.len() < MAX_PRIMARIES && !primaries.contains(primary) {
-            primaries.push(primary.clone());
+        if primaries.len() < MAX_PRIMARIES && !primaries.iter().any(|listed| listed.is(primary)) {
+            primaries.push(primary);
         }
     }
+    let primaries = primaries.into_iter().map(|primary| primary.address.clone()).collect();
     Ok(View::Primary(ours.primary.clone(), Members { primaries, replicas: ours.replicas.clone() }))
 }
 
@@ -53,16 +55,17 @@ fn range(group: &Group, asked: &ConnectionAddr, entry: &[Value]) -> Option<Range
     let (ConnectionAddr::Tcp(asked, _) | ConnectionAddr::TcpTls { host: asked, .. }) = asked else {
         return None;
     };
-    let address = |node: &Value| {
-        let [host, Value::Int(port), ..] = node.as_sequence()? else { return None };
+    let server = |node: &Value| {
+        let [host, Value::Int(port), rest @ ..] = node.as_sequence()? else { return None };
         // An empty or null host stands for the one that was asked.
         let host: Option<String> = redis::from_redis_value_ref(host).ok()?;
         let host = host.filter(|host| !host.is_empty()).unwrap_or_else(|| asked.clone());
-        Some(group.address(host, u16::try_from(*port).ok()?))
+        let id = rest.first().and_then(|id| redis::from_redis_value_ref(id).ok()).unwrap_or_default();
+        Some(Server { address: group.address(host, u16::try_from(*port).ok()?), id })
     };
     Some(Range {
         slots: usize::try_from(*first).ok()?..=usize::try_from(*last).ok()?,
-        primary: address(primary)?,
-        replicas: replicas.iter().filter_map(address).collect(),
+        primary: server(primary)?,
+        replicas: replicas.iter().filter_map(server).map(|replica| replica.address).collect(),
     })
 }

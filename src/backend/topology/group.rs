@@ -5,14 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
+use redis::{AsyncConnectionConfig, ConnectionAddr, RedisConnectionInfo, RedisError};
 
+use super::access::{Access, Connected, tls_error};
 use super::{Target, cluster, sentinel};
 use crate::backend::redis_error::explain;
-#[cfg(feature = "tls")]
-use crate::backend::tls::Reloading;
-use crate::credentials::CredentialsProvider;
 use crate::lease::Topology;
 use crate::lease::report::NodeError;
 use crate::proto::election::{self, Elected, Electorate, Purpose, Undecided};
@@ -21,19 +18,6 @@ use crate::proto::scripts::Slot;
 
 /// How long the remaining members may take once enough have named a primary.
 const GRACE: Duration = Duration::from_millis(50);
-
-/// What connections to the members need besides the URL.
-#[derive(Clone, Default)]
-pub(crate) struct Access {
-    pub(crate) credentials: Option<Arc<dyn CredentialsProvider>>,
-    /// `None` for the system's authorities and no client certificate.
-    #[cfg(feature = "tls")]
-    pub(crate) tls: Option<Arc<Reloading<tokio_rustls::TlsConnector>>>,
-    /// The longest time for finding the primary.
-    pub(crate) patience: Duration,
-    /// The longest time for confirming it, which takes fewer round trips.
-    pub(crate) confirmation: Duration,
-}
 
 /// A Sentinel group or a cluster.
 pub(crate) struct Group {
@@ -53,12 +37,19 @@ pub(super) struct Members {
     pub(super) replicas: Vec<ConnectionAddr>,
 }
 
+pub(crate) type Server = election::Server<ConnectionAddr>;
+
 /// What one member says.
 pub(super) type View = election::View<ConnectionAddr, Members>;
 
 type Election = election::Election<ConnectionAddr, Members>;
 
-type Found = Elected<ConnectionAddr, ()>;
+struct Found {
+    primary: Server,
+    /// Whether it is the server that was to be confirmed.
+    is_known: bool,
+    by_majority: bool,
+}
 
 impl Group {
     /// `None` for a single server. Every key begins with `prefix`, which has a hash tag on a cluster.
@@ -75,22 +66,23 @@ impl Group {
         })
     }
 
-    /// The address of the primary.
-    pub(crate) async fn locate(&self) -> Result<ConnectionAddr, NodeError> {
+    /// The primary.
+    pub(crate) async fn locate(&self) -> Result<Server, NodeError> {
         Ok(self.find(None).await??.primary)
     }
 
     /// Succeeds if the members name this primary and report no failover. Without `by_majority`, also if
     /// none answers.
-    pub(super) async fn confirm(&self, primary: &ConnectionAddr, by_majority: bool) -> Result<(), NodeError> {
+    pub(super) async fn confirm(&self, primary: &Server, by_majority: bool) -> Result<(), NodeError> {
         let found = match self.find(Some(primary)).await {
             Err(_) if !by_majority => return Ok(()),
             found => found??,
         };
-        if found.primary.to_string() != primary.to_string() {
+        let primary = &primary.address;
+        if !found.is_known {
             return Err(NodeError::Unreachable(format!(
                 "{} has replaced the primary {primary}",
-                found.primary
+                found.primary.address
             )));
         }
         if by_majority && !found.by_majority {
@@ -104,7 +96,7 @@ impl Group {
     /// The outer error means that no member named a server. `known` has just answered as a primary.
     fn find<'a>(
         &'a self,
-        known: Option<&'a ConnectionAddr>,
+        known: Option<&'a Server>,
     ) -> BoxFuture<'a, Result<Result<Found, NodeError>, NodeError>> {
         Box::pin(async move {
             let seeds: Vec<_> = self.target.seeds.iter().map(|seed| seed.addr().clone()).collect();
@@ -120,7 +112,8 @@ impl Group {
             let dispute = match election.result() {
                 Ok(Elected { primary, detail, by_majority }) => {
                     *self.learned.lock().unwrap_or_else(PoisonError::into_inner) = detail.clone();
-                    return Ok(Ok(Found { primary: primary.clone(), detail: (), by_majority }));
+                    let is_known = known.is_some_and(|known| election.are_one(known, primary));
+                    return Ok(Ok(Found { primary: primary.clone(), is_known, by_majority }));
                 }
                 Err(Undecided::Silence) => return Err(error),
                 Err(Undecided::Failover) => "a failover is under way".to_owned(),
@@ -133,20 +126,20 @@ impl Group {
     }
 
     /// Passes on the views of the members that answer in time. Returns the most telling error of the others.
-    async fn gather(&self, election: &mut Election, known: Option<&ConnectionAddr>) -> NodeError {
+    async fn gather(&self, election: &mut Election, known: Option<&Server>) -> NodeError {
         let ask = |member: ConnectionAddr| async move {
             let view = match self.target.topology {
                 Topology::Sentinel => sentinel::ask(self, &member, known).await,
-                _ => cluster::ask(self, &member).await,
+                _ => cluster::ask(self, &member).await.map(|view| (String::new(), view)),
             };
             (member, view)
         };
         let mut open: FuturesUnordered<_> = election.members().iter().cloned().map(ask).collect();
         let patience = if known.is_some() { self.access.confirmation } else { self.access.patience };
         let mut error = None::<NodeError>;
-        let mut note = |(member, view): (ConnectionAddr, Result<View, NodeError>)| {
+        let mut note = |(address, view): (ConnectionAddr, Result<(String, View), NodeError>)| {
             match view {
-                Ok(view) => election.hear(&member, view),
+                Ok((id, view)) => election.hear(Server { address, id }, view),
                 Err(new) if error.as_ref().is_none_or(|old| !old.is_permanent()) => error = Some(new),
                 Err(_) => {}
             }
@@ -188,42 +181,20 @@ impl Group {
         }
     }
 
-    #[cfg(feature = "tls")]
-    pub(super) async fn certificates(&self) -> Option<redis::TlsCertificates> {
-        if !matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. }) {
-            return None;
-        }
-        crate::backend::crypto::install_default();
-        Some(self.access.tls.as_ref()?.certificates().await)
-    }
-
     pub(super) async fn connect(
         &self,
         address: &ConnectionAddr,
         login: &RedisConnectionInfo,
-    ) -> Result<MultiplexedConnection, RedisError> {
-        let info: ConnectionInfo =
-            self.target.first().clone().set_addr(address.clone()).set_redis_settings(login.clone());
-        #[cfg(feature = "tls")]
-        let client = match self.certificates().await {
-            Some(certificates) => Client::build_with_tls(info, certificates)?,
-            None => Client::open(info)?,
-        };
-        #[cfg(not(feature = "tls"))]
-        let client = Client::open(info)?;
-        let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-        client.get_multiplexed_async_connection_with_config(&config).await
+    ) -> Result<Connected, RedisError> {
+        self.access.connect(&self.target, address, login, AsyncConnectionConfig::new()).await
     }
 }
 
 /// An error of the client library, with the member that caused it.
 pub(super) fn failure(member: impl std::fmt::Display, error: &RedisError) -> NodeError {
     let at = |text| format!("{member}: {text}");
-    match explain(error, false) {
-        // The library keeps only the text of a TLS error.
-        NodeError::Unreachable(text) if text.to_ascii_lowercase().contains("certificate") => {
-            NodeError::Tls(at(text))
-        }
+    match tls_error(error).unwrap_or_else(|| explain(error, false)) {
+        NodeError::Tls(text) => NodeError::Tls(at(text)),
         NodeError::Unreachable(text) | NodeError::Other(text) | NodeError::ClusterShard(text) => {
             NodeError::Unreachable(at(text))
         }

@@ -11,7 +11,7 @@ use redis::aio::ConnectionLike;
 use redis::{ConnectionAddr, RedisError, Role};
 use tokio::sync::Mutex;
 
-use super::{Group, Target};
+use super::{Group, Server, Target};
 use crate::backend::redis_error::explain;
 use crate::lease::Topology;
 use crate::lease::clock::Clock;
@@ -24,7 +24,7 @@ const OBSERVE_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Replicas {
     group: Option<Arc<Group>>,
-    primary: ConnectionAddr,
+    primary: Server,
     wait: Wait,
     /// How long `WAIT` blocks the connection.
     timeout: Duration,
@@ -45,7 +45,7 @@ struct State {
 
 impl fmt::Debug for Replicas {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Replicas({}, wait={})", self.primary, self.wait)
+        write!(f, "Replicas({}, wait={})", self.primary.address, self.wait)
     }
 }
 
@@ -54,7 +54,7 @@ impl Replicas {
     pub(crate) fn new(
         target: &Target,
         group: Option<Arc<Group>>,
-        primary: ConnectionAddr,
+        primary: Server,
         timeout: Duration,
         clock: Arc<dyn Clock>,
     ) -> Option<Self> {
@@ -76,7 +76,7 @@ impl Replicas {
     }
 
     pub(crate) fn primary(&self) -> &ConnectionAddr {
-        &self.primary
+        &self.primary.address
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -120,7 +120,7 @@ impl Replicas {
 
     fn note(&self, result: Result<(), NodeError>) {
         if let Err(error) = result {
-            tracing::info!(primary = %self.primary, %error, "leaving this primary");
+            tracing::info!(primary = %self.primary.address, %error, "leaving this primary");
             let _ = self.failure.set(error);
         }
     }
@@ -172,7 +172,7 @@ impl Replicas {
                 let offsets = self.offsets(connection).await?;
                 self.confirm().await?;
                 replication.confirmed(&offsets, Some(acknowledged));
-                tracing::warn!(primary = %self.primary, "{}; continuing without the others", shortfall());
+                tracing::warn!(primary = %self.primary.address, "{}; continuing without the others", shortfall());
             }
         }
         Ok(())
@@ -184,14 +184,17 @@ impl Replicas {
                 .iter()
                 .map(|replica| u64::try_from(replica.replication_offset).unwrap_or(0))
                 .collect()),
-            _ => Err(NodeError::Unreachable(format!("{} is no longer the primary", self.primary))),
+            _ => Err(NodeError::Unreachable(format!("{} is no longer the primary", self.primary.address))),
         }
     }
 
     async fn confirm(&self) -> Result<(), NodeError> {
         match &self.group {
             Some(group) => group.confirm(&self.primary, self.wait == Wait::All).await,
-            None => Err(NodeError::Unreachable(format!("nothing can confirm the primary {}", self.primary))),
+            None => Err(NodeError::Unreachable(format!(
+                "nothing can confirm the primary {}",
+                self.primary.address
+            ))),
         }
     }
 }

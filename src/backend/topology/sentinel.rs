@@ -3,64 +3,70 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use redis::aio::MultiplexedConnection;
-use redis::sentinel::{SentinelClientBuilder, SentinelServerType};
-use redis::{ConnectionAddr, ErrorKind, RedisConnectionInfo, RedisError};
+use redis::{ConnectionAddr, InfoDict, RedisConnectionInfo, RedisError, Role, Value};
 
-use super::group::{Group, Members, View, failure};
+use super::access::Connected;
+use super::group::{Group, Members, Server, View, failure};
 use crate::lease::report::NodeError;
 
 type Entry = HashMap<String, String>;
 
-/// Idle connections to the Sentinels by address, each with the credentials that it was accepted with.
+/// Idle connections to the Sentinels by address, each with the Sentinel's ID.
 #[derive(Default)]
-pub(super) struct Connections(Mutex<HashMap<String, (MultiplexedConnection, RedisConnectionInfo)>>);
+pub(super) struct Connections(Mutex<HashMap<String, (Connected, String)>>);
 
-/// The client library's discovery returns the old primary throughout a planned failover, so the Sentinel's
-/// own entry is read first.
+/// The Sentinel's own ID, which may be empty, and its view.
+///
+/// The client library's discovery is not used: it returns the old primary throughout a planned failover, and
+/// it has its own TLS verification.
 pub(super) async fn ask(
     group: &Group,
     sentinel: &ConnectionAddr,
-    known: Option<&ConnectionAddr>,
-) -> Result<View, NodeError> {
-    let (entry, login) = entry(group, sentinel).await?;
+    known: Option<&Server>,
+) -> Result<(String, View), NodeError> {
+    let (id, entry) = entry(group, sentinel).await?;
     let field = |name: &str| entry.get(name).map_or("", String::as_str);
-    let primary = group.address(field("ip").to_owned(), field("port").parse().unwrap_or(0));
+    let address = group.address(field("ip").to_owned(), field("port").parse().unwrap_or(0));
+    let primary = Server { address: address.clone(), id: field("runid").to_owned() };
     let down =
-        || NodeError::Unreachable(format!("the primary {primary} is down, and has not been replaced yet"));
+        || NodeError::Unreachable(format!("the primary {address} is down, and has not been replaced yet"));
     match field("flags") {
-        flags if flags.contains("failover_in_progress") => return Ok(View::Replacing(primary)),
+        flags if flags.contains("failover_in_progress") => return Ok((id, View::Replacing(primary))),
         flags if flags.contains("_down") => return Err(down()),
-        _ if known == Some(&primary) => return Ok(View::Primary(primary, Members::default())),
-        _ => {}
+        _ if known.is_some_and(|known| known.is(&primary)) => {}
+        _ => match is_primary(group, &address, &group.login(&address).await?).await {
+            Ok(true) => {}
+            Ok(false) => return Err(down()),
+            Err(error) => return Err(failure(format_args!("the primary {address}"), &error)),
+        },
     }
-    let primary_login = group.login(&primary).await?;
-    match discover(group, sentinel, &login, &primary_login).await {
-        Ok(primary) => Ok(View::Primary(primary, Members::default())),
-        Err(error) if error.kind() == ErrorKind::MasterNameNotFoundBySentinel => Err(down()),
-        Err(error) => Err(failure(format_args!("the primary {primary}"), &error)),
-    }
+    Ok((id, View::Primary(primary, Members::default())))
 }
 
 /// A connection is kept only once it has answered, so one that hangs is not used again.
-async fn entry(group: &Group, sentinel: &ConnectionAddr) -> Result<(Entry, RedisConnectionInfo), NodeError> {
+async fn entry(group: &Group, sentinel: &ConnectionAddr) -> Result<(String, Entry), NodeError> {
     let idle = || group.sentinels.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let read = async |mut connection: MultiplexedConnection, login: RedisConnectionInfo| {
-        let entry = redis::cmd("SENTINEL")
-            .arg("MASTER")
-            .arg(&group.target.service)
-            .query_async(&mut connection)
-            .await?;
-        idle().insert(sentinel.to_string(), (connection, login.clone()));
-        Ok::<_, RedisError>((entry, login))
+    let read = async |mut server: Connected, id: Option<String>| {
+        let mut questions = redis::pipe();
+        questions.ignore_errors().cmd("SENTINEL").arg("MASTER").arg(&group.target.service);
+        if id.is_none() {
+            questions.cmd("SENTINEL").arg("MYID");
+        }
+        let answers: Vec<Value> = questions.query_async(&mut server.connection).await?;
+        let mut answers = answers.into_iter().map(Value::extract_error);
+        let entry = redis::from_redis_value(answers.next().unwrap_or(Ok(Value::Nil))?)?;
+        // Redis 6.0 lacks MYID, and an ACL may deny it.
+        let id = id.or_else(|| redis::from_redis_value(answers.next()?.ok()?).ok()).unwrap_or_default();
+        idle().insert(sentinel.to_string(), (server, id.clone()));
+        Ok::<_, RedisError>((id, entry))
     };
     let kept = idle().remove(&sentinel.to_string());
-    if let Some((connection, login)) = kept
-        && let Ok(answer) = read(connection, login).await
+    if let Some((server, id)) = kept
+        && let Ok(answer) = read(server, Some(id)).await
     {
         return Ok(answer);
     }
-    let anew = async |login: RedisConnectionInfo| read(group.connect(sentinel, &login).await?, login).await;
+    let anew = async |login: RedisConnectionInfo| read(group.connect(sentinel, &login).await?, None).await;
     let answer = match anew(group.target.sentinel_login.clone().unwrap_or_default()).await {
         // Sentinels often have the password of the servers that they monitor.
         Err(error) if error.code() == Some("NOAUTH") => anew(group.login(sentinel).await?).await,
@@ -69,41 +75,20 @@ async fn entry(group: &Group, sentinel: &ConnectionAddr) -> Result<(Entry, Redis
     answer.map_err(|error| refusal(group, sentinel, &error))
 }
 
-/// The server that this Sentinel names, if it is up and has the role of a primary.
-async fn discover(
+async fn is_primary(
     group: &Group,
-    sentinel: &ConnectionAddr,
+    address: &ConnectionAddr,
     login: &RedisConnectionInfo,
-    primary_login: &RedisConnectionInfo,
-) -> Result<ConnectionAddr, RedisError> {
-    type Setter = fn(SentinelClientBuilder, String) -> SentinelClientBuilder;
-    let settings: [(_, Setter); 4] = [
-        (login.username(), SentinelClientBuilder::set_client_to_sentinel_username),
-        (login.password(), SentinelClientBuilder::set_client_to_sentinel_password),
-        (primary_login.username(), SentinelClientBuilder::set_client_to_redis_username),
-        (primary_login.password(), SentinelClientBuilder::set_client_to_redis_password),
-    ];
-    let mut builder =
-        SentinelClientBuilder::new([sentinel.clone()], &group.target.service, SentinelServerType::Master)?;
-    for (value, set) in settings {
-        if let Some(value) = value {
-            builder = set(builder, value.to_owned());
+) -> Result<bool, RedisError> {
+    let mut server = group.connect(address, login).await?;
+    match redis::cmd("ROLE").query_async(&mut server.connection).await {
+        Ok(role) => Ok(matches!(role, Role::Primary { .. })),
+        // With ?wait=0 a user needs no right to ROLE.
+        Err(error) => {
+            let info = redis::cmd("INFO").arg("replication").query_async(&mut server.connection).await;
+            let info: InfoDict = info.or(Err(error))?;
+            Ok(info.get::<String>("role").as_deref() == Some("master"))
         }
-    }
-    if matches!(sentinel, ConnectionAddr::TcpTls { .. }) {
-        builder = builder.set_client_to_redis_tls_mode(redis::TlsMode::Secure);
-    }
-    #[cfg(feature = "tls")]
-    if let Some(certificates) = group.certificates().await {
-        builder = builder
-            .set_client_to_sentinel_certificates(certificates.clone())
-            .set_client_to_redis_certificates(certificates);
-    }
-    match builder.build()?.async_get_client().await?.get_connection_info().addr().clone() {
-        ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => {
-            Ok(group.address(host, port))
-        }
-        other => Ok(other),
     }
 }
 

@@ -88,6 +88,17 @@ impl Target {
         &self.seeds[0]
     }
 
+    /// Whether the URL asks for TLS.
+    #[cfg(feature = "tls")]
+    pub(crate) fn encrypts(&self) -> Result<bool, String> {
+        match self.first().addr() {
+            redis::ConnectionAddr::TcpTls { insecure: true, .. } => {
+                Err("certificate verification cannot be disabled: remove #insecure".to_owned())
+            }
+            address => Ok(matches!(address, redis::ConnectionAddr::TcpTls { .. })),
+        }
+    }
+
     /// How messages name it, whichever server is the primary. It has no credentials and no comma.
     pub(crate) fn address(&self) -> String {
         match self.topology {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use redis::aio::ConnectionManager;
+use redis::aio::MultiplexedConnection;
 use redis::{Cmd, FromRedisValue, InfoDict, RedisResult};
 
 use crate::memory::Finding;
@@ -14,7 +14,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) async fn read(mut connection: ConnectionManager) -> RedisResult<Self> {
+    pub(super) async fn read(mut connection: MultiplexedConnection) -> RedisResult<Self> {
         let info = if_permitted(&redis::cmd("INFO"), &mut connection).await?;
         let config: Option<HashMap<String, String>> =
             if_permitted(redis::cmd("CONFIG").arg("GET").arg("appendfsync"), &mut connection).await?;
@@ -89,7 +89,7 @@ impl Settings {
 
 async fn if_permitted<T: FromRedisValue>(
     command: &Cmd,
-    connection: &mut ConnectionManager,
+    connection: &mut MultiplexedConnection,
 ) -> RedisResult<Option<T>> {
     match command.query_async(connection).await {
         Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => Ok(None),

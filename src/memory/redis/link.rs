@@ -1,7 +1,7 @@
 //! The connection to the server.
 //!
-//! The client's connection manager reconnects after a disconnect. It is replaced when that is not
-//! enough: after a timeout, a demotion or a failed reconnect, and to ask for credentials again.
+//! It is replaced at the next call after a disconnect, a timeout or a demotion. Each new connection asks for
+//! the current credentials and certificates.
 
 use std::error::Error;
 use std::fmt;
@@ -10,16 +10,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use redis::aio::{ConnectionManager, ConnectionManagerConfig};
+use redis::aio::MultiplexedConnection;
 use redis::{
-    Client, ConnectionAddr, ErrorKind, ProtocolVersion, PushInfo, PushKind, RedisError, ScriptInvocation,
+    AsyncConnectionConfig, ConnectionAddr, ErrorKind, ProtocolVersion, PushInfo, PushKind, RedisError,
+    ScriptInvocation,
 };
 
 use super::answer::Answer;
 use super::durability::Settings;
 use super::errors::verdict;
 use crate::backend::failover::{self, Primary};
-use crate::backend::topology::{Access, Group, Replicas, Target};
+#[cfg(feature = "tls")]
+use crate::backend::tls::Client;
+use crate::backend::topology::{Access, Connected, Group, Replicas, Server, Target};
 use crate::lease::Topology;
 use crate::lease::clock::{Clock, SystemClock};
 use crate::lease::report::NodeError;
@@ -29,9 +32,6 @@ use crate::memory::{Finding, StoreError, StoreOptions};
 use crate::proto::replication::Wait;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long the manager's own reconnect may take before a new manager is tried.
-const RECONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The pause between calls while a group has no primary.
 const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
@@ -45,6 +45,7 @@ pub(super) enum Effect {
 
 pub(super) struct Link {
     target: Target,
+    access: Access,
     group: Option<Arc<Group>>,
     /// Without credentials.
     store: String,
@@ -57,16 +58,21 @@ pub(super) struct Link {
     warned: Mutex<Vec<Finding>>,
 }
 
-/// A manager that is known to be connected, so that a failure to connect is never taken for a lost
-/// reply.
+/// One connection, and what is known of its server.
 pub(super) struct Session {
-    manager: ConnectionManager,
+    server: Connected,
     pub(super) settings: Settings,
     primary_id: Option<String>,
     disconnected: Arc<AtomicBool>,
     retired: AtomicBool,
     /// Only where failovers are expected.
     replicas: Option<Replicas>,
+}
+
+impl Session {
+    fn is_usable(&self) -> bool {
+        !self.retired.load(Ordering::Acquire) && !self.disconnected.load(Ordering::Acquire)
+    }
 }
 
 impl fmt::Debug for Link {
@@ -77,22 +83,28 @@ impl fmt::Debug for Link {
 
 impl Link {
     /// Every key begins with `prefix`.
-    pub(super) fn new(target: Target, prefix: &str, options: &StoreOptions) -> Self {
-        #[cfg(feature = "tls")]
-        if matches!(target.first().addr(), ConnectionAddr::TcpTls { .. }) {
-            crate::backend::crypto::install_default();
+    pub(super) fn new(target: Target, prefix: &str, options: &StoreOptions) -> Result<Self, StoreError> {
+        let invalid = |problem| StoreError::Address { problem };
+        if options.tls.is_given() && matches!(target.first().addr(), ConnectionAddr::Tcp(..)) {
+            return Err(invalid("TLS certificates are given, so the URL must begin with rediss".to_owned()));
         }
+        #[cfg(feature = "tls")]
+        let tls =
+            target.encrypts().and_then(|encrypts| encrypts.then(|| Client::new(&options.tls)).transpose());
         let timeout = options.timeout.unwrap_or(TIMEOUT);
         let access = Access {
             credentials: options.credentials.clone(),
             #[cfg(feature = "tls")]
-            tls: None,
+            tls: tls.map_err(invalid)?,
             patience: timeout / 3,
             confirmation: timeout / 3,
+            // A server that runs a long script reads nothing.
+            tcp_user_timeout: None,
         };
-        Self {
+        Ok(Self {
             store: format!("redis at {}", target.address()),
-            group: Group::new(&target, prefix, access),
+            group: Group::new(&target, prefix, access.clone()),
+            access,
             target,
             options: options.clone(),
             timeout,
@@ -100,7 +112,7 @@ impl Link {
             primary: Primary::default(),
             session: tokio::sync::Mutex::default(),
             warned: Mutex::default(),
-        }
+        })
     }
 
     pub(super) fn store(&self) -> &str {
@@ -149,7 +161,7 @@ impl Link {
         unconfirmed: Option<&str>,
     ) -> Result<(), StoreError> {
         let Some(replicas) = &session.replicas else { return Ok(()) };
-        let check = |mut connection: ConnectionManager| async move {
+        let check = |mut connection: MultiplexedConnection| async move {
             if !replicas.waits() || (effect == Effect::None && unconfirmed.is_none()) {
                 return Ok(replicas.follow(&mut connection).await);
             }
@@ -177,7 +189,7 @@ impl Link {
         &self,
         effect: Effect,
         extra: Duration,
-        work: impl FnOnce(ConnectionManager) -> F,
+        work: impl FnOnce(MultiplexedConnection) -> F,
     ) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, RedisError>>,
@@ -190,7 +202,7 @@ impl Link {
         session: &Session,
         effect: Effect,
         extra: Duration,
-        work: impl FnOnce(ConnectionManager) -> F,
+        work: impl FnOnce(MultiplexedConnection) -> F,
     ) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, RedisError>>,
@@ -201,7 +213,7 @@ impl Link {
         };
         tokio::select! {
             biased;
-            answer = work(session.manager.clone()) => answer.map_err(|error| self.failed(session, effect, error)),
+            answer = work(session.server.connection.clone()) => answer.map_err(|error| self.failed(session, effect, error)),
             why = give_up => {
                 session.retired.store(true, Ordering::Release);
                 Err(self.no_answer(effect, why))
@@ -217,10 +229,6 @@ impl Link {
             session.retired.store(true, Ordering::Release);
         }
         match (code, verdict(&error)) {
-            // The manager reconnected with the session's credentials. The next session asks for new ones.
-            (Some("WRONGPASS"), _) if self.options.credentials.is_some() => {
-                Verdict::Later.told(&self.store, error)
-            }
             (Some("MOVED" | "ASK"), _) if self.target.topology == Topology::Cluster => Verdict::Later
                 .told(&self.store, format!("a failover or a slot migration is under way: {text}")),
             (Some("CROSSSLOT" | "MOVED" | "ASK"), _) => Verdict::Never.told(
@@ -249,16 +257,9 @@ impl Link {
     pub(super) async fn session(&self) -> Result<Arc<Session>, StoreError> {
         let opening = async {
             let mut slot = self.session.lock().await;
-            let session = match slot.take().filter(|session| !session.retired.load(Ordering::Acquire)) {
-                // What was known of the replicas belongs to the connection that has ended.
-                Some(session) if session.replicas.is_some() => {
-                    match session.disconnected.load(Ordering::Acquire) {
-                        true => Arc::new(Box::pin(self.connect(None)).await?),
-                        false => session,
-                    }
-                }
-                Some(session) if !session.disconnected.swap(false, Ordering::AcqRel) => session,
-                previous => Arc::new(Box::pin(self.connect(previous)).await?),
+            let session = match slot.take().filter(|session| session.is_usable()) {
+                Some(session) => session,
+                None => Arc::new(Box::pin(failover::connect(&|| Box::pin(self.dial()))).await?),
             };
             Ok(Arc::clone(slot.insert(session)))
         };
@@ -270,28 +271,17 @@ impl Link {
         })?
     }
 
-    async fn connect(&self, previous: Option<Arc<Session>>) -> Result<Session, StoreError> {
-        if let Some(previous) = previous.filter(|_| self.options.credentials.is_none()) {
-            let resuming = self.inspect(previous.manager.clone(), Arc::clone(&previous.disconnected));
-            if let Ok(Ok(session)) = tokio::time::timeout(RECONNECT_TIMEOUT, resuming).await {
-                return Ok(session);
-            }
-        }
-        failover::connect(&|| Box::pin(self.dial())).await
-    }
-
     async fn dial(&self) -> Result<Session, StoreError> {
+        let server = match &self.group {
+            Some(group) => group.locate().await.map_err(|error| self.refusal(error))?,
+            None => Server::at(self.target.first().addr().clone()),
+        };
+        let (address, group, clock) = (server.address.clone(), self.group.clone(), Arc::clone(&self.clock));
+        let replicas = Replicas::new(&self.target, group, server, self.timeout / 3, clock);
         // RESP3: the end of a connection is told.
-        let settings = self.target.first().redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
-        let mut info = self.target.first().clone().set_redis_settings(settings);
-        if let Some(group) = &self.group {
-            info = info.set_addr(group.locate().await.map_err(|error| self.refusal(error))?);
-        }
-        let (group, clock) = (self.group.clone(), Arc::clone(&self.clock));
-        let replicas = Replicas::new(&self.target, group, info.addr().clone(), self.timeout / 3, clock);
-        if let Some(credentials) = self.options.login(&self.store, &info.addr().to_string()).await? {
-            let settings = credentials.apply(info.redis_settings().clone());
-            info = info.set_redis_settings(settings);
+        let mut login = self.target.first().redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
+        if let Some(credentials) = self.options.login(&self.store, &address.to_string()).await? {
+            login = credentials.apply(login);
         }
         let disconnected = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&disconnected);
@@ -299,15 +289,10 @@ impl Link {
             flag.fetch_or(push.kind == PushKind::Disconnection, Ordering::AcqRel);
             Ok::<(), std::convert::Infallible>(())
         };
-        // The connection timeout only ends a background reconnect; callers give up earlier.
-        let config = ConnectionManagerConfig::new()
-            .set_number_of_retries(0)
-            .set_connection_timeout(Some(self.timeout.saturating_add(TIMEOUT)))
-            .set_response_timeout(None)
-            .set_push_sender(hear);
+        let config = AsyncConnectionConfig::new().set_push_sender(hear);
         let opening = async {
-            let manager = ConnectionManager::new_with_config(Client::open(info)?, config).await?;
-            self.inspect(manager, disconnected).await
+            let server = self.access.connect(&self.target, &address, &login, config).await?;
+            self.inspect(server, disconnected).await
         };
         let session = opening.await.map_err(|error| {
             // What does not speak Redis will not learn it.
@@ -316,7 +301,10 @@ impl Link {
         })?;
         // The replicas are counted before the first write, while a failure still means that nothing was done.
         if let Some(replicas) = &replicas {
-            replicas.follow(&mut session.manager.clone()).await.map_err(|error| self.refusal(error))?;
+            replicas
+                .follow(&mut session.server.connection.clone())
+                .await
+                .map_err(|error| self.refusal(error))?;
         }
         Ok(Session { replicas, ..session })
     }
@@ -336,12 +324,8 @@ impl Link {
         settings.findings(self.target.wait != Wait::Replicas(0))
     }
 
-    async fn inspect(
-        &self,
-        manager: ConnectionManager,
-        disconnected: Arc<AtomicBool>,
-    ) -> Result<Session, RedisError> {
-        let settings = Settings::read(manager.clone()).await?;
+    async fn inspect(&self, server: Connected, disconnected: Arc<AtomicBool>) -> Result<Session, RedisError> {
+        let settings = Settings::read(server.connection.clone()).await?;
         let (findings, primary_id) = (self.findings(&settings), settings.primary_id());
         if let Some(id) = &primary_id {
             self.primary.observe(id);
@@ -353,7 +337,7 @@ impl Link {
         }
         // A replica serves one request, since the address may move to the primary at any time.
         let retired = settings.is_replica().into();
-        Ok(Session { manager, retired, settings, primary_id, disconnected, replicas: None })
+        Ok(Session { server, retired, settings, primary_id, disconnected, replicas: None })
     }
 
     fn no_answer(&self, effect: Effect, source: impl Into<Box<dyn Error + Send + Sync>>) -> StoreError {

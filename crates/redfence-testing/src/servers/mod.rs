@@ -37,7 +37,7 @@ pub use redis_sentinel::SentinelGroup;
 pub use redis_server::{
     Condition, Options, RedisServer, Restart, memory_folder, redis_binary, require_redis,
 };
-pub use tls::Certificates;
+pub use tls::{Certificates, Issued};
 pub use zookeeper_server::{MAX_SESSION, ZooKeeperEnsemble, require_zookeeper};
 
 use crate::{Stopwatch, wait_until};

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, GeneralSubtree, IsCa, Issuer, KeyPair, NameConstraints,
+};
 
 /// PEM files, in the folder of the server that uses them.
 #[derive(Clone, Debug)]
@@ -16,28 +18,21 @@ pub struct Certificates {
 impl Certificates {
     /// For `localhost` and `127.0.0.1`.
     pub fn create(folder: &Path) -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "redfence test authority");
-        let authority_key = KeyPair::generate().expect("a key");
-        let authority = params.self_signed(&authority_key).expect("a self-signed certificate");
-        let issuer = Issuer::new(params, authority_key);
+        let authority = Issued::authority("redfence test authority", &[]);
+        Self::write(folder, &authority, &authority.sign("server", &["localhost", "127.0.0.1"]))
+    }
 
-        let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let key = KeyPair::generate().expect("a key");
-        let signed = CertificateParams::new(names)
-            .and_then(|params| params.signed_by(&key, &issuer))
-            .expect("a certificate");
-
+    /// A self-signed certificate is its own authority.
+    pub fn write(folder: &Path, authority: &Issued, server: &Issued) -> Self {
         let file = |name: &str, pem: String| {
             let path = folder.join(name);
             std::fs::write(&path, pem).expect("a certificate can be written");
             path
         };
         Self {
-            authority: file("authority.pem", authority.pem()),
-            certificate: file("certificate.pem", signed.pem()),
-            key: file("key.pem", key.serialize_pem()),
+            authority: file("authority.pem", authority.pem.clone()),
+            certificate: file("certificate.pem", server.pem.clone()),
+            key: file("key.pem", server.issuer.key().serialize_pem()),
         }
     }
 
@@ -45,5 +40,56 @@ impl Certificates {
     pub fn for_client(&self) -> redis::TlsCertificates {
         let root = std::fs::read(&self.authority).expect("the authority can be read");
         redis::TlsCertificates { client_tls: None, root_cert: Some(root) }
+    }
+}
+
+/// A certificate with its key.
+#[derive(Debug)]
+pub struct Issued {
+    pub der: Vec<u8>,
+    pem: String,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Issued {
+    /// Self-signed and marked `CA:TRUE`, as `openssl req -x509` makes it.
+    pub fn authority(name: &str, alternatives: &[&str]) -> Self {
+        Self::new(name, alternatives, None, |_| {})
+    }
+
+    /// An authority that may sign only for this domain.
+    pub fn authority_for(domain: &str) -> Self {
+        let permitted_subtrees = vec![GeneralSubtree::DnsName(domain.to_owned())];
+        let constraints = NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() };
+        Self::new(domain, &[], None, |params| params.name_constraints = Some(constraints))
+    }
+
+    /// Self-signed, and no longer valid.
+    pub fn expired(name: &str) -> Self {
+        Self::new(name, &[], None, |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1))
+    }
+
+    /// A certificate for a server or a client.
+    pub fn sign(&self, name: &str, alternatives: &[&str]) -> Self {
+        Self::new(name, alternatives, Some(self), |_| {})
+    }
+
+    fn new(
+        name: &str,
+        alternatives: &[&str],
+        by: Option<&Self>,
+        adjust: impl FnOnce(&mut CertificateParams),
+    ) -> Self {
+        let alternatives: Vec<_> = alternatives.iter().map(ToString::to_string).collect();
+        let mut params = CertificateParams::new(alternatives).expect("valid names");
+        params.distinguished_name.push(DnType::CommonName, name);
+        if by.is_none() {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        adjust(&mut params);
+        let key = KeyPair::generate().expect("a key");
+        let signed = by.map_or_else(|| params.self_signed(&key), |by| params.signed_by(&key, &by.issuer));
+        let signed = signed.expect("a certificate");
+        Self { der: signed.der().to_vec(), pem: signed.pem(), issuer: Issuer::new(params, key) }
     }
 }

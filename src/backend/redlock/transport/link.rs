@@ -257,7 +257,7 @@ impl Link {
         discovering();
         let server = self.dialer.locate().await?;
         discovering();
-        let stream = match tokio::time::timeout(limit, self.dialer.dial(&server)).await {
+        let stream = match tokio::time::timeout(limit, self.dialer.dial(&server.address)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(error),
             Err(_) => {
