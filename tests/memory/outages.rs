@@ -197,10 +197,13 @@ async fn a_reconnect_with_a_rotated_password_is_retryable(_: Kind) {
     std::fs::write(&file, "app\nsecond").expect("written");
     server.ask::<()>(&["ACL", "SETUSER", "app", "resetpass", ">second"]);
     proxy.reset();
-    eventually(LIMIT, || !server.ask::<Vec<redis::Value>>(&["ACL", "LOG"]).is_empty()).await;
+    eventually(LIMIT, || !server.ask::<String>(&["CLIENT", "LIST"]).contains("user=app")).await;
+    // It is applied if the client has noticed the disconnect by now. Its outcome is known either way.
     let answer = suspended.await;
-    assert!(answer.as_ref().is_err_and(StoreError::is_retryable), "{answer:?}");
-    resumes(&*store, 1).await;
+    assert!(answer.as_ref().err().is_none_or(StoreError::is_retryable), "{answer:?}");
+    resumes(&*store, 1 + u64::from(answer.is_ok())).await;
+    let denials: Vec<redis::Value> = server.ask(&["ACL", "LOG"]);
+    assert_eq!(denials, [], "the old password is not tried again");
 
     server.ask::<()>(&["ACL", "SETUSER", "app", "resetpass", ">third"]);
     proxy.reset();

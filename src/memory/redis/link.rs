@@ -146,10 +146,24 @@ impl Link {
         extra: Duration,
         call: &ScriptInvocation<'_>,
     ) -> Result<(Answer, Arc<Session>), StoreError> {
-        let session = self.session().await?;
-        let ask = |mut connection| async move { call.invoke_async(&mut connection).await };
-        let answer = Answer::parse(self.ask_on(&session, effect, extra, ask).await?);
-        Ok((answer.ok_or_else(|| self.strange(effect))?, session))
+        let (script, mut is_loaded) = (&redis::Cmd::invoke_script(call), false);
+        loop {
+            let session = self.session().await?;
+            let run = move |mut connection: MultiplexedConnection| async move {
+                match script.query_async(&mut connection).await {
+                    Err(error) if !is_loaded && error.code() == Some("NOSCRIPT") => Ok(None),
+                    reply => reply.map(Some),
+                }
+            };
+            if let Some(reply) = self.ask_on(&session, effect, extra, run).await? {
+                return Ok((Answer::parse(reply).ok_or_else(|| self.strange(effect))?, session));
+            }
+            // The script has not run, so a failure to load it leaves no doubt about the outcome.
+            let load =
+                |mut connection: MultiplexedConnection| async move { call.load_async(&mut connection).await };
+            self.ask(Effect::None, Duration::ZERO, load).await?;
+            is_loaded = true;
+        }
     }
 
     /// Succeeds if a reply can be relied on through a failover (`R19`). `unconfirmed`: the store's record, if
