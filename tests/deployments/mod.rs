@@ -8,8 +8,9 @@ mod managed;
 mod namespace;
 mod sentinel;
 mod setup;
+mod tls;
 
 pub(crate) fn tests() -> Vec<support::Live> {
-    let subjects = [sentinel::tests(), cluster::tests(), namespace::tests(), managed::tests()];
+    let subjects = [sentinel::tests(), cluster::tests(), namespace::tests(), managed::tests(), tls::tests()];
     subjects.into_iter().flatten().collect()
 }

@@ -19,6 +19,7 @@ pub(crate) fn tests() -> Vec<Live> {
         a_silent_replica_is_left_behind_unless_a_number_is_required,
         a_confined_user_finds_the_primary_through_the_sentinels_that_answer,
         sentinels_and_primary_are_reached_over_tls,
+        a_primary_and_a_sentinel_are_one_server_under_two_addresses,
         mistakes_are_refused_by_name,
     ]
 }
@@ -131,16 +132,7 @@ async fn a_silent_replica_is_left_behind_unless_a_number_is_required() {
 async fn a_confined_user_finds_the_primary_through_the_sentinels_that_answer() {
     let group = SentinelGroup::with(1, 3, &Options::new().user(&namespace_user()), |sentinel| sentinel);
     for sentinel in &group.sentinels {
-        sentinel.ask::<()>(&[
-            "ACL",
-            "SETUSER",
-            "finder",
-            "on",
-            ">other",
-            "+sentinel|master",
-            "+sentinel|masters",
-            "+role",
-        ]);
+        sentinel.ask::<()>(&["ACL", "SETUSER", "finder", "on", ">other", "+sentinel|master"]);
     }
     let primary = group.primary();
     group.sentinels[0].stop();
@@ -170,6 +162,33 @@ async fn sentinels_and_primary_are_reached_over_tls() {
     let _guard = locks.acquire_timeout("x", SOON).await.expect("free");
     assert!(primary.exists("x"));
     assert!(refusal(builder(&url).tls_authority(read(&primary))).await.contains("TLS failed"));
+}
+
+async fn a_primary_and_a_sentinel_are_one_server_under_two_addresses() {
+    let group = SentinelGroup::with(0, 3, &Options::new(), |sentinel| sentinel);
+    let (odd, port) = (&group.sentinels[2], group.primary().addr().port().to_string());
+    for setting in ["resolve-hostnames", "announce-hostnames"] {
+        odd.ask::<()>(&["SENTINEL", "CONFIG", "SET", setting, "yes"]);
+    }
+    odd.ask::<()>(&["SENTINEL", "REMOVE", "main"]);
+    odd.ask::<()>(&["SENTINEL", "MONITOR", "main", "localhost", &port, "2"]);
+    let entry = || odd.ask::<std::collections::HashMap<String, String>>(&["SENTINEL", "MASTER", "main"]);
+    blocking(|| wait_until(SOON, || !entry()["runid"].is_empty()));
+    assert_eq!(entry()["ip"], "localhost");
+
+    // With two in the URL, a majority needs both spellings.
+    let (first, second) = (group.sentinels[0].addr(), group.sentinels[1].addr());
+    for url in [group.url(), format!("redis+sentinel://{first},{}/main", odd.addr())] {
+        let locks = builder(&url).build().expect("a lock");
+        locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+        let store = RedisStore::open(&url, "memory:").await.expect("a store");
+        store.write("k", Change::set(b"")).await.expect("written");
+    }
+
+    group.sentinels[1].kill();
+    let twice = format!("redis+sentinel://{first},localhost:{},{second}/main", first.port());
+    let error = builder(&twice).build().expect("a lock").try_acquire("y").await.expect_err("one of two");
+    assert!(error.to_string().contains("no majority of the Sentinels"), "{error}");
 }
 
 async fn mistakes_are_refused_by_name() {

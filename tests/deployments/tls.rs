@@ -1,0 +1,107 @@
+//! Locks and stores accept the same certificates.
+
+use redfence::memory::{Change, StoreError, StoreOptions, StoreUrl};
+
+use crate::deployments::setup::{SOON, blocking, builder, refusal};
+use crate::deployments::support::{
+    Certificates, Issued, Live, Options, RedisServer, Restart, live_tests, wait_until,
+};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![multi_thread:
+        a_self_signed_certificate_and_a_client_certificate_serve_lock_and_store,
+        a_store_reads_its_certificates_again_when_it_reconnects,
+        members_that_report_addresses_are_verified_by_the_name_in_the_url,
+    ]
+}
+
+/// Restarts the server with this certificate and more configuration.
+fn present(server: &RedisServer, authority: &Issued, own: &Issued, config: &str) {
+    server.kill();
+    Certificates::write(server.certificates().authority.parent().expect("a folder"), authority, own);
+    server.append_config(config);
+    server.restart(Restart::KeepData);
+}
+
+async fn write(url: &str, options: &StoreOptions) -> Result<(), StoreError> {
+    let store = url.parse::<StoreUrl>()?.open_with("memory:", options).await?;
+    store.write("k", Change::set(b"v")).await.map(drop)
+}
+
+async fn a_self_signed_certificate_and_a_client_certificate_serve_lock_and_store() {
+    let (server, own) = (Options::new().tls().start(), Issued::authority("localhost", &[]));
+    present(&server, &own, &own, "tls-auth-clients yes");
+    let (url, files) = (server.tls_url().replace("127.0.0.1", "localhost"), server.certificates());
+
+    let locks = builder(&url).allow_weak_quorum(true).tls_authority_file(&files.authority);
+    let locks = locks.tls_identity_files(&files.certificate, &files.key).build().expect("a lock");
+    locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+
+    let trusting = StoreOptions::default().tls_authority_file(&files.authority);
+    let complete = trusting.clone().tls_identity_files(&files.certificate, &files.key);
+    write(&url, &complete).await.expect("written");
+    let distrusting = StoreOptions::default().tls_identity_files(&files.certificate, &files.key);
+    for (url, options) in [(&url, &trusting), (&url, &distrusting), (&server.tls_url(), &complete)] {
+        let error = write(url, options).await.expect_err("refused");
+        assert!(matches!(error, StoreError::Tls { .. }), "{error:?}");
+    }
+    let unreadable = StoreOptions::default().tls_authority("no certificate");
+    for (url, options, part) in [
+        (server.url(), &complete, "must begin with rediss"),
+        (format!("{url}/#insecure"), &complete, "remove #insecure"),
+        (url, &unreadable, "holds no certificate"),
+    ] {
+        let error = write(&url, options).await.expect_err("refused");
+        assert!(matches!(&error, StoreError::Address { problem } if problem.contains(part)), "{error:?}");
+    }
+}
+
+async fn a_store_reads_its_certificates_again_when_it_reconnects() {
+    let server = Options::new().tls().start();
+    let options = StoreOptions::default().tls_authority_file(&server.certificates().authority);
+    let url: StoreUrl = server.tls_url().parse().expect("a URL");
+    let store = url.open_with("memory:", &options).await.expect("a store");
+
+    let successor = Issued::authority("successor", &[]);
+    blocking(|| present(&server, &successor, &successor.sign("server", &["127.0.0.1"]), ""));
+    // The first request can still meet the old connection.
+    let _ = store.ready().await;
+    store.write("k", Change::set(b"v")).await.expect("written");
+}
+
+async fn members_that_report_addresses_are_verified_by_the_name_in_the_url() {
+    let authority = Issued::authority("authority", &[]);
+    let [named, stranger] = ["localhost", "other.example"].map(|name| authority.sign("server", &[name]));
+
+    let shard = Options::new().tls().cluster().start();
+    present(&shard, &authority, &named, "tls-cluster yes\ncluster-announce-ip 127.0.0.1");
+    let slots: Vec<u16> = (0..16_384).collect();
+    redis::cmd("CLUSTER").arg("ADDSLOTS").arg(slots).exec(&mut shard.connection()).expect("free slots");
+
+    let primary = Options::new().tls().start();
+    present(&primary, &authority, &named, "");
+    let address = primary.tls_url().trim_start_matches("rediss://").parse().expect("an address");
+    let sentinel = Options::new().sentinel("main", address, 1).tls().start();
+    present(&sentinel, &authority, &named, "tls-replication yes");
+    blocking(|| wait_until(SOON, || shard.ask::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok")));
+
+    let trusted = &primary.certificates().authority;
+    let options = StoreOptions::default().tls_authority_file(trusted);
+    let by_address = [
+        shard.tls_url().replace("rediss", "rediss+cluster"),
+        sentinel.tls_url().replace("rediss", "rediss+sentinel") + "/main",
+    ];
+    let by_name = by_address.clone().map(|url| url.replace("127.0.0.1", "localhost"));
+    for url in &by_name {
+        let locks = builder(url).tls_authority_file(trusted).build().expect("a lock");
+        locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+        write(url, &options).await.expect("written");
+    }
+
+    present(&primary, &authority, &stranger, "");
+    for url in by_address.iter().chain(&by_name[1..]) {
+        let error = refusal(builder(url).tls_authority_file(trusted)).await;
+        assert!(error.contains("not valid for name"), "{url}: {error}");
+        assert!(matches!(write(url, &options).await, Err(StoreError::Tls { .. })), "{url}");
+    }
+}
