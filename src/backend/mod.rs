@@ -15,6 +15,7 @@ pub(crate) mod config;
 pub(crate) mod connector;
 #[cfg(any(feature = "tls", feature = "etcd", feature = "postgres"))]
 pub(crate) mod crypto;
+mod diagnosis;
 #[cfg(feature = "etcd")]
 mod etcd;
 #[cfg(feature = "memory")]

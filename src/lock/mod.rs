@@ -12,6 +12,7 @@
 mod acquire;
 mod builder;
 mod check;
+mod diagnosis;
 mod guard;
 mod handle;
 mod overview;
@@ -38,8 +39,8 @@ pub use recovery::{FirstStart, Joined, Nodes};
 pub use run::RunError;
 
 #[cfg(feature = "postgres")]
-pub use crate::backend::postgres::{PostgresDeployment, PostgresReplication};
-pub use crate::backend::topology::regroup_urls;
+pub use crate::backend::postgres::{PostgresDeployment, PostgresReplication, PostgresTransaction};
+pub use crate::backend::topology::{SentinelReport, regroup_urls};
 pub use crate::backend::{ByteStream, ConnectFuture, Connector, JoinStep};
 pub use crate::deprecated::lock::*;
 pub use crate::lease::{

@@ -19,6 +19,12 @@ const SETTINGS: &str = "SELECT current_setting('server_version'), current_settin
     current_setting('synchronous_commit'), current_setting('synchronous_standby_names') <> '',
     (SELECT count(*) FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE a.datid IS NULL)";
 
+/// Other roles' start times are null without `pg_read_all_stats`. Autovacuum has no user and holds nothing back.
+const OLDEST_TRANSACTION: &str = "SELECT pid, usename, application_name,
+    greatest(age(backend_xmin), age(backend_xid)) AS age, extract(epoch FROM now() - xact_start)::int8
+    FROM pg_stat_activity WHERE datname = current_database() AND usename IS NOT NULL AND pid <> pg_backend_pid()
+    AND coalesce(backend_xmin, backend_xid) IS NOT NULL ORDER BY age DESC LIMIT 1";
+
 /// The PostgreSQL server behind a lock:
 /// [`DistributedLock::postgres_deployment`](crate::DistributedLock::postgres_deployment).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,6 +44,24 @@ pub struct PostgresDeployment {
     pub pooled: bool,
     /// Whether a test notification arrived. Without notifications, waiters poll.
     pub notifications: bool,
+    /// The oldest open transaction in this database.
+    pub oldest_transaction: Option<PostgresTransaction>,
+}
+
+/// An open transaction. Until it ends, the rows of locks that were released since its start are not reclaimed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct PostgresTransaction {
+    /// The ID of its server process.
+    pub pid: u32,
+    /// Its role.
+    pub user: String,
+    /// Its `application_name`, which may be empty.
+    pub application: String,
+    /// The number of writing transactions that have started on the server since.
+    pub age: u64,
+    /// `None` if this role may not see when it began.
+    pub open_for: Option<Duration>,
 }
 
 /// What the promotion of a standby does to the locks in PostgreSQL.
@@ -68,6 +92,16 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
             0 => PostgresReplication::NoStandby,
             _ => PostgresReplication::Asynchronous,
         };
+        let oldest = rows(session.client.simple_query(OLDEST_TRANSACTION).await.map_err(failed)?).pop();
+        let oldest_transaction = oldest.and_then(|row| {
+            Some(PostgresTransaction {
+                pid: row.get(0).ok()?,
+                user: row.get(1).ok()?,
+                application: row.get(2).unwrap_or_default(),
+                age: row.get(3).ok()?,
+                open_for: row.get(4).ok().map(Duration::from_secs),
+            })
+        });
         let (mut listener, mut notifications) = (Listener::open(link).await?, false);
         if let Some(listener) = &mut listener {
             // The test must not wait for a synchronous standby that is down.
@@ -85,6 +119,7 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
             replication,
             pooled,
             notifications,
+            oldest_transaction,
         })
     };
     timeout(limit, examining).await.map_err(late)?

@@ -16,5 +16,6 @@ pub(crate) use access::Connected;
 pub(crate) use access::{Access, Lent, tls_error};
 pub(crate) use group::{Group, Server};
 pub(crate) use replicas::Replicas;
+pub use sentinel::SentinelReport;
 pub(crate) use url::Target;
 pub use url::regroup_urls;

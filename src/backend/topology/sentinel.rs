@@ -2,11 +2,14 @@
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use redis::{ConnectionAddr, InfoDict, RedisConnectionInfo, RedisError, Role, Value};
 
 use super::access::Connected;
 use super::group::{Group, Members, Server, View, failure};
+use crate::lease::Topology;
 use crate::lease::report::NodeError;
 
 type Entry = HashMap<String, String>;
@@ -14,6 +17,33 @@ type Entry = HashMap<String, String>;
 /// Idle connections to the Sentinels by address, each with the Sentinel's ID.
 #[derive(Default)]
 pub(super) struct Connections(Mutex<HashMap<String, (Connected, String)>>);
+
+/// One Sentinel of a node: [`DistributedLock::sentinels`](crate::DistributedLock::sentinels).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct SentinelReport {
+    /// Its address in the URL.
+    pub address: String,
+    /// Its `down-after-milliseconds` for the primary, or why it gave no answer.
+    pub down_after: Result<Duration, NodeError>,
+}
+
+impl SentinelReport {
+    pub(crate) async fn of(group: &Group, timeout: Duration) -> Vec<Self> {
+        let down_after = async |sentinel: &ConnectionAddr| {
+            let late = |_| NodeError::NoAnswer(format!("timed out after {timeout:?}"));
+            let (_, entry) = tokio::time::timeout(timeout, entry(group, sentinel)).await.map_err(late)??;
+            let millis = entry.get("down-after-milliseconds").and_then(|millis| millis.parse().ok());
+            millis.map(Duration::from_millis).ok_or_else(|| NodeError::Other("unexpected reply".to_owned()))
+        };
+        let mut reports = Vec::new();
+        for seed in group.target.seeds.iter().filter(|_| group.target.topology == Topology::Sentinel) {
+            let answer = down_after(seed.addr());
+            reports.push(async move { Self { address: seed.addr().to_string(), down_after: answer.await } });
+        }
+        join_all(reports).await
+    }
+}
 
 /// The Sentinel's own ID, which may be empty, and its view.
 ///

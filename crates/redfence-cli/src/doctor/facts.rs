@@ -6,9 +6,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redfence::lock::clock::{Clock as _, SystemClock};
 use redfence::lock::report::{NodeError, NodeReport, Report};
-use redfence::lock::{Inspection, Server, Wait};
+use redfence::lock::{Inspection, SentinelReport, Server, Wait};
+use redfence::{DistributedLock, NodeId};
+use redfence_proto::lua::INDEX;
+use redfence_proto::namespace::Namespace;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, RedisError};
+use redis::{AsyncConnectionConfig, RedisConnectionInfo, RedisError};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::failure::Failure;
+use crate::global::{Global, ModeArg};
+use crate::nodes::urls;
 
 /// Questions about the time, at the beginning and at the end: the quickest answer is the best.
 const TIMES: usize = 10;
@@ -26,12 +34,19 @@ pub(super) struct Facts {
     pub(super) clock: Option<NodeClock>,
     /// The commands that it refuses on the index of leases.
     pub(super) denied: Vec<&'static str>,
+    pub(super) sentinels: Vec<SentinelReport>,
     round_trips: Vec<Duration>,
 }
 
 /// Settings that safety or progress rests on.
-const SETTINGS: [&str; 5] =
-    ["maxmemory-policy", "appendonly", "appendfsync", "save", "stop-writes-on-bgsave-error"];
+const SETTINGS: [&str; 6] = [
+    "maxmemory-policy",
+    "appendonly",
+    "appendfsync",
+    "save",
+    "stop-writes-on-bgsave-error",
+    "cluster-node-timeout",
+];
 
 /// A node's clock beside ours.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -100,15 +115,27 @@ impl Facts {
     }
 }
 
-/// Asks every node. `clients`: none for services that are no Redis nodes.
+/// The key under which the nodes list their leases. Classic mode and other back ends have none.
+pub(super) fn index_key(global: &Global) -> Result<Option<String>, Failure> {
+    if global.backend.is_some() || global.mode() == ModeArg::Classic {
+        return Ok(None);
+    }
+    let is_cluster = |url: &String| {
+        url.split_once("://").is_some_and(|(scheme, _)| scheme.to_ascii_lowercase().ends_with("+cluster"))
+    };
+    let namespace = Namespace::new(&global.namespace, urls(global)?.iter().any(is_cluster));
+    Ok(namespace.ok().map(|namespace| namespace.own(INDEX)))
+}
+
+/// Asks every Redis node, and its Sentinels.
 pub(super) async fn collect(
     seen: Report<Result<Inspection, NodeError>>,
-    clients: &[Option<redis::Client>],
+    locks: &DistributedLock,
     index: Option<&str>,
     watch: Duration,
     timeout: Duration,
 ) -> Vec<Facts> {
-    let ask = async |(place, NodeReport { address, answer: seen, .. }): (usize, NodeReport<_>)| {
+    let ask = async |NodeReport { node, address, answer: seen }: NodeReport<_>| {
         let mut facts = Facts {
             address,
             seen,
@@ -116,10 +143,11 @@ pub(super) async fn collect(
             config: None,
             clock: None,
             denied: Vec::new(),
+            sentinels: locks.sentinels(node, timeout).await,
             round_trips: Vec::new(),
         };
-        if let Some(Some(client)) = clients.get(place)
-            && let Some(mut connection) = connect(client, timeout).await
+        if let Ok(Some((mut connection, _driver))) =
+            tokio::time::timeout(timeout * 2, connect(locks, node, timeout)).await
         {
             if let Some(index) = index {
                 facts.denied = denied(&mut connection, index).await;
@@ -128,14 +156,24 @@ pub(super) async fn collect(
         }
         facts
     };
-    join_all(seen.into_iter().enumerate().map(ask)).await
+    join_all(seen.into_iter().map(ask)).await
 }
 
-async fn connect(client: &redis::Client, timeout: Duration) -> Option<MultiplexedConnection> {
-    let config = AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(timeout))
-        .set_response_timeout(Some(timeout));
-    client.get_multiplexed_async_connection_with_config(&config).await.ok()
+async fn connect(
+    locks: &DistributedLock,
+    node: NodeId,
+    timeout: Duration,
+) -> Option<(MultiplexedConnection, AbortOnDropHandle<()>)> {
+    let stream = locks.connect_to(node).await.ok()?;
+    let (logged_in, config) =
+        (RedisConnectionInfo::default().set_skip_set_lib_name(), AsyncConnectionConfig::new());
+    let opening = MultiplexedConnection::new_with_config(
+        &logged_in,
+        stream,
+        config.set_response_timeout(Some(timeout)),
+    );
+    let (connection, driver) = opening.await.ok()?;
+    Some((connection, AbortOnDropHandle::new(tokio::spawn(driver))))
 }
 
 impl Facts {

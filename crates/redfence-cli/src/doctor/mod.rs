@@ -1,11 +1,12 @@
 //! `redfence doctor`: what is wrong with the nodes, why it matters, and what to type. Repairs nothing.
 //!
 //! `facts` asks the nodes, `rules` judges what they say, `trial` acquires a lock of its own. `members` does
-//! both for etcd and ZooKeeper, `postgres` for PostgreSQL, `store` for shared memory.
+//! both for etcd and ZooKeeper, `postgres` for PostgreSQL, `failover` for Sentinel and Cluster,
+//! `store` for shared memory.
 
-mod clients;
 mod deployment;
 mod facts;
+mod failover;
 mod members;
 mod postgres;
 mod rules;
@@ -35,6 +36,10 @@ const SCHEMA: &str = "redfence.doctor/1";
 /// The shortest wait for the answer to a diagnostic query. `--node-timeout` can lengthen it.
 const MIN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Without `--ttl`, the nodes must be fast enough for a short TTL, and a failover for the default one of a lock.
+const SHORT_TTL: Duration = Duration::from_secs(10);
+const DEFAULT_TTL: Duration = Duration::from_secs(30);
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -46,15 +51,16 @@ Exit codes: 0 no findings, 1 warnings, 2 problems. It acquires and releases a lo
 redfence-doctor, and changes nothing else. It takes no lock on the nodes of an older release, which that would \
 convert.")]
 pub(crate) struct DoctorArgs {
-    /// The shortest TTL that your locks use: the nodes must be fast enough for it.
-    #[arg(long, value_parser = ttl, default_value = "10s")]
-    ttl: Duration,
+    /// The shortest TTL that your locks use: the nodes must be fast enough for it [default: 10s].
+    /// Without it, the time of a failover is compared with the locks' default of 30s.
+    #[arg(long, value_parser = ttl)]
+    ttl: Option<Duration>,
     /// How long to watch the clocks of the nodes.
     #[arg(long, value_parser = duration, default_value = "2s", value_name = "DURATION")]
     watch: Duration,
     /// Also check this store: sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB. Without nodes, check
-    /// only the store.
-    #[arg(long, value_name = "URL")]
+    /// only the store. With a PostgreSQL --backend, that database is checked unless this is in-process.
+    #[arg(long, env = "REDFENCE_STORE", hide_env_values = true, value_name = "URL")]
     store: Option<String>,
     /// Prefix of the store's keys in a Redis server.
     #[arg(long, default_value = crate::store::REDIS_PREFIX, value_name = "TEXT", requires = "store")]
@@ -71,6 +77,9 @@ struct Diagnosis<'a> {
     trial_ms: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     store: Option<store::Summary>,
+    /// Facts that need no action.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<String>,
     findings: &'a [Finding],
 }
 
@@ -91,11 +100,13 @@ struct NodeLine<'a> {
 }
 
 pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failure> {
-    let (store, store_findings) = match &args.store {
+    let has_locks = global.nodes.is_some() || global.backend.is_some();
+    let store_url = args.store.as_deref().filter(|url| !url.is_empty());
+    let (store, store_findings) = match store_url.filter(|url| !has_locks || *url != "in-process") {
         Some(url) => store::check(global, url, &args.redis_prefix).await?,
         None => (None, Vec::new()),
     };
-    if args.store.is_some() && global.nodes.is_none() && global.backend.is_none() {
+    if store_url.is_some() && !has_locks {
         let findings = &store_findings;
         return report(
             global,
@@ -105,38 +116,44 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
                 nodes: Vec::new(),
                 trial_ms: None,
                 store,
+                notes: Vec::new(),
                 findings,
             },
         );
     }
+    let shortest = args.ttl.unwrap_or(SHORT_TTL);
     // Redis nodes record the longest TTL granted, which sets the length of a quarantine.
-    let ttl = if global.backend.is_some() { args.ttl } else { args.ttl.min(global.node_timeout * 2) };
+    let ttl = if global.backend.is_some() { shortest } else { shortest.min(global.node_timeout * 2) };
     // A join would repair what is to be found, and a conversion would stop older clients.
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false).upgrade_nodes(false).ttl(ttl))?;
     if let Some(server) = postgres::examine(&locks).await {
         let trial = trial::run(&locks, ttl).await;
         locks.drain(nodes::drain_timeout(global)).await;
+        let (store, store_findings) = match store_url.is_none() && server.replication().is_some() {
+            true => store::check_default(global).await?,
+            false => (store, store_findings),
+        };
         let findings = &[trial.explain(server.findings()), store_findings].concat();
         let deployment = server.replication().map(Deployment::of_postgres);
         let (nodes, trial_ms) = (vec![server.line()], trial.took.map(millis));
-        return report(global, &Diagnosis { schema: SCHEMA, deployment, nodes, trial_ms, store, findings });
+        let notes = server.note().into_iter().collect();
+        return report(
+            global,
+            &Diagnosis { schema: SCHEMA, deployment, nodes, trial_ms, store, notes, findings },
+        );
     }
     let seen = locks.inspect(trial::NAME).await?;
     let (outage, availability) = (rules::outage(&seen), seen.availability());
-    let servers = seen.iter().map(|node| Some(node.answer.as_ref().ok()?.server.as_ref()?.address.as_str()));
-    let clients = match &global.backend {
-        Some(_) => Vec::new(),
-        None => clients::clients(global, &servers.collect::<Vec<_>>()).await?,
-    };
+    let are_new = rules::are_new(&seen);
     let timeout = global.node_timeout.max(MIN_TIMEOUT);
     let is_current = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format)) == 0;
-    let index = clients::index_key(global)?;
-    let asking = facts::collect(seen, &clients, index.as_deref(), args.watch, timeout);
+    let index = facts::index_key(global)?;
+    let asking = facts::collect(seen, &locks, index.as_deref(), args.watch, timeout);
     let facts = output::patiently("probing the nodes and measuring their clocks", asking).await;
     let trial = if is_current { trial::run(&locks, ttl).await } else { Trial::default() };
     locks.drain(nodes::drain_timeout(global)).await;
     let may_upgrade = !global.no_upgrade_nodes || global.mode() == ModeArg::Classic;
-    let wanted = Wanted { quorum: locks.quorum(), ttl: args.ttl, may_upgrade };
+    let wanted = Wanted { quorum: locks.quorum(), ttl: shortest, may_upgrade };
     let members = match &global.backend {
         Some(backend) => members::collect(global, &Service::parse(backend)?, timeout).await,
         None => Vec::new(),
@@ -146,8 +163,17 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
         false => members::judge(&members),
     };
     findings.extend(outage);
+    findings.extend(facts.iter().flat_map(|node| failover::judge(node, args.ttl.unwrap_or(DEFAULT_TTL))));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let mut findings = trial.explain(findings);
+    let mut notes = Vec::new();
+    if are_new {
+        findings.retain(|finding| finding.check != "empty");
+        notes.push(
+            "the nodes are new, so no test lock was acquired; the first client or redfence init starts them"
+                .to_owned(),
+        );
+    }
     findings.extend(store_findings);
     let lines = facts.iter().map(NodeLine::of).filter(|_| members.is_empty());
     let diagnosis = Diagnosis {
@@ -156,6 +182,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
         store,
         nodes: lines.chain(members.iter().map(NodeLine::of_member)).collect(),
         trial_ms: trial.took.map(millis),
+        notes,
         findings: &findings,
     };
     report(global, &diagnosis)
@@ -241,6 +268,9 @@ fn print(diagnosis: &Diagnosis<'_>) {
     }
     if let Some(took) = diagnosis.trial_ms {
         output::line(format_args!("a lock was acquired, extended and released in {took} ms"));
+    }
+    for note in &diagnosis.notes {
+        output::line(format_args!("note: {note}"));
     }
     for finding in diagnosis.findings {
         let Finding { severity, nodes, what, why, next, .. } = finding;

@@ -1,11 +1,17 @@
 //! PostgreSQL as the lock's back end: its settings, and what they mean for locks.
 
+use std::time::Duration;
+
 use redfence::DistributedLock;
 use redfence::lock::report::NodeError;
 use redfence::lock::{PostgresDeployment, PostgresReplication};
 
 use super::NodeLine;
 use super::rules::{Finding, Severity, finding};
+
+/// An open transaction is named once this many others have followed it, unless it is known to be short.
+const OLD_AGE: u64 = 1000;
+const SHORT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Server {
@@ -56,6 +62,19 @@ impl Server {
             persistence: deployment.map(persistence),
             votes: deployment.map(|_| true),
         }
+    }
+
+    /// A long transaction may well be intended, as in a backup, so it is no finding.
+    pub(super) fn note(&self) -> Option<String> {
+        let oldest = self.deployment.as_ref().ok()?.oldest_transaction.as_ref()?;
+        (oldest.age >= OLD_AGE && oldest.open_for.is_none_or(|time| time > SHORT)).then(|| {
+            let time = oldest.open_for.map(|time| format!("{time:?} and ")).unwrap_or_default();
+            format!(
+                "the transaction of process {} (role {}, application {:?}) has been open for {time}{} later \
+                 transactions; locks get slower until it ends",
+                oldest.pid, oldest.user, oldest.application, oldest.age
+            )
+        })
     }
 
     /// The most severe first.

@@ -106,7 +106,7 @@ pub(super) fn judge(
             rules.iter().filter_map(|rule| rule(node)).for_each(|finding| findings.add(Some(node), finding));
         }
     }
-    let together = [epochs(facts), clocks(facts), size(wanted.quorum, facts)];
+    let together = [epochs(facts), clocks(facts), size(wanted.quorum)];
     together.into_iter().flatten().for_each(|finding| findings.add(None, finding));
     // New nodes start together: those that can wait for those that cannot.
     let votes = facts.iter().filter(|node| node.seen.as_ref().is_ok_and(|seen| seen.record.epoch.is_some()));
@@ -205,6 +205,17 @@ fn votes(node: &Facts, availability: Option<Availability>) -> Option<Finding> {
         ),
     };
     Some(finding(Severity::Warning, check, what, why, remedy::next(availability)))
+}
+
+/// Whether every node answers, and none has a trace of an earlier client.
+pub(super) fn are_new(seen: &Report<Result<Inspection, NodeError>>) -> bool {
+    let is_new = |node: &Inspection| {
+        node.record.epoch.is_none()
+            && node.record.high.is_none()
+            && node.rejoin_in == Some(Duration::ZERO)
+            && !node.rejoining
+    };
+    seen.iter().all(|node| node.answer.as_ref().is_ok_and(is_new)) && !remedy::is_blocked(seen.availability())
 }
 
 /// No quorum votes, and not merely because the nodes are new.
@@ -408,15 +419,12 @@ fn clocks(facts: &[Facts]) -> Option<Finding> {
     Some(finding(Severity::Warning, "clocks", what, why, next))
 }
 
-fn size(quorum: Quorum, facts: &[Facts]) -> Option<Finding> {
+/// A single Redis server needs `--allow-weak-quorum`, so it was chosen deliberately.
+fn size(quorum: Quorum) -> Option<Finding> {
     let nodes = quorum.nodes();
-    // A Sentinel group or a cluster replaces its primary. A node that did not answer has a finding of its own.
-    let is_plain =
-        |node: &Facts| node.primary().is_some_and(|server| server.topology == Topology::Standalone);
-    (nodes.is_multiple_of(2) || (nodes == 1 && facts.iter().any(is_plain))).then(|| {
+    nodes.is_multiple_of(2).then(|| {
         let what = format!("{nodes} node(s) tolerate {} failure(s)", quorum.spare());
-        let why = "a single node tolerates no failure, and an even number tolerates no more than one node \
-                   fewer would (R1)";
+        let why = "an even number of nodes tolerates no more failures than one node fewer would (R1)";
         finding(Severity::Warning, "size", what, why, "use three or five nodes")
     })
 }

@@ -1,6 +1,6 @@
 //! Checks a store without creating or migrating it.
 
-use redfence::memory::{self, StoreError};
+use redfence::memory::{self, StoreError, StoreOptions, StoreUrl};
 use serde::Serialize;
 
 use super::rules::{Finding, Severity};
@@ -20,18 +20,40 @@ pub(super) async fn check(
     url: &str,
     prefix: &str,
 ) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
-    let options = crate::store::options(global)?.existing_only();
-    let store = match crate::store::durable(url)?
-        .open_with(&crate::store::redis_prefix(global, prefix)?, &options)
-        .await
-    {
-        Ok(store) => store,
-        Err(error) => return Ok((None, vec![unusable(&error)])),
+    let url = crate::store::durable(url)?;
+    let options = crate::store::options(global, &url)?;
+    Ok(examine(&url, &crate::store::redis_prefix(global, prefix)?, options).await)
+}
+
+/// The store that `serve` uses by default with a PostgreSQL back end. Only problems are returned, because the
+/// server's settings are judged for the lock.
+pub(super) async fn check_default(global: &Global) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
+    let Some((url, options)) = crate::store::of_backend(global)? else { return Ok((None, Vec::new())) };
+    let (summary, mut findings) = examine(&url, "", options).await;
+    findings.retain(|finding| finding.severity == Severity::Problem);
+    for finding in &mut findings {
+        finding.why = "this database is the default store of serve and mcp, which need it to start; if you use \
+                       only locks, pass --store in-process";
+    }
+    Ok((summary, findings))
+}
+
+async fn examine(url: &StoreUrl, prefix: &str, options: StoreOptions) -> (Option<Summary>, Vec<Finding>) {
+    let options = options.existing_only();
+    let (mut summary, checked) = match url.open_with(prefix, &options).await {
+        Ok(store) => (Summary { name: store.name().to_owned(), notes: Vec::new() }, store.check().await),
+        Err(StoreError::NotCreated { store: name }) => match url.check_creation(prefix, &options).await {
+            Ok(checked) => {
+                let note = "it does not exist yet; serve, mcp or the first write creates it".to_owned();
+                (Summary { name, notes: vec![note] }, Ok(checked))
+            }
+            Err(error) => return (None, vec![not_creatable(url, &error)]),
+        },
+        Err(error) => return (None, vec![unusable(&error)]),
     };
-    let mut summary = Summary { name: store.name().to_owned(), notes: Vec::new() };
-    let checked = match store.check().await {
+    let checked = match checked {
         Ok(checked) => checked,
-        Err(error) => return Ok((Some(summary), vec![unusable(&error)])),
+        Err(error) => return (Some(summary), vec![unusable(&error)]),
     };
     let mut findings = Vec::new();
     for found in checked {
@@ -47,14 +69,32 @@ pub(super) async fn check(
             }),
         }
     }
-    Ok((Some(summary), findings))
+    (Some(summary), findings)
+}
+
+fn not_creatable(url: &StoreUrl, error: &StoreError) -> Finding {
+    let found = unusable(error);
+    let next = match (url, error) {
+        (StoreUrl::Postgres(_), StoreError::Denied { .. }) => {
+            "GRANT USAGE, CREATE ON SCHEMA public TO this role, or on the schema that the URL names"
+        }
+        (StoreUrl::Redis(_), StoreError::Denied { .. }) => "grant the store's commands; see docs/backends.md",
+        (StoreUrl::Sqlite(_), _) => "create the directory, and let this user write to it",
+        _ => found.next,
+    };
+    Finding {
+        check: "store-schema",
+        what: format!("the store cannot be created: {}", found.what),
+        next,
+        ..found
+    }
 }
 
 fn unusable(error: &StoreError) -> Finding {
     let (check, next) = match error {
         StoreError::DataLoss { .. } => ("store-data-loss", "restore the store from a backup or an export"),
-        StoreError::NotCreated { .. } | StoreError::NotMigrated { .. } => {
-            ("store-schema", "check --store; redfence memory upgrade creates or upgrades a store")
+        StoreError::NotMigrated { .. } => {
+            ("store-schema", "stop the clients of the earlier release, then run redfence memory upgrade")
         }
         _ => ("store-unusable", "check --store, and that its server is running and is the primary"),
     };

@@ -1,6 +1,8 @@
 //! The commands on Sentinel, on a cluster and in a namespace.
 
-use crate::support::{Options, RedisCluster, RedisServer, SentinelGroup, require_redis};
+use crate::support::{
+    Certificates, Issued, Options, RedisCluster, RedisServer, Restart, SentinelGroup, require_redis,
+};
 use crate::{CommandOutput, SHORT_NODE_TIMEOUT, redfence};
 
 fn has_redis() -> bool {
@@ -34,6 +36,7 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
     ];
     for (url, primary, kind) in deployments {
         let run = |args: &[&str]| redfence(&[&["--namespace", "app:", "--nodes", &url], args].concat());
+        doctor(&url, &["--namespace", "app:", "--store", &url]).expect(0);
         run(&["run", "job", "--timeout", "1m", "--", "true"]).expect(0);
         run(&["memory", "--store", &url, "upgrade"]).expect(0);
         assert_eq!(primary.keys("*"), primary.keys("app:*"));
@@ -43,6 +46,13 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
         assert_eq!(report["deployment"]["kind"], kind);
         assert_eq!(report["nodes"][0]["primary"], primary.addr().to_string());
         assert_eq!(checks(&report), [""; 0], "{report}");
+        // The Sentinel waits 60 s, which the default TTL does not outlast. The cluster waits 15 s.
+        let is_sentinel = kind == "redis-sentinel";
+        let setting =
+            if is_sentinel { "down-after-milliseconds is 60s" } else { "cluster-node-timeout is 15s" };
+        run(&["doctor", "--watch", "1ms"]).expect(is_sentinel.into());
+        let short = run(&["doctor", "--watch", "1ms", "--ttl", "25s"]).expect(1).stdout;
+        assert!(short.contains(setting), "{short}");
         run(&["simulate"]).expect(2).reports("the demos do not support");
         redfence(&["--namespace", "a b", "--nodes", &url, "status", "x"])
             .expect(78)
@@ -59,6 +69,39 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
             }
         }
     }
+}
+
+#[test]
+fn the_certificates_of_the_nodes_reach_a_store_and_the_doctor() {
+    if !has_redis() {
+        return;
+    }
+    let (server, own) = (Options::new().tls().start(), Issued::authority("server", &["127.0.0.1"]));
+    let files = Certificates::write(server.certificates().authority.parent().unwrap(), &own, &own);
+    server.append_config("tls-auth-clients yes");
+    server.restart(Restart::KeepData);
+    let url = server.tls_url();
+    let [ca, chain, key] =
+        [&files.authority, &files.certificate, &files.key].map(|file| file.to_str().unwrap());
+    let tls = ["--allow-weak-quorum", "--node-ca", ca, "--node-certificate", chain, "--node-key", key];
+
+    let put = ["memory", "--store", &url, "put", "k", "v"];
+    redfence(&put).expect(78);
+    redfence(&[&tls[..], &put].concat()).expect(0);
+    let report = doctor(&url, &[&tls[..], &["--store", &url]].concat()).expect(0).json();
+    assert!(report["nodes"][0]["server"].is_string(), "{report}");
+    if cfg!(feature = "serve") {
+        let serve =
+            ["serve", "--listen", "127.0.0.1:0", "--stop-with-stdin", "--nodes", &url, "--store", &url];
+        let ran = redfence(&[&tls[..], &serve].concat()).expect(0);
+        assert!(!ran.stderr.contains("serving only locks"), "{ran:?}");
+    }
+
+    // A store that the system's authorities vouch for keeps working beside nodes with a private one.
+    let other = Options::new().tls().start();
+    let mut put = crate::command(&["--node-ca", ca, "memory", "--store", &other.tls_url(), "put", "k", "v"]);
+    put.env("SSL_CERT_FILE", &other.certificates().authority);
+    crate::finish(put).expect(0);
 }
 
 #[test]
@@ -99,7 +142,12 @@ fn a_group_that_cannot_grant_is_not_ready_and_keeps_no_key() {
         .expect(69)
         .reports("1 of 2 replicas");
 
-    group.sentinels[1..].iter().for_each(RedisServer::stop);
+    group.sentinels[2].kill();
+    let report = doctor(&url, &[]).expect(1).json();
+    assert_eq!(checks(&report), ["persistence", "sentinel"]);
+    assert!(report["findings"][1]["what"].to_string().contains(&group.sentinels[2].addr().to_string()));
+
+    group.sentinels[1].stop();
     for _ in 0..3 {
         redfence(&["--nodes", &url, SHORT_NODE_TIMEOUT, "run", "job", "--ttl", "10m", "-n", "--", "true"])
             .expect(69);

@@ -168,7 +168,45 @@ fn an_acl_without_sorted_sets_is_found() {
 #[test]
 fn new_nodes_are_no_problem() {
     let Some(nodes) = with_one(sane()) else { return };
-    finds(&urls(&nodes), &[], 1, &[("empty", &[0, 1, 2])]);
+    let found = finds(&urls(&nodes), &[], 0, &[]);
+    assert!(found["notes"][0].as_str().is_some_and(|note| note.contains("the nodes are new")), "{found}");
+    assert!(nodes.iter().all(|node| !node.votes()));
+}
+
+#[test]
+fn a_new_store_is_no_problem_unless_it_cannot_be_created() {
+    let user = "app on >secret ~* &* +@all -hsetnx";
+    let Some([server, other, _]) = with_one(sane().user(user)) else { return };
+    let (url, folder) = (server.url(), tempfile::tempdir().unwrap());
+    let one = |store: &str, code| {
+        let found = doctor(std::slice::from_ref(&url), &["--allow-weak-quorum", "--store", store]);
+        let found = found.expect(code).json();
+        found["findings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|found| found["check"].to_string())
+            .collect::<String>()
+    };
+    let file = |name: &str| format!("sqlite:{}", folder.path().join(name).display());
+    assert_eq!([one(&url, 0), one(&file("new.db"), 0)], ["", ""]);
+    assert_eq!(one(&file("missing/new.db"), 2), r#""store-schema""#);
+    assert_eq!((server.keys("memory:*").len(), std::fs::read_dir(&folder).unwrap().count()), (0, 0));
+
+    other.ask::<()>(&["CONFIG", "SET", "appendfsync", "everysec"]);
+    assert_eq!(one(&other.url(), 1), r#""store-fsync""#);
+    if !server.ask::<String>(&["INFO", "server"]).contains("redis_version:6") {
+        assert_eq!(one(&server.url_as("app", "secret"), 2), r#""store-schema""#);
+    }
+    other.ask::<()>(&["REPLICAOF", "127.0.0.1", &server.addr().port().to_string()]);
+    one(&other.url(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_store_on_an_embedded_node_is_no_problem() {
+    let nodes = redfence::node::EmbeddedCluster::start(1).await.unwrap();
+    let found = finish(command(&["doctor", "--json", "--store", &nodes.urls()[0]])).json();
+    assert!(found["store"]["notes"][0].to_string().contains("does not exist yet"), "{found}");
 }
 
 #[test]

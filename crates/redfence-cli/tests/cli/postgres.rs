@@ -76,6 +76,7 @@ fn the_doctor_reports_durability_replication_and_notifications() {
     }
     let server = PostgresServer::start();
     server.sql("CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app");
+    server.sql("GRANT CREATE ON SCHEMA public TO app");
     let doctor = |address, code| {
         let found = on(&format!("postgres://app@{address}/postgres"), "doctor --json").expect(code).json();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -102,6 +103,47 @@ fn the_doctor_reports_durability_replication_and_notifications() {
     server.sql("ALTER ROLE app SET synchronous_commit = local");
     expect(server.addr(), "fsync replication", "synchronous_commit local, 1 standby(s), asynchronous");
     assert_eq!(doctor(standby.addr(), 2).0, "unreachable");
+}
+
+#[test]
+fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
+    if !available(require_postgres()) {
+        return;
+    }
+    let server = PostgresServer::durable();
+    // The default since PostgreSQL 15.
+    server.sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC");
+    server.sql("CREATE ROLE app LOGIN; GRANT ALL ON DATABASE postgres TO app");
+    let run = |args: &str| on(&format!("postgres://app@{}/postgres", server.addr()), args);
+    let refused = run("doctor").expect(2).stdout;
+    assert!(
+        refused.contains("permission denied") && refused.contains("CREATE ON SCHEMA public"),
+        "{refused}"
+    );
+    run("doctor --store in-process").expect(0);
+
+    server.sql("GRANT USAGE, CREATE ON SCHEMA public TO app");
+    let passed = run("doctor").expect(0).stdout;
+    assert!(passed.contains("does not exist yet") && !passed.contains("note:"), "{passed}");
+    assert_eq!(server.sql("SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"), "0");
+
+    let sleeper = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    let (pid, ran) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            server.sql("DO $$ BEGIN PERFORM pg_sleep(120); EXCEPTION WHEN query_canceled THEN END $$")
+        });
+        wait_until(Duration::from_secs(60), || !server.sql(&format!("SELECT pid {sleeper}")).is_empty());
+        server.sql(
+            "DO $$ BEGIN FOR n IN 1..1000 LOOP
+               PERFORM set_config('synchronous_commit', 'off', true), txid_current(); COMMIT;
+             END LOOP; END $$",
+        );
+        let seen = (server.sql(&format!("SELECT pid {sleeper}")), run("doctor"));
+        server.sql(&format!("SELECT pg_cancel_backend(pid) {sleeper}"));
+        seen
+    });
+    let named = ran.expect(0).stdout;
+    assert!(named.contains(&format!("note: the transaction of process {pid} ")), "{named}");
 }
 
 #[test]

@@ -60,7 +60,7 @@ pub(crate) struct Link {
     id: NodeId,
     /// Without credentials.
     address: String,
-    dialer: Dialer,
+    pub(crate) dialer: Dialer,
     limits: Limits,
     clock: Arc<dyn Clock>,
     observer: Arc<dyn Observer>,

@@ -1,0 +1,56 @@
+//! Whether leases outlast a failover of a Sentinel group or a cluster.
+
+use std::time::Duration;
+
+use redfence::lock::Topology;
+
+use super::facts::Facts;
+use super::rules::{Finding, Severity, finding};
+
+/// An allowance for the election, the promotion and reconnecting, after the crash has been detected.
+const PROMOTION: Duration = Duration::from_secs(2);
+
+pub(super) fn judge(node: &Facts, ttl: Duration) -> Vec<Finding> {
+    let silent = node.sentinels.iter().filter_map(|sentinel| {
+        let what = format!(
+            "the Sentinel {} does not answer: {}",
+            sentinel.address,
+            sentinel.down_after.as_ref().err()?
+        );
+        let why = "without a majority of the Sentinels there is no failover, and no lock is granted (R19)";
+        Some(finding(
+            Severity::Warning,
+            "sentinel",
+            what,
+            why,
+            "repair that Sentinel, or remove it from the URL",
+        ))
+    });
+    silent
+        .chain(detection(node, ttl))
+        .map(|found| Finding { nodes: vec![node.address.clone()], ..found })
+        .collect()
+}
+
+fn detection(node: &Facts, ttl: Duration) -> Option<Finding> {
+    let (setting, time, next) = match node.primary()?.topology {
+        Topology::Sentinel => (
+            "down-after-milliseconds",
+            node.sentinels.iter().filter_map(|sentinel| sentinel.down_after.clone().ok()).max()?,
+            "use a longer TTL, or on every Sentinel: SENTINEL SET NAME down-after-milliseconds MILLISECONDS",
+        ),
+        Topology::Cluster => (
+            "cluster-node-timeout",
+            Duration::from_millis(node.setting("cluster-node-timeout")?.parse().ok()?),
+            "use a longer TTL, or on every server: CONFIG SET cluster-node-timeout MILLISECONDS",
+        ),
+        _ => return None,
+    };
+    // A lease is extended after a third of its TTL, so only the other two thirds are certain to remain.
+    let needed = (time + PROMOTION) * 3 / 2;
+    (ttl < needed && node.replicas() != Some(0)).then(|| {
+        let what = format!("{setting} is {time:?}, so a TTL of {ttl:?} is too short; a lease needs at least {needed:?}");
+        let why = "when the primary crashes, held locks can expire before it is replaced, and their jobs are stopped";
+        finding(Severity::Warning, "failover-time", what, why, next)
+    })
+}

@@ -1,0 +1,32 @@
+//! What diagnostic tools can ask of Redis nodes, through the lock's own credentials and TLS settings.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::topology::SentinelReport;
+use super::{Backend, ByteStream};
+use crate::lease::report::NodeError;
+use crate::proto::NodeId;
+
+impl Backend {
+    pub(crate) fn connect_to(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn ByteStream>, NodeError>> {
+        Box::pin(async move {
+            let node = self.as_redlock().and_then(|redlock| redlock.cluster.nodes.get(node.index()));
+            let node =
+                node.ok_or_else(|| NodeError::Unsupported("there is no such Redis node".to_owned()))?;
+            let dialer = &node.link.dialer;
+            dialer.dial(&dialer.locate().await?.address).await
+        })
+    }
+
+    pub(crate) fn sentinels(&self, node: NodeId, timeout: Duration) -> BoxFuture<'_, Vec<SentinelReport>> {
+        Box::pin(async move {
+            let node = self.as_redlock().and_then(|redlock| redlock.cluster.nodes.get(node.index()));
+            match node.and_then(|node| node.link.dialer.group.as_ref()) {
+                Some(group) => SentinelReport::of(group, timeout).await,
+                None => Vec::new(),
+            }
+        })
+    }
+}

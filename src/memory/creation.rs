@@ -1,0 +1,47 @@
+//! Checks whether a store that does not exist yet can be created.
+
+use futures_util::future::BoxFuture;
+
+use super::{Finding, StoreError, StoreOptions, StoreUrl};
+
+impl StoreUrl {
+    /// For a store that is [`NotCreated`](StoreError::NotCreated): checks that [`open_with`](Self::open_with)
+    /// could create it, and leaves nothing behind. Returns the unsafe settings of a Redis server.
+    ///
+    /// # Errors
+    /// What would prevent its creation, such as [`StoreError::Denied`] for a missing privilege.
+    pub fn check_creation<'a>(
+        &'a self,
+        prefix: &'a str,
+        options: &'a StoreOptions,
+    ) -> BoxFuture<'a, Result<Vec<Finding>, StoreError>> {
+        Box::pin(async move {
+            match self {
+                Self::Redis(url) => super::redis::creation::check(url, prefix, options).await,
+                #[cfg(feature = "postgres")]
+                Self::Postgres(url) => {
+                    super::postgres::creation::check(url, options).await.map(|()| Vec::new())
+                }
+                #[cfg(feature = "sqlite")]
+                Self::Sqlite(path) => check_file(path).map(|()| Vec::new()),
+                // Nothing is created in this process, or without the store's Cargo feature.
+                _ => self.open_with(prefix, options).await.map(|_| Vec::new()),
+            }
+        })
+    }
+}
+
+/// SQLite creates the database and its log in the same directory.
+#[cfg(feature = "sqlite")]
+fn check_file(path: &std::path::Path) -> Result<(), StoreError> {
+    use super::fault::Verdict;
+    // SQLite has already opened the file of a URI.
+    if path.as_os_str().as_encoded_bytes().starts_with(b"file:") {
+        return Ok(());
+    }
+    let probe = path.with_file_name(format!(".redfence-{:032x}", super::new_operation().0));
+    std::fs::File::create_new(&probe).map(drop).and_then(|()| std::fs::remove_file(&probe)).map_err(|error| {
+        let store = format!("sqlite:{}", path.display());
+        Verdict::Never.told(&store, format!("cannot create a file in its directory: {error}"))
+    })
+}

@@ -1,0 +1,41 @@
+//! Checks whether a store can be created on a server.
+
+use std::time::Duration;
+
+use redis::aio::MultiplexedConnection;
+
+use super::link::{Effect, Link};
+use crate::backend::topology::Target;
+use crate::lease::Topology;
+use crate::memory::{Finding, StoreError, StoreOptions};
+use crate::proto::namespace::in_one_slot;
+
+/// Changes nothing, since no key contains NUL. A replica refuses the first command. Since Redis 7.0 a script can
+/// also ask whether it may run the other commands that create a store.
+const PROBE: &str = "redis.call('ZREM', KEYS[1], string.char(0))
+local can_ask, may_run = pcall(function() return redis.acl_check_cmd end)
+if can_ask and may_run then
+  local key = KEYS[1]
+  for _, command in ipairs{{'TYPE', key}, {'HSETNX', key, '', ''}, {'HSET', key, '', ''}, {'ZADD', key, '0', ''}} do
+    if not may_run(unpack(command)) then return redis.error_reply('NOPERM this user may not run ' .. command[1]) end
+  end
+end";
+
+pub(in crate::memory) async fn check(
+    url: &str,
+    prefix: &str,
+    options: &StoreOptions,
+) -> Result<Vec<Finding>, StoreError> {
+    let invalid = |problem: String| StoreError::Address { problem };
+    let target = Target::parse(url).map_err(invalid)?;
+    let prefix = match target.topology {
+        Topology::Cluster => in_one_slot(prefix, "{store}:").map_err(|why| invalid(why.to_owned()))?,
+        _ => prefix.to_owned(),
+    };
+    let link = Link::new(target, &prefix, options)?;
+    let probe = |mut connection: MultiplexedConnection| async move {
+        redis::Script::new(PROBE).key(format!("{prefix}keys")).invoke_async::<()>(&mut connection).await
+    };
+    link.ask(Effect::None, Duration::ZERO, probe).await?;
+    Ok(link.findings(&link.session().await?.settings))
+}
