@@ -24,6 +24,8 @@ mod commit;
 #[cfg(feature = "memory")]
 pub mod conformance;
 #[cfg(feature = "memory")]
+mod creation;
+#[cfg(feature = "memory")]
 pub mod dump;
 #[cfg(feature = "memory")]
 mod entry;

@@ -264,7 +264,8 @@ pub enum StoreError {
     /// and retrying cannot help.
     #[error(
         "{store}: no TLS connection, nothing was done; trust the CA that signed the certificate \
-         (SSL_CERT_FILE, or sslrootcert of a PostgreSQL URL), or disable TLS (redis://, sslmode=disable)"
+         (--node-ca, SSL_CERT_FILE, or sslrootcert of a PostgreSQL URL), or disable TLS (redis://, \
+         sslmode=disable)"
     )]
     Tls {
         /// The store's name, without credentials.

@@ -33,18 +33,40 @@ pub(crate) fn not_durable() -> Failure {
     )
 }
 
-pub(crate) fn options(global: &Global) -> Result<StoreOptions, Failure> {
-    Ok(match global.store_credentials()? {
+/// The settings for the store at `url`. A Redis store with TLS, and the back end's own database, also get
+/// the certificates of the nodes.
+pub(crate) fn options(global: &Global, url: &StoreUrl) -> Result<StoreOptions, Failure> {
+    let mut options = match global.store_credentials()? {
         Some(provider) => StoreOptions::default().credentials(provider),
         None => StoreOptions::default(),
-    })
+    };
+    let is_redis = matches!(url, StoreUrl::Redis(url) if url.starts_with("rediss"));
+    if is_redis {
+        // The nodes may have a private authority while the store has a public one.
+        options = options.tls_system_authorities();
+    }
+    let backend = global.backend.as_deref().and_then(crate::nodes::postgres_url);
+    if is_redis || backend.is_some_and(|backend| StoreUrl::Postgres(backend) == *url) {
+        // A pipe can be read only once, and the lock reads it.
+        let is_file = |path: &std::path::Path| !path.metadata().is_ok_and(|file| !file.is_file());
+        if let Some(file) = global.node_ca.as_deref().filter(|file| is_file(file)) {
+            options = options.tls_authority_file(file);
+        }
+        if let Some((chain, key)) =
+            global.node_identity()?.filter(|(chain, key)| is_file(chain) && is_file(key))
+        {
+            options = options.tls_identity_files(chain, key);
+        }
+    }
+    Ok(options)
 }
 
 /// The database of a PostgreSQL `--backend` as a store. Unless it has its own credentials, it uses the back end's.
 pub(crate) fn of_backend(global: &Global) -> Result<Option<(StoreUrl, StoreOptions)>, Failure> {
     let Some(url) = global.backend.as_deref().and_then(crate::nodes::postgres_url) else { return Ok(None) };
     let store_credentials = global.store_credentials.clone().or(global.node_credentials.clone());
-    Ok(Some((durable(&url)?, options(&Global { store_credentials, ..global.clone() })?)))
+    let url = durable(&url)?;
+    options(&Global { store_credentials, ..global.clone() }, &url).map(|options| Some((url, options)))
 }
 
 /// The store of a server: the given one, or else the database of a PostgreSQL back end that it uses.
@@ -60,7 +82,8 @@ pub(crate) fn of_server(
     {
         return Ok(store);
     }
-    Ok((given.unwrap_or(StoreUrl::InProcess), options(global)?))
+    let url = given.unwrap_or(StoreUrl::InProcess);
+    options(global, &url).map(|options| (url, options))
 }
 
 impl From<StoreError> for Failure {

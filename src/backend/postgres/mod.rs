@@ -21,7 +21,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use self::contender::PostgresContender;
-pub use self::deployment::{PostgresDeployment, PostgresReplication};
+pub use self::deployment::{PostgresDeployment, PostgresReplication, PostgresTransaction};
 use self::link::Link;
 use self::request::{Argument, Encoded, Row, call, flag};
 use self::watches::Watches;

@@ -10,6 +10,7 @@
 
 mod columns;
 mod commit;
+pub(super) mod creation;
 mod encoding;
 mod fault;
 mod link;

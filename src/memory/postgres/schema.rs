@@ -14,7 +14,7 @@ use crate::memory::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions, upgrade};
 
 /// What makes the schema of one version into that of the next; the first makes it from nothing.
-const STEPS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
+pub(super) const STEPS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
 
 const KNOWN: i64 = STEPS.len() as i64;
 

@@ -76,7 +76,7 @@ impl Layout {
             }
             _ => (prefix.to_string(), &["store", "keys", "expiry"][..]),
         };
-        let link = Link::new(target, &prefix, options);
+        let link = Link::new(target, &prefix, options)?;
         let keys: Vec<_> = names.iter().map(|name| format!("{prefix}{name}")).collect();
         let values = format!("{prefix}value:");
         let mut open = OPEN.key(&keys);

@@ -6,6 +6,7 @@
 //! operation that is lost is done twice. Unsafe settings are logged as warnings on connecting.
 
 mod answer;
+pub(super) mod creation;
 mod durability;
 mod errors;
 mod layout;

@@ -31,7 +31,7 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
     }
     let redis_prefix = store::redis_prefix(global, &redis_prefix)?;
     let (url, mut options) = match url {
-        Some(url) => (store::durable(&url)?, store::options(global)?),
+        Some(url) => (store::durable(&url)?, store::options(global, &store::durable(&url)?)?),
         None => store::of_backend(global)?.ok_or_else(store::not_durable)?,
     };
     if let Some(timeout) = timeout {

@@ -160,7 +160,7 @@ async fn work_continues_after_an_export_through_redis() -> Result<(), Box<dyn st
 fn the_doctor_checks_a_store_without_nodes() {
     let folder = Folder::new();
     let doctor = |url: &str| redfence(&["doctor", "--json", "--store", url]);
-    doctor(&folder.url("m")).expect(2);
+    doctor(&folder.url("m")).expect(0);
     folder.run("put k v").expect(0);
     assert_eq!(doctor(&folder.url("m")).expect(0).json()["findings"], json!([]));
     if available(require_redis()) {
