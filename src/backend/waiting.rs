@@ -112,18 +112,16 @@ impl<'a> Waiting<'a> {
             self.handle(input);
         }
         let (error, quorum) = (self.dated(error), self.config.quorum);
-        // The caller decides whether to queue again, and the waiters behind it have lost nothing. A
-        // semaphore's first waiter keeps its place by holding the queue's lock.
-        let is_place_lost = matches!(error, AcquireError::PlaceLost { .. }) && !self.terms.any_permit;
         let failure = match &error {
             AcquireError::Contended { report, .. } => Failure::Contended {
                 free_in: quorum.free_after(&mut report.taken_for()),
                 split: report.count(|answer| matches!(answer, NodeAnswer::Granted { .. })) > 0,
             },
-            error if error.is_retryable() && !is_place_lost => Failure::Transient,
+            error if error.is_retryable() => Failure::Transient,
             _ => Failure::Final,
         };
-        if !is_place_lost {
+        // The waiters behind it in this process have lost nothing.
+        if !matches!(error, AcquireError::PlaceLost { .. }) {
             self.terms.news.tell(error.clone());
         }
         self.handle(Input::Failed(failure));

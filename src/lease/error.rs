@@ -243,7 +243,7 @@ pub enum AcquireError {
     },
     /// The waiter's queue entry in PostgreSQL, etcd or ZooKeeper disappeared before its turn. Either
     /// this process was paused or disconnected for longer than the TTL, or the entry was deleted.
-    /// Retry.
+    /// A waiter then queues again, so this is returned only when its time or its attempts are used up.
     #[error("the queue entry for {resource:?} was lost after {waited:.1?}: its lease ended or was removed")]
     PlaceLost {
         /// The lock name.

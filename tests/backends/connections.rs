@@ -3,6 +3,7 @@
 use redfence::lock::ReleaseOutcome;
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, NodeError};
+use redfence::proto::semaphore::{permit_name, queue_name};
 
 use crate::backends::inputs::Inputs;
 use crate::backends::service::{
@@ -19,6 +20,7 @@ pub(crate) fn tests() -> Vec<Live> {
             b90_an_acquisition_cut_off_half_way_leaves_nothing,
             b91_a_wait_cancelled_without_connection_leaves_nothing,
             a_service_that_comes_back_is_found_by_who_waits,
+            a_semaphores_waiters_outlast_an_outage_that_is_longer_than_their_ttl,
         ],
         on_both![
             a_service_that_is_not_there_is_told_apart_from_a_lock_that_is_held,
@@ -50,19 +52,38 @@ async fn b89_a_place_of_a_session_that_ended_is_proof_of_nothing(kind: Kind) {
     release(guard).await;
     proxied.proxy.pass();
     let outcome = tokio::time::timeout(SOON * 2, waiting).await.expect("an outcome").expect("no panic");
-    match outcome {
-        Err(error) => assert!(matches!(error, AcquireError::PlaceLost { .. }), "{error}"),
-        // Cut off before it had heard of its place, it is right to line up again: at another place.
-        Ok(guard) => {
-            assert_ne!(guard.owner().to_string(), place.owner, "the place that was gone was proof");
-            assert!(token(&guard) > last, "{} after {last}", token(&guard));
-            release(guard).await;
-        }
-    }
+    let guard = outcome.expect("it queues again");
+    assert_ne!(guard.owner().to_string(), place.owner, "the place that was gone was proof");
+    assert!(token(&guard) > last, "{} after {last}", token(&guard));
+    release(guard).await;
     let guard = cut_off.lock(NAME).ttl(ttl).timeout(SOON).acquire().await.expect("a new session");
     assert!(token(&guard) > last);
     assert!(direct.try_acquire(NAME).await.is_err(), "two holders");
     release(guard).await;
+}
+
+async fn a_semaphores_waiters_outlast_an_outage_that_is_longer_than_their_ttl(kind: Kind) {
+    let proxied = Proxied::start(kind);
+    let (service, direct) = (&proxied.service, proxied.service.locks());
+    let [permit, queue] = [permit_name(NAME, 0), queue_name(NAME)].map(|name| name.replace('/', "%2F"));
+    let guard = direct.semaphore(NAME, 1).auto_extend(true).acquire().await.expect("free");
+    let mut waiters = tokio::task::JoinSet::new();
+    // The first waits for the permit, and the second for the lock that orders the waiters.
+    for name in [&permit, &queue] {
+        let (locks, inputs) = Inputs::of(proxied.builder().node_timeout(SOON / 2));
+        let request = locks.semaphore(NAME, 1).ttl(SHORT_TTL);
+        waiters.spawn(async move { request.acquire().await.map(drop) });
+        inputs.until_queued().await;
+        service.until_places(name, 2).await;
+    }
+    proxied.proxy.black_hole();
+    service.until_places(&queue, 0).await;
+    service.until_places(&permit, 1).await;
+    release(guard).await;
+    proxied.proxy.pass();
+    for outcome in tokio::time::timeout(SOON * 3, waiters.join_all()).await.expect("both are served") {
+        outcome.expect("it queues again");
+    }
 }
 
 async fn b90_a_release_without_connection_is_made_up_for(kind: Kind) {

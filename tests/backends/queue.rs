@@ -20,7 +20,7 @@ pub(crate) fn tests() -> Vec<Live> {
             a_wait_ends_in_time_and_leaves_the_queue,
             a_cancelled_waiter_leaves_the_queue,
             who_will_not_wait_is_told_at_once_and_never_was_in_the_queue,
-            b84_a_waiter_whose_place_is_removed_fails_at_once,
+            b84_a_waiter_whose_place_is_removed_queues_again_at_once,
             a_waiter_outlives_its_ttl_in_the_queue,
             a_dropped_guard_lets_the_next_in,
             b90_a_release_that_is_repeated_never_removes_a_newer_lock,
@@ -211,17 +211,22 @@ async fn who_will_not_wait_is_told_at_once_and_never_was_in_the_queue(kind: Kind
     release(other.try_acquire(NAME).await.expect("free")).await;
 }
 
-async fn b84_a_waiter_whose_place_is_removed_fails_at_once(kind: Kind) {
+async fn b84_a_waiter_whose_place_is_removed_queues_again_at_once(kind: Kind) {
     let service = Service::start(kind, 1);
     let (holder, waiter) = (service.locks(), service.locks());
     // Held for longer than the test: the waiter can only end by what happens to itself.
     let guard = holder.lock(NAME).timeout(SOON).auto_extend(true).acquire().await.expect("free");
     by_a_watch(async || {
-        let waiting = tokio::spawn(waiter.lock(NAME).acquire());
+        let waiting = tokio::spawn(waiter.lock(NAME).max_attempts(2).acquire());
         service.until_places(NAME, 2).await;
         let places = service.places(NAME).await;
         tokio::time::sleep(ms(300)).await;
         service.remove(&places[1]).await;
+        service.until_places(NAME, 2).await;
+        assert_ne!(service.places(NAME).await[1].owner, places[1].owner);
+
+        // Each place is one attempt.
+        service.remove(&service.places(NAME).await[1]).await;
         let error = soon(waiting).await.expect("no panic").expect_err("it was never first");
         assert!(matches!(error, AcquireError::PlaceLost { .. }), "{error}");
         assert!(error.is_retryable());

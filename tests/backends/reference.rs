@@ -50,6 +50,10 @@ impl Contenders {
             let request = locks.lock(NAME).auto_extend(true).timeout(SOON * 10);
             self.waiting.insert(who, tokio::spawn(request.acquire()));
         }
+        self.note_last(who).await;
+    }
+
+    async fn note_last(&mut self, who: usize) {
         self.service.until_places(NAME, self.reference.places().len()).await;
         let last = self.service.places(NAME).await.pop().expect("a place");
         self.owners.insert(who, last.owner);
@@ -83,7 +87,7 @@ impl Contenders {
         }
     }
 
-    /// An operator removes a place; whoever had it is told.
+    /// An operator removes a place. A holder is told, and a waiter goes to the back.
     async fn remove(&mut self, who: usize) {
         let places = self.service.places(NAME).await;
         let place = places.iter().find(|place| place.owner == self.owners[&who]).expect("its place");
@@ -92,9 +96,8 @@ impl Contenders {
         match self.held.remove(&who) {
             Some(guard) => drop(timeout(SOON, guard.lost()).await.expect("told")),
             None => {
-                let waiting = self.waiting.remove(&who).expect("it waits");
-                let said = timeout(SOON, waiting).await.expect("told").expect("no panic");
-                assert!(matches!(said, Err(AcquireError::PlaceLost { .. })), "{said:?}");
+                self.reference.enter(who, false, 1);
+                self.note_last(who).await;
             }
         }
     }

@@ -79,9 +79,9 @@ pub enum Failure {
         /// A minority granted the attempt.
         split: bool,
     },
-    /// A fault that may pass.
+    /// A fault that may pass, including the loss of a place in the service's own queue.
     Transient,
-    /// Another attempt cannot succeed, or the caller must decide about it.
+    /// Another attempt cannot succeed.
     Final,
 }
 
