@@ -36,6 +36,10 @@ pub(crate) struct RunArgs {
     /// Fail instead of waiting if the lock is held. Still waits for a rejoin or a quarantine.
     #[arg(short, long, aliases = ["nonblock", "nb"], conflicts_with = "timeout")]
     pub(super) nowait: bool,
+    /// With --nowait: keep trying for this long while the lock service is unavailable, as in a failover or a
+    /// restart. --min-hold then counts from the end of this time.
+    #[arg(long, value_parser = duration, value_name = "DURATION")]
+    pub(super) outage_timeout: Option<Duration>,
     /// Exit with this code if the lock is held [default: 75]. 0 also suppresses the message.
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(super) conflict_exit_code: Option<u8>,
@@ -51,7 +55,8 @@ pub(crate) struct RunArgs {
     pub(super) grace: Option<Duration>,
     /// Keep the lock for at least this long, even if the command ends earlier. For jobs that several
     /// machines start at the same time, whose clocks differ a little. Keep it well below the period of the
-    /// schedule: if it equals the period, the next run may find the lock held and be skipped.
+    /// schedule: if it equals the period, the next run may find the lock held and be skipped. This process
+    /// stays until then. If it is stopped or killed after the command, the lock stays without it.
     #[arg(long, value_parser = duration, value_name = "DURATION", default_value = "0s", hide_default_value = true)]
     pub(super) min_hold: Duration,
     /// Stop the command when it has run for this long [default: no limit].
@@ -70,10 +75,8 @@ impl RunArgs {
             let shell = std::env::var_os("SHELL").filter(|shell| !shell.is_empty());
             self.command = vec![shell.unwrap_or_else(|| "/bin/sh".into()), "-c".into(), line];
         }
-        match self.wait.take() {
-            Some(Duration::ZERO) => self.nowait = true,
-            wait => self.timeout = self.timeout.or(wait),
-        }
+        self.timeout = self.timeout.or(self.wait.take());
+        self.nowait |= self.timeout == Some(Duration::ZERO);
         self
     }
 }

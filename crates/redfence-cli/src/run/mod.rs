@@ -11,6 +11,7 @@ mod args;
 mod channel;
 mod job;
 mod metrics;
+mod min_hold;
 mod nowait;
 mod procfs;
 pub(crate) mod reaper;
@@ -38,7 +39,9 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::note;
+use crate::verbs::acquire::outage::OutageWait;
 use crate::{holder, nodes};
+use min_hold::MinHold;
 use schedule::Schedule;
 use signals::Signals;
 use state::State;
@@ -53,21 +56,31 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
         return Err(Failure::new(Exit::Usage, what).next("read the file that REDFENCE_STATE_FILE names"));
     }
     let args = args.normalized();
+    if args.outage_timeout.is_some() && !args.nowait {
+        let next =
+            "add --nowait; a run that waits for the holder also waits through outages, until --timeout";
+        return Err(Failure::new(Exit::Usage, "--outage-timeout needs --nowait").next(next));
+    }
+    let outage = OutageWait::start(args.outage_timeout);
     let schedule = Schedule::new(&args)?;
     let busy_address = metrics::serve(global, &args).await?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-    let locks = nodes::lock_with(global, |builder| builder.clock(Arc::clone(&clock)))?;
+    let locks = nodes::lock_with(global, |builder| {
+        OutageWait::observe(outage.as_ref(), builder.clock(Arc::clone(&clock)))
+    })?;
+    let hold = MinHold::new(&locks, &clock, &args, outage.as_ref().map(OutageWait::deadline));
     waiting::refuse_deadlock(&locks, &args).await?;
     // From now on, so that no signal is missed between the lock and the command.
     let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Internal, error))?;
-    let ended = match acquire(global, &locks, &args, &mut signals).await {
+    let ended = match acquire(global, &locks, &args, &hold, outage.as_ref(), &mut signals).await {
         Ok(guard) => {
             if let Some(address) = busy_address {
                 note!("warning: this run serves no metrics, because {address} was in use when it started");
             }
             let state = State::new(guard.lease().clone(), locks.backend_id(), Arc::clone(&clock));
-            let supervisor = Supervisor { guard, clock, schedule, state, told_to_end: false };
-            supervisor.run(&args, &mut signals).await
+            let supervisor =
+                Supervisor { guard, clock, schedule, state, told_to_end: false, interrupted: false };
+            supervisor.run(&args, &hold, &mut signals).await
         }
         Err(NoLock::Stopped(signal)) => Ok(Exit::killed_by(signal.as_raw())),
         Err(NoLock::Error(error)) => not_acquired(&locks, error, &args).await,
@@ -100,6 +113,8 @@ async fn acquire(
     global: &Global,
     locks: &DistributedLock,
     args: &RunArgs,
+    hold: &MinHold,
+    outage: Option<&OutageWait>,
     signals: &mut Signals,
 ) -> Result<LockGuard, NoLock> {
     // Without its arguments: everybody who may look at the lock reads it.
@@ -110,15 +125,16 @@ async fn acquire(
         Some(permits) => locks.semaphore(&args.resource, permits),
         None => locks.lock(&args.resource),
     };
-    let request = request.ttl(args.ttl).label(&label);
+    let request = request.ttl(hold.ttl()).label(&label);
     let mut request = request.auto_extend(true).max_hold(MAX_HOLD);
     if let Some(timeout) = args.timeout {
         request = request.timeout(timeout);
     }
     let acquired = async {
-        match args.nowait || args.timeout == Some(Duration::ZERO) {
-            true => nowait::acquire(locks, request, global.max_rejoin_wait).await,
-            false => request.acquire().await,
+        match outage {
+            Some(wait) => wait.acquire(locks, &args.resource, || request.clone().ttl(hold.ttl())).await,
+            None if args.nowait => nowait::acquire(locks, request, global.max_rejoin_wait).await,
+            None => request.acquire().await,
         }
     };
     tokio::select! {

@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use super::args::{Daemons, RunArgs};
 use super::channel::Event;
 use super::job::Job;
+use super::min_hold::MinHold;
 use super::schedule::{Schedule, Step};
 use super::signals::{self, Signals};
 use super::state::State;
@@ -28,8 +29,10 @@ pub(super) struct Supervisor {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) schedule: Schedule,
     pub(super) state: State,
-    /// By a signal: the lock is not kept for longer than the command runs.
+    /// By a signal.
     pub(super) told_to_end: bool,
+    /// That signal came before the command ended, and the command did not succeed.
+    pub(super) interrupted: bool,
 }
 
 /// Why the command was made to end.
@@ -51,37 +54,33 @@ enum Woken {
 
 impl Supervisor {
     /// Runs the command to its end, and releases the lock.
-    pub(super) async fn run(mut self, args: &RunArgs, signals: &mut Signals) -> Result<Exit, Failure> {
-        let begun = self.clock.now();
+    pub(super) async fn run(
+        mut self,
+        args: &RunArgs,
+        hold: &MinHold,
+        signals: &mut Signals,
+    ) -> Result<Exit, Failure> {
+        let end = hold.end();
+        hold.secure(&self.guard, end).await;
         let running = match self.wait_for_time(args.ttl).await {
             Ok(()) => self.start(args).await,
             Err(failure) => Err(failure),
         };
-        let (ended, gone) = match running {
+        let (ended, gone, started) = match running {
             Ok(running) => {
-                let ended = running.run(signals).await;
-                self.hold_until(begun + args.min_hold, signals).await;
-                ended
+                let (ended, gone) = running.run(signals).await;
+                (ended, gone, true)
             }
-            Err(failure) => (Err(failure), true),
+            Err(failure) => (Err(failure), true, false),
         };
-        match gone {
-            true => drop(self.guard.release().await),
-            false => _ = self.guard.keep(),
+        if !gone {
+            self.guard.keep();
+        } else if started && !self.interrupted {
+            hold.finish(self.guard, end, self.told_to_end, signals).await;
+        } else {
+            self.guard.release().await;
         }
         ended
-    }
-
-    /// Keeps the lock although the command has ended, unless somebody wants this process to end.
-    async fn hold_until(&self, end: Timestamp, signals: &mut Signals) {
-        let left = end.since(self.clock.now());
-        if !left.is_zero() && !self.told_to_end {
-            tokio::select! {
-                () = self.clock.sleep(left) => {}
-                _ = signals.stop() => {}
-                _ = self.guard.lost() => {}
-            }
-        }
     }
 
     async fn start(&mut self, args: &RunArgs) -> Result<Running<'_>, Failure> {
@@ -279,6 +278,7 @@ impl Running<'_> {
 
     fn ended(&mut self, status: ExitStatus) {
         self.status = Some(status);
+        self.lock.interrupted = self.lock.told_to_end && !status.success();
         self.lock.schedule.finish(self.lock.clock.now());
     }
 

@@ -1,6 +1,8 @@
 //! `redfence acquire`: acquires a lock and leaves it at the nodes, for commands that know the owner
 //! value.
 
+pub(crate) mod outage;
+
 use redfence::DistributedLock;
 use redfence::lock::{LockGuard, LockRequest};
 use serde::Serialize;

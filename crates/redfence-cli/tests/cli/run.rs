@@ -1,5 +1,8 @@
 //! `redfence run`: a command under a lock. One test for each promise.
 
+mod min_hold;
+mod outages;
+
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
@@ -459,7 +462,7 @@ fn a_short_job_may_keep_the_lock_for_longer() {
     nodes.redfence(&["run", "r", "--nowait", "--", "true"]).expect(75);
     job.signal(Signal::TERM);
     assert_eq!(job.ends(), Some(4), "a signal ends the wait, and the code is still that of the command");
-    assert!(is_free(&nodes));
+    nodes.redfence(&["run", "r", "--nowait", "--", "true"]).expect(75);
 }
 
 /// B85: the supervisor was killed, and the command went on without a lock.

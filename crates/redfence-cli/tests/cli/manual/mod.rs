@@ -11,6 +11,7 @@ mod task_queue;
 mod token_budget;
 
 mod commands;
+mod ticks;
 mod visits;
 
 use std::fs;
@@ -141,8 +142,8 @@ fn the_crontab_of_the_readme_runs_its_job_on_one_machine_of_three() {
     assert_eq!((late.stdout.as_str(), late.stderr.as_str()), ("", ""), "cron would mail this");
     machines[0].signal(Signal::TERM);
     machines[0].ends();
+    finish(site.cron(crontab)).expect(0);
     assert_eq!(site.backups().len(), 1);
-    assert!(site.is_free());
 }
 
 #[test]

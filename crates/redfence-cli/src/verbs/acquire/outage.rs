@@ -1,0 +1,173 @@
+//! `--outage-timeout`: waits for the lock service, but not for a holder.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use redfence::DistributedLock;
+use redfence::lock::clock::{Clock, Entropy, SystemClock, SystemEntropy};
+use redfence::lock::error::AcquireError;
+use redfence::lock::recorder::{QueueStep, Recorder, Step};
+use redfence::lock::report::{NodeAnswer, NodeReport};
+use redfence::lock::{LockBuilder, LockGuard, LockRequest};
+use redfence_proto::retry::Backoff;
+use redfence_proto::{Owner, Timestamp};
+
+const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_secs(1) };
+
+/// An acquisition that is repeated until the lock service answers it.
+#[derive(Debug)]
+pub(crate) struct OutageWait {
+    clock: SystemClock,
+    begun: Timestamp,
+    timeout: Duration,
+    attempts: Arc<Attempts>,
+}
+
+/// The owner values that this process has used, by lock.
+#[derive(Debug, Default)]
+struct Attempts(Mutex<BTreeMap<String, BTreeSet<Owner>>>);
+
+impl OutageWait {
+    /// Starts the timeout, if there is one. Zero means none.
+    pub(crate) fn start(timeout: Option<Duration>) -> Option<Self> {
+        let (clock, timeout) = (SystemClock::default(), timeout.filter(|timeout| !timeout.is_zero())?);
+        Some(Self { begun: clock.now(), clock, timeout, attempts: Arc::default() })
+    }
+
+    /// No lock is acquired after this time.
+    pub(crate) fn deadline(&self) -> Timestamp {
+        self.begun + self.timeout
+    }
+
+    /// The handle for [`acquire`](Self::acquire) must be built with this.
+    pub(crate) fn observe(wait: Option<&Self>, builder: LockBuilder) -> LockBuilder {
+        match wait {
+            Some(wait) => builder.recorder(Arc::clone(&wait.attempts) as _),
+            None => builder,
+        }
+    }
+
+    /// Tries until the lock is acquired, another client holds it, or the deadline passes.
+    pub(crate) async fn acquire(
+        &self,
+        locks: &DistributedLock,
+        resource: &str,
+        request: impl Fn() -> LockRequest,
+    ) -> Result<LockGuard, AcquireError> {
+        let (mut latest, mut failures) = (None, 0);
+        let trying = async {
+            let (entropy, mut withdrawn) = (SystemEntropy::default(), false);
+            loop {
+                let error = match request().try_acquire().await {
+                    Err(error @ AcquireError::Contended { .. }) if withdrawn => return Err(error),
+                    Err(error) if error.is_retryable() => error,
+                    result => return result,
+                };
+                // A grant whose reply was lost looks like a holder. The other clients give up because of
+                // it, so its owner must not.
+                let is_held = matches!(latest.insert(error), AcquireError::Contended { .. });
+                withdrawn = is_held && self.attempts.withdraw(locks).await;
+                if !withdrawn {
+                    self.clock.sleep(BACKOFF.delay(failures, entropy.chance())).await;
+                }
+                failures += 1;
+            }
+        };
+        let expiry = self.clock.sleep(self.deadline().since(self.clock.now()));
+        tokio::select! {
+            biased;
+            () = expiry => {}
+            // A pause of this process can end just before its timer is noticed.
+            result = trying => if result.is_err() || self.clock.now() < self.deadline() {
+                return result;
+            },
+        }
+        let report = match latest {
+            Some(AcquireError::NoQuorum { report, .. }) => report,
+            Some(error) => return Err(error),
+            // The first attempt is still waiting, for a silent node or a quarantine.
+            None => {
+                let seen = locks.readiness().await;
+                let answers = seen.iter().map(|NodeReport { node, address, answer }| {
+                    let answer = match answer {
+                        Ok(node) if node.rejoin_in.is_some() => NodeAnswer::Empty,
+                        Ok(_) => NodeAnswer::Silent,
+                        Err(error) => NodeAnswer::Failed(error.clone()),
+                    };
+                    NodeReport { node: *node, address: address.clone(), answer }
+                });
+                answers.collect()
+            }
+        };
+        let (resource, quorum) = (resource.to_owned(), locks.quorum());
+        let (needed, nodes, attempts) = (quorum.needed(), quorum.nodes(), failures.max(1));
+        Err(AcquireError::NoQuorum { resource, needed, nodes, waited: self.timeout, attempts, report })
+    }
+}
+
+impl Attempts {
+    /// Releases whatever failed attempts have left. Returns false if too few nodes answer.
+    async fn withdraw(&self, locks: &DistributedLock) -> bool {
+        let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let is_gone = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Released | NodeAnswer::NotMine);
+        for (resource, owners) in attempts {
+            let Ok(seen) = locks.inspect(&resource).await else { return false };
+            if !locks.quorum().is_reached_by(seen.count(Result::is_ok)) {
+                return false;
+            }
+            let holders =
+                seen.iter().filter_map(|node| node.answer.as_ref().ok()?.holder.as_ref()?.parse().ok());
+            for owner in holders.filter(|owner| owners.contains(owner)).collect::<BTreeSet<Owner>>() {
+                let released = locks.release_owner(&resource, owner).await;
+                if !released.is_ok_and(|report| locks.quorum().is_reached_by(report.count(is_gone))) {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    fn note(&self, resource: &str, owner: Owner) {
+        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        attempts.entry(resource.to_owned()).or_default().insert(owner);
+    }
+}
+
+impl Recorder for Attempts {
+    fn record(&self, owner: Owner, step: Step<'_>) {
+        if let Step::Start { resource, .. } = step {
+            self.note(resource, owner);
+        }
+    }
+
+    fn record_queue(&self, owner: Owner, step: QueueStep<'_>) {
+        if let QueueStep::Start { resource, .. } = step {
+            self.note(resource, owner);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redfence::node::EmbeddedCluster;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_grant_that_this_process_abandoned_is_no_holder() {
+        let nodes = EmbeddedCluster::start(3).await.unwrap();
+        let client = || {
+            let wait = OutageWait::start(Some(Duration::from_secs(60))).unwrap();
+            let builder = DistributedLock::builder().nodes(nodes.urls()).ttl(Duration::from_secs(600));
+            (OutageWait::observe(Some(&wait), builder).build().unwrap(), wait)
+        };
+        let ((locks, wait), (other, others_wait)) = (client(), client());
+        let abandoned = locks.acquire("r").await.unwrap().keep();
+
+        let skipped = others_wait.acquire(&other, "r", || other.lock("r")).await;
+        assert!(matches!(skipped, Err(AcquireError::Contended { .. })), "{skipped:?}");
+        let guard = wait.acquire(&locks, "r", || locks.lock("r")).await.unwrap();
+        assert!(guard.token() > abandoned.token());
+    }
+}

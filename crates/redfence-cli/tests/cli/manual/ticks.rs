@@ -1,0 +1,150 @@
+//! The README's cron job on three machines, in ticks that fall around failovers and restarts.
+
+use std::fs;
+use std::thread;
+use std::time::Duration;
+
+use super::{README, Site, blocks};
+use crate::memory::available;
+use crate::support::{
+    KillOnDrop, Options, PostgresServer, RedisCluster, SentinelGroup, Stopwatch, require_postgres,
+    require_redis, wait_until,
+};
+
+const MACHINES: usize = 3;
+
+/// Each fault has this many ticks, and begins with the fifth.
+const TICKS: u32 = 20;
+const PERIOD: Duration = Duration::from_millis(300);
+
+/// The most by which a machine starts late, in milliseconds.
+const SKEW: u32 = 1_500;
+
+/// Longer than the README's `--outage-timeout`.
+const LIMIT: Duration = Duration::from_secs(180);
+
+/// A site whose machines use one lock service.
+struct Fleet {
+    site: Site,
+    /// The crontab's line that names the service.
+    service: String,
+    rng: fastrand::Rng,
+    ticks: u32,
+}
+
+impl Fleet {
+    fn new(service: String) -> Self {
+        let fleet = Self { site: Site::start(), service, rng: fastrand::Rng::with_seed(1), ticks: 0 };
+        let first = fleet.start("first");
+        wait_until(LIMIT, || fleet.runs("first") == 1);
+        drop(first);
+        fleet
+    }
+
+    /// Ticks overlap, so each has its own lock. The job logs that name.
+    fn start(&self, tick: &str) -> KillOnDrop {
+        let line = |line: &str| match line {
+            _ if line.starts_with("REDFENCE_NODES=") => self.service.clone(),
+            _ if line.contains("run backup ") => {
+                format!("{} {tick}", line.replace("run backup ", &format!("run {tick} ")))
+            }
+            _ => line.to_owned(),
+        };
+        let crontab: Vec<_> = blocks(README, "crontab")[0].lines().map(line).collect();
+        let mut cron = self.site.cron(&crontab.join("\n"));
+        let mail = fs::File::options().create(true).append(true).open(self.site.bin.path().join(tick));
+        // The default timeouts, as on a user's machine.
+        cron.env("REDFENCE_CONFIG", "/dev/null").stderr(mail.expect("a file"));
+        KillOnDrop::spawn(&mut cron).expect("the job starts")
+    }
+
+    fn runs(&self, tick: &str) -> usize {
+        self.site.backups().iter().filter(|(_, name)| name == tick).count()
+    }
+
+    fn tick_around(&mut self, what: &str, fault: impl FnOnce() + Send) {
+        let names: Vec<_> = (0..TICKS).map(|tick| format!("tick-{}", self.ticks + tick)).collect();
+        let mut starts = Vec::new();
+        for tick in 0..TICKS {
+            let mut skew = || Duration::from_millis(self.rng.u32(..SKEW).into());
+            starts.extend((0..MACHINES).map(|_| (PERIOD * tick + skew(), tick as usize)));
+        }
+        starts.sort_unstable();
+        let mut machines: Vec<Vec<KillOnDrop>> = names.iter().map(|_| Vec::new()).collect();
+        let watch = Stopwatch::start();
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                thread::sleep(PERIOD * 4);
+                fault();
+            });
+            for (at, tick) in starts {
+                thread::sleep(at.saturating_sub(watch.elapsed()));
+                machines[tick].push(self.start(&names[tick]));
+            }
+        });
+        for (name, machines) in names.iter().zip(&mut machines) {
+            let mail = || fs::read_to_string(self.site.bin.path().join(name)).unwrap_or_default();
+            // A machine that has run the job stays for the minimum hold. The others exit.
+            wait_until(LIMIT, || {
+                machines.retain_mut(|machine| {
+                    let status = machine.child().try_wait().expect("a status");
+                    assert!(status.is_none_or(|status| status.success()), "{what}, {name}: {}", mail());
+                    status.is_none()
+                });
+                machines.len() <= self.runs(name)
+            });
+            assert_eq!(self.runs(name), 1, "{what}, {name}: {}", mail());
+        }
+        self.ticks += TICKS;
+        println!("{what}: {TICKS} ticks ran once, within {:.0?}", watch.elapsed());
+    }
+}
+
+fn on_sentinel() -> u32 {
+    let group = SentinelGroup::start(2, 3);
+    let mut fleet = Fleet::new(format!("REDFENCE_NODES={}", group.url()));
+    for _ in 0..2 {
+        fleet.tick_around("SENTINEL FAILOVER", || _ = group.fail_over());
+    }
+    fleet.tick_around("a crash under Sentinel", || _ = group.crash());
+    fleet.ticks
+}
+
+fn on_cluster() -> u32 {
+    let cluster = RedisCluster::start(&Options::new());
+    let mut fleet = Fleet::new(format!("REDFENCE_NODES={}", cluster.url()));
+    for _ in 0..2 {
+        fleet.tick_around("CLUSTER FAILOVER", || cluster.fail_over());
+    }
+    fleet.tick_around("a crash in a cluster", || cluster.crash());
+    fleet.ticks
+}
+
+fn on_postgres() -> u32 {
+    let server = PostgresServer::start();
+    let mut fleet =
+        Fleet::new(format!("REDFENCE_BACKEND={}", PostgresServer::url_at(server.addr(), "postgres")));
+    for (clean, seconds) in [(true, 0), (false, 0), (true, 3), (false, 8)] {
+        fleet.tick_around(&format!("PostgreSQL away for {seconds} s, clean shutdown: {clean}"), || {
+            if clean {
+                server.shutdown()
+            } else {
+                server.stop()
+            }
+            thread::sleep(Duration::from_secs(seconds));
+            server.crash_and_restart();
+        });
+    }
+    fleet.ticks
+}
+
+#[test]
+#[ignore = "takes minutes, mostly waiting for quarantines"]
+fn the_crontab_of_the_readme_runs_its_job_once_in_each_of_200_ticks_around_outages() {
+    if !available(require_redis().and(require_postgres())) {
+        return;
+    }
+    let deployments: [fn() -> u32; 3] = [on_sentinel, on_cluster, on_postgres];
+    let ticks = deployments.map(thread::spawn).map(thread::JoinHandle::join);
+    assert_eq!(ticks.into_iter().map(|ticks| ticks.expect("every tick runs once")).sum::<u32>(), 200);
+}
