@@ -5,6 +5,7 @@ mod edit;
 mod json;
 mod log;
 mod outcome;
+mod patience;
 mod strategy;
 mod warnings;
 
@@ -21,6 +22,7 @@ use driver::Driver;
 pub use edit::{Edit, Revision};
 pub use json::JsonValue;
 pub use outcome::{UpdateError, Updated};
+pub(super) use patience::Patience;
 pub use strategy::Strategy;
 use warnings::Warnings;
 

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use redfence::memory::{Read, SqliteStore, Store, StoreError};
+use futures_util::future::{Either, join_all, select};
+use redfence::memory::{Read, SqliteStore, Store, StoreError, StoreOptions, StoreUrl};
 use rusqlite::Connection;
 
 use crate::case::{Case, applied, at, cases, eight_open_at_once, read, refused_for_good, set, write};
 use crate::child::Child;
-use crate::subject::{Kind, LONG, Subject};
+use crate::subject::{Kind, LONG, PREFIX, Subject};
 
 pub(crate) fn cases() -> Vec<Case> {
     cases![Kind::SQLITE =>
@@ -20,6 +21,7 @@ pub(crate) fn cases() -> Vec<Case> {
         a_closed_store_is_one_file,
         the_file_of_another_program_is_refused,
         a_writer_elsewhere_blocks_neither_readers_nor_the_runtime,
+        queued_writes_share_one_wait_and_delay_no_read,
         a_file_that_cannot_be_is_an_error,
         what_is_no_file_is_refused,
     ]
@@ -116,6 +118,35 @@ async fn a_writer_elsewhere_blocks_neither_readers_nor_the_runtime(kind: Kind) {
             assert_eq!(writer.await.expect("it ends"), applied(2));
         })
         .await;
+}
+
+async fn queued_writes_share_one_wait_and_delay_no_read(kind: Kind) {
+    let subject = Subject::start(kind).await;
+    let url: StoreUrl = format!("sqlite:{}", subject.file().display()).parse().expect("a URL");
+    let open = async |timeout| {
+        url.open_with(PREFIX, &StoreOptions::default().timeout(timeout)).await.expect("the store opens")
+    };
+    let (patient, impatient) = (open(LONG).await, open(Duration::from_secs(1)).await);
+    assert_eq!(write(&*patient, "k", set(b"x", 1)).await, applied(1));
+    let person = Connection::open(subject.file()).expect("a connection");
+    person.execute_batch("BEGIN IMMEDIATE").expect("done");
+
+    // If each waited for its own second, they would outlast the patient write.
+    let writes = (0..LONG.as_secs() * 2).map(|_| impatient.write("k", set(b"z", 3)));
+    let others = Box::pin(async {
+        assert_eq!(read(&*patient, "k").await, at(b"x", 1));
+        assert_eq!(patient.keys("k", None, 9).await.expect("a list"), ["k"]);
+        join_all(writes).await
+    });
+    let Either::Right((refused, waiting)) = select(patient.write("k", set(b"y", 2)), others).await else {
+        panic!("the write gave up first");
+    };
+    assert!(
+        refused.iter().all(|answer| matches!(answer, Err(StoreError::Unavailable { .. }))),
+        "{refused:?}"
+    );
+    person.execute_batch("COMMIT").expect("done");
+    assert_eq!(waiting.await.expect("the file is free"), applied(2));
 }
 
 async fn a_file_that_cannot_be_is_an_error(kind: Kind) {

@@ -1,5 +1,6 @@
 //! Store access for recipes: retried reads, and conditional writes of several keys.
 
+use crate::memory::shared::Patience;
 use crate::memory::{
     Committed, Expiry, Idempotency, Put, REMEMBERED, Read, SharedMemory, StoreError, Strategy, UpdateError,
 };
@@ -86,7 +87,7 @@ pub(super) async fn query<T, F>(memory: &SharedMemory, request: impl Fn() -> F) 
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    resend(memory, request).await.0.map_err(|error| match error {
+    resend(memory, false, request).await.0.map_err(|error| match error {
         StoreError::Unknown { store, source } => StoreError::Unavailable { store, source },
         error => error,
     })
@@ -122,7 +123,7 @@ async fn send(memory: &SharedMemory, writes: &[Write]) -> Result<Option<Conflict
     let puts: Vec<_> = writes.iter().map(|write| write.put(has_transactions(memory))).collect();
     let (store, operation) = (memory.store(), memory.new_operation());
     let sent = memory.clock.now();
-    let (answer, in_doubt) = resend(memory, || store.commit(&puts, operation)).await;
+    let (answer, in_doubt) = resend(memory, true, || store.commit(&puts, operation)).await;
     match answer {
         Ok(Committed::Applied { .. }) => Ok(None),
         Ok(Committed::Conflict { index, version, value }) => {
@@ -149,17 +150,24 @@ async fn send(memory: &SharedMemory, writes: &[Write]) -> Result<Option<Conflict
 }
 
 /// Repeats a request after transient failures. The flag says whether any attempt went unanswered.
-async fn resend<T, F>(memory: &SharedMemory, request: impl Fn() -> F) -> (Result<T, StoreError>, bool)
+async fn resend<T, F>(
+    memory: &SharedMemory,
+    is_write: bool,
+    request: impl Fn() -> F,
+) -> (Result<T, StoreError>, bool)
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    let (mut resent, mut in_doubt) = (0, false);
+    let (mut resent, mut in_doubt, mut patience) = (0, false, Patience::new());
     loop {
+        let sent = memory.clock.now();
         match request().await {
             Ok(answer) => return (Ok(answer), in_doubt),
             Err(error) => {
-                in_doubt |= matches!(error, StoreError::Unknown { .. });
-                if !error.is_retryable() || resent >= memory.limits.resends {
+                let unanswered = matches!(error, StoreError::Unknown { .. });
+                in_doubt |= unanswered;
+                let has_time = patience.allows_resend(memory.clock.now().since(sent), is_write && unanswered);
+                if !error.is_retryable() || !has_time || resent >= memory.limits.resends {
                     return (Err(error), in_doubt);
                 }
             }

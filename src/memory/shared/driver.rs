@@ -7,7 +7,7 @@ use redfence_proto::memory::update::{Bounds, Event, Outcome, Retry, Step, Update
 use tracing::Instrument;
 
 use super::log::Log;
-use super::{Edit, Revision, SharedMemory, Strategy, UpdateError, Updated};
+use super::{Edit, Patience, Revision, SharedMemory, Strategy, UpdateError, Updated};
 use crate::lock::error::{AcquireError, ConfigError};
 use crate::lock::{DistributedLock, LockGuard};
 use crate::memory::fault::in_full;
@@ -38,6 +38,8 @@ pub(super) struct Driver<'a> {
     value: Option<Vec<u8>>,
     revision: Revision,
     last_error: Option<UpdateError>,
+    /// For the current request.
+    patience: Patience,
     /// The number of conflicts when the lock was first requested.
     locked_at: Option<u32>,
     waited: bool,
@@ -76,6 +78,7 @@ impl<'a> Driver<'a> {
             value: None,
             revision: Edit::Keep.into(),
             last_error: None,
+            patience: Patience::new(),
             locked_at: None,
             waited: false,
         }
@@ -138,6 +141,7 @@ impl<'a> Driver<'a> {
     fn advance(&mut self) -> BoxFuture<'_, Option<Outcome>> {
         Box::pin(async move {
             loop {
+                let sent = self.memory.clock.now();
                 let result = match self.machine.step() {
                     Step::Done(outcome) => return Some(outcome),
                     Step::Compute => return None,
@@ -150,7 +154,10 @@ impl<'a> Driver<'a> {
                         }
                     }
                 };
-                let event = result.unwrap_or_else(|error| self.failed(error));
+                if result.as_ref().is_ok_and(|event| *event != Event::Ready) {
+                    self.patience = Patience::new();
+                }
+                let event = result.unwrap_or_else(|error| self.failed(error, sent));
                 if let Event::Fenced(seen) = event {
                     self.reserved = false;
                     self.log.fenced(self.fence.as_ref(), seen);
@@ -314,12 +321,21 @@ impl<'a> Driver<'a> {
         self.memory.clock.sleep(self.memory.limits.backoff.delay(doublings, self.memory.chance())).await;
     }
 
-    fn failed(&mut self, error: UpdateError) -> Event {
-        match self.last_error.insert(error) {
+    fn failed(&mut self, error: UpdateError, sent: Timestamp) -> Event {
+        let event = match self.last_error.insert(error) {
             UpdateError::Store(StoreError::Unknown { .. }) => Event::Unanswered,
             UpdateError::Store(error) if error.is_retryable() => Event::Unavailable,
-            _ => Event::Failed,
+            _ => return Event::Failed,
+        };
+        let unanswered_write =
+            event == Event::Unanswered && matches!(self.machine.step(), Step::Write { .. });
+        if self.patience.allows_resend(self.memory.clock.now().since(sent), unanswered_write) {
+            return event;
         }
+        // The machine has heard of any earlier write that went unanswered, and reports it as unknown.
+        // Clearing the reservation would cost another timeout, so it is left to expire.
+        self.reserved = false;
+        Event::Failed
     }
 
     fn adapt(&self) {

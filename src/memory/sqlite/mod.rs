@@ -1,9 +1,9 @@
 //! Memory in an SQLite file: for the processes of one machine.
 //!
 //! The file has a write-ahead log, every access that may write is one transaction that takes the
-//! right to write at its beginning (`BEGIN IMMEDIATE`), and waits up to ten seconds for others to
-//! be done. What is answered is on the disk. Not for network file systems: SQLite's locks do not
-//! hold there.
+//! right to write at its beginning (`BEGIN IMMEDIATE`), and waits for others to be done for at most
+//! the timeout, counted from the call. What is answered is on the disk. Not for network file systems:
+//! SQLite's locks do not hold there.
 
 mod embedding;
 mod extension;
@@ -37,7 +37,7 @@ use thread::Thread;
 /// A store in an SQLite file, with vector search. Clones share their connections. Any number of
 /// processes on one machine may open the file, but not over a network file system.
 ///
-/// Dropping the last clone blocks until the file is closed, for at most ten seconds. This checkpoints
+/// Dropping the last clone blocks until the file is closed, for at most 15 seconds. This checkpoints
 /// the write-ahead log, unless another connection has the file open.
 ///
 /// ```
@@ -54,7 +54,9 @@ use thread::Thread;
 #[derive(Clone, Debug)]
 pub struct SqliteStore {
     thread: Thread,
-    /// A second connection, so that long searches do not delay reads and writes.
+    /// A second connection, so that reads do not queue behind a write that waits for another process.
+    reads: Thread,
+    /// A third connection, so that long searches do not delay reads and writes.
     searches: Thread,
 }
 
@@ -74,9 +76,9 @@ impl SqliteStore {
         let name = Arc::<str>::from(format!("sqlite:{}", path.display()));
         let start = || {
             let (path, store, options) = (path.clone(), Arc::clone(&name), options.clone());
-            Thread::start(Arc::clone(&name), move || schema::open(&path, &store, &options))
+            Thread::start(Arc::clone(&name), options.timeout, move || schema::open(&path, &store, &options))
         };
-        Ok(Self { thread: start().await?, searches: start().await? })
+        Ok(Self { thread: start().await?, reads: start().await?, searches: start().await? })
     }
 
     /// Creates a store in memory, whose data is lost when its last clone is dropped.
@@ -86,8 +88,8 @@ impl SqliteStore {
     pub async fn open_in_memory() -> Result<Self, StoreError> {
         let name = Arc::<str>::from("sqlite:memory");
         let store = Arc::clone(&name);
-        let thread = Thread::start(name, move || schema::open_in_memory(&store)).await?;
-        Ok(Self { searches: thread.clone(), thread })
+        let thread = Thread::start(name, None, move || schema::open_in_memory(&store)).await?;
+        Ok(Self { reads: thread.clone(), searches: thread.clone(), thread })
     }
 
     /// Writes a value and its embedding atomically. The previous embedding is always removed, also if
@@ -150,7 +152,7 @@ impl Store for SqliteStore {
         let Fetch { fence, embeddings, reserve, renew } = options;
         let Some(fence) = fence.cloned() else {
             return self
-                .thread
+                .reads
                 .run(move |connection| Rows(&*connection.transaction()?).look(&key, embeddings, now()))
                 .await;
         };
@@ -172,7 +174,7 @@ impl Store for SqliteStore {
 
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
         let range = KeyRange::new(prefix, after, None);
-        self.thread.run(move |connection| search::keys(&Rows(connection), &range, limit)).await
+        self.reads.run(move |connection| search::keys(&Rows(connection), &range, limit)).await
     }
 
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
@@ -181,7 +183,7 @@ impl Store for SqliteStore {
     }
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
-        let thread = if query.is_listing() { &self.thread } else { &self.searches };
+        let thread = if query.is_listing() { &self.reads } else { &self.searches };
         let query = query.clone();
         thread.run(move |connection| search::search(&Rows(&*connection.transaction()?), &query)).await
     }
@@ -201,14 +203,14 @@ impl Store for SqliteStore {
     }
 
     async fn ready(&self) -> Result<(), StoreError> {
-        if self.thread.run(|connection| Ok(connection.is_readonly("main")?)).await? {
+        if self.reads.run(|connection| Ok(connection.is_readonly("main")?)).await? {
             return Err(Verdict::Denied.told(self.name(), "the file is read-only"));
         }
         self.backend().await.map(drop)
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        self.thread.run(|connection| Rows(connection).backend()).await
+        self.reads.run(|connection| Rows(connection).backend()).await
     }
 
     async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {

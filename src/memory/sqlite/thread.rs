@@ -12,10 +12,17 @@ use tokio::sync::oneshot;
 
 use super::fault::Fault;
 use super::files::Files;
+use crate::lock::clock::{Clock, SystemClock};
 use crate::memory::StoreError;
 
 /// Limits the wait for a job that was abandoned while running, and for the final checkpoint.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a job may wait for other connections by default, counted from its arrival.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest busy timeout that SQLite accepts.
+const MAX_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 
 type Job = Box<dyn FnOnce(&mut Connection, &Files) + Send>;
 
@@ -24,6 +31,7 @@ type Job = Box<dyn FnOnce(&mut Connection, &Files) + Send>;
 pub(super) struct Thread {
     jobs: mpsc::Sender<Job>,
     store: Arc<str>,
+    timeout: Duration,
     /// Declared after `jobs`, whose drop ends the thread.
     _closing: Option<Arc<Closing>>,
 }
@@ -45,6 +53,7 @@ impl Thread {
     /// Starts it. What `open` does, it does on the thread.
     pub(super) async fn start(
         store: Arc<str>,
+        timeout: Option<Duration>,
         open: impl FnOnce() -> Result<Connection, Fault> + Send + 'static,
     ) -> Result<Self, StoreError> {
         let (jobs, inbox) = mpsc::channel::<Job>();
@@ -60,7 +69,8 @@ impl Thread {
             }
             Err(fault) => drop(opened.send(Err(fault))),
         };
-        let thread = Self { jobs, store, _closing: None };
+        let timeout = timeout.unwrap_or(TIMEOUT).min(MAX_TIMEOUT);
+        let thread = Self { jobs, store, timeout, _closing: None };
         std::thread::Builder::new()
             .name("redfence sqlite".into())
             .spawn(work)
@@ -80,10 +90,17 @@ impl Thread {
     ) -> Result<T, StoreError> {
         let (answer, done) = oneshot::channel();
         let store = Arc::clone(&self.store);
+        let clock = SystemClock::default();
+        let deadline = clock.now() + self.timeout;
         let job = move |connection: &mut Connection, files: &Files| {
             if !answer.is_closed() {
-                let _ =
-                    answer.send(files.verify(&store).map_err(Fault::Store).and_then(|()| work(connection)));
+                let run = || -> Result<T, Fault> {
+                    files.verify(&store)?;
+                    // A job that has spent its time in the queue still succeeds if the file is free.
+                    connection.busy_timeout(deadline.since(clock.now()))?;
+                    work(connection)
+                };
+                let _ = answer.send(run());
             }
         };
         self.jobs.send(Box::new(job)).map_err(|_| self.gone())?;

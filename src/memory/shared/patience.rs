@@ -1,0 +1,31 @@
+//! The time limit on resending a request that has failed.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+/// The default timeout of a Redis store.
+const LIMIT: Duration = Duration::from_secs(5);
+
+/// The time that one request has left. Stores wait and retry by themselves, so a limit on the number of
+/// resends alone would multiply their timeout.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::memory) struct Patience {
+    left: Duration,
+    in_doubt: bool,
+}
+
+impl Patience {
+    pub(in crate::memory) fn new() -> Self {
+        Self { left: LIMIT, in_doubt: false }
+    }
+
+    /// Takes a failure that took `elapsed`, and returns whether there is time to resend. The first write
+    /// that goes unanswered is always resent, because only that can tell its outcome.
+    pub(in crate::memory) fn allows_resend(&mut self, elapsed: Duration, unanswered_write: bool) -> bool {
+        self.left = self.left.saturating_sub(elapsed);
+        let is_first = unanswered_write && !std::mem::replace(&mut self.in_doubt, true);
+        is_first || !self.left.is_zero()
+    }
+}

@@ -1,0 +1,119 @@
+//! Calls on a store whose requests fail only after its timeout, in virtual time.
+
+#![allow(clippy::disallowed_methods, reason = "virtual time of a paused runtime")]
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::{Instant, sleep};
+
+use crate::lock::clock::Clock;
+use crate::memory::recipes::Budget;
+use crate::memory::{
+    BackendId, Change, Fence, InProcessStore, Read, SharedMemory, Store, StoreError, Strategy, UpdateError,
+    Written,
+};
+use crate::proto::Timestamp;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Also the clock.
+#[derive(Debug)]
+struct Away {
+    store: InProcessStore,
+    origin: Instant,
+    /// How many more reads fail.
+    reads: AtomicU32,
+    /// How many more writes are applied but not answered.
+    writes: AtomicU32,
+}
+
+fn memory(reads: u32, writes: u32) -> SharedMemory {
+    let (store, origin) = (InProcessStore::default(), Instant::now());
+    let away = Arc::new(Away { store, origin, reads: reads.into(), writes: writes.into() });
+    SharedMemory::shared(away.clone()).clock(away)
+}
+
+async fn times_out(left: &AtomicU32) -> bool {
+    let fails = left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+    if fails {
+        sleep(TIMEOUT).await;
+    }
+    fails
+}
+
+impl Clock for Away {
+    fn now(&self) -> Timestamp {
+        Timestamp::ORIGIN + self.origin.elapsed()
+    }
+
+    fn unix_micros(&self) -> u64 {
+        self.now().as_micros()
+    }
+}
+
+#[async_trait]
+impl Store for Away {
+    async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
+        match times_out(&self.reads).await {
+            true => Err(StoreError::Unavailable { store: "away".to_owned(), source: "timed out".into() }),
+            false => self.store.read(key, fence).await,
+        }
+    }
+    async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
+        let written = self.store.write(key, change).await;
+        match times_out(&self.writes).await {
+            true => Err(StoreError::Unknown { store: "away".to_owned(), source: "timed out".into() }),
+            false => written,
+        }
+    }
+    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
+        self.store.keys(prefix, after, limit).await
+    }
+    async fn forget(&self, key: &str) -> Result<(), StoreError> {
+        self.store.forget(key).await
+    }
+    async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
+        self.store.backend().await
+    }
+    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
+        self.store.change_backend(from, to).await
+    }
+}
+
+/// The result, and the number of whole timeouts that it took.
+async fn timed<T>(call: impl Future<Output = T>) -> (T, u64) {
+    let begun = Instant::now();
+    (call.await, begun.elapsed().as_secs() / TIMEOUT.as_secs())
+}
+
+async fn update(memory: SharedMemory) -> (Result<u64, UpdateError>, u64) {
+    let set = |_| async { Ok::<_, Infallible>(b"1".to_vec()) };
+    let (updated, timeouts) = timed(memory.update("k", Strategy::Optimistic, set)).await;
+    (updated.map(|updated| updated.version), timeouts)
+}
+
+async fn open_budget(memory: SharedMemory) -> (bool, u64) {
+    timed(async { Budget::new(memory, "b").open(9).await.is_ok() }).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_waits_for_an_absent_store_once() {
+    let updated = update(memory(u32::MAX, 0)).await;
+    assert!(matches!(updated, (Err(UpdateError::Store(StoreError::Unavailable { .. })), 1)), "{updated:?}");
+    assert_eq!(open_budget(memory(u32::MAX, 0)).await, (false, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unanswered_write_is_resent_once_to_learn_its_outcome() {
+    let updated = update(memory(0, 1)).await;
+    assert!(matches!(updated, (Ok(1), 1)), "{updated:?}");
+    assert_eq!(open_budget(memory(0, 1)).await, (true, 1));
+
+    let updated = update(memory(0, u32::MAX)).await;
+    assert!(matches!(updated, (Err(UpdateError::Unknown { .. }), 2)), "{updated:?}");
+    assert_eq!(open_budget(memory(0, u32::MAX)).await, (false, 2));
+}
