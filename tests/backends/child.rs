@@ -36,7 +36,11 @@ async fn wait(locks: &DistributedLock, inputs: &Inputs) {
     inputs.until_queued().await;
     println!("waits");
     match waiting.await.expect("no panic") {
-        Ok(guard) => println!("acquired {}", guard.owner()),
+        Ok(guard) => {
+            let owner = guard.owner();
+            guard.release().await;
+            println!("acquired {owner}");
+        }
         Err(error) => println!("failed {error}"),
     }
 }

@@ -78,7 +78,7 @@ async fn b82_a_waiter_frozen_for_longer_than_its_lease_is_not_given_the_lock(kin
     waiter.thaw();
     let said = tokio::task::spawn_blocking(move || (waiter.next_line(), waiter)).await.expect("no panic").0;
     assert!(!said.contains(&place.owner), "the place that was gone was proof: {said}");
-    assert!(said.starts_with("failed the queue entry"), "it was told: {said}");
+    assert!(said.starts_with("acquired "), "it queues again: {said}");
     release(acquire(&locks).await).await;
     service.until_places(NAME, 0).await;
 }
