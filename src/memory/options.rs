@@ -24,7 +24,7 @@ pub struct StoreOptions {
 
 impl StoreOptions {
     /// Limits the wait for a connection, and then for a reply. Default: 5 s for Redis, 10 s for
-    /// PostgreSQL. Large commits get more time in proportion to their size.
+    /// PostgreSQL and SQLite. Large commits get more time in proportion to their size.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout: Some(timeout), ..self }
     }

@@ -106,6 +106,12 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Capabilities::default()
     }
 
+    /// How long a request waits for the store. Updates and recipes stop resending a request when its
+    /// failures have taken this long. Default: 5 s.
+    fn request_timeout(&self) -> std::time::Duration {
+        std::time::Duration::from_secs(5)
+    }
+
     /// Reads a value with its metadata. The default calls [`read`](Self::read), without the fence if
     /// it is a [renewal](Fetch::renewing).
     ///

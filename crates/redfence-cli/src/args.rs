@@ -178,6 +178,9 @@ pub(crate) struct AcquireArgs {
     /// Fail instead of waiting if the lock is held.
     #[arg(long, conflicts_with = "timeout")]
     pub(crate) nowait: bool,
+    /// With --nowait: keep trying for this long while the lock service is unavailable.
+    #[arg(long, value_parser = duration, value_name = "DURATION", requires = "nowait", conflicts_with = "timeout")]
+    pub(crate) outage_timeout: Option<Duration>,
     /// Holder description for redfence status and list [default: user, host and PID].
     #[arg(long, value_name = "TEXT")]
     pub(crate) label: Option<String>,

@@ -27,7 +27,7 @@ pub(super) type Params<'a> = &'a [(&'a (dyn ToSql + Sync), Type)];
 
 pub(super) struct Link {
     pool: Pool,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     /// The server stops waiting for a lock before the client gives up, so that the outcome is known.
     pub(super) lock_timeout_ms: String,
     /// Keeps the writers of one blocked key from occupying the whole pool.

@@ -204,6 +204,10 @@ impl Store for PostgresStore {
         self.link.store()
     }
 
+    fn request_timeout(&self) -> std::time::Duration {
+        self.link.timeout
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities { transactions: true, vector_search: self.vectors.is_ok() }
     }

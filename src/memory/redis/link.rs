@@ -50,7 +50,7 @@ pub(super) struct Link {
     /// Without credentials.
     store: String,
     options: StoreOptions,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     clock: Arc<dyn Clock>,
     primary: Primary,
     session: tokio::sync::Mutex<Option<Arc<Session>>>,

@@ -126,6 +126,10 @@ impl Store for RedisStore {
         self.layout.link.store()
     }
 
+    fn request_timeout(&self) -> std::time::Duration {
+        self.layout.link.timeout
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities { transactions: true, vector_search: false }
     }

@@ -1,6 +1,8 @@
 //! `redfence acquire`: acquires a lock and leaves it at the nodes, for commands that know the owner
 //! value.
 
+pub(crate) mod outage;
+
 use redfence::DistributedLock;
 use redfence::lock::{LockGuard, LockRequest};
 use serde::Serialize;
@@ -10,6 +12,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::{holder, nodes, output, remedy, signals};
+use outage::OutageWait;
 
 /// What a script needs to use, extend and release the lock.
 #[derive(Debug, Serialize)]
@@ -24,13 +27,14 @@ struct Handle {
 }
 
 pub(crate) async fn run(global: &Global, args: AcquireArgs) -> Result<Exit, Failure> {
-    let locks = nodes::lock(global)?;
-    let label = args.label.unwrap_or_else(|| holder::this_process(""));
+    let outage = OutageWait::start(args.outage_timeout);
+    let locks = nodes::lock_with(global, |builder| OutageWait::observe(outage.as_ref(), builder))?;
+    let label = args.label.clone().unwrap_or_else(|| holder::this_process(""));
     let mut request = locks.lock(&args.resource).ttl(args.ttl).label(&label);
     if let Some(timeout) = args.timeout {
         request = request.timeout(timeout);
     }
-    let acquiring = begin(&locks, request, args.nowait);
+    let acquiring = begin(&locks, request, &args, outage.as_ref());
     let ended = tokio::select! {
         ended = acquiring => ended,
         exit = signals::stop() => Err(Failure::new(exit, "stopped while waiting; nothing is held")),
@@ -62,10 +66,16 @@ pub(crate) async fn run(global: &Global, args: AcquireArgs) -> Result<Exit, Fail
     Ok(Exit::Ok)
 }
 
-async fn begin(locks: &DistributedLock, request: LockRequest, nowait: bool) -> Result<LockGuard, Failure> {
-    let acquired = match nowait {
-        true => request.try_acquire().await,
-        false => request.acquire().await,
+async fn begin(
+    locks: &DistributedLock,
+    request: LockRequest,
+    args: &AcquireArgs,
+    outage: Option<&OutageWait>,
+) -> Result<LockGuard, Failure> {
+    let acquired = match outage {
+        Some(wait) => wait.acquire(locks, &args.resource, || request.clone()).await,
+        None if args.nowait => request.try_acquire().await,
+        None => request.acquire().await,
     };
     match acquired {
         Ok(guard) => Ok(guard),

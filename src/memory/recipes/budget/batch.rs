@@ -18,6 +18,7 @@ use super::account::{Call, Outcome};
 use super::{Budget, BudgetError};
 use crate::memory::fault::in_full;
 use crate::memory::{StoreError, UpdateError};
+use crate::proto::Timestamp;
 
 /// The most calls in one transaction.
 const MAX_BATCH: usize = 128;
@@ -37,6 +38,7 @@ struct Queue {
 struct Waiter {
     call: Call,
     receipt: Option<Receipt>,
+    arrived: Timestamp,
     reply: oneshot::Sender<Result<Outcome, BudgetError>>,
 }
 
@@ -48,7 +50,8 @@ pub(super) async fn submit(
     let Budget { memory, key, .. } = budget;
     let span = crate::spans::update(memory.store().name(), key, transaction::STRATEGY);
     let (reply, answer) = oneshot::channel();
-    let driver = memory.recipes.batches.join(budget, Waiter { call, receipt, reply });
+    let driver =
+        memory.recipes.batches.join(budget, Waiter { call, receipt, arrived: memory.clock.now(), reply });
     let answer = match select(answer, driver).instrument(span.clone()).await {
         Either::Left((answer, _)) => answer,
         Either::Right(((), answer)) => answer.await,
@@ -90,6 +93,24 @@ impl Batches {
         waiters.drain(..size).collect()
     }
 
+    /// Fails the calls that have spent half of the store's timeout behind a batch that did not reach it.
+    fn fail_overdue(&self, Budget { memory, key, .. }: &Budget, error: &BudgetError) {
+        let BudgetError::Memory(error) = error else { return };
+        let (UpdateError::Store(cause) | UpdateError::Unknown { source: cause, .. }) = &**error else {
+            return;
+        };
+        let (now, limit) = (memory.clock.now(), memory.store().request_timeout() / 2);
+        let mut queues = self.queues();
+        let Some(Queue { waiters, .. }) = queues.get_mut(key).filter(|_| cause.is_retryable()) else {
+            return;
+        };
+        let overdue = waiters.iter().take_while(|waiter| now.since(waiter.arrived) >= limit).count();
+        for waiter in waiters.drain(..overdue) {
+            let (store, source) = (memory.store().name().to_owned(), in_full(cause).into());
+            let _ = waiter.reply.send(Err(BudgetError::memory(StoreError::Unavailable { store, source })));
+        }
+    }
+
     fn close_if_idle(&self, key: &str) -> bool {
         let mut queues = self.queues();
         let idle = queues.get(key).is_none_or(|queue| queue.waiters.is_empty());
@@ -117,6 +138,7 @@ async fn drive(budget: Budget) {
         if let Err(error) = commit(&budget, &mut batch).await
             && let Some(last) = batch.pop()
         {
+            batches.fail_overdue(&budget, &error);
             for waiter in batch {
                 let _ = waiter.reply.send(Err(duplicate(&error)));
             }
