@@ -9,8 +9,7 @@ import re
 import sys
 from pathlib import Path
 
-SOURCE = Path(__file__).parent / "src/redfence/_async"
-TARGET = SOURCE.parent / "_sync"
+PACKAGE = Path(__file__).parent / "src/redfence"
 BY_HAND = {"__init__.py", "entering.py", "queues.py", "settled.py", "waiting.py"}
 
 RULES = [
@@ -42,10 +41,10 @@ def converted(text: str) -> str:
 def main() -> int:
     """Writes all modules; with --check only compares them."""
     stale = 0
-    for source in sorted(SOURCE.glob("*.py")):
+    for source in sorted(PACKAGE.glob("**/_async/*.py")):
         if source.name in BY_HAND:
             continue
-        target, text = TARGET / source.name, converted(source.read_text())
+        target, text = source.parents[1] / "_sync" / source.name, converted(source.read_text())
         if target.exists() and target.read_text() == text:
             continue
         stale += 1

@@ -18,7 +18,7 @@ from support import LIMIT, eventually
 
 import redfence
 from redfence.langgraph import CheckpointConflict, FencedSaver, _backlog, exclusive
-from redfence.langgraph._writer import writer_of
+from redfence.langgraph._writer import Writer
 from redfence.langgraph.graphs import LEASE
 
 
@@ -121,20 +121,20 @@ async def test_a_graph_is_resumed_inside_its_open_stream(rf, key, asynchronous, 
         async def aput(self, *args):
             return await asyncio.to_thread(self.put, *args)
 
-    class Observed(FencedSaver):
-        def _begin(self, config):
-            writer = super()._begin(config)
-            if writers:
-                resuming.set()
-            writers.append(writer_of(config))
-            return writer
+    def observed(writer, version, saw=Writer.saw):
+        saw(writer, version)
+        if writer not in writers:
+            writers.append(writer)
+        if len(writers) > 1:
+            resuming.set()
 
     def ask(state, config):
         asked.append(config["configurable"]["checkpoint_map"][""])
         return turn(interrupt("send?"))
 
     monkeypatch.setattr(_backlog, "MAX_WAIT", LIMIT)
-    g, config, asked = graph(Observed(Late(), rf), ask), thread(key), []
+    monkeypatch.setattr(Writer, "saw", observed)
+    g, config, asked = graph(FencedSaver(Late(), rf), ask), thread(key), []
     if asynchronous:
         results = [await g.ainvoke(Command(resume="yes"), config) async for _ in g.astream(turn("draft"), config)]
     else:

@@ -12,6 +12,7 @@ from .._exchange import Exchange
 from .._grant import Grant
 from .._polling import ready
 from .._tenure import VOLUNTARY
+from .._threads import in_own_thread
 
 __all__ = ["AsyncBlock", "AsyncWaitable", "complete", "sleep"]
 
@@ -21,7 +22,7 @@ async def complete(exchange: Exchange) -> None:
     exchange.advance()
     while exchange.need is not None:
         if exchange.need == "lookup":
-            await asyncio.to_thread(exchange.look_up)
+            await in_own_thread(exchange.look_up)
             exchange.advance()
         else:
             exchange.advance(not await _ready(exchange.fileno(), exchange.need == "write", exchange.timeout))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Container, Mapping
 from datetime import date, time
 from typing import Any
 from uuid import UUID
@@ -23,15 +23,20 @@ def to_json(value: Any) -> Any:
     return str(value) if isinstance(value, UUID) else value
 
 
-def translate(filter: Mapping[str, Any], is_field: Callable[[str], bool]) -> dict[str, Any]:
+def dotted_names(filter: Mapping[str, Any]) -> list[str]:
+    """The names that can be either a path or a field."""
+    return [name for name in filter if "." in name]
+
+
+def translate(filter: Mapping[str, Any], fields: Container[str]) -> dict[str, Any]:
     """Returns the server's form of `filter`, or raises `ValueError`.
 
     LangGraph's stores disagree about `a.b`: it is a path on SQLite and a field name elsewhere. Here it is a path
-    unless `is_field` finds a field of that name.
+    unless it is one of `fields`.
     """
     translated: dict[str, Any] = {}
     for name, wanted in to_json(filter).items():
-        for segment in reversed(name.split(".") if "." in name and not is_field(name) else [name]):
+        for segment in reversed([name] if name in fields else name.split(".")):
             wanted = {segment: wanted}
         _merge(translated, _conditions(wanted))
     return translated

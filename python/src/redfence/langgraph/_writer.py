@@ -9,19 +9,22 @@ the version before it reads a checkpoint, and advances it by compare-and-set:
 
 If step 2 fails, the checkpoint is already stored. Its ID predates those of the rival, so it sorts
 behind them. No step waits for another process, so a crash leaves nothing to recover.
+
+The threads and tasks of one run share its writer. None waits for another's request, because a blocking
+subgraph can stop the event loop on which that request is in flight. Instead, the step from each version has
+one idempotency key, so whoever finds a step unfinished repeats it and learns its result.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, cast
 
 from langchain_core.runnables import RunnableConfig
 
-from .. import Client
-from .._grant import Grant
 from ._backlog import Backlog
 
 _WRITER = "__pregel_redfence_writer"
@@ -31,12 +34,14 @@ _FILLED_BY_LANGGRAPH = frozenset({"tags", "metadata", "callbacks", "recursion_li
 class Writer:
     """One run or state update, and the last version that it saw. `None` accepts any version."""
 
-    def __init__(self, client: Client, key: str, version: int | None) -> None:
+    def __init__(self, key: str, version: int | None) -> None:
         self.key = key
-        self._memory = client.memory
-        self._version = version
+        self.version = version
+        self.last_expected = -1
+        """The version from which the latest step began."""
+        self._name = os.urandom(12).hex()
         self._backlog = Backlog()
-        self._advancing = threading.Lock()
+        self._mutex = threading.Lock()
         # LangGraph submits writes concurrently. Taking turns keeps network delays from reordering them.
         self.turn = threading.Lock()
         self._async_turns: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
@@ -48,17 +53,19 @@ class Writer:
 
     def writing(self, config: RunnableConfig, checkpoint_id: str | None = None) -> AbstractContextManager[None]:
         """Makes readers in this process wait for a write of a run."""
-        return nullcontext() if self._version is None else self._backlog.writing(self.key, config, checkpoint_id)
+        return nullcontext() if self.version is None else self._backlog.writing(self.key, config, checkpoint_id)
 
-    def advance(self, lease: Grant | None) -> None:
-        """Raises `Conflict` if another writer has advanced the version, or `LeaseLost`."""
-        with self._advancing:
-            if lease is not None:
-                lease.check()
-            # Earlier releases read a checkpoint ID here, and ask the inner saver if it is null.
-            version = self._memory.write(self.key, None, expected=self._version, lease=lease)
-            if self._version is not None:
-                self._version = version
+    def next_step(self) -> tuple[int, str]:
+        """Begins or joins a compare-and-set. Returns the version to expect, and the idempotency key."""
+        with self._mutex:
+            assert self.version is not None
+            self.last_expected = self.version
+            return self.version, f"{self._name}-{self.version}"
+
+    def saw(self, version: int) -> None:
+        """Records the result of the first read or of a step. Results can arrive out of order."""
+        with self._mutex:
+            self.version = max(self.version or 0, version)
 
     def __reduce__(self) -> tuple[Any, ...]:
         # A pickled or deep-copied config no longer belongs to the run.
@@ -66,13 +73,7 @@ class Writer:
 
 
 class FenceOnly(Writer):
-    """A write that may belong to a live run, whose version it must not invalidate."""
-
-    def advance(self, lease: Grant | None) -> None:
-        """Raises `LeaseLost` if the lease has ended or a later holder has read the thread."""
-        if lease is not None:
-            lease.check()
-            self._memory.read(self.key, lease=lease)
+    """A write that may belong to a live run, whose version it must not invalidate. Only its lease is checked."""
 
 
 class Tracked(dict[str, Any]):
@@ -104,6 +105,11 @@ def writer_of(config: RunnableConfig) -> Writer | None:
     """Returns the writer set by `attach` or `tracked`."""
     writer: Writer | None = getattr(config, "writer", None) or config["configurable"].get(_WRITER)
     return writer
+
+
+def thread_of(config: RunnableConfig) -> str:
+    """The thread that a config names."""
+    return str(config["configurable"]["thread_id"])
 
 
 def from_run(config: RunnableConfig) -> bool:

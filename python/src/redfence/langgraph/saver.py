@@ -23,17 +23,14 @@ from langgraph.checkpoint.serde.base import SerializerProtocol
 
 from .. import Client
 from .._deadline import now
-from ..errors import Conflict, RedfenceError
+from ._async.versions import AsyncVersions
 from ._backlog import POLL_INTERVAL, overlapping
+from ._conflict import CheckpointConflict
 from ._lease import lease_on
-from ._writer import FenceOnly, Tracked, Writer, attach, from_node, from_run, tracked, writer_of
+from ._sync.versions import Versions
+from ._writer import FenceOnly, Tracked, Writer, attach, from_node, from_run, thread_of, tracked, writer_of
 
-
-class CheckpointConflict(RedfenceError):
-    """Another run wrote to the thread after this one read it, or while its input waited for the lock.
-
-    The steps that this run had already saved remain. Inspect the state before repeating its input.
-    """
+__all__ = ["CheckpointConflict", "FencedSaver"]
 
 
 class FencedSaver(BaseCheckpointSaver[Any]):
@@ -49,29 +46,30 @@ class FencedSaver(BaseCheckpointSaver[Any]):
 
     def __init__(self, inner: BaseCheckpointSaver[Any], client: Client, *, prefix: str = "checkpoints/") -> None:
         self.inner = inner
-        self._client = client
+        self._versions = Versions(client.blocking)
+        self._async_versions = AsyncVersions(client.asynchronous)
         self._prefix = prefix
         self.__class__ = _extended(type(self), type(inner))  # type: ignore[arg-type]
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         """Returns the inner saver's checkpoint, and notes the thread's version for later writes."""
         since, may_wait = now(), _may_wait(config)
-        writer = self._begin(config)
-        if may_wait and (backlog := overlapping(self._key(_thread(config)), since)) and not backlog.needs_this_thread():
+        self._versions.note(writer := self._begin(config), config)
+        if may_wait and (backlog := overlapping(self._key(thread_of(config)), since)) and not backlog.needs_this_thread():
             while backlog.is_pending(since):
                 time.sleep(POLL_INTERVAL)
-            writer = self._begin(config)
-        return _tracking(self.inner.get_tuple(config), writer)
+            self._versions.note(writer := self._begin(config), config)
+        return _tracking(self.inner.get_tuple(config), writer, config)
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         """As `get_tuple`."""
         since, may_wait = now(), _may_wait(config)
-        writer = await asyncio.to_thread(self._begin, config)
-        if may_wait and (backlog := overlapping(self._key(_thread(config)), since)):
+        await self._async_versions.note(writer := self._begin(config), config)
+        if may_wait and (backlog := overlapping(self._key(thread_of(config)), since)):
             while backlog.is_pending(since):
                 await asyncio.sleep(POLL_INTERVAL)
-            writer = await asyncio.to_thread(self._begin, config)
-        return _tracking(await self.inner.aget_tuple(config), writer)
+            await self._async_versions.note(writer := self._begin(config), config)
+        return _tracking(await self.inner.aget_tuple(config), writer, config)
 
     def put(
         self,
@@ -83,9 +81,9 @@ class FencedSaver(BaseCheckpointSaver[Any]):
         """Saves a checkpoint, or raises `CheckpointConflict` or `LeaseLost`."""
         writer = self._writer(config, FenceOnly if from_node(config) else Writer)
         with writer.writing(config, checkpoint["id"]), writer.turn:
-            _advance(writer, config)
+            self._versions.advance(writer, config)
             saved = self.inner.put(config, checkpoint, metadata, new_versions)
-            _advance(writer, config)
+            self._versions.advance(writer, config)
         return tracked(saved, writer) if isinstance(config, Tracked) else saved
 
     async def aput(
@@ -99,9 +97,9 @@ class FencedSaver(BaseCheckpointSaver[Any]):
         writer = self._writer(config, FenceOnly if from_node(config) else Writer)
         with writer.writing(config, checkpoint["id"]):
             async with writer.async_turn:
-                await asyncio.to_thread(_advance, writer, config)
+                await self._async_versions.advance(writer, config)
                 saved = await self.inner.aput(config, checkpoint, metadata, new_versions)
-                await asyncio.to_thread(_advance, writer, config)
+                await self._async_versions.advance(writer, config)
         return tracked(saved, writer) if isinstance(config, Tracked) else saved
 
     def put_writes(
@@ -110,7 +108,7 @@ class FencedSaver(BaseCheckpointSaver[Any]):
         """Saves the result of a task, or raises `CheckpointConflict` or `LeaseLost`."""
         writer = self._writer(config, FenceOnly)
         with writer.writing(config), writer.turn:
-            _advance(writer, config)
+            self._versions.advance(writer, config)
             self.inner.put_writes(config, writes, task_id, *_if_accepted(self.inner.put_writes, task_path))
 
     async def aput_writes(
@@ -120,44 +118,35 @@ class FencedSaver(BaseCheckpointSaver[Any]):
         writer = self._writer(config, FenceOnly)
         with writer.writing(config):
             async with writer.async_turn:
-                await asyncio.to_thread(_advance, writer, config)
+                await self._async_versions.advance(writer, config)
                 await self.inner.aput_writes(config, writes, task_id, *_if_accepted(self.inner.aput_writes, task_path))
 
     def delete_thread(self, thread_id: str) -> None:
         """Deletes all checkpoints of a thread. A run in progress fails at its next write."""
-        self._forget(thread_id)
+        self._versions.forget(self._key(str(thread_id)))
         self.inner.delete_thread(thread_id)
 
     async def adelete_thread(self, thread_id: str) -> None:
         """As `delete_thread`."""
-        await asyncio.to_thread(self._forget, thread_id)
+        await self._async_versions.forget(self._key(str(thread_id)))
         await self.inner.adelete_thread(thread_id)
 
     def _key(self, thread: str) -> str:
         return f"{self._prefix}{quote(thread, safe='')}/"
 
-    def _begin(self, config: RunnableConfig) -> Writer | None:
-        """Notes the thread's version. Returns the writer if the result of the read has to carry it."""
-        thread = _thread(config)
-        key, lease = self._key(thread), lease_on(thread, config)
-        starts_writer = not from_node(config) and (from_run(config) or not config["configurable"].get("checkpoint_id"))
-        if not starts_writer:
-            FenceOnly(self._client, key, None).advance(lease)
-            return None
-        writer = Writer(self._client, key, self._client.memory.read(key, lease=lease).version)
-        if not from_run(config):
-            return writer
-        attach(config, writer)
-        return None
+    def _begin(self, config: RunnableConfig) -> Writer:
+        """The writer for what follows a read. Until it has noted the version, it expects an unwritten thread."""
+        key = self._key(thread_of(config))
+        if from_node(config) or (not from_run(config) and config["configurable"].get("checkpoint_id")):
+            return FenceOnly(key, None)
+        writer = Writer(key, 0)
+        if from_run(config):
+            attach(config, writer)
+        return writer
 
     def _writer(self, config: RunnableConfig, otherwise: type[Writer]) -> Writer:
-        key, writer = self._key(_thread(config)), writer_of(config)
-        return writer if writer is not None and writer.key == key else otherwise(self._client, key, None)
-
-    def _forget(self, thread_id: str) -> None:
-        # Earlier releases kept a further key for each subgraph.
-        for item in self._client.memory.search(prefix=self._key(str(thread_id))):
-            self._client.memory.remove(item.key)
+        key, writer = self._key(thread_of(config)), writer_of(config)
+        return writer if writer is not None and writer.key == key else otherwise(key, None)
 
     def __getattr__(self, name: str) -> Any:
         if name == "inner" or name.startswith("__"):
@@ -208,30 +197,16 @@ class FencedSaver(BaseCheckpointSaver[Any]):
         return clone
 
 
-def _thread(config: RunnableConfig) -> str:
-    return str(config["configurable"]["thread_id"])
-
-
 def _may_wait(config: RunnableConfig) -> bool:
     """A run must not wait for its own writes, and a lock holder need not wait for its predecessor's."""
-    return writer_of(config) is None and not from_node(config) and lease_on(_thread(config), config) is None
+    return writer_of(config) is None and not from_node(config) and lease_on(thread_of(config), config) is None
 
 
-def _tracking(found: CheckpointTuple | None, writer: Writer | None) -> CheckpointTuple | None:
-    return found if found is None or writer is None else found._replace(config=tracked(found.config, writer))
-
-
-def _advance(writer: Writer, config: RunnableConfig) -> None:
-    thread = _thread(config)
-    try:
-        writer.advance(lease_on(thread, config))
-    except Conflict as error:
-        raise CheckpointConflict(
-            f"another run wrote to thread {thread!r} after this run read it; "
-            "finish any open stream of the thread and continue from the latest state, "
-            "or use exclusive() to make runs wait for each other",
-            error.problem,
-        ) from error
+def _tracking(found: CheckpointTuple | None, writer: Writer, config: RunnableConfig) -> CheckpointTuple | None:
+    """Outside a run, the result of a read carries the writer."""
+    if found is None or isinstance(writer, FenceOnly) or from_run(config):
+        return found
+    return found._replace(config=tracked(found.config, writer))
 
 
 def _if_accepted(put_writes: Callable[..., Any], task_path: str) -> tuple[str, ...]:

@@ -1,0 +1,1 @@
+"""The requests of the LangGraph classes, as blocking calls."""
