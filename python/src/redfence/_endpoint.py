@@ -38,6 +38,8 @@ class Endpoint:
         self.start_server: Callable[[], None] | None = None
         """Called before each address lookup, which follows every failure to connect."""
         self.last_answer: float | None = None
+        self.has_succeeded = False
+        """Whether any request has succeeded, which shows that the URL is right."""
         self.closed = False
         self._path = self.url.removeprefix("unix:") if self.url.startswith("unix:") else None
         try:

@@ -18,11 +18,22 @@ import httptools
 
 from ._deadline import now
 from ._endpoint import Address, Endpoint
-from .errors import RedfenceError, Unavailable, Unknown, from_answer
+from .errors import RedfenceError, Unavailable, Unknown, _Misconfigured, from_answer
 
 # How long a connection may be silent, in addition to the time that the server waits for a lock.
 TIMEOUT = 15.0
 CONNECT_TIMEOUT = 5.0
+
+# OpenSSL's reasons for a handshake that fails again if it is repeated. In TLS 1.3, the refusal of a client's
+# certificate arrives only after the request was sent.
+_REFUSED_HANDSHAKE = (
+    "CERTIFICATE",
+    "UNKNOWN_CA",
+    "HANDSHAKE_FAILURE",
+    "PROTOCOL_VERSION",
+    "UNSUPPORTED_PROTOCOL",
+    "WRONG_VERSION_NUMBER",
+)
 
 Need = Literal["read", "write", "lookup"]
 
@@ -63,6 +74,7 @@ class Exchange:
         self._reusable = True
         self._response: Response | None = None
         self._error: Exception | None = None
+        self._request_line = request[: request.find(b"\r")]
         self._steps = self._run(request)
 
     def fileno(self) -> int:
@@ -103,12 +115,30 @@ class Exchange:
     def result(self) -> Response:
         """The response if it reports success. Otherwise raises the matching exception."""
         if self._response is None:
+            if _is_refused_handshake(self._error):
+                raise _Misconfigured(
+                    f"TLS with {self._endpoint.label} failed: {self._error}; check the URL, certificates and verify="
+                ) from self._error
             if self.sent:
                 raise Unknown(f"{self._endpoint.label} gave no answer: {self._error}") from self._error
             raise Unavailable(f"{self._endpoint.label} cannot be reached: {self._error}") from self._error
         if not self._response.is_success:
-            raise _refusal(self._response)
+            raise self._refusal(self._response)
+        self._endpoint.has_succeeded = True
         return self._response
+
+    def _refusal(self, response: Response) -> RedfenceError:
+        error = from_answer(response.status_code, response.content)
+        if response.status_code == 404 and isinstance(error, _Misconfigured) and self._endpoint.has_succeeded:
+            # Some proxies drop the route of a server while it restarts.
+            return Unavailable("HTTP 404 from a server that is not redfence")
+        if response.status_code == 404 and error.problem.get("code") == "no_such_call" and b"%2F" in self._request_line:
+            advice = "This client sent %2F; a proxy must forward the path without decoding it"
+            return type(error)(f"{error}. {advice}", error.problem)
+        kept = response.headers.get("redfence-idempotency-ms", "")
+        if kept.isdecimal():
+            error._receipt_seconds = int(kept) / 1000
+        return error
 
     def _run(self, request: bytes) -> Generator[Need, None, None]:
         self._socket = connection = self._endpoint.take(self._reserved) or (yield from self._connect())
@@ -147,7 +177,8 @@ class Exchange:
             try:
                 return (yield from self._connect_to(address))
             except OSError as error:
-                failure = error
+                # A host's other address, on which nothing listens, must not hide a bad certificate.
+                failure = failure if _is_refused_handshake(failure) else error
                 self.close()
         raise failure
 
@@ -207,12 +238,11 @@ class Exchange:
             self._endpoint.give_back(connection, self._reserved)
 
 
-def _refusal(response: Response) -> RedfenceError:
-    error = from_answer(response.status_code, response.content)
-    kept = response.headers.get("redfence-idempotency-ms", "")
-    if kept.isdecimal():
-        error._receipt_seconds = int(kept) / 1000
-    return error
+def _is_refused_handshake(error: Exception | None) -> bool:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return True
+    reason = getattr(error, "reason", None) or ""
+    return isinstance(error, ssl.SSLError) and any(part in reason for part in _REFUSED_HANDSHAKE)
 
 
 class _Message:

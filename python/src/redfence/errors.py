@@ -134,6 +134,10 @@ class Unsupported(Rejected):
     """The store or the platform lacks this feature."""
 
 
+class _Misconfigured(Rejected, Unavailable):
+    """A proxy or TLS refused the request. Up to 0.3.0 this was `Unavailable`, so handlers of that still catch it."""
+
+
 class NotJSON(json.JSONDecodeError, RedfenceError):
     """The stored value is not JSON. Read it through `memory.raw`."""
 
@@ -169,15 +173,36 @@ _BY_CODE: dict[str, type[RedfenceError]] = {
 
 
 def from_answer(status: int, body: bytes) -> RedfenceError:
-    """The exception for a problem that the server describes."""
+    """The exception for a problem that the server describes, or for the status of a proxy."""
     try:
         problem: Any = json.loads(body)
         code, detail = str(problem["code"]), str(problem["detail"])
     except (ValueError, KeyError, TypeError):
-        # A proxy can fail after it has forwarded the request.
-        kind = Unknown if status >= 500 or status == 408 else Unavailable
-        return kind(f"HTTP {status} from a server that is not redfence")
+        return _from_proxy(status)
     return _BY_CODE.get(code, Rejected)(detail, problem)
+
+
+def _is_transient(error: RedfenceError) -> bool:
+    """Whether the same request can succeed if it is sent again."""
+    return isinstance(error, (Unavailable, Unknown)) and not isinstance(error, Rejected)
+
+
+def _from_proxy(status: int) -> RedfenceError:
+    detail = f"HTTP {status} from a server that is not redfence"
+    if status >= 500 or status == 408:
+        # A proxy can fail after it has forwarded the request.
+        return Unknown(detail)
+    if status in (421, 425, 429):
+        return Unavailable(detail)
+    if status < 400:
+        advice = "redirects are not followed, so use the final URL"
+    elif status in (401, 403, 407):
+        advice = "check the credentials that the proxy requires"
+    elif status in (413, 414, 431):
+        advice = "the request exceeds a size limit of the proxy"
+    else:
+        advice = "check the URL and the proxy's configuration"
+    return _Misconfigured(f"{detail}; {advice}", {"status": status})
 
 
 def from_blob(blob: Any) -> bytes:

@@ -14,7 +14,7 @@ from .._exchange import TIMEOUT, Exchange, Response
 from .._fork import PerProcess
 from .._heartbeats import Heartbeats
 from .._outcomes import Mutation
-from ..errors import RedfenceError, Rejected, Unavailable, Unknown
+from ..errors import RedfenceError, Rejected, Unavailable, Unknown, _is_transient
 from .queues import slot
 from .waiting import complete, sleep
 
@@ -106,7 +106,7 @@ class AsyncTransport:
                 if isinstance(error, Unknown):
                     doubt = doubt or error
                 until = until or now() + (RETRY_FOR if retry_for is None else retry_for)
-                if now() + pause > until or not isinstance(error, (Unavailable, Unknown)):
+                if now() + pause > until or not _is_transient(error):
                     if doubt and mutation and not mutation.is_final(error, now() - begun):
                         raise mutation.unknown(doubt, error) from error
                     if isinstance(error, Unknown) and (method == "GET" or path == "/v1/search"):
