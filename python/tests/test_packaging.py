@@ -3,7 +3,11 @@
 import re
 import runpy
 import sys
+import tempfile
 from pathlib import Path
+
+import pytest
+import tomllib
 
 import redfence
 
@@ -23,3 +27,21 @@ def test_the_examples_of_the_readme_run(tmp_path, monkeypatch, capfd):
     run_examples = runpy.run_path(str(ROOT / "python/check_install.py"))["run_examples"]
     assert run_examples(sys.executable, redfence.server.binary(), tmp_path) > 0
     assert "ResourceWarning" not in capfd.readouterr().err
+
+
+def test_the_client_only_package_has_the_version_and_dependencies_of_the_full_one():
+    files = ("Cargo.toml", "python/pyproject.toml", "python/client/pyproject.toml")
+    cargo, full, client = (tomllib.loads((ROOT / name).read_text()) for name in files)
+    assert client["project"]["version"] == cargo["workspace"]["package"]["version"] + "+client"
+    for field in ("name", "license", "requires-python", "dependencies", "optional-dependencies"):
+        assert client["project"][field] == full["project"][field]
+
+
+def test_a_missing_binary_is_explained_and_leaves_no_directory(tmp_path, monkeypatch):
+    monkeypatch.delenv("REDFENCE_BIN", raising=False)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("sysconfig.get_path", lambda *arguments: str(tmp_path))
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    with pytest.raises(redfence.RedfenceError, match=r"not found.*Client\(url\)"):
+        redfence.local()
+    assert list(tmp_path.iterdir()) == []

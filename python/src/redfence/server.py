@@ -40,7 +40,10 @@ def binary() -> str:
             return str(Path(folder) / name)
     found = shutil.which(name)
     if found is None:
-        raise RedfenceError("the program redfence was not found: install the wheel of this package, or set REDFENCE_BIN")
+        raise RedfenceError(
+            "the program redfence was not found, so no server can be started: install the full package, "
+            "put redfence on the PATH or in REDFENCE_BIN, or connect to a running server with Client(url)"
+        )
     return found
 
 
@@ -63,10 +66,11 @@ class Server:
         unless `use_environment` is false, as for `redfence.local`.
         """
         settings = Settings.of(nodes, store, restart_after_total_loss, use_environment)
+        program = binary()
         self._creator = this_process()
         self._folder = tempfile.mkdtemp(prefix="redfence-")
         private = "127.0.0.1:0" if sys.platform == "win32" else f"unix:{self._folder}/socket"
-        command = [binary(), "serve", "--stop-with-stdin", "--listen", listen or private]
+        command = [program, "serve", "--stop-with-stdin", "--listen", listen or private]
         command += settings.arguments() + ([] if settings.has_locks else ["--embedded", "3"])
         messages = Path(self._folder, "messages")
         with messages.open("wb") as errors:
