@@ -15,7 +15,7 @@ from ._deadline import now
 from ._fork import this_process
 from ._heartbeats import Heartbeats
 from ._tenure import Tenure
-from .errors import Busy, LeaseLost, NoQuorum, RedfenceError, Rejected, Unavailable, Unknown
+from .errors import Busy, LeaseLost, NoQuorum, RedfenceError, Rejected, _is_transient
 
 # The server waits for no longer than this in one request.
 LONGEST_WAIT = 60.0
@@ -83,7 +83,7 @@ class Wanted:
             return None
         if isinstance(error, Busy) and not self._polling:
             return 0.0
-        if isinstance(error, (Busy, NoQuorum)) or (server_known and isinstance(error, (Unavailable, Unknown))):
+        if isinstance(error, (Busy, NoQuorum)) or (server_known and _is_transient(error)):
             self._pause = min(2 * self._pause, 0.5)
             return min(self._pause, self._left())
         return None

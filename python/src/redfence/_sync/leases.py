@@ -16,7 +16,7 @@ from .._decorator import F, locking
 from .._exchange import TIMEOUT
 from .._grant import Wanted, milliseconds, permit_name, read_ticket
 from .._tenure import VOLUNTARY, lease_path
-from ..errors import Busy, LeaseLost, RedfenceError, Unavailable, Unknown
+from ..errors import Busy, LeaseLost, RedfenceError, Unknown, _is_transient
 from .queues import acquire_slot, turn
 from .transport import RETRY_FOR
 from .waiting import Block, Waitable, sleep
@@ -79,7 +79,7 @@ class Lease(Waitable):
                 # An earlier attempt may be what ended the lease.
                 return "unknown" if uncertain and outcome == "not_held" else outcome
             except RedfenceError as error:
-                if now() + 0.1 >= until or not isinstance(error, (Unavailable, Unknown)):
+                if now() + 0.1 >= until or not _is_transient(error):
                     return "unknown"
                 uncertain = uncertain or isinstance(error, Unknown)
             sleep(0.1)

@@ -134,6 +134,10 @@ impl Store for Fenced {
         self.store.name()
     }
 
+    fn request_timeout(&self) -> std::time::Duration {
+        self.store.request_timeout()
+    }
+
     fn capabilities(&self) -> Capabilities {
         self.store.capabilities()
     }
