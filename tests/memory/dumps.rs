@@ -1,7 +1,10 @@
 //! Export and import.
 
-use redfence::memory::dump::{self, DumpError};
-use redfence::memory::{InProcessStore, RESERVED, Store};
+use std::io::{self, BufReader, Cursor, Read, Seek, SeekFrom};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use redfence::memory::dump::{self, DumpError, Import};
+use redfence::memory::{InProcessStore, Put, RESERVED, Store, new_operation};
 
 use crate::case::{Case, at, cases, read};
 use crate::subject::{Kind, Subject};
@@ -10,7 +13,9 @@ pub(crate) fn cases() -> Vec<Case> {
     cases![
         Kind::ALL => a_dump_round_trips;
         &[Kind::InProcess] => a_bad_line_is_named_and_nothing_is_imported, an_array_with_extra_fields_is_imported,
-            an_incomplete_dump_is_refused,
+            an_incomplete_dump_is_refused, a_damaged_array_is_refused, a_small_import_is_one_transaction,
+            a_large_dump_with_a_late_fault_changes_nothing, an_interrupted_import_can_be_repeated;
+        Kind::LASTING => a_large_dump_is_written_in_batches,
     ]
 }
 
@@ -39,7 +44,11 @@ async fn a_dump_round_trips(kind: Kind) {
 async fn a_bad_line_is_named_and_nothing_is_imported(_: Kind) {
     let (store, good) = (InProcessStore::default(), r#"{"key":"a","value":1,"embedding":[1]}"#);
     for (bad, expected) in [
-        (r#"{"key":"b","value":NaN}"#, "expected value"),
+        (r#"{"key":"b","value":NaN}"#, "NaN is not allowed"),
+        (r#"{"key":"b","value":{"é":[1,-Infinity]}}"#, "-Infinity is not allowed"),
+        (r#"{"key":"b","value":1,"embedding":[nan]}"#, "nan is not allowed"),
+        (r#"{"key":"b","value":None}"#, r#""value":None"#),
+        (r#"{"key":"b","value":1,"embedding":[null]}"#, r#""embedding":[null]"#),
         (r#"{"value":1}"#, "`key`"),
         (r#"{"key":"b"}"#, "`value`"),
         (r#"{"key":"","value":1}"#, "1 to 512"),
@@ -84,4 +93,109 @@ async fn an_incomplete_dump_is_refused(_: Kind) {
     }
     assert_eq!(target.count("").await.expect("a count"), 0);
     assert_eq!(dump::import(&target, &[a, b].concat()[..], drop).await.expect("two whole dumps"), 3);
+}
+
+async fn a_damaged_array_is_refused(_: Kind) {
+    let store = InProcessStore::default();
+    let text = r#"[{"key":"a],\"}\\","value":[{}, "]"]} , {"key":"b","value":1}]"#;
+    let damaged = [text.replace(" , ", " "), text.replace("1}]", "1},]"), format!("{text} {text}")];
+    for damaged in (1..text.len()).map(|end| text[..end].to_owned()).chain(damaged) {
+        let answer = dump::import(&store, damaged.as_bytes(), drop).await;
+        assert!(matches!(answer, Err(DumpError::Record { line: 1, .. })), "{damaged}: {answer:?}");
+    }
+    for (bytes, cause) in
+        [(&b"\x1f\x8b\x08"[..], "gzip"), (b"\xff\xfe[\0", "UTF-16"), (b"{\"key", "truncated")]
+    {
+        let error = dump::import(&store, bytes, drop).await.expect_err(cause);
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+    assert_eq!(store.count("").await.expect("a count"), 0);
+    assert_eq!(dump::import(&store, &b" [\n] "[..], drop).await.expect("an empty array"), 0);
+    assert_eq!(dump::import(&store, text.as_bytes(), drop).await.expect("imported"), 2);
+    assert_eq!(read(&store, "a],\"}\\").await, at(br#"[{}, "]"]"#, 1));
+}
+
+fn records(count: usize, bytes: usize) -> String {
+    let text = "x".repeat(bytes);
+    (0..count).map(|number| format!("{{\"key\":\"k{number}\",\"text\":\"{text}\"}}\n")).collect()
+}
+
+/// The running total after each transaction.
+async fn transactions(store: &dyn Store, import: Import<Cursor<String>>) -> Vec<u64> {
+    let mut totals = Vec::new();
+    import.write(store, |total| totals.push(total)).await.expect("imported");
+    totals
+}
+
+fn checked(text: String) -> Import<Cursor<String>> {
+    Import::check(Cursor::new(text), drop).expect("a valid dump")
+}
+
+async fn a_small_import_is_one_transaction(_: Kind) {
+    let store = InProcessStore::default();
+    assert_eq!(transactions(&store, checked(records(5000, 1))).await, [5000]);
+    assert_eq!(transactions(&store, checked(records(5001, 1)).atomically()).await, [5001]);
+    assert_eq!(transactions(&store, checked(records(9, 1 << 20))).await, [2, 4, 6, 8, 9]);
+}
+
+async fn a_large_dump_is_written_in_batches(kind: Kind) {
+    let subject = Subject::start(kind).await;
+    let store = subject.open().await;
+    let expected: Vec<_> = (500..=5000).step_by(500).chain([5001]).collect();
+    assert_eq!(transactions(&*store, checked(records(5001, 1))).await, expected);
+    assert_eq!((store.count("").await.expect("a count"), read(&*store, "k5000").await), (5001, at(b"x", 1)));
+}
+
+async fn a_large_dump_with_a_late_fault_changes_nothing(_: Kind) {
+    let store = InProcessStore::default();
+    store.commit(&[Put::set("own", b"").embeddings(&[vec![1.0]])], new_operation()).await.expect("stored");
+    for (last, expected) in [
+        (r#"{"key":"k7","value":1}"#, "already on line 8"),
+        (r#"{"key":"l","val"#, "truncated"),
+        (r#"{"redfence_dump":"end","records":5002}"#, "5002 records were exported"),
+        (r#"{"key":"l","value":1,"embedding":[1,2]}"#, "2 dimensions"),
+    ] {
+        let input = Cursor::new(records(5001, 1) + last);
+        let error = async { Import::check(input, drop)?.write(&store, drop).await }.await.expect_err(last);
+        assert!(
+            matches!(&error, DumpError::Record { line: 5002, problem } if problem.contains(expected)),
+            "{last}: {error}"
+        );
+        assert_eq!(store.count("").await.expect("a count"), 1);
+    }
+}
+
+/// Fails once the import has written this many records.
+struct Failing<'a>(Cursor<String>, &'a AtomicU64, u64);
+
+impl Read for Failing<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Self(input, written, limit) = self;
+        if written.load(Ordering::Relaxed) < *limit {
+            input.read(buffer)
+        } else {
+            Err(io::Error::other("broken"))
+        }
+    }
+}
+
+impl Seek for Failing<'_> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.0.seek(position)
+    }
+}
+
+async fn an_interrupted_import_can_be_repeated(_: Kind) {
+    let (store, written) = (InProcessStore::default(), AtomicU64::new(0));
+    let text = records(5001, 1) + r#"{"key":"l","text":"last","embedding":[1]}"#;
+    let input = BufReader::new(Failing(Cursor::new(text.clone()), &written, 1000));
+    let import = Import::check(input, drop).expect("a valid dump");
+    let stopped = import.write(&store, |total| written.store(total, Ordering::Relaxed)).await;
+    assert!(
+        matches!(stopped, Err(DumpError::Interrupted { written: 1001, records: 5002, .. })),
+        "{stopped:?}"
+    );
+    assert_eq!(store.count("").await.expect("a count"), 1001);
+    assert_eq!(transactions(&store, checked(text)).await.last(), Some(&5002));
+    assert_eq!((store.count("").await.expect("a count"), read(&store, "l").await), (5002, at(b"last", 2)));
 }

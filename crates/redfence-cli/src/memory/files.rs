@@ -1,15 +1,15 @@
 //! Export, import and values from files. The path `-` is stdin or stdout.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::Path;
 use std::sync::Arc;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use redfence::memory::dump::{self, DumpError};
+use redfence::memory::dump::{self, DumpError, Import};
 use redfence::memory::{MAX_VALUE_BYTES, RESERVED, Store};
 use serde_json::json;
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, SpooledTempFile};
 
 use super::print;
 use crate::exit::Exit;
@@ -19,6 +19,14 @@ use crate::output::note;
 
 /// Without a terminal, progress is one line for this many records.
 const PROGRESS_STEP: u64 = 10_000;
+
+/// A dump from a pipe stays in memory up to this size, and needs no temporary file.
+const SPOOLED_BYTES: usize = 16 << 20;
+
+/// An import reads its input more than once.
+trait Dump: Read + Seek + Send {}
+
+impl<T: Read + Seek + Send> Dump for T {}
 
 pub(super) async fn export(
     global: &Global,
@@ -74,18 +82,67 @@ async fn export_to(store: &dyn Store, prefix: &str, out: &mut (dyn Write + Send)
     dump::export(store, prefix, out, progress("written")).await
 }
 
+/// Imports a small dump in one transaction, and a large one in batches.
 pub(super) async fn import(global: &Global, store: &Arc<dyn Store>, path: &Path) -> Result<(), Failure> {
+    write(global, store, path, check(path, rereadable(path)?)?).await
+}
+
+/// Imports a dump of any size in one transaction.
+pub(super) async fn import_atomically(
+    global: &Global,
+    store: &Arc<dyn Store>,
+    path: &Path,
+) -> Result<(), Failure> {
     let mut input = Vec::new();
     open(path)?.read_to_end(&mut input).map_err(|error| unreadable(path, &error))?;
-    let tasks = format!("{RESERVED}tasks/");
-    let merges_tasks = String::from_utf8_lossy(&input).contains(&tasks)
-        && store.keys(&tasks, None, 1).await.is_ok_and(|keys| !keys.is_empty());
-    let imported = dump::import(&**store, &input[..], progress("read")).await;
-    let records = imported.map_err(|error| match error {
+    write(global, store, path, check(path, Box::new(io::Cursor::new(input)))?.atomically()).await
+}
+
+/// Opens a regular file. Anything else can be read only once, and is copied first.
+fn rereadable(path: &Path) -> Result<Box<dyn Dump>, Failure> {
+    if path != Path::new("-") && path.is_file() {
+        return Ok(Box::new(File::open(path).map_err(|error| unreadable(path, &error))?));
+    }
+    let mut copy = SpooledTempFile::new(SPOOLED_BYTES);
+    io::copy(&mut open(path)?, &mut copy).and_then(|_| copy.rewind()).map_err(|error| {
+        if path.is_dir() {
+            return unreadable(path, &error);
+        }
+        Failure::new(Exit::Usage, format!("cannot copy {} to a temporary file: {error}", path.display()))
+            .next("import a regular file, or set TMPDIR to a folder with room for the dump")
+    })?;
+    Ok(Box::new(copy))
+}
+
+fn check(path: &Path, input: Box<dyn Dump>) -> Result<Import<BufReader<Box<dyn Dump>>>, Failure> {
+    Import::check(BufReader::new(input), progress("read")).map_err(|error| not_imported(path, error))
+}
+
+fn not_imported(path: &Path, error: DumpError) -> Failure {
+    match error {
         DumpError::Store(error) => error.into(),
+        DumpError::Io(error) => unreadable(path, &error),
+        DumpError::Interrupted { .. } => Failure::new(Exit::OutcomeUnknown, error)
+            .next("the store may hold a part of the dump; remove the cause and repeat the command"),
         error => Failure::new(Exit::Usage, format!("{}: {error}", path.display()))
             .next("correct the file and repeat the command"),
-    })?;
+    }
+}
+
+async fn write(
+    global: &Global,
+    store: &Arc<dyn Store>,
+    path: &Path,
+    import: Import<BufReader<Box<dyn Dump>>>,
+) -> Result<(), Failure> {
+    let tasks = format!("{RESERVED}tasks/");
+    let merges_tasks =
+        import.has_tasks() && store.keys(&tasks, None, 1).await.is_ok_and(|keys| !keys.is_empty());
+    if !import.is_atomic() {
+        note!("the dump is valid; writing it in batches, so repeat the command if it is interrupted");
+    }
+    let records =
+        import.write(&**store, progress("written")).await.map_err(|error| not_imported(path, error))?;
     print::result(global, "import", json!({ "records": records }), &format!("records imported: {records}"))?;
     if merges_tasks {
         note!(

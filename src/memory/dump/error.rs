@@ -1,0 +1,36 @@
+//! The errors of export and import.
+
+use std::io;
+
+use crate::memory::StoreError;
+
+/// Why an export or import failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DumpError {
+    /// The dump could not be read or written.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// A record is invalid, or the dump is incomplete. Nothing was imported.
+    #[error("line {line}: {problem}; nothing was imported")]
+    Record {
+        /// The line number, starting at 1.
+        line: usize,
+        /// What is wrong.
+        problem: String,
+    },
+    /// The store failed. After [`StoreError::Unknown`], either all records or none were imported.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// An import in batches stopped, and the store may hold a part of the dump. Repeating the import
+    /// is safe.
+    #[error("the import stopped after {written} of {records} records")]
+    Interrupted {
+        /// The number of records that are known to be written.
+        written: u64,
+        /// The number of records in the dump.
+        records: u64,
+        /// Why it stopped.
+        source: Box<DumpError>,
+    },
+}
