@@ -253,7 +253,7 @@ pub enum StoreError {
     },
     /// The password is wrong, or a permission is missing. The request was not applied, and retrying
     /// cannot help.
-    #[error("{store}: access denied, nothing was done; check user, password and permissions")]
+    #[error("{store}: access denied, nothing was done; check {}", access_settings(.store))]
     Denied {
         /// The store's name, without credentials.
         store: String,
@@ -394,6 +394,13 @@ impl StoreError {
     /// [`Unavailable`](Self::Unavailable).
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Unknown { .. } | Self::Unavailable { .. })
+    }
+}
+
+fn access_settings(store: &str) -> &'static str {
+    match store.starts_with("sqlite:") {
+        true => "the permissions of the file and its folder",
+        false => "user, password and permissions",
     }
 }
 

@@ -73,6 +73,9 @@ fn verdict(error: &rusqlite::Error) -> Verdict {
 
 /// SQLite says that it cannot open a file, and not why. The system does.
 pub(super) fn why_not_opened(path: &Path, store: &str, error: rusqlite::Error) -> Fault {
+    if error.sqlite_error().is_some_and(|error| error.extended_code == ffi::SQLITE_READONLY_DIRECTORY) {
+        return read_only_folder(store);
+    }
     if error.sqlite_error_code() != Some(ErrorCode::CannotOpen) {
         return error.into();
     }
@@ -82,8 +85,18 @@ pub(super) fn why_not_opened(path: &Path, store: &str, error: rusqlite::Error) -
     }
     match std::fs::OpenOptions::new().read(true).append(true).create(true).open(path) {
         Ok(_) => error.into(),
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem && path.is_file() => {
+            read_only_folder(store)
+        }
         Err(error) => of_file(error.kind()).told(store, error).into(),
     }
+}
+
+fn read_only_folder(store: &str) -> Fault {
+    let cause = "the folder is read-only, and SQLite creates the files -wal and -shm there even to read; copy \
+                 the store to a writable folder, or, if it has no -wal file and nothing writes to it, open \
+                 sqlite:file:PATH?immutable=1";
+    Verdict::Denied.told(store, cause).into()
 }
 
 fn of_file(kind: io::ErrorKind) -> Verdict {
@@ -160,6 +173,15 @@ mod tests {
         // A commit that found the file busy has not been done, and is undone.
         let told = Fault::Commit(failure(ffi::SQLITE_BUSY)).told("store");
         assert!(matches!(told, StoreError::Unavailable { .. }), "{told:?}");
+    }
+
+    #[test]
+    fn a_read_only_folder_is_named_as_the_cause() {
+        let fault = why_not_opened(Path::new("m"), "sqlite:m", failure(ffi::SQLITE_READONLY_DIRECTORY));
+        let error = fault.told("sqlite:m");
+        let text = error.with_causes();
+        assert!(matches!(error, StoreError::Denied { .. }), "{text}");
+        assert!(text.contains("folder is read-only") && !text.contains("password"), "{text}");
     }
 
     #[test]
