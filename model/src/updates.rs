@@ -2,11 +2,13 @@
 //!
 //! The environment stands for all other clients: at any moment it may write the key, end the lease,
 //! or show the store a newer token. Replies are lost, and an unanswered write may arrive at any later
-//! time, even after the update has returned. The store remembers only [`Bounds::window`] operations.
+//! time, even after the update has returned. The store remembers only [`Bounds::window`] operations,
+//! and drops them with age.
 
 use std::collections::BTreeSet;
 
 use redfence_proto::FencingToken;
+use redfence_proto::memory::REMEMBERED_FOR;
 use redfence_proto::memory::update::{Bounds, Event, Outcome, Step, Update};
 use stateright::{Model, Property};
 
@@ -34,6 +36,8 @@ pub enum Mutant {
     WindowTooWide,
     /// A reservation counts as a conflict, although a write in doubt can still be applied.
     ReservationAsConflict,
+    /// The client assumes that the store keeps operations of any age, as in release 0.3.0.
+    IgnoreAge,
 }
 
 /// A write of the update.
@@ -63,6 +67,8 @@ pub struct State {
     faults: u8,
     /// Whether a write went unanswered.
     doubted: bool,
+    /// Whether the store has dropped the update's operation by age.
+    dropped: bool,
 }
 
 /// One transition.
@@ -80,6 +86,8 @@ pub enum Action {
     EndLease,
     /// That client shows its token to the store.
     ShowToken,
+    /// The applied write becomes so old that the store drops its operation.
+    Expire,
 }
 
 impl State {
@@ -101,7 +109,9 @@ impl State {
     }
 
     fn write(&mut self, write: Write, window: u64) -> Event {
-        if let Some(&(version, _)) = self.applied.iter().find(|(at, _)| self.version < at + window) {
+        if let Some(&(version, _)) = self.applied.iter().find(|(at, _)| self.version < at + window)
+            && !self.dropped
+        {
             return Event::Applied(version);
         }
         let found = self.read(write.token);
@@ -176,6 +186,7 @@ impl Model for UpdateModel {
             writes: 0,
             faults: 0,
             doubted: false,
+            dropped: false,
         }]
     }
 
@@ -192,6 +203,7 @@ impl Model for UpdateModel {
         let current = step == Step::Write { expected: state.version };
         let possible = [
             (Action::Perform, true),
+            (Action::Expire, !state.applied.is_empty() && !state.dropped),
             (Action::EndLease, state.token == Some(state.issued)),
             (Action::ShowToken, state.lease_ended() && state.seen < state.issued),
             (Action::Fault(Event::LeaseEnded), state.lease_ended() && (step.ends_with_lease() || writes)),
@@ -206,6 +218,9 @@ impl Model for UpdateModel {
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut state = state.clone();
+        if state.dropped && self.mutant != Some(Mutant::IgnoreAge) {
+            state.update.note_write_age(REMEMBERED_FOR);
+        }
         match action {
             Action::Perform => {
                 let event = state.perform(self.bounds.window);
@@ -220,6 +235,7 @@ impl Model for UpdateModel {
             Action::OtherWrite => (state.writes, state.version) = (state.writes + 1, state.version + 1),
             Action::EndLease => state.issued += 1,
             Action::ShowToken => state.seen = state.issued,
+            Action::Expire => state.dropped = true,
         }
         Some(state)
     }

@@ -20,8 +20,9 @@ const UNREACHABLE: u64 = i64::MAX as u64;
 /// A caller's name for one write, with a digest of the request.
 ///
 /// Its scope is one key of the store. It is remembered for [`RETENTION`](Self::RETENTION), and after
-/// that while the write is among the key's last [`REMEMBERED`](super::REMEMBERED). A store without
-/// transactions has only the second guarantee, and can neither detect reuse nor cancel.
+/// that while the write is among the key's last [`REMEMBERED`](super::REMEMBERED), up to an age of
+/// [`REMEMBERED_FOR`](super::REMEMBERED_FOR). A store without transactions has only the second
+/// guarantee, and can neither detect reuse nor cancel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Idempotency {
     name: Uuid,
@@ -99,6 +100,9 @@ impl Idempotency {
 
     /// Returns [`Applied`](KeyedWrite::Applied) or [`Reused`](KeyedWrite::Reused) if a write of `key`
     /// with this name was applied. Writes nothing.
+    ///
+    /// `None` means "not applied" only within [`RETENTION`](Self::RETENTION) of the first send. After
+    /// that, the outcome is unknown.
     ///
     /// # Errors
     /// [`StoreError`].

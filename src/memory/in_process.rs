@@ -38,6 +38,8 @@ struct State {
     values: BTreeMap<String, Stored>,
     guards: BTreeMap<String, Guard>,
     deadlines: BTreeSet<(i64, String)>,
+    /// The keys that remember operations, each with its [`Guard::oldest`].
+    histories: BTreeSet<(i64, String)>,
     embedding_count: usize,
     dimension: usize,
 }
@@ -54,7 +56,16 @@ struct Guard {
     version: u64,
     marks: Vec<Mark>,
     reserved_until: Option<i64>,
-    applied: VecDeque<(Operation, u64, Vec<u8>)>,
+    applied: VecDeque<Applied>,
+    /// No operation in `applied` was recorded before this time.
+    oldest: i64,
+}
+
+struct Applied {
+    operation: Operation,
+    version: u64,
+    receipt: Vec<u8>,
+    recorded: i64,
 }
 
 impl InProcessStore {
@@ -123,6 +134,10 @@ impl Store for InProcessStore {
 
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
         tables::purge(&mut *self.state(), now(), limit)
+    }
+
+    async fn purge_history(&self) -> Result<u64, StoreError> {
+        Ok(self.state().expire_history(now(), usize::MAX)? as u64)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {
@@ -264,7 +279,9 @@ impl Tables for State {
 
     fn forget(&mut self, key: &str) -> Result<(), StoreError> {
         self.take(key);
-        self.guards.remove(key);
+        if let Some((key, guard)) = self.guards.remove_entry(key) {
+            self.histories.remove(&(guard.oldest, key));
+        }
         Ok(())
     }
 
@@ -289,9 +306,11 @@ impl Tables for State {
     }
 
     fn applied(&self, key: &str, operation: Operation) -> Result<Option<(u64, Vec<u8>)>, StoreError> {
-        let found =
-            self.guards.get(key).and_then(|guard| guard.applied.iter().find(|(done, ..)| *done == operation));
-        Ok(found.map(|(_, version, receipt)| (*version, receipt.clone())))
+        let found = self
+            .guards
+            .get(key)
+            .and_then(|guard| guard.applied.iter().find(|done| done.operation == operation));
+        Ok(found.map(|done| (done.version, done.receipt.clone())))
     }
 
     fn record(
@@ -300,13 +319,36 @@ impl Tables for State {
         operation: Operation,
         version: u64,
         receipt: Vec<u8>,
+        now: i64,
     ) -> Result<(), StoreError> {
-        let applied = &mut self.guard(key).applied;
-        if applied.len() == REMEMBERED {
-            applied.pop_front();
+        let guard = self.guards.entry(key.to_owned()).or_default();
+        if guard.applied.is_empty() {
+            guard.oldest = now;
+            self.histories.insert((now, key.to_owned()));
+        } else if guard.applied.len() == REMEMBERED {
+            guard.applied.pop_front();
         }
-        applied.push_back((operation, version, receipt));
+        guard.applied.push_back(Applied { operation, version, receipt, recorded: now });
         Ok(())
+    }
+
+    fn expire_history(&mut self, now: i64, limit: usize) -> Result<usize, StoreError> {
+        let (horizon, mut dropped) = (tables::history_horizon(now), 0);
+        while dropped < limit
+            && self.histories.first().is_some_and(|(oldest, _)| *oldest <= horizon)
+            && let Some((_, key)) = self.histories.pop_first()
+        {
+            let guard = self.guard(&key);
+            let old = guard.applied.iter().take_while(|done| done.recorded <= horizon).count();
+            guard.applied.drain(..old);
+            guard.applied.shrink_to(2 * guard.applied.len());
+            dropped += old;
+            if let Some(oldest) = guard.applied.front().map(|done| done.recorded) {
+                guard.oldest = oldest;
+                self.histories.insert((oldest, key));
+            }
+        }
+        Ok(dropped)
     }
 }
 
@@ -319,4 +361,34 @@ fn cosine(a: &[f32], b: &[f32]) -> f64 {
         bb += b * b;
     }
     if ab == 0.0 { 0.0 } else { (ab / f64::sqrt(aa * bb)).clamp(-1.0, 1.0) }
+}
+
+#[cfg(test)]
+mod tests {
+    use redfence_proto::memory::REMEMBERED_FOR;
+
+    use super::*;
+    use crate::memory::entry::micros;
+
+    #[test]
+    fn operations_expire_with_age_and_versions_remain() {
+        let (mut state, hour) = (State::default(), micros(REMEMBERED_FOR));
+        let mut commit = |put, operation, now| {
+            tables::commit(&mut state, Batch::new(&[put], Operation(operation)).unwrap(), now).unwrap()
+        };
+        let remembered = |committed| matches!(committed, Committed::Applied { replayed: true, .. });
+        commit(Put::set("idle", b""), 1, 0);
+        commit(Put::set("removed", b""), 2, 0);
+        commit(Put::remove("removed"), 3, 10);
+        commit(Put::set("forgotten", b""), 4, hour - 1);
+        commit(Put::forget("forgotten"), 5, hour - 1);
+        assert!(remembered(commit(Put::check("idle"), 1, hour - 1)));
+        assert!(remembered(commit(Put::check("removed"), 3, hour)));
+        assert!(!remembered(commit(Put::check("idle"), 1, hour)));
+        assert!(!remembered(commit(Put::check("removed"), 2, hour)));
+        let late = commit(Put::remove("removed").expecting(1), 3, hour + 10);
+        assert_eq!(late, Committed::Conflict { index: 0, version: 2, value: None });
+        assert!(state.histories.is_empty());
+        assert!(state.guards.values().all(|guard| guard.applied.capacity() == 0));
+    }
 }

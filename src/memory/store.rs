@@ -57,7 +57,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// After [`StoreError::Unknown`], the change may have been applied. Resend it with the same
-    /// operation ID, and it is applied only once.
+    /// operation ID, and it is applied only once, as long as the key [remembers](super::REMEMBERED) it.
     async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError>;
 
     /// Lists up to `limit` keys that hold a value, start with `prefix` and sort after `after`, in byte
@@ -164,6 +164,18 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// [`StoreError`].
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
         let _ = limit;
+        Ok(0)
+    }
+
+    /// Drops the operations that are older than [`REMEMBERED_FOR`](super::REMEMBERED_FOR), in short
+    /// steps, and returns their number. Values, versions and recorded tokens remain.
+    ///
+    /// Every write drops a few, so this is needed only for a store that is rarely written. It also
+    /// finds the operations of earlier releases, whose age counts from then.
+    ///
+    /// # Errors
+    /// [`StoreError`]. Repeating the call is safe.
+    async fn purge_history(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
 

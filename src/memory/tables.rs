@@ -3,11 +3,15 @@
 //! [`fencing`] decides which accesses are admitted. This module loads and stores the state that it
 //! needs, and adds expiry, embeddings and receipts.
 
+use redfence_proto::memory::REMEMBERED_FOR;
 use redfence_proto::memory::fencing::{self, Fencing, Mark, Participant, Refusal};
 
 use super::batch::{Batch, Kind, Step};
-use super::entry::Head;
+use super::entry::{Head, micros};
 use super::{BackendId, Committed, Entry, Fetch, Operation, Read, StoreError, is_reserved};
+
+/// How many old operations a commit drops, in addition to as many as it can add.
+const HISTORY_PER_COMMIT: usize = 64;
 
 /// Exclusive access to a store's data. Times are in microseconds.
 pub(super) trait Tables {
@@ -47,7 +51,15 @@ pub(super) trait Tables {
         operation: Operation,
         version: u64,
         receipt: Vec<u8>,
+        now: i64,
     ) -> Result<(), Self::Error>;
+    /// Drops about `limit` operations that have [expired](history_horizon), and returns their number.
+    fn expire_history(&mut self, now: i64, limit: usize) -> Result<usize, Self::Error>;
+}
+
+/// The operations that were recorded up to this time have expired.
+pub(super) fn history_horizon(now: i64) -> i64 {
+    now - micros(REMEMBERED_FOR)
 }
 
 pub(super) fn fetch<T: Tables>(
@@ -73,6 +85,7 @@ pub(super) fn commit<T: Tables>(tables: &mut T, mut batch: Batch, now: i64) -> R
         admit_backend(tables, backend)?;
     }
     purge(tables, now, batch.purge_limit())?;
+    tables.expire_history(now, batch.steps.len() + HISTORY_PER_COMMIT)?;
     let heads =
         batch.steps.iter().map(|step| settle(tables, &step.key, now)).collect::<Result<Vec<_>, _>>()?;
     if let Some(outcome) = replay(tables, &batch)? {
@@ -195,7 +208,7 @@ fn apply<T: Tables>(
         }
     };
     tables.put(&step.key, head, step.value, step.embeddings)?;
-    tables.record(&step.key, operation, version, step.receipt)?;
+    tables.record(&step.key, operation, version, step.receipt, now)?;
     if let Some(fence) = &step.fence {
         change_fencing(tables, &step.key, |fencing| fencing.note_write(fence.into()))?;
     }

@@ -16,7 +16,8 @@ pub(super) const COMPLETED_VERSION: u64 = 3;
 /// Remembered by the keys that were removed before the upgrade.
 pub(super) const BEFORE_UPGRADE: Operation = Operation(u128::from_be_bytes(*b"redfence:upgrade"));
 
-/// The version under which SQL stores keep [`BEFORE_UPGRADE`]. They prune operations by version.
+/// The version under which SQL stores keep [`BEFORE_UPGRADE`]. They prune operations by version,
+/// and exempt this version from expiry.
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 pub(super) const NEVER_PRUNED: i64 = i64::MAX;
 

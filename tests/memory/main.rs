@@ -6,6 +6,7 @@
 
 use redfence_testing as support;
 
+mod aging;
 mod backends;
 mod case;
 mod child;
@@ -39,6 +40,7 @@ fn main() {
         reservations::cases(),
         race::cases(),
         operations::cases(),
+        aging::cases(),
         inputs::cases(),
         backends::cases(),
         contract::cases(),

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 
 use redfence::lock::clock::SystemClock;
+use redfence::memory::recipes::{Budget, BudgetError};
 use redfence::memory::{
     Capabilities, Committed, Entry, Fetch, Idempotency, KeyedWrite, Operation, Put, REMEMBERED,
 };
@@ -117,6 +118,30 @@ async fn a_lost_reply_is_resolved_within_the_window_and_unknown_beyond_it() {
                 updated.map(|updated| updated.version).map_err(|error| (error.kind(), error.is_retryable()));
             assert_eq!((outcome, number(memory.get(KEY).await.unwrap())), (expected, 1), "{strategy}");
         }
+    }
+}
+
+/// The store drops an operation with age, so that a resent write meets a conflict with itself.
+#[tokio::test]
+async fn a_lost_reply_is_unknown_once_its_operation_may_have_expired() {
+    for recipe in [false, true] {
+        let (clock, store) = (Arc::new(Jumping::default()), Arc::new(LostReply::default()));
+        let memory = SharedMemory::shared(store.clone()).clock(clock.clone());
+        let expiry = store.meanwhile(async {
+            let value = SharedMemory::new(store.inner.clone()).get(KEY).await.unwrap().unwrap();
+            store.inner.forget(KEY).await.unwrap();
+            store.inner.write(KEY, Change::set(&value)).await.unwrap();
+            clock.jump.cancel();
+        });
+        let unknown = async {
+            if !recipe {
+                let updated = memory.update(KEY, Strategy::Optimistic, plus_one).await;
+                return matches!(updated, Err(UpdateError::Unknown { .. }));
+            }
+            let opened = Budget::new(memory.clone(), KEY).open(10).await;
+            matches!(opened, Err(BudgetError::Memory(error)) if matches!(*error, UpdateError::Unknown { .. }))
+        };
+        assert!(tokio::join!(unknown, expiry).0, "recipe: {recipe}");
     }
 }
 

@@ -23,17 +23,23 @@ fn an_optimistic_update_reports_a_true_outcome() {
     let mutants = [
         (Mutant::TrustRefusal, "at-most-once"),
         (Mutant::WindowTooWide, "at-most-once"),
+        (Mutant::IgnoreAge, "at-most-once"),
         (Mutant::ReservationAsConflict, "true-outcome"),
     ];
-    check(None, 1_629, &mutants);
+    check(None, 2_041, &mutants);
 }
 
 #[test]
 fn a_locked_update_reports_a_true_outcome() {
-    check(Some(0), 85_692, &[(Mutant::TrustRefusal, "at-most-once"), (Mutant::DropWrite, "true-outcome")]);
+    let mutants = [
+        (Mutant::TrustRefusal, "at-most-once"),
+        (Mutant::IgnoreAge, "at-most-once"),
+        (Mutant::DropWrite, "true-outcome"),
+    ];
+    check(Some(0), 118_160, &mutants);
 }
 
 #[test]
 fn an_adaptive_update_reports_a_true_outcome() {
-    check(Some(1), 67_954, &[(Mutant::TrustRefusal, "true-outcome"), (Mutant::DropWrite, "at-most-once")]);
+    check(Some(1), 91_713, &[(Mutant::TrustRefusal, "true-outcome"), (Mutant::DropWrite, "at-most-once")]);
 }

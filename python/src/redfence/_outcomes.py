@@ -14,6 +14,9 @@ RECIPE_RECEIPT_SECONDS = 540.0
 # How many writes of a key a store without receipts remembers.
 WRITE_WINDOW = 1024
 
+# How long it remembers them, with a margin for clock error.
+WRITE_WINDOW_SECONDS = 1800.0
+
 
 @dataclass
 class Mutation:
@@ -38,6 +41,8 @@ def write(key: str | None, expected: int | None) -> Mutation:
     def is_final(error: RedfenceError, age: float) -> bool:
         if error._receipt_seconds is not None:
             return error.problem.get("code") in ("conflict", "fenced", "lost") and age < 0.9 * error._receipt_seconds
+        if age >= WRITE_WINDOW_SECONDS:
+            return False
         return isinstance(error, Conflict) and expected is not None and 0 < error.version - expected <= WRITE_WINDOW
 
     return Mutation(checked(key), is_final)

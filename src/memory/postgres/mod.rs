@@ -12,6 +12,7 @@ mod columns;
 mod commit;
 mod encoding;
 mod fault;
+mod history;
 mod link;
 mod removed;
 mod schema;
@@ -118,6 +119,13 @@ impl PostgresStore {
             link.keys = keys.ok_or_else(|| link.strange(Effect::None))?;
             if !options.existing_only {
                 super::upgrade::log_recorded(link.store(), removed::record(&link).await);
+                if let Err(error) = history::enable(&link).await {
+                    tracing::warn!(
+                        store = link.store(),
+                        error = error.with_causes(),
+                        "old operations do not expire; run redfence memory upgrade as the owner of the tables"
+                    );
+                }
             }
             let store = Self { vectors: schema::enable_vectors(&link, options).await?, link: Arc::new(link) };
             log_warnings(store.name(), &store.findings().await?);
@@ -289,6 +297,10 @@ impl Store for PostgresStore {
                 return Ok(total);
             }
         }
+    }
+
+    async fn purge_history(&self) -> Result<u64, StoreError> {
+        history::purge(&self.link).await
     }
 
     async fn ready(&self) -> Result<(), StoreError> {

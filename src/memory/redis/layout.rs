@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `store` | hash | schema, random id, write counter, lock back end |
 //! | `store:embedded` | sorted set | the keys that have embeddings |
+//! | `store:histories` | sorted set | the keys that remember operations, and when the oldest expire |
 //! | `keys` | sorted set | the keys that have a value |
 //! | `expiry` | sorted set | deadline and key of each expiring value |
 //! | `value:KEY` | hash | value, metadata, fencing marks and the latest 1024 operations |
@@ -12,13 +13,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use redfence_proto::memory::REMEMBERED_FOR;
 use redis::{Script, ScriptInvocation};
 
 use super::answer::Answer;
 use super::link::{Effect, Link};
 use crate::backend::topology::Target;
 use crate::lease::Topology;
-use crate::memory::entry::now;
+use crate::memory::entry::{micros, now};
 use crate::memory::fault::Verdict;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::upgrade::{self, BEFORE_UPGRADE, COMPLETED_VERSION};
@@ -31,13 +33,19 @@ const SCHEMA: i64 = 2;
 pub(super) const CHUNK: usize = 1024;
 
 static OPEN: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/open.lua")));
-static MAINTAIN: LazyLock<Script> = LazyLock::new(|| script(include_str!("scripts/maintain.lua")));
+static MAINTAIN: LazyLock<Script> = LazyLock::new(|| with_history(include_str!("scripts/maintain.lua")));
 pub(super) static FETCH: LazyLock<Script> = LazyLock::new(|| script(include_str!("scripts/fetch.lua")));
-pub(super) static COMMIT: LazyLock<Script> = LazyLock::new(|| script(include_str!("scripts/commit.lua")));
+pub(super) static COMMIT: LazyLock<Script> =
+    LazyLock::new(|| with_history(include_str!("scripts/commit.lua")));
 pub(super) static LIST: LazyLock<Script> = LazyLock::new(|| script(include_str!("scripts/list.lua")));
 
 fn script(body: &str) -> Script {
     Script::new(&[include_str!("scripts/prelude.lua"), body].concat())
+}
+
+fn with_history(body: &str) -> Script {
+    let history = include_str!("scripts/history.lua");
+    script(&format!("local REMEMBERED_FOR = {}\n{history}{body}", micros(REMEMBERED_FOR)))
 }
 
 /// The field of a value's hash that remembers [`BEFORE_UPGRADE`].
@@ -139,6 +147,29 @@ impl Layout {
             return Err(Verdict::Later.told(self.link.store(), "the connection ended during the scan"));
         }
         self.maintain(Effect::Change, "finish_removed", &[&marker, &field]).await?;
+        Ok(total)
+    }
+
+    /// Drops all expired operations. Once a day, it also scans for those that are not scheduled to expire.
+    pub(super) async fn purge_history(&self) -> Result<u64, StoreError> {
+        let mut total = 0;
+        let scan_due = loop {
+            let mut answer = self.maintain(Effect::Change, "purge_history", &[&CHUNK.to_string()]).await?;
+            total += answer.number::<u64>().unwrap_or(0);
+            if answer.text().is_none() {
+                break answer.text().is_some();
+            }
+        };
+        if scan_due {
+            let mut cursor = Some(0);
+            while let Some(keys) = self.scan(&mut cursor).await? {
+                let keys: Vec<_> = keys.iter().map(String::as_str).collect();
+                for keys in keys.chunks(CHUNK) {
+                    self.maintain(Effect::Change, "find_histories", keys).await?;
+                }
+            }
+            self.maintain(Effect::Change, "finish_histories", &[]).await?;
+        }
         Ok(total)
     }
 

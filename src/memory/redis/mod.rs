@@ -243,6 +243,10 @@ impl Store for RedisStore {
         }
     }
 
+    async fn purge_history(&self) -> Result<u64, StoreError> {
+        self.layout.purge_history().await
+    }
+
     async fn ready(&self) -> Result<(), StoreError> {
         self.layout.maintain(Effect::None, "ready", &[]).await.map(drop)
     }

@@ -1,16 +1,41 @@
 //! The store's tables. The caller provides the transaction.
 
+use std::time::Duration;
+
 use redfence_proto::memory::fencing::Mark;
 use rusqlite::{Connection, OptionalExtension, Row, ToSql, params};
 
 use super::embedding;
 use super::fault::Fault;
-use crate::memory::entry::Head;
-use crate::memory::tables::Tables;
-use crate::memory::{BackendId, Entry, Operation, REMEMBERED, Read};
+use super::thread::Thread;
+use crate::memory::entry::{Head, now};
+use crate::memory::tables::{Tables, history_horizon};
+use crate::memory::{BackendId, Entry, Operation, REMEMBERED, Read, StoreError};
 use crate::proto::FencingToken;
 
+/// The first commit adds the time of each operation. The schema keeps its version, because clients of
+/// 0.3.0 can ignore the column. The index omits [`NEVER_PRUNED`](crate::memory::upgrade::NEVER_PRUNED).
+const ADD_TIMES: &str = "ALTER TABLE applied ADD COLUMN recorded INTEGER;
+    CREATE INDEX applied_age ON applied (recorded) WHERE version < 9223372036854775807";
+const OPERATIONS: &str = "SELECT entry, version FROM applied INDEXED BY applied_age
+    WHERE version < 9223372036854775807";
+
 pub(super) struct Rows<'a>(pub(super) &'a Connection);
+
+/// Drops all expired operations, in transactions that are short enough for other writers to wait.
+pub(super) async fn purge_history(thread: &Thread) -> Result<u64, StoreError> {
+    const CHUNK: usize = 2000;
+    let mut total = 0;
+    loop {
+        let (dated, dropped) = thread.transaction(|transaction| Rows(transaction).age(now(), CHUNK)).await?;
+        total += dropped as u64;
+        if dated.max(dropped) < CHUNK {
+            return Ok(total);
+        }
+        // Other processes poll for the write lock, at intervals of up to 100 ms.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
 
 impl Rows<'_> {
     pub(super) fn execute(&self, sql: &str, params: &[&dyn ToSql]) -> Result<(), Fault> {
@@ -34,6 +59,20 @@ impl Rows<'_> {
         decode: fn(&Row<'_>) -> rusqlite::Result<T>,
     ) -> Result<Vec<T>, Fault> {
         Ok(self.0.prepare_cached(sql)?.query_map(params, decode)?.collect::<Result<_, _>>()?)
+    }
+
+    /// Dates up to `limit` operations that earlier releases recorded without a time, and drops up to
+    /// `limit` expired ones. Returns both numbers.
+    fn age(&self, now: i64, limit: usize) -> Result<(usize, usize), Fault> {
+        if self.first("SELECT 1 FROM sqlite_schema WHERE name = 'applied_age'", &[], |_| Ok(()))?.is_none() {
+            self.0.execute_batch(ADD_TIMES)?;
+        }
+        let change = |action: &str, condition: &str, time: i64| {
+            let sql = format!("{action} WHERE (entry, version) IN ({OPERATIONS} AND {condition} LIMIT ?2)");
+            self.0.prepare_cached(&sql)?.execute(params![time, i64::try_from(limit).unwrap_or(i64::MAX)])
+        };
+        let dated = change("UPDATE applied SET recorded = ?1", "recorded IS NULL", now)?;
+        Ok((dated, change("DELETE FROM applied", "recorded <= ?1", history_horizon(now))?))
     }
 
     fn find(&self, key: &str) -> Result<Option<i64>, Fault> {
@@ -167,16 +206,21 @@ impl Tables for Rows<'_> {
         operation: Operation,
         version: u64,
         receipt: Vec<u8>,
+        now: i64,
     ) -> Result<(), Fault> {
         let (id, version) = (self.find_or_create(key)?, version.cast_signed());
         self.execute(
-            "INSERT INTO applied (entry, version, operation, receipt) VALUES (?1, ?2, ?3, ?4)",
-            params![id, version, operation.0.to_be_bytes(), receipt],
+            "INSERT INTO applied (entry, version, operation, receipt, recorded) VALUES (?1, ?2, ?3, ?4, ?5)",
+            params![id, version, operation.0.to_be_bytes(), receipt, now],
         )?;
         self.execute(
             "DELETE FROM applied WHERE entry = ?1 AND version <= ?2",
             params![id, version - REMEMBERED as i64],
         )
+    }
+
+    fn expire_history(&mut self, now: i64, limit: usize) -> Result<usize, Fault> {
+        Ok(self.age(now, limit)?.1)
     }
 }
 

@@ -9,4 +9,4 @@ pub mod update;
 
 pub use fence::{BackendId, Fence};
 pub use guarded::{Commit, Edit, Guarded, Put, Read, Written, commit, fetch};
-pub use operation::{Operation, REMEMBERED};
+pub use operation::{Operation, REMEMBERED, REMEMBERED_FOR};

@@ -1,6 +1,7 @@
 //! Which writes were done.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 /// Names one update, through all its repetitions. The caller draws it once, and uses it for no other
 /// update.
@@ -14,7 +15,15 @@ pub struct Operation(pub u128);
 /// others have written. If it comes later, a write with an expected version is still never done
 /// twice, since that version has passed, but is answered with a conflict; and a write with a token
 /// alone is refused if any later holder has been seen.
+///
+/// An operation is also forgotten with age; see [`REMEMBERED_FOR`].
 pub const REMEMBERED: usize = 1024;
+
+/// How long a store keeps each of a key's latest [`REMEMBERED`] operations, by its own clock.
+///
+/// It may drop an older one at any time. The refusal of a write that was first sent longer ago
+/// therefore does not prove that the write was never applied.
+pub const REMEMBERED_FOR: Duration = Duration::from_hours(1);
 
 /// The latest operations that were applied, and the versions that they made.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]

@@ -5,14 +5,24 @@
 //!
 //! A write without a reply is *in doubt*. The machine resends that same write, and computes no other,
 //! until the store confirms it or proves that it was not applied and never will be. A refusal is such
-//! a proof only while the store would still remember the operation: see [`remembers`].
+//! a proof only while the store would still remember the operation: see [`remembers`] and
+//! [`may_have_expired`].
 
+use std::time::Duration;
+
+use super::REMEMBERED_FOR;
 use crate::FencingToken;
 
 /// Whether a key now at `version` still remembers every operation applied after version `since`,
 /// given that it remembers the latest `window`. False if the version went back.
 pub const fn remembers(since: u64, version: u64, window: u64) -> bool {
     since <= version && version - since <= window
+}
+
+/// Whether a store may have dropped, by age, the operation of a write that was first sent `age` ago.
+/// Half of [`REMEMBERED_FOR`] is a margin for the store's clock.
+pub fn may_have_expired(age: Duration) -> bool {
+    age >= REMEMBERED_FOR / 2
 }
 
 /// The bounds of one update.
@@ -141,6 +151,8 @@ pub struct Update {
     /// The version last read.
     base: u64,
     in_doubt: bool,
+    /// Whether the store may have dropped the write in doubt by age.
+    expired: bool,
     /// The token that fenced out the previous lease.
     seen: Option<FencingToken>,
     resent: u32,
@@ -162,6 +174,7 @@ impl Update {
             held: false,
             base: 0,
             in_doubt: false,
+            expired: false,
             seen: None,
             resent: 0,
             yielded: 0,
@@ -184,6 +197,12 @@ impl Update {
     /// How many leases ended, or were fenced out, before the write.
     pub const fn leases_lost(&self) -> u32 {
         self.leases_lost
+    }
+
+    /// Reports how long ago the latest computed value was first sent. A driver calls this after each
+    /// step, before it passes the result to [`handle`](Self::handle).
+    pub fn note_write_age(&mut self, age: Duration) {
+        self.expired |= self.in_doubt && may_have_expired(age);
     }
 
     /// Advances by the result of the current step. An event that does not fit the step counts as
@@ -237,10 +256,12 @@ impl Update {
 
     /// The store refused the write for good, and the key is at `version`.
     fn refused(&mut self, version: u64) -> Step {
-        if self.in_doubt && !remembers(self.base, version, self.bounds.window) {
+        // Without the history, only an unchanged version shows that the write was not applied.
+        let window = if self.expired { 0 } else { self.bounds.window };
+        if self.in_doubt && !remembers(self.base, version, window) {
             return self.end(Outcome::Unknown);
         }
-        self.in_doubt = false;
+        (self.in_doubt, self.expired) = (false, false);
         if self.step == Step::Verify {
             return self.lease_lost();
         }

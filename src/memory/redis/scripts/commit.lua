@@ -15,9 +15,9 @@ for at = 10, #ARGV, 17 do
   s.kind, s.value, s.expected, s.token, s.lock, s.embeddings, s.keeps_expiry, s.ttl, s.receipt, s.yields,
     s.version, s.created, s.updated, s.expires, s.stamped, s.successor = unpack(ARGV, at + 1, at + 16)
   if s.entry.evicted and (s.expected ~= '' or s.token ~= '') then return reply('evicted', ARGV[at]) end
-  local is_receipt = s.ttl ~= '' and string.sub(s.entry.key, 1, #RESERVED) == RESERVED
+  s.is_receipt = s.ttl ~= '' and string.sub(s.entry.key, 1, #RESERVED) == RESERVED
   only_forgets = only_forgets and s.kind == 'forget'
-  stores = stores or s.kind == 'set' and not is_receipt
+  stores = stores or s.kind == 'set' and not s.is_receipt
   removal = not stores and (removal or (s.kind == 'remove' or s.kind == 'forget') and indexed(s.entry.key))
   no_effect = no_effect or ends_commit(s)
   steps[#steps + 1] = s
@@ -27,6 +27,7 @@ preflight(not (only_forgets or removal or no_effect))
 if fenced == '1' and not store[4] then redis.call('HSET', record, 'backend', backend) end
 for _, s in ipairs(steps) do s.entry = settle(s.entry) end
 purge(purge_limit)
+expire_history(purge_limit, 1024 + #steps)
 
 local replay = reply('replayed', false)
 for _, s in ipairs(steps) do
@@ -74,10 +75,11 @@ local function apply(s, entry)
   if s.kind == 'forget' or s.kind == 'check' then return 0 end
   if s.kind == 'set' then set(s, entry) else remove(entry) end
   local version = math.max(entry.version + 1, tonumber(s.version))
-  local slot = 's:' .. text(version % 1024)                      -- holds the operation that leaves the window
-  local old = redis.call('HGET', entry.name, slot)
+  local old = redis.call('HGET', entry.name, slot(version))      -- the operation that leaves the window
   if old then redis.call('HDEL', entry.name, 'o:' .. old, 'r:' .. old) end
-  redis.call('HSET', entry.name, 'version', text(version), slot, operation, 'o:' .. operation, text(version))
+  redis.call('HSET', entry.name, 'version', text(version), slot(version), operation, 'o:' .. operation, text(version))
+  -- A receipt takes its operations along when it expires.
+  if not s.is_receipt or tonumber(s.ttl) > REMEMBERED_FOR then start_aging(entry.key, version) end
   if s.token ~= '' then redis.call('HSET', entry.name, 'fenced', text(version), 'f:' .. s.lock, text(version)) end
   if s.stamped == '1' then
     local stamp = steps[#steps].entry.version + 1

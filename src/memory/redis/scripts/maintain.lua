@@ -35,6 +35,37 @@ function requests.purge(limit)
   return reply('ok', text(purge(limit)))
 end
 
+-- Returns the number of dropped operations, '1' if more are due, and '1' if the daily search for histories is due.
+function requests.purge_history(limit)
+  preflight(false)
+  local dropped, more = expire_history(limit, 4096)
+  local searched = tonumber(redis.call('HGET', record, 'histories_found') or 0)
+  return reply('ok', text(dropped), more and '1', searched + 86400 * 1000000 <= now and '1')
+end
+
+-- Schedules the expiry of operations that clients of 0.3.0 and earlier have recorded.
+function requests.find_histories(...)
+  preflight(false)
+  for _, key in ipairs({...}) do
+    local aging, version = unpack(redis.call('HMGET', values .. key, 'aging', 'version'))
+    version = tonumber(version or 0)
+    -- The expiry of a value raises its version without an operation.
+    local latest = redis.call('HMGET', values .. key, slot(version), slot(version - 1))
+    if aging then
+      redis.call('ZADD', histories, 0, string.sub(aging, 1, 16) .. key)
+    elseif latest[1] or latest[2] then
+      start_aging(key, version)
+    end
+  end
+  return reply('ok')
+end
+
+function requests.finish_histories()
+  preflight(false)
+  redis.call('HSET', record, 'histories_found', text(now))
+  return reply('ok')
+end
+
 function requests.touch(...)
   preflight(true)
   for _, key in ipairs({...}) do

@@ -4,7 +4,7 @@
 -- time, and then the script's own arguments. An absent argument is ''. Times are in microseconds.
 -- A reply is a flat array of strings and nulls that starts with the write counter and a tag.
 local record, index, deadlines, values = KEYS[1], KEYS[2], KEYS[3], ARGV[3]
-local embedded = record .. ':embedded'
+local embedded, histories = record .. ':embedded', record .. ':histories'
 local RESERVED = '\244\143\191\191\244\143\191\191'
 local store = redis.call('HMGET', record, 'id', 'writes', 'schema', 'backend', 'generation')
 local writes, generation = tonumber(store[2] or 0), store[5] or '0'
@@ -36,6 +36,7 @@ local function preflight(grows)
   redis.call('HDEL', record, '')
   redis.call('ZREM', deadlines, '')
   redis.call('ZREM', embedded, '')
+  redis.call('ZREM', histories, '')
   redis.call('HSET', record, 'schema', 2)
 end
 
@@ -52,7 +53,9 @@ end
 
 local function expired(entry) return entry.expires and entry.expires <= now end
 local function deadline(time, key) return string.format('%016.0f', time) .. key end
-local function due(limit) return redis.call('ZRANGEBYLEX', deadlines, '-', '(' .. deadline(now + 1, ''), 'LIMIT', 0, limit) end
+local function due(limit, set)
+  return redis.call('ZRANGEBYLEX', set or deadlines, '-', '(' .. deadline(now + 1, ''), 'LIMIT', 0, limit)
+end
 
 local function set_expiry(entry, expires, ttl)
   if entry.expires then
@@ -74,6 +77,8 @@ end
 
 local function forget(entry)
   remove(entry)
+  local aging = redis.call('HGET', entry.name, 'aging')
+  if aging then redis.call('ZREM', histories, string.sub(aging, 1, 16) .. entry.key) end
   redis.call('DEL', entry.name)
 end
 
