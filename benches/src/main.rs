@@ -44,6 +44,9 @@ struct Args {
     /// For `search`: the larger number of items. A tenth of it is measured first.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..))]
     items: u64,
+    /// For `search`: only the searches on an HNSW index.
+    #[arg(long)]
+    approximate_only: bool,
     /// Makes this process one of the waiters of `waiters`, on these nodes.
     #[arg(long, hide = true, value_delimiter = ',')]
     waiter: Vec<String>,
@@ -132,7 +135,10 @@ fn main() {
         tables::recipes::make(args.rounds, &args.stores, args.keys);
     }
     if wanted(Table::Search) {
-        tables::search::make(args.rounds, args.items);
+        if !args.approximate_only {
+            tables::search::make(args.rounds, args.items);
+        }
+        tables::approximate::make(args.rounds, args.items);
     }
     if wanted(Table::Peers) {
         tables::peers::make(args.rounds);

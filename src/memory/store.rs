@@ -6,6 +6,7 @@ use std::fmt;
 use async_trait::async_trait;
 
 use super::key_range::MAX_RESERVED_KEY_BYTES;
+use super::search::index::VectorIndex;
 use super::{
     BackendId, Capabilities, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query, Read,
     Written, adapters, is_reserved,
@@ -138,6 +139,21 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// [`StoreError::Embedding`] or [`StoreError::Dimension`] for a bad vector; any error of a read.
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
         adapters::search(self, query).await
+    }
+
+    /// Builds or replaces the store's vector index, or drops it with `None`. While it exists, the vector
+    /// searches of all clients are approximate, unless they ask to be [exact](Query::exact).
+    ///
+    /// Only PostgreSQL with pgvector has such an index. It covers the dimension of the stored embeddings,
+    /// which can be at most 4000. The call lasts until the index is built, and does not block writers.
+    ///
+    /// # Errors
+    /// [`StoreError::Unsupported`] in other stores; [`StoreError::Invalid`] for bad settings, or if no
+    /// embedding was ever stored. Repeating the call is safe.
+    async fn set_vector_index(&self, index: Option<VectorIndex>) -> Result<(), StoreError> {
+        index.map_or(Ok(()), |_| {
+            Err(unsupported(self.name(), "a vector index needs PostgreSQL with pgvector"))
+        })
     }
 
     /// Counts the values whose keys start with `prefix`.

@@ -31,6 +31,7 @@ mod reservations;
 mod sqlite;
 mod subject;
 mod table;
+mod vector_index;
 
 fn main() {
     child::play();
@@ -55,8 +56,13 @@ fn main() {
     cases.extend([documents::cases(), sqlite::cases()].concat());
     #[cfg(feature = "postgres")]
     cases.extend(postgres::cases());
-    let conclusion =
-        support::conclude_live(case::tests(&cases).into_iter().chain(postgres_addons::tests()).collect());
+    let conclusion = support::conclude_live(
+        case::tests(&cases)
+            .into_iter()
+            .chain(postgres_addons::tests())
+            .chain(vector_index::tests())
+            .collect(),
+    );
     table::print(&cases);
     subject::stop_shared_servers();
     conclusion.exit();

@@ -12,7 +12,7 @@ use tokio_postgres::types::Type;
 
 use crate::support::{PostgresServer, Stopwatch, require_pgvector};
 
-type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+pub(super) type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
 const DIMENSION: usize = 384;
 
@@ -91,7 +91,7 @@ async fn postgres(rounds: usize, items: u64) -> Result {
     .map(|rest| format!("SELECT key, document::text FROM {rest} LIMIT 10"));
     let near = vector(u64::MAX);
     for (from, size) in [(0, items / 10), (items / 10, items)] {
-        copy(&direct, from, size).await?;
+        copy(&direct, from, size, DIMENSION).await?;
         server.sql(
             "DROP TABLE IF EXISTS items, embedded;
              CREATE UNLOGGED TABLE items AS SELECT key, document FROM redfence_value;
@@ -147,16 +147,20 @@ async fn compare(
     Ok(())
 }
 
-fn item(number: u64) -> (String, String, [Vec<f32>; 1]) {
+fn item(number: u64, dimension: usize) -> (String, String, [Vec<f32>; 1]) {
     let text = format!("Note #{number}. The customer asked for a summary of the last three invoices.");
     let value = json!({"number": number, "topic": number % 10, "text": text}).to_string();
     // Keys are not in insertion order.
-    (format!("notes/{:08x}", (number as u32).wrapping_mul(0x9e37_79b9)), value, [vector(number)])
+    (
+        format!("notes/{:08x}", (number as u32).wrapping_mul(0x9e37_79b9)),
+        value,
+        [vector_of(number, dimension)],
+    )
 }
 
 /// Writes the rows of values and embeddings that [`fill`] would, with `COPY`.
-async fn copy(client: &tokio_postgres::Client, from: u64, to: u64) -> Result {
-    let items: Vec<_> = (from..to).map(item).collect();
+pub(super) async fn copy(client: &tokio_postgres::Client, from: u64, to: u64, dimension: usize) -> Result {
+    let items: Vec<_> = (from..to).map(|number| item(number, dimension)).collect();
     let sink = client.copy_in("COPY redfence_value (key, value, document, words, version, created, updated, floats) FROM STDIN BINARY").await?;
     let types =
         [Type::TEXT, Type::TEXT, Type::TEXT, Type::TEXT, Type::INT8, Type::INT8, Type::INT8, Type::INT4];
@@ -165,7 +169,7 @@ async fn copy(client: &tokio_postgres::Client, from: u64, to: u64) -> Result {
         // Binary jsonb is a version byte and the text.
         let (document, words) = (format!("\u{1}{value}"), searchable_text(key, value.as_bytes()));
         rows.as_mut()
-            .write(&[key, value, &document, &words, &1_i64, &time, &time, &(DIMENSION as i32)])
+            .write(&[key, value, &document, &words, &1_i64, &time, &time, &(dimension as i32)])
             .await?;
     }
     rows.finish().await?;
@@ -174,17 +178,17 @@ async fn copy(client: &tokio_postgres::Client, from: u64, to: u64) -> Result {
     let mut rows = pin!(BinaryCopyInWriter::new(sink, &[Type::TEXT, Type::INT4, Type::BYTEA]));
     for (key, _, [vector]) in &items {
         // A binary vector is its dimension, two unused bytes and the components.
-        let mut bytes = [(DIMENSION as u16).to_be_bytes(), [0, 0]].concat();
+        let mut bytes = [(dimension as u16).to_be_bytes(), [0, 0]].concat();
         bytes.extend(vector.iter().flat_map(|number| number.to_be_bytes()));
         rows.as_mut().write(&[key, &1_i32, &bytes]).await?;
     }
     rows.finish().await?;
-    Ok(client.batch_execute(&format!("UPDATE redfence_store SET dimension = {DIMENSION}")).await?)
+    Ok(client.batch_execute(&format!("UPDATE redfence_store SET dimension = {dimension}")).await?)
 }
 
 async fn fill(store: &dyn Store, from: u64, to: u64) -> Result {
     for start in (from..to).step_by(10_000) {
-        let items: Vec<_> = (start..to.min(start + 10_000)).map(item).collect();
+        let items: Vec<_> = (start..to.min(start + 10_000)).map(|number| item(number, DIMENSION)).collect();
         let puts: Vec<_> = items
             .iter()
             .map(|(key, value, vectors)| Put::set(key, value.as_bytes()).embeddings(vectors))
@@ -195,6 +199,10 @@ async fn fill(store: &dyn Store, from: u64, to: u64) -> Result {
 }
 
 fn vector(seed: u64) -> Vec<f32> {
+    vector_of(seed, DIMENSION)
+}
+
+pub(super) fn vector_of(seed: u64, dimension: usize) -> Vec<f32> {
     let mut random = fastrand::Rng::with_seed(seed);
-    (0..DIMENSION).map(|_| random.f32() - 0.5).collect()
+    (0..dimension).map(|_| random.f32() - 0.5).collect()
 }

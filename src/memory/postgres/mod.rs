@@ -8,11 +8,13 @@
 //! first opening; so several stores fit into one database: `?options=-csearch_path%3Dnotes`.
 //! No session state is used, so PgBouncer works in session and in transaction mode.
 
+mod approximate;
 mod columns;
 mod commit;
 mod encoding;
 mod fault;
 mod history;
+mod hnsw;
 mod link;
 mod removed;
 mod schema;
@@ -31,6 +33,8 @@ use super::entry::micros;
 use super::fault::Verdict;
 use super::health::log_warnings;
 use super::key_range::KeyRange;
+use super::search::index::VectorIndex;
+use super::store::unsupported;
 use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     Read, Store, StoreError, StoreOptions, Written, adapters, checked_key,
@@ -68,6 +72,7 @@ pub struct PostgresStore {
     link: Arc<Link>,
     /// The schema of pgvector, or why it cannot be used.
     vectors: Result<String, String>,
+    index: Arc<hnsw::Lookup>,
 }
 
 impl PostgresStore {
@@ -127,7 +132,8 @@ impl PostgresStore {
                     );
                 }
             }
-            let store = Self { vectors: schema::enable_vectors(&link, options).await?, link: Arc::new(link) };
+            let vectors = schema::enable_vectors(&link, options).await?;
+            let store = Self { vectors, link: Arc::new(link), index: Arc::default() };
             log_warnings(store.name(), &store.findings().await?);
             Ok(store)
         })
@@ -274,7 +280,20 @@ impl Store for PostgresStore {
     }
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
+        if let (Some(near), false, Ok(schema)) = (&query.near, query.exact, &self.vectors)
+            && let Some(index) = self.index.get(&self.link).await?
+            && let Some(page) = approximate::search(&self.link, schema, index, query, near).await?
+        {
+            return Ok(page);
+        }
         search::search(&self.link, &self.vectors, query).await
+    }
+
+    async fn set_vector_index(&self, index: Option<VectorIndex>) -> Result<(), StoreError> {
+        let schema = self.vectors.as_ref().map_err(|why| unsupported(self.name(), why))?;
+        let result = hnsw::set(&self.link, schema, index).await;
+        self.index.clear();
+        result
     }
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {

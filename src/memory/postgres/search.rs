@@ -23,9 +23,7 @@ pub(super) async fn search(
     vectors: &Result<String, String>,
     query: &Query,
 ) -> Result<Page, StoreError> {
-    let (mut sql, range) = (Statement::default(), link.keys.range(query.range()));
-    sql.bind(range.from, Type::TEXT);
-    sql.bind(range.to, Type::TEXT);
+    let mut sql = Statement::over(link, query);
     let conditions = sql.conditions(query.matcher()?);
     let (limit, offset) = (integer(query.limit) + 1, integer(query.offset));
     let (order, hits) = if let Some(near) = &query.near {
@@ -60,10 +58,8 @@ pub(super) async fn search(
                FROM ({hits}) hits WINDOW page AS (ORDER BY {order} ROWS UNBOUNDED PRECEDING)) sized
          ORDER BY {order}"
     );
-    let params: Vec<_> =
-        sql.params.iter().map(|(value, kind)| (&**value as &(dyn ToSql + Sync), kind.clone())).collect();
     let mut page = Page::default();
-    for row in link.query(&statement, &params).await? {
+    for row in link.query(&statement, &sql.params()).await? {
         match get(&row, "key").and_then(|key| columns::read(&row, &link.keys.decode(key)?)) {
             Some(Read::Value { value, .. }) => {
                 page.entries.push(Entry { score: get(&row, "score"), ..value })
@@ -101,13 +97,22 @@ pub(super) fn integer(count: usize) -> i64 {
     (count as u64).min(1 << 48).cast_signed()
 }
 
-#[derive(Default)]
-struct Statement {
+pub(super) struct Statement {
     params: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
 }
 
 impl Statement {
-    fn bind(&mut self, value: impl ToSql + Send + Sync + 'static, kind: Type) -> String {
+    /// Binds the query's key range, as [`LIVE`] expects it.
+    pub(super) fn over(link: &Link, query: &Query) -> Self {
+        let range = link.keys.range(query.range());
+        Self { params: vec![(Box::new(range.from), Type::TEXT), (Box::new(range.to), Type::TEXT)] }
+    }
+
+    pub(super) fn params(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
+        self.params.iter().map(|(value, kind)| (&**value as &(dyn ToSql + Sync), kind.clone())).collect()
+    }
+
+    pub(super) fn bind(&mut self, value: impl ToSql + Send + Sync + 'static, kind: Type) -> String {
         self.params.push((Box::new(value), kind));
         format!("${}", self.params.len())
     }
@@ -146,7 +151,7 @@ impl Statement {
         ranked
     }
 
-    fn conditions(&mut self, matcher: Matcher) -> String {
+    pub(super) fn conditions(&mut self, matcher: Matcher) -> String {
         let mut sql = String::from(if matcher.filter.is_empty() { "" } else { "AND document IS NOT NULL" });
         for (path, test) in matcher.filter.conditions {
             let path: Vec<_> = path.into_iter().map(|name| self.bind(escaped(name), Type::TEXT)).collect();

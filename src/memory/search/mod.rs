@@ -1,6 +1,7 @@
 //! Listings and searches.
 
 pub(super) mod filter;
+pub(super) mod index;
 pub(super) mod scan;
 pub(super) mod text;
 
@@ -37,8 +38,11 @@ pub struct Query {
     pub filter: Filter,
     /// Whitespace-separated words, each of which must occur in the entry's [`searchable_text`].
     pub text: Option<String>,
-    /// Ranks entries by cosine similarity to this vector. The search is exact.
+    /// Ranks entries by cosine similarity to this vector. The search is exact, unless the store was
+    /// given a [vector index](super::Store::set_vector_index).
     pub near: Option<Vec<f32>>,
+    /// Whether a vector search ignores the store's vector index.
+    pub exact: bool,
     /// Whether a vector search also returns entries without embeddings, last and without a score.
     pub unembedded: bool,
     /// Whether the latest write comes first.
@@ -62,6 +66,7 @@ impl Query {
             filter: Filter::default(),
             text: None,
             near: None,
+            exact: false,
             unembedded: false,
             newest_first: false,
             embeddings: false,
@@ -107,6 +112,11 @@ impl Query {
     /// Returns the nearest neighbours of this vector.
     pub fn near(self, vector: Vec<f32>) -> Self {
         Self { near: Some(vector), ..self }
+    }
+
+    /// Compares the vector with every embedding, even if the store has a vector index.
+    pub fn exact(self) -> Self {
+        Self { exact: true, ..self }
     }
 
     /// Appends entries without embeddings to the results of a vector search.
