@@ -94,6 +94,33 @@ fn a_bad_record_is_named_and_nothing_is_imported() {
 }
 
 #[test]
+fn a_large_import_is_checked_first_and_then_written_in_batches() {
+    let folder = Folder::new();
+    let records: String = (0..5001).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":{n}}}\n")).collect();
+    folder.write("bad", format!("{records}{{\"key\":\"l\",\"value\":NaN}}").as_bytes());
+    folder.run("import bad").expect(2).reports("line 5002: NaN is not allowed");
+    assert_eq!(folder.run("list").expect(0).stdout, "");
+
+    folder.write("good", records.as_bytes());
+    let mut piped = command(&["memory", "--store", &folder.url("m"), "import", "-"]);
+    piped.stdin(std::fs::File::open(folder.0.path().join("good")).expect("a file"));
+    finish(piped).expect(0).reports("in batches");
+    assert_eq!(folder.run("get k5000").expect(0).stdout, "5000");
+    assert!(!folder.on("sqlite:n", "import --atomic good").expect(0).stderr.contains("batches"));
+}
+
+#[test]
+fn purge_reports_what_it_reclaimed_and_only_postgres_has_a_vector_index() {
+    let folder = Folder::new();
+    folder.write("dump", br#"{"key":"k","value":1,"expires_at_ms":1,"embedding":[1]}"#);
+    folder.run("import dump").expect(0);
+    let purged = folder.run("purge --json").expect(0).json();
+    assert_eq!((&purged["values"], &purged["operations"]), (&json!(1), &json!(0)));
+    folder.run("vector-index").expect(78).reports("PostgreSQL");
+    assert_eq!(folder.run("vector-index --drop --json").expect(0).json()["indexed"], false);
+}
+
+#[test]
 fn an_old_store_is_upgraded_only_on_request() {
     let folder = Folder::new();
     folder.write("m", include_bytes!("../../../../tests/upgrade/fixtures/efecec4/store.sqlite"));

@@ -1,0 +1,61 @@
+//! The commands that maintain a store without changing its values.
+
+use clap::Args;
+use redfence::memory::{Store, StoreError, VectorIndex};
+use serde_json::json;
+
+use super::print;
+use crate::failure::Failure;
+use crate::global::Global;
+use crate::output;
+
+/// How many expired values one transaction reclaims.
+const CHUNK: usize = 1000;
+
+#[derive(Debug, Args)]
+pub(super) struct IndexArgs {
+    /// Connections of each embedding in the index.
+    #[arg(long, default_value_t = VectorIndex::default().m, value_name = "N")]
+    m: u16,
+    /// Candidates for these connections; at least twice --m.
+    #[arg(long, default_value_t = VectorIndex::default().ef_construction, value_name = "N")]
+    ef_construction: u16,
+    /// Drop the index, so that searches are exact again.
+    #[arg(long, conflicts_with_all = ["m", "ef_construction"])]
+    drop: bool,
+}
+
+pub(super) async fn purge(global: &Global, store: &dyn Store) -> Result<(), Failure> {
+    let purging = async {
+        let mut values = 0;
+        loop {
+            let purged = store.purge_expired(CHUNK).await?;
+            values += purged;
+            if purged < CHUNK {
+                return Ok((values, store.purge_history().await?));
+            }
+        }
+    };
+    let (values, operations) = output::patiently("purging the store", purging).await.map_err(repeatable)?;
+    let sentence = format!("expired values purged: {values}; old operations purged: {operations}");
+    print::result(global, "purge", json!({ "values": values, "operations": operations }), &sentence)
+}
+
+pub(super) async fn vector_index(global: &Global, store: &dyn Store, args: IndexArgs) -> Result<(), Failure> {
+    let index = (!args.drop).then(|| VectorIndex::default().m(args.m).ef_construction(args.ef_construction));
+    output::patiently("changing the vector index", store.set_vector_index(index))
+        .await
+        .map_err(repeatable)?;
+    let sentence = match index {
+        Some(_) => "the store has a vector index; vector searches are approximate",
+        None => "the store has no vector index; vector searches are exact",
+    };
+    print::result(global, "vector-index", json!({ "indexed": index.is_some() }), sentence)
+}
+
+fn repeatable(error: StoreError) -> Failure {
+    match error.is_retryable() {
+        true => Failure::from(error).next("repeat the command"),
+        false => error.into(),
+    }
+}
