@@ -64,7 +64,9 @@ mod upgrade;
 #[cfg(feature = "memory")]
 mod url;
 
-pub use redfence_proto::memory::{BackendId, Fence, Guarded, Operation, REMEMBERED, Read, Written};
+pub use redfence_proto::memory::{
+    BackendId, Fence, Guarded, Operation, REMEMBERED, REMEMBERED_FOR, Read, Written,
+};
 
 #[cfg(feature = "memory")]
 pub use self::redis::RedisStore;
@@ -91,7 +93,7 @@ pub use options::StoreOptions;
 #[cfg(feature = "postgres")]
 pub use postgres::PostgresStore;
 #[cfg(feature = "memory")]
-pub use search::{Page, Query, filter::Filter, text::fold_text, text::searchable_text};
+pub use search::{Page, Query, filter::Filter, index::VectorIndex, text::fold_text, text::searchable_text};
 #[cfg(feature = "memory")]
 pub use shared::{Edit, JsonValue, Revision, SharedMemory, Strategy, UpdateError, Updated};
 #[cfg(feature = "sqlite")]

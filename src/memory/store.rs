@@ -6,6 +6,7 @@ use std::fmt;
 use async_trait::async_trait;
 
 use super::key_range::MAX_RESERVED_KEY_BYTES;
+use super::search::index::VectorIndex;
 use super::{
     BackendId, Capabilities, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query, Read,
     Written, adapters, is_reserved,
@@ -57,7 +58,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// After [`StoreError::Unknown`], the change may have been applied. Resend it with the same
-    /// operation ID, and it is applied only once.
+    /// operation ID, and it is applied only once, as long as the key [remembers](super::REMEMBERED) it.
     async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError>;
 
     /// Lists up to `limit` keys that hold a value, start with `prefix` and sort after `after`, in byte
@@ -146,6 +147,21 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         adapters::search(self, query).await
     }
 
+    /// Builds or replaces the store's vector index, or drops it with `None`. While it exists, the vector
+    /// searches of all clients are approximate, unless they ask to be [exact](Query::exact).
+    ///
+    /// Only PostgreSQL with pgvector has such an index. It covers the dimension of the stored embeddings,
+    /// which can be at most 4000. The call lasts until the index is built, and does not block writers.
+    ///
+    /// # Errors
+    /// [`StoreError::Unsupported`] in other stores; [`StoreError::Invalid`] for bad settings, or if no
+    /// embedding was ever stored. Repeating the call is safe.
+    async fn set_vector_index(&self, index: Option<VectorIndex>) -> Result<(), StoreError> {
+        index.map_or(Ok(()), |_| {
+            Err(unsupported(self.name(), "a vector index needs PostgreSQL with pgvector"))
+        })
+    }
+
     /// Counts the values whose keys start with `prefix`.
     ///
     /// # Errors
@@ -170,6 +186,18 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// [`StoreError`].
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
         let _ = limit;
+        Ok(0)
+    }
+
+    /// Drops the operations that are older than [`REMEMBERED_FOR`](super::REMEMBERED_FOR), in short
+    /// steps, and returns their number. Values, versions and recorded tokens remain.
+    ///
+    /// Every write drops a few, so this is needed only for a store that is rarely written. It also
+    /// finds the operations of earlier releases, whose age counts from then.
+    ///
+    /// # Errors
+    /// [`StoreError`]. Repeating the call is safe.
+    async fn purge_history(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
 
@@ -259,7 +287,7 @@ pub enum StoreError {
     },
     /// The password is wrong, or a permission is missing. The request was not applied, and retrying
     /// cannot help.
-    #[error("{store}: access denied, nothing was done; check user, password and permissions")]
+    #[error("{store}: access denied, nothing was done; check {}", access_settings(.store))]
     Denied {
         /// The store's name, without credentials.
         store: String,
@@ -410,6 +438,13 @@ impl StoreError {
     /// [`Unavailable`](Self::Unavailable).
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Unknown { .. } | Self::Unavailable { .. })
+    }
+}
+
+fn access_settings(store: &str) -> &'static str {
+    match store.starts_with("sqlite:") {
+        true => "the permissions of the file and its folder",
+        false => "user, password and permissions",
     }
 }
 

@@ -4,7 +4,7 @@ use crate::memory::shared::Patience;
 use crate::memory::{
     Committed, Expiry, Idempotency, Put, REMEMBERED, Read, SharedMemory, StoreError, Strategy, UpdateError,
 };
-use crate::proto::memory::update::remembers;
+use crate::proto::memory::update::{may_have_expired, remembers};
 
 /// The strategy under which these writes appear in metrics and traces.
 pub(super) const STRATEGY: &str = Strategy::Optimistic.name();
@@ -131,7 +131,10 @@ async fn send(memory: &SharedMemory, writes: &[Write]) -> Result<Option<Conflict
             // allows for the store's clock.
             let conclusive = match writes.iter().any(|write| write.is_receipt) {
                 true => memory.clock.now().since(sent) < Idempotency::RETENTION / 2,
-                false => writes[index].is_remembered_at(version),
+                false => {
+                    writes[index].is_remembered_at(version)
+                        && !may_have_expired(memory.clock.now().since(sent))
+                }
             };
             if in_doubt && !conclusive {
                 let source = "a reply was lost, and the store no longer remembers the write".into();

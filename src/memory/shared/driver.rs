@@ -34,6 +34,8 @@ pub(super) struct Driver<'a> {
     reserved: bool,
     /// Since when the current write has waited for another's reservation.
     yielding_since: Option<Timestamp>,
+    /// When the current write was first sent.
+    first_sent: Option<Timestamp>,
     /// The input and the output of the work.
     value: Option<Vec<u8>>,
     revision: Revision,
@@ -75,6 +77,7 @@ impl<'a> Driver<'a> {
             fence: None,
             reserved: false,
             yielding_since: None,
+            first_sent: None,
             value: None,
             revision: Edit::Keep.into(),
             last_error: None,
@@ -112,7 +115,7 @@ impl<'a> Driver<'a> {
                     None => Event::LeaseEnded,
                     Some(Ok(revision)) if revision.keeps() => Event::Kept,
                     Some(Ok(revision)) => {
-                        (self.revision, self.yielding_since) = (revision, None);
+                        (self.revision, self.yielding_since, self.first_sent) = (revision, None, None);
                         Event::Computed
                     }
                     Some(Err(error)) => {
@@ -161,6 +164,9 @@ impl<'a> Driver<'a> {
                 if let Event::Fenced(seen) = event {
                     self.reserved = false;
                     self.log.fenced(self.fence.as_ref(), seen);
+                }
+                if let Some(sent) = self.first_sent {
+                    self.machine.note_write_age(self.memory.clock.now().since(sent));
                 }
                 let conflicts = self.machine.conflicts();
                 self.machine.handle(event);
@@ -253,6 +259,7 @@ impl<'a> Driver<'a> {
     }
 
     async fn write(&mut self, expected: u64) -> Result<Event, UpdateError> {
+        self.first_sent.get_or_insert_with(|| self.memory.clock.now());
         let store = &*self.memory.store;
         let put = self.revision.put(self.key).expecting(expected);
         let put = self.fence.as_ref().map_or(put.yielding(), |fence| put.under(fence));

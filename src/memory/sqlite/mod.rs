@@ -202,6 +202,10 @@ impl Store for SqliteStore {
         touched.await
     }
 
+    async fn purge_history(&self) -> Result<u64, StoreError> {
+        rows::purge_history(&self.thread).await
+    }
+
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
         self.thread.transaction(move |transaction| tables::purge(&mut Rows(transaction), now(), limit)).await
     }

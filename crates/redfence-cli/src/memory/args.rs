@@ -67,14 +67,24 @@ pub(super) enum Action {
         #[arg(default_value = "-")]
         file: PathBuf,
     },
-    /// Read JSON lines or a JSON array in one transaction, replacing existing keys.
+    /// Read JSON lines or a JSON array, replacing existing keys.
+    ///
+    /// The whole input is checked first. Up to 5,000 records and 8 MiB are written in one transaction,
+    /// and more in batches. If that is interrupted, repeat the command.
     ///
     /// A record has "key", one of "value" (any JSON), "text" and "base64", and optionally "embedding".
     /// Unknown fields are ignored.
     Import {
         /// The file to read, or - for stdin.
         file: PathBuf,
+        /// Use one transaction at any size. This holds the input in memory, and blocks a Redis server.
+        #[arg(long)]
+        atomic: bool,
     },
+    /// Reclaim the space of expired values, and of operations that are over an hour old.
+    Purge,
+    /// Build an HNSW index on PostgreSQL. All vector searches of the store then become approximate.
+    VectorIndex(super::upkeep::IndexArgs),
     /// Upgrade the store of an earlier release. This cannot be undone.
     ///
     /// Clients of 0.2.0 and earlier cannot use the store afterwards. Stop them and back up the database
@@ -154,6 +164,9 @@ pub(super) struct SearchArgs {
     /// Order by cosine similarity to this JSON array of numbers.
     #[arg(long, value_parser = vector, value_name = "JSON")]
     pub(super) vector: Option<Vector>,
+    /// Ignore the store's vector index.
+    #[arg(long, requires = "vector")]
+    pub(super) exact: bool,
     /// Maximum number of results to print.
     #[arg(long, default_value_t = 20, value_name = "N")]
     pub(super) limit: usize,

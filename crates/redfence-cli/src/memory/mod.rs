@@ -3,6 +3,7 @@
 mod args;
 mod files;
 mod print;
+mod upkeep;
 
 use std::sync::Arc;
 
@@ -50,7 +51,10 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
         }
         Action::Search(args) => search(global, store, prefix, args).await,
         Action::Export { file } => files::export(global, store, &prefix, &file).await,
-        Action::Import { file } => files::import(global, &opened, &file).await,
+        Action::Import { file, atomic: false } => files::import(global, &opened, &file).await,
+        Action::Import { file, atomic: true } => files::import_atomically(global, &opened, &file).await,
+        Action::Purge => upkeep::purge(global, store).await,
+        Action::VectorIndex(args) => upkeep::vector_index(global, store, args).await,
         Action::Upgrade => print::result(global, "upgrade", json!({}), "the store has the current schema"),
         Action::MigrateQueue { queue, task_prefix } => {
             migrate_queue(global, &opened, &queue, &task_prefix).await
@@ -204,6 +208,7 @@ async fn search(global: &Global, store: &dyn Store, prefix: String, args: Search
         Query::prefix(prefix).filter(args.filter.unwrap_or_default()).offset(args.offset).limit(args.limit);
     query.text = (!args.words.is_empty()).then(|| args.words.join(" "));
     query.near = args.vector;
+    query.exact = args.exact;
     let page = store.search(&query).await?;
     if global.json {
         let items: Vec<_> = page.entries.iter().map(print::record).collect();

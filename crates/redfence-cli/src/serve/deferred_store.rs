@@ -125,6 +125,14 @@ impl Store for DeferredStore {
         self.opened().await?.purge_expired(limit).await
     }
 
+    async fn purge_history(&self) -> Result<u64, StoreError> {
+        self.opened().await?.purge_history().await
+    }
+
+    async fn set_vector_index(&self, index: Option<redfence::memory::VectorIndex>) -> Result<(), StoreError> {
+        self.opened().await?.set_vector_index(index).await
+    }
+
     async fn ready(&self) -> Result<(), StoreError> {
         self.opened().await?.ready().await
     }

@@ -6,6 +6,7 @@
 
 pub(crate) mod client;
 pub(crate) mod embedder;
+mod history;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod memory;
@@ -53,6 +54,8 @@ impl Service {
         max_leases: usize,
     ) -> Self {
         let stop = CancellationToken::new();
+        let purging = history::purge_periodically(Arc::downgrade(&store));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(purging));
         Self {
             leases: Arc::new(Leases::new(Arc::clone(&clock), stop.clone())),
             clock,
