@@ -17,6 +17,7 @@ use super::{InProcessStore, RedisStore, Store, StoreError, StoreOptions};
 /// | `redis+sentinel://HOST:PORT,../NAME`, `redis+cluster://HOST:PORT,..` | [`RedisStore`] | `memory` |
 /// | `sqlite:PATH` | `SqliteStore` | `sqlite` |
 /// | `postgres://HOST/DB`, `postgresql://HOST/DB` | `PostgresStore` | `postgres` |
+/// | `host=HOST dbname=DB`, as in libpq | `PostgresStore` | `postgres` |
 ///
 /// `redis:URL` and `postgres:URL` are also accepted. Parsing only selects the kind of store;
 /// [`open`](Self::open) validates the rest. `Debug` omits server URLs, which may contain passwords.
@@ -87,6 +88,10 @@ impl FromStr for StoreUrl {
     type Err = StoreError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let pairs = text.strip_prefix("postgres:").unwrap_or(text);
+        if is_key_value(pairs) {
+            return Ok(Self::Postgres(pairs.to_owned()));
+        }
         match text.split_once(':') {
             None if text == "in-process" => Ok(Self::InProcess),
             Some(("redis", url)) if url.starts_with("redis://") || url.starts_with("rediss://") => {
@@ -109,6 +114,13 @@ impl FromStr for StoreUrl {
             }),
         }
     }
+}
+
+/// Whether this begins like libpq's `key=value` form.
+fn is_key_value(text: &str) -> bool {
+    text.split_once('=').map(|(key, _)| key.trim()).is_some_and(|key| {
+        !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
+    })
 }
 
 impl fmt::Debug for StoreUrl {
@@ -140,7 +152,7 @@ mod tests {
                 assert_eq!(text.parse::<StoreUrl>().unwrap(), StoreUrl::Redis(url.to_owned()), "{text}");
             }
         }
-        for url in ["postgres://a/db", "postgresql://a/db"] {
+        for url in ["postgres://a/db", "postgresql://a/db", "host=::1 dbname=db"] {
             for text in [url.to_owned(), format!("postgres:{url}")] {
                 assert_eq!(text.parse::<StoreUrl>().unwrap(), StoreUrl::Postgres(url.to_owned()), "{text}");
             }

@@ -322,8 +322,8 @@ async fn libpq_parameters_work_or_are_named(kind: Kind) {
     let subject = Subject::start(kind).await;
     let open =
         async |query: &str| PostgresStore::open_within(&format!("{}?{query}", url(&subject)), LONG).await;
-    open("keepalives_count=3&pool_size=1").await.expect("the store opens");
-    for name in ["passfile", "sslcert", "pool_size"] {
+    open("keepalives_count=3&pool_size=1&gssencmode=disable").await.expect("the store opens");
+    for name in ["sslcrl", "sslcert", "pool_size", "pgbouncer"] {
         refused_for_good(&open(&format!("{name}=0")).await, name);
     }
 }

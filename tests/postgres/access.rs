@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use redfence::credentials::Credentials;
 use redfence::lock::report::{NodeAnswer, NodeError};
-use redfence::{AcquireError, ConfigError, DistributedLock};
+use redfence::{AcquireError, DistributedLock};
 
 use crate::postgres::database::{
     NAME, SOON, Session, acquire, builder, locks, needing_servers, release, token, url,
@@ -117,9 +117,8 @@ async fn tls_follows_the_url() {
         Ok(locks) => assert!(matches!(refusal(&locks).await, NodeError::Tls(_))),
         Err(error) => assert!(error.to_string().contains("no trusted CA"), "{error}"),
     }
-    let error = builder(&url).tls_authority_file(server.authority()).build().expect_err("unsupported");
-    assert!(
-        matches!(error, ConfigError::Unsupported { what, .. } if what.contains("sslrootcert")),
-        "{error}"
-    );
+    let given = builder(&format!("{url}?application_name=given")).tls_authority_file(server.authority());
+    let given = given.build().expect("a lock");
+    release(acquire(&given).await).await;
+    assert_eq!(server.sql(&encrypted.replace("redfence", "given")), "t");
 }

@@ -112,12 +112,13 @@ async fn a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion() {
     let primary = PostgresServer::start();
     let standby = primary.synchronous_standby();
     let url = url_of_both(&standby, &primary);
-    let (holder, other) = (locks(&url), locks(&url));
+    let (holder, other) = (locks(&url), locks(&format!("{url}?application_name=waiter")));
     let guard = acquire(&holder).await;
     let waiting = wait_for(&other);
     // Until its client has the reply, a crash would make the waiter start again.
     let admin = Session::open(&crate::postgres::database::url(primary.addr())).await;
-    admin.until("SELECT count(*) FROM pg_stat_activity WHERE query = 'LISTEN redfence_lock'", "1").await;
+    let polls = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'waiter' AND query ~ 'poll'";
+    admin.until(polls, "1").await;
     let entries = "SELECT string_agg(owner, ' ' ORDER BY token) FROM redfence_lock.entry";
     let before = primary.sql(entries);
 

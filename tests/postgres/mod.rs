@@ -3,13 +3,23 @@
 use redfence_testing as support;
 
 mod access;
+mod connections;
 mod database;
 mod failover;
 mod fence;
 mod races;
+mod schemas;
 mod waiting;
 
 pub(crate) fn tests() -> Vec<support::Live> {
-    let subjects = [failover::tests(), access::tests(), fence::tests(), races::tests(), waiting::tests()];
+    let subjects = [
+        failover::tests(),
+        access::tests(),
+        fence::tests(),
+        races::tests(),
+        waiting::tests(),
+        connections::tests(),
+        schemas::tests(),
+    ];
     subjects.into_iter().flatten().collect()
 }

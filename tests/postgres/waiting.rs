@@ -17,7 +17,7 @@ pub(crate) fn tests() -> Vec<Live> {
     ])
 }
 
-const LISTENERS: &str = "FROM pg_stat_activity WHERE query = 'LISTEN redfence_lock' AND state = 'idle'";
+const LISTENERS: &str = "FROM pg_stat_activity WHERE pid IN (SELECT pid FROM listening)";
 
 /// Hands the lock to a waiter, and prints how long that took.
 async fn hand_over(
@@ -43,9 +43,11 @@ async fn a_notification_alone_hands_the_lock_over() {
     let url = url(server.addr());
     let (holder, waiter, admin) = (locks(&url), locks(&url), Session::open(&url).await);
     release(acquire(&holder).await).await;
-    let blind =
-        "CREATE OR REPLACE FUNCTION redfence_lock.poll(slots integer[], tokens bigint[], waiting boolean[])
-        RETURNS TABLE (at integer, mine bigint) LANGUAGE sql AS 'SELECT 0, 0::bigint WHERE false'";
+    // Polls find nothing, and note whether their connection listens.
+    let blind = "CREATE TABLE listening (pid integer);
+        CREATE OR REPLACE FUNCTION redfence_lock.poll(slots integer[], tokens bigint[], waiting boolean[])
+        RETURNS TABLE (at integer, mine bigint) LANGUAGE sql AS
+        'INSERT INTO listening SELECT pg_backend_pid() FROM pg_listening_channels(); SELECT 0, 0::bigint WHERE false'";
     admin.run(blind).await;
     let listening = format!("EXISTS (SELECT {LISTENERS})");
     hand_over("notified", &holder, &waiter, &admin, &listening).await;
@@ -99,8 +101,5 @@ async fn a_thousand_waiters_share_the_pool() {
     assert!(tokens.len() == WAITERS && tokens.is_sorted_by(|a, b| a < b));
     let connections =
         admin.run("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'waiter'").await;
-    assert!(
-        (2..=5).contains(&connections.parse().expect("a number")),
-        "the pool and one listener: {connections}"
-    );
+    assert!((1..=4).contains(&connections.parse().expect("a number")), "only the pool: {connections}");
 }

@@ -30,6 +30,10 @@ pub(crate) fn argument(given: &str) -> String {
 /// Addresses without users, passwords and query strings, which may also hold a password. The input need
 /// not be valid: a password may contain unescaped delimiters.
 pub(crate) fn masked(urls: &str) -> String {
+    // libpq's `key=value` form, in which a quoted password can contain anything.
+    if urls.split("://").next().is_some_and(|start| start.contains('=')) {
+        return "***".to_owned();
+    }
     let mut shown = Vec::new();
     let mut start = 0;
     for (comma, separator) in urls.match_indices([',', ' ', '\t', '\n']) {
@@ -122,6 +126,7 @@ mod tests {
                 "redis+sentinel://***@a:1,b:2/m?***",
             ),
             ("rediss+cluster://u:hunter2@a:1,b:2,redis://c", "rediss+cluster://***@a:1,b:2,redis://c"),
+            ("host=a password='x redis://hunter2'", "***"),
             ("embedded:5", "embedded:5"),
         ] {
             assert_eq!(masked(urls), shown);

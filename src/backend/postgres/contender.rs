@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::errors;
-use super::link::Link;
+use super::link::{Link, Terms};
 use super::request::{Argument, Encoded, call, flag};
 use super::watches::{EntryId, Interest, Watches};
 use crate::backend::queue::{Contender, QueueError};
@@ -40,9 +40,15 @@ impl PostgresContender {
     }
 
     /// Calls a function that takes the entry and returns a boolean.
-    async fn ask(&self, function: &'static str, limit: Duration) -> Result<Option<bool>, QueueError> {
+    async fn ask(&self, function: &'static str, terms: Terms) -> Result<Option<bool>, QueueError> {
         let query = self.call(function, [Argument::Number(self.entry()?.token)]);
-        Ok(flag(&self.link.query_within(limit, &query).await.map_err(|error| self.failed(error))?))
+        Ok(flag(&self.link.query(terms, &query).await.map_err(|error| self.failed(error))?))
+    }
+
+    /// Waiting for a busy connection must not cost the entry much of its TTL.
+    fn upkeep(&self, limit: Duration) -> Terms {
+        let terms = self.link.upkeep();
+        Terms { limit, sharing: terms.sharing.min(self.ttl.as_duration() / 8), ..terms }
     }
 
     fn entry(&self) -> Result<EntryId, QueueError> {
@@ -78,7 +84,7 @@ impl Contender for PostgresContender {
     async fn turn(&self) -> Result<(), QueueError> {
         // Registered before the first look, so that no notification falls between them.
         let watch = self.watches.watch(self.entry()?, &self.queue, Interest::Turn);
-        while !self.ask("look", Duration::MAX).await?.ok_or(QueueError::Gone)? {
+        while !self.ask("look", self.upkeep(Duration::MAX)).await?.ok_or(QueueError::Gone)? {
             watch.woken().await;
         }
         Ok(())
@@ -88,13 +94,13 @@ impl Contender for PostgresContender {
         let Ok(entry) = self.entry() else { return };
         let label = Encoded::new(&label.written());
         let query = self.call("sign", [Argument::Number(entry.token), Argument::Text(&label)]);
-        if let Err(error) = self.link.query(&query).await {
+        if let Err(error) = self.link.query(self.link.upkeep(), &query).await {
             tracing::debug!(%error, "no label");
         }
     }
 
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        match self.ask("renew", limit).await? {
+        match self.ask("renew", self.upkeep(limit)).await? {
             Some(true) => Ok(()),
             Some(false) | None => Err(QueueError::Gone),
         }
@@ -105,7 +111,7 @@ impl Contender for PostgresContender {
         let watch = self.watches.watch(entry, &self.queue, Interest::Loss);
         loop {
             watch.woken().await;
-            if matches!(self.ask("look", Duration::MAX).await, Ok(None)) {
+            if matches!(self.ask("look", self.upkeep(Duration::MAX)).await, Ok(None)) {
                 return;
             }
         }
@@ -113,14 +119,14 @@ impl Contender for PostgresContender {
 
     async fn leave(&self) -> Result<bool, QueueError> {
         if self.entry.get().is_some() {
-            return Ok(self.ask("leave", Duration::MAX).await? == Some(true));
+            return Ok(self.ask("leave", self.link.leaving()).await? == Some(true));
         }
         if !self.sent.load(Ordering::Acquire) {
             return Ok(false);
         }
         let disown = self.call("disown", [Argument::Number(self.ttl.as_millis())]);
-        self.link.query(&disown).await.map_err(|error| self.failed(error))?;
-        let withdrawn = self.link.query(&self.call("withdraw", [])).await;
+        self.link.query(self.link.leaving(), &disown).await.map_err(|error| self.failed(error))?;
+        let withdrawn = self.link.query(self.link.leaving(), &self.call("withdraw", [])).await;
         Ok(flag(&withdrawn.map_err(|error| self.failed(error))?) == Some(true))
     }
 

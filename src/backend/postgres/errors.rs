@@ -13,7 +13,7 @@ pub(super) fn of_connection(error: &ConnectError) -> NodeError {
         Verdict::Later => NodeError::Unreachable(text),
         Verdict::Never => NodeError::Unsupported(text),
         Verdict::Denied => NodeError::Authentication(text),
-        Verdict::Tls => NodeError::Tls(format!("{text} (see sslmode and sslrootcert in the URL)")),
+        Verdict::Tls => NodeError::Tls(text),
     }
 }
 

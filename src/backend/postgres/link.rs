@@ -1,4 +1,4 @@
-//! Runs the lock's requests on pooled connections, each within the node timeout.
+//! Runs the lock's requests on pooled connections. Each reply is due within the node timeout.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,6 +20,25 @@ use crate::lease::report::NodeError;
 /// continues after the request that began it has timed out.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The longest wait for a busy connection, before a second one is opened.
+const MAX_SHARING: Duration = Duration::from_millis(500);
+
+/// How long a request may wait for what.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    /// The caller's limit for everything.
+    pub(super) limit: Duration,
+    /// Whether connecting has the setup timeout, instead of counting towards the node timeout.
+    pub(super) may_connect: bool,
+    /// How long it waits for the pool's only connection, so that a waiter needs no second one.
+    pub(super) sharing: Duration,
+}
+
+impl Terms {
+    /// For a change that may be the first request of its process.
+    pub(super) const FIRST: Self = Self { limit: Duration::MAX, may_connect: true, sharing: Duration::ZERO };
+}
+
 pub(super) struct Link {
     pool: Pool,
     timeout: Duration,
@@ -27,6 +46,8 @@ pub(super) struct Link {
     connections: Arc<Semaphore>,
     /// New entries get half of the connections, so that a crowd of them does not delay renewals.
     entrances: Semaphore,
+    /// One permit, held by the request that uses the pool's only connection.
+    only_connection: Arc<Semaphore>,
     /// The schema was seen, with a version that this client knows.
     has_schema: AtomicBool,
 }
@@ -34,8 +55,11 @@ pub(super) struct Link {
 /// A connection to a primary.
 struct Connection {
     session: Object<Connector>,
-    _permit: OwnedSemaphorePermit,
+    _permits: Permits,
 }
+
+/// A permit of `connections`, and perhaps that of `only_connection`.
+pub(super) type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// Whether a request creates a missing schema, or returns no rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,6 +76,7 @@ impl Link {
             timeout,
             connections: Arc::new(Semaphore::new(size)),
             entrances: Semaphore::new(size.div_ceil(2)),
+            only_connection: Arc::new(Semaphore::new(1)),
             has_schema: AtomicBool::new(false),
         }
     }
@@ -64,18 +89,30 @@ impl Link {
         self.timeout.max(SETUP_TIMEOUT)
     }
 
-    /// Runs a query as one transaction. Returns no rows if the schema does not exist.
-    pub(super) async fn query(self: &Arc<Self>, query: &str) -> Result<Vec<Row>, NodeError> {
-        self.query_within(Duration::MAX, query).await
+    /// For a read, which may be the first request of its process, or run beside a wait.
+    pub(super) fn reading(&self) -> Terms {
+        Terms { sharing: self.timeout.max(MAX_SHARING).min(SETUP_TIMEOUT / 2), ..Terms::FIRST }
     }
 
-    /// Like [`query`](Self::query), within `limit` if that is shorter than the node timeout.
-    pub(super) async fn query_within(
-        self: &Arc<Self>,
-        limit: Duration,
-        query: &str,
-    ) -> Result<Vec<Row>, NodeError> {
-        self.within(limit, self.run(query, Missing::Skip, &AtomicBool::new(false))).await
+    /// For the polls and renewals of an entry, which are repeated if they fail.
+    pub(super) fn upkeep(&self) -> Terms {
+        Terms { sharing: (self.timeout / 2).min(MAX_SHARING), ..self.leaving() }
+    }
+
+    /// For the removal of an entry, which is repeated if it fails.
+    pub(super) fn leaving(&self) -> Terms {
+        Terms { may_connect: false, ..Terms::FIRST }
+    }
+
+    /// Runs a query as one transaction. Returns no rows if the schema does not exist.
+    pub(super) async fn query(self: &Arc<Self>, terms: Terms, query: &str) -> Result<Vec<Row>, NodeError> {
+        self.within(terms, self.run(query, terms, Missing::Skip, &AtomicBool::new(false))).await
+    }
+
+    /// A pooled connection to a primary. The caller bounds the wait.
+    pub(super) async fn lend(&self) -> Result<(Object<Connector>, Permits), NodeError> {
+        let permits = self.permits(self.reading()).await?;
+        Ok((self.primary().await?, permits))
     }
 
     /// Runs the query that adds an entry, and creates the schema if necessary. `sent` is set before the
@@ -86,19 +123,21 @@ impl Link {
         query: &str,
         sent: &AtomicBool,
     ) -> Result<Vec<Row>, NodeError> {
+        let terms = Terms { limit, ..Terms::FIRST };
         let entering = async {
             let _permit = self.entrances.acquire().await;
-            self.run(query, Missing::Create, sent).await
+            self.run(query, terms, Missing::Create, sent).await
         };
-        self.within(limit, entering).await
+        self.within(terms, entering).await
     }
 
     async fn within(
         &self,
-        limit: Duration,
+        terms: Terms,
         request: impl Future<Output = Result<Vec<Row>, NodeError>>,
     ) -> Result<Vec<Row>, NodeError> {
-        let limit = limit.min(self.timeout);
+        let connecting = if terms.may_connect { self.setup_timeout() } else { Duration::ZERO };
+        let limit = terms.limit.min(self.timeout + connecting);
         let late = |_| NodeError::NoAnswer(format!("timed out after {limit:.1?}"));
         timeout(limit, request).await.map_err(late)?
     }
@@ -106,15 +145,15 @@ impl Link {
     fn run<'a>(
         self: &'a Arc<Self>,
         query: &'a str,
+        terms: Terms,
         missing: Missing,
         sent: &'a AtomicBool,
     ) -> BoxFuture<'a, Result<Vec<Row>, NodeError>> {
         Box::pin(async move {
             let mut may_repeat = true;
             loop {
-                let permit = Arc::clone(&self.connections).acquire_owned().await;
-                let permit = permit.map_err(|closed| NodeError::Other(closed.to_string()))?;
-                let Some(connection) = to_the_end(Arc::clone(self).connect(permit, missing)).await? else {
+                let permits = self.permits(terms).await?;
+                let Some(connection) = to_the_end(Arc::clone(self).connect(permits, missing)).await? else {
                     return Ok(Vec::new());
                 };
                 sent.store(true, Ordering::Release);
@@ -135,23 +174,35 @@ impl Link {
         })
     }
 
+    async fn permits(&self, terms: Terms) -> Result<Permits, NodeError> {
+        let only = Arc::clone(&self.only_connection);
+        let only = match terms.sharing.is_zero() || self.pool.status().size > 1 {
+            true => only.try_acquire_owned().ok(),
+            false => timeout(terms.sharing, only.acquire_owned()).await.ok().and_then(Result::ok),
+        };
+        let permit = Arc::clone(&self.connections).acquire_owned().await;
+        Ok((permit.map_err(|closed| NodeError::Other(closed.to_string()))?, only))
+    }
+
+    async fn primary(&self) -> Result<Object<Connector>, NodeError> {
+        let session = self.pool.get().await.map_err(|error| match error {
+            PoolError::Backend(error) => errors::of_connection(&error),
+            other => NodeError::Unreachable(other.to_string()),
+        })?;
+        if session.primary_id.is_some() { Ok(session) } else { Err(errors::read_only()) }
+    }
+
     /// Returns `None` if the schema does not exist and is not to be created.
     async fn connect(
         self: Arc<Self>,
-        permit: OwnedSemaphorePermit,
+        permits: Permits,
         missing: Missing,
     ) -> Result<Option<Connection>, NodeError> {
         let limit = self.setup_timeout();
         let connecting = async {
-            let session = self.pool.get().await.map_err(|error| match error {
-                PoolError::Backend(error) => errors::of_connection(&error),
-                other => NodeError::Unreachable(other.to_string()),
-            })?;
-            if session.primary_id.is_none() {
-                return Err(errors::read_only());
-            }
+            let session = self.primary().await?;
             if self.has_schema.load(Ordering::Acquire) {
-                return Ok(Some(session));
+                return Ok::<_, NodeError>(Some(session));
             }
             let mut in_use = InUse(None);
             let client = &in_use.0.insert(session).client;
@@ -168,7 +219,7 @@ impl Link {
         };
         let late = |_| NodeError::Unreachable(format!("no connection within {limit:?}"));
         let session = timeout(limit, connecting).await.map_err(late)??;
-        Ok(session.map(|session| Connection { session, _permit: permit }))
+        Ok(session.map(|session| Connection { session, _permits: permits }))
     }
 
     /// The outer error means that no reply came.
@@ -177,7 +228,7 @@ impl Link {
         connection: Connection,
         statement: String,
     ) -> Result<Result<Vec<Row>, tokio_postgres::Error>, NodeError> {
-        let Connection { session, _permit } = connection;
+        let Connection { session, _permits } = connection;
         let mut in_use = InUse(None);
         let session = &*in_use.0.insert(session);
         // The statement is never cancelled: that could expose a commit that no synchronous standby has.

@@ -3,7 +3,7 @@
 //!
 //! The functions in `schema_1.sql` implement the queue. `contender` calls them for one acquisition,
 //! `link` runs the calls, and `watches` tells a contender when to read its entry again. Pooled
-//! connections carry no session state, so a pooler in transaction mode can sit in between.
+//! connections carry no session state but `LISTEN`, which is left out behind a pooler.
 
 pub(crate) mod client;
 mod contender;
@@ -22,7 +22,7 @@ use futures_util::future::BoxFuture;
 
 use self::contender::PostgresContender;
 pub use self::deployment::{PostgresDeployment, PostgresReplication};
-use self::link::Link;
+use self::link::{Link, Terms};
 use self::request::{Argument, Encoded, Row, call, flag};
 use self::watches::Watches;
 use super::config::BackendConfig;
@@ -42,16 +42,10 @@ pub(super) fn queue(
     entropy: Arc<dyn Entropy>,
 ) -> Result<Queue<Postgres>, ConfigError> {
     config.reject_redis_settings(BACKEND, true)?;
-    if config.tls.is_given() {
-        let what = "a TLS certificate outside the URL (use its parameters sslrootcert, sslcert and sslkey)";
-        return Err(ConfigError::Unsupported { what, backend: BACKEND });
-    }
-    let BackendConfig { postgres, credentials, node_timeout, drift, prefix, recorder, mutants, .. } = config;
+    let BackendConfig { postgres, credentials, node_timeout, drift, prefix, recorder, mutants, tls, .. } =
+        config;
     let url = postgres.ok_or(ConfigError::NoNodes)?;
-    let pool = client::pool(&url.0, None, credentials).map_err(bad_url)?;
-    if !pool.manager().has_host() {
-        return Err(bad_url("no host".to_owned()));
-    }
+    let pool = client::pool(&url.0, None, credentials, &tls).map_err(bad_url)?;
     let link = Arc::new(Link::new(pool, node_timeout));
     let watches = Arc::new(Watches::new(Arc::clone(&link), Arc::clone(&clock)));
     let capabilities = Capabilities {
@@ -72,7 +66,7 @@ fn bad_url(problem: String) -> ConfigError {
         Some((reason, _)) => reason.trim_end_matches([';', ' ']).to_owned(),
         None => problem,
     };
-    let expected = "postgres://[user[:password]@]host[:port][,host[:port]..]/database";
+    let expected = "postgres://[user[:password]@]host[:port][,host[:port]..]/database, or key=value pairs";
     ConfigError::BadEndpoint { backend: BACKEND, place: 1, reason, expected }
 }
 
@@ -100,7 +94,12 @@ impl Postgres {
 
     /// The holder of one queue, or with null, those of all queues.
     async fn holders(&self, queue: Argument<'_>) -> Result<Vec<Holder>, NodeError> {
-        self.link.query(&call("holders", &[queue])).await?.iter().map(Holder::read).collect()
+        self.link
+            .query(self.link.reading(), &call("holders", &[queue]))
+            .await?
+            .iter()
+            .map(Holder::read)
+            .collect()
     }
 
     async fn extend(&self, queue: &Encoded, owner: Owner, ttl: Duration) -> Result<ExtendOutcome, NodeError> {
@@ -112,7 +111,7 @@ impl Postgres {
             return Ok(ExtendOutcome::Shorter { granted: holder.ttl });
         }
         let arguments = [Argument::Text(queue), Argument::Owner(owner), Argument::Number(holder.token)];
-        let renewed = flag(&self.link.query(&call("renew", &arguments)).await?);
+        let renewed = flag(&self.link.query(Terms::FIRST, &call("renew", &arguments)).await?);
         Ok(if renewed == Some(true) { ExtendOutcome::Done } else { ExtendOutcome::NotFirst })
     }
 }
@@ -141,7 +140,7 @@ impl Service for Postgres {
     async fn evict(&self, queue: &str, owner: Owner) -> Result<bool, NodeError> {
         let queue = Encoded::queue(queue);
         let query = call("leave", &[Argument::Text(&queue), Argument::Owner(owner), Argument::Null]);
-        Ok(flag(&self.link.query(&query).await?) == Some(true))
+        Ok(flag(&self.link.query(Terms::FIRST, &query).await?) == Some(true))
     }
 
     async fn prolong(&self, queue: &str, owner: Owner, ttl: Duration) -> ExtendOutcome {

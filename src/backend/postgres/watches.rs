@@ -1,7 +1,7 @@
 //! Wakes the waiters and holders of one lock handle, by notifications and by polling.
 //!
 //! A wake-up is only a hint: the contender then reads its entry. All contenders share one polling task
-//! and one listening connection, which start on first use and end with the handle.
+//! and one listening task, which start on first use and end with the handle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,6 +66,8 @@ struct Shared {
     watchers: Mutex<BTreeMap<EntryId, Arc<Watcher>>>,
     /// Asks the poller to poll soon.
     hurry: Notify,
+    /// Tells the listener that there is a waiter.
+    wanted: Notify,
     listening: AtomicBool,
 }
 
@@ -85,8 +87,8 @@ pub(super) struct Watch<'a> {
 
 impl Watches {
     pub(super) fn new(link: Arc<Link>, clock: Arc<dyn Clock>) -> Self {
-        let (watchers, hurry, listening) = Default::default();
-        let shared = Arc::new(Shared { link, clock, watchers, hurry, listening });
+        let (watchers, hurry, wanted, listening) = Default::default();
+        let shared = Arc::new(Shared { link, clock, watchers, hurry, wanted, listening });
         Self { shared, poller: Task::default(), listener: Task::default() }
     }
 
@@ -103,6 +105,7 @@ impl Watches {
         }
         keep_running(&self.poller, || Arc::clone(shared).poll());
         if interest == Interest::Turn {
+            shared.wanted.notify_one();
             keep_running(&self.listener, || Arc::clone(shared).listen());
         }
         Watch { shared, entry, watcher }
@@ -188,7 +191,7 @@ impl Shared {
             let tokens = batch.iter().map(|(entry, _)| entry.token).collect();
             let waiting = batch.iter().map(|(_, interest)| u64::from(*interest == Interest::Turn)).collect();
             let query = call("poll", &[slots, tokens, waiting].map(Argument::Numbers));
-            for row in self.link.query(&query).await? {
+            for row in self.link.query(self.link.upkeep(), &query).await? {
                 self.wake(EntryId { slot: row.get(0)?, token: row.get(1)? });
             }
         }
@@ -199,6 +202,9 @@ impl Shared {
         let mut pause = RECONNECT.0;
         loop {
             self.set_listening(false);
+            while self.first_waiters().is_empty() {
+                self.wanted.notified().await;
+            }
             match Listener::open(&self.link).await {
                 Ok(Some(mut listener)) => {
                     self.set_listening(true);

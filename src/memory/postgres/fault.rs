@@ -24,6 +24,15 @@ pub(super) fn told(store: &str, effect: Effect, error: Error) -> StoreError {
     }
 }
 
+/// The connection would lead to another store than its `options` select.
+pub(super) fn misdirected(store: &str, instead: &str) -> StoreError {
+    let problem = format!(
+        "the parameter options did not reach the server, probably because a pooler drops it: this connection \
+         uses {instead}, where any earlier writes through it are. Select the store with schema=NAME instead"
+    );
+    Verdict::Never.told(store, problem)
+}
+
 /// The request may have been done, in whole: all of it is one transaction.
 pub(super) fn no_answer(
     store: &str,

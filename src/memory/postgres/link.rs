@@ -12,7 +12,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Error, Row};
 
 use super::encoding::Keys;
-use super::fault::{Effect, no_answer, told};
+use super::fault::{Effect, misdirected, no_answer, told};
 use crate::backend::postgres::client::{self, Connector, InUse, Pool, Session, is_rollback};
 use crate::memory::fault::Verdict;
 use crate::memory::{StoreError, StoreOptions};
@@ -44,7 +44,7 @@ impl fmt::Debug for Link {
 
 impl Link {
     pub(super) fn new(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
-        let pool = client::pool(url, options.pool_size, options.credentials.clone())
+        let pool = client::pool(url, options.pool_size, options.credentials.clone(), &options.tls)
             .map_err(|problem| StoreError::Address { problem })?;
         let size = pool.status().max_size;
         let timeout = options.timeout.unwrap_or(TIMEOUT);
@@ -60,6 +60,11 @@ impl Link {
 
     pub(super) fn store(&self) -> &str {
         &self.pool.manager().name
+    }
+
+    /// The parameter `schema`.
+    pub(super) fn schema(&self) -> Option<&str> {
+        self.pool.manager().schema.as_deref()
     }
 
     /// Runs a statement that changes nothing.
@@ -111,21 +116,29 @@ impl Link {
         statement: &str,
         params: Params<'_>,
     ) -> Result<Vec<Row>, Error> {
-        if session.read_committed || effect == Effect::None {
+        if self.schema().is_none() && (session.read_committed || effect == Effect::None) {
             return session.client.query_typed(statement, params).await;
         }
+        // Awaited, because without the transaction the statement would run in another schema.
         session.client.batch_execute(&self.begin()).await?;
-        let rows = session.client.query_typed(statement, params).await?;
-        session.client.batch_execute("COMMIT").await?;
-        Ok(rows)
+        let (rows, committed) = tokio::join!(
+            biased;
+            session.client.query_typed(statement, params),
+            session.client.batch_execute("COMMIT")
+        );
+        rows.and_then(|rows| committed.map(|()| rows))
     }
 
-    /// Starts a transaction that the server aborts if this client stalls.
+    /// Starts a transaction in the store's schema. The server aborts it if this client stalls.
     pub(super) fn begin(&self) -> String {
         let limit = &self.lock_timeout_ms;
+        let path = self
+            .schema()
+            .map(|name| format!(r#"; SET LOCAL search_path = "{}""#, name.replace('"', r#""""#)));
         format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {limit};
-             SET LOCAL idle_in_transaction_session_timeout = {limit}"
+             SET LOCAL idle_in_transaction_session_timeout = {limit}{}",
+            path.unwrap_or_default()
         )
     }
 
@@ -152,7 +165,10 @@ impl Link {
                 permits.extend(gate.acquire_owned().await);
             }
             match Box::pin(self.pool.get()).await {
-                Ok(session) => Ok((session, permits)),
+                Ok(session) => match &session.misdirected {
+                    None => Ok((session, permits)),
+                    Some(instead) => Err(misdirected(self.store(), instead)),
+                },
                 Err(PoolError::Backend(error)) => Err(error.verdict.told(self.store(), error.source)),
                 Err(error) => Err(Verdict::Later.told(self.store(), error)),
             }

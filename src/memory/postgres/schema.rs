@@ -31,7 +31,7 @@ const STORE_SCHEMAS: &str = "SELECT schemaname::text, schemaname = current_schem
 pub(super) async fn prepare(link: &Link, options: &StoreOptions) -> Result<(), StoreError> {
     let (store, schemas) = (link.store(), link.query(STORE_SCHEMAS, &[]).await?);
     let found = match schemas.first() {
-        None => 0,
+        None => require_schema(link).await.map(|()| 0)?,
         Some(row) => {
             let version = link.query(VERSION, &[]).await?.first().and_then(|row| row.try_get(0).ok());
             let version = version.ok_or_else(|| link.strange(Effect::None))?;
@@ -58,6 +58,28 @@ pub(super) async fn prepare(link: &Link, options: &StoreOptions) -> Result<(), S
     };
     upgrade::log_migration(store, found, KNOWN);
     Ok(())
+}
+
+/// Fails if there is no schema in which a store could be, or be created.
+async fn require_schema(link: &Link) -> Result<(), StoreError> {
+    let query = "SELECT current_setting('search_path'), current_user::text, EXISTS (
+          SELECT FROM pg_namespace
+          WHERE quote_ident(nspname) = ANY (regexp_split_to_array(current_setting('search_path'), ' *, *'))
+        ) WHERE current_schema() IS NULL";
+    let Some(row) = link.query(query, &[]).await?.pop() else { return Ok(()) };
+    let (Ok(path), Ok(role)) = (row.try_get::<_, &str>(0), row.try_get::<_, &str>(1)) else {
+        return Err(link.strange(Effect::None));
+    };
+    let schema = match link.schema() {
+        Some(_) => format!("the schema {path}"),
+        None => format!("the schema in search_path ({path})"),
+    };
+    Err(match row.try_get(2) {
+        Ok(true) => {
+            Verdict::Denied.told(link.store(), format!("{role} lacks the USAGE privilege on {schema}"))
+        }
+        _ => Verdict::Never.told(link.store(), format!("{schema} does not exist; run CREATE SCHEMA first")),
+    })
 }
 
 /// One transaction. Other clients wait for it and then find nothing to do. Returns the version that

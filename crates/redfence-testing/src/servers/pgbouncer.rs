@@ -34,11 +34,16 @@ pub struct PgBouncer {
 impl PgBouncer {
     /// Pools at most `connections` to `server`. The mode is `session` or `transaction`.
     pub fn start(server: SocketAddr, mode: &str, connections: usize) -> Self {
+        Self::start_with(server, mode, connections, "")
+    }
+
+    /// The same with one more line of `pgbouncer.ini`.
+    pub fn start_with(server: SocketAddr, mode: &str, connections: usize, line: &str) -> Self {
         let (port, config) = (Port::reserve(), NamedTempFile::new_in(memory_folder()).expect("a file"));
         let settings = format!(
             "[databases]\n* = host=127.0.0.1 port={} user={USER}\n[pgbouncer]\nlisten_addr=127.0.0.1\n\
              listen_port={}\nunix_socket_dir=\nauth_type=any\npool_mode={mode}\n\
-             default_pool_size={connections}\nserver_login_retry=0\nserver_check_query=\n",
+             default_pool_size={connections}\nserver_login_retry=0\nserver_check_query=\n{line}\n",
             server.port(),
             port.number(),
         );

@@ -101,7 +101,7 @@ impl PostgresServer {
         Self::start_with(pgvector_binaries(), |_| None)
     }
 
-    /// One that offers TLS, with a certificate of its own authority.
+    /// One that offers TLS, with a certificate of its own authority, and a Unix socket.
     pub fn start_with_tls() -> Self {
         Self::start_with(binaries(), |folder| {
             let certificates = Certificates::create(folder);
@@ -150,6 +150,7 @@ impl PostgresServer {
         let rule = format!("host all {LOCKED_USER} all scram-sha-256\n{trusting}");
         // The role `localhost` logs in with the server's own certificate, if a test creates it.
         let rule = format!("hostssl all localhost all trust clientcert=verify-ca\n{rule}");
+        let rule = format!("hostnossl all encrypted all reject\n{rule}");
         std::fs::write(rules, rule).expect("a rule can be added");
         // Not on the command line, so that ALTER SYSTEM can change them.
         let sizes = "shared_buffers = '16MB'\nmax_wal_size = '128MB'\n";
@@ -221,6 +222,16 @@ impl PostgresServer {
         self.port.addr()
     }
 
+    /// Holds its certificates and its socket, if it was started with TLS.
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// The program `psql` of this server's version.
+    pub fn psql(&self) -> PathBuf {
+        self.binaries.join("psql")
+    }
+
     /// The authority that signed its certificate, in PEM.
     pub fn authority(&self) -> &Path {
         &self.certificates.as_ref().expect("started with TLS").authority
@@ -258,6 +269,7 @@ impl PostgresServer {
             command.args(["-c", "ssl=on", "-c", &format!("ssl_cert_file={certificate}")]);
             command.args(["-c", &format!("ssl_ca_file={}", certificates.authority.display())]);
             command.args(["-c", &format!("ssl_key_file={key}")]);
+            command.args(["-c", &format!("unix_socket_directories={}", self.folder().display())]);
         }
         let log = log.try_clone().map(|out| (out, log)).expect("a log");
         command.stdin(Stdio::null()).stdout(log.0).stderr(log.1);

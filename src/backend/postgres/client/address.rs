@@ -1,177 +1,205 @@
-//! What a URL says: where the server is, and whether it is spoken to over TLS.
+//! Turns a connection string into the configuration of each host, of TLS and of the pool.
 
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
 
-use crate::backend::address::check_credentials;
-use crate::backend::fault::in_full;
+use super::encryption::Encryption;
+use super::environment::{Settings, Variables};
+use super::parameters::{Parameters, invalid};
+use crate::backend::tls::Tls;
 
-const EXPECTED: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE, special characters percent-encoded \
-                        (%40 for @)";
+/// Where distributions, and then PostgreSQL's own builds, put the server's socket.
+const SOCKET_FOLDERS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
-/// Parameters of libpq that an error may name. Any other name could be a piece of a password.
-const UNSUPPORTED: &str = "passfile service require_auth client_encoding fallback_application_name replication \
-    gssencmode gsslib gssdelegation krbsrvname requirepeer requiressl sslcompression sslpassword sslcertmode \
-    sslcrl sslcrldir sslsni ssl_min_protocol_version ssl_max_protocol_version";
+/// Parameters that the client library reads as libpq does, with its names for them.
+const PASSED: [(&str, &str); 11] = [
+    ("user", "user"),
+    ("dbname", "dbname"),
+    ("options", "options"),
+    ("connect_timeout", "connect_timeout"),
+    ("keepalives", "keepalives"),
+    ("keepalives_idle", "keepalives_idle"),
+    ("keepalives_interval", "keepalives_interval"),
+    ("keepalives_count", "keepalives_retries"),
+    ("sslnegotiation", "sslnegotiation"),
+    ("channel_binding", "channel_binding"),
+    ("load_balance_hosts", "load_balance_hosts"),
+];
 
-/// A URL that was read.
+/// Parameters that can demand what this client cannot do, with the values that do not.
+const LIMITED: [(&str, &[&str]); 10] = [
+    ("gssencmode", &["disable", "prefer"]),
+    ("min_protocol_version", &["3.0"]),
+    ("replication", &["0", "false", "no", "off"]),
+    ("require_auth", &[]),
+    ("requirepeer", &[]),
+    ("ssl_max_protocol_version", &["TLSv1.3"]),
+    ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2"]),
+    ("sslcertmode", &["allow", "disable"]),
+    ("sslcrl", &[]),
+    ("sslcrldir", &[]),
+];
+
+/// A connection string that was read.
 pub(super) struct Address {
-    pub(super) config: Config,
-    /// `None`: in plain text.
-    pub(super) tls: Option<MakeRustlsConnect>,
+    /// One configuration per host. Never empty.
+    pub(super) hosts: Vec<Config>,
+    pub(super) encryption: Encryption,
+    /// See [`Settings::other_user`].
+    pub(super) other_user: Option<String>,
+    pub(super) passfile: Option<PathBuf>,
+    pub(super) schema: Option<String>,
     pub(super) pool_size: Option<usize>,
-}
-
-/// The parameters that the client library does not handle.
-#[derive(Default)]
-struct Extras {
-    mode: Option<String>,
-    authority: Option<String>,
-    certificate: Option<String>,
-    key: Option<String>,
-    pool_size: Option<usize>,
+    pub(super) pool_idle_timeout: Option<Duration>,
 }
 
 impl Address {
-    /// The error shows nothing of the URL.
-    pub(super) fn read(url: &str) -> Result<Self, String> {
-        if !["postgres://", "postgresql://"].iter().any(|scheme| url.starts_with(scheme)) {
-            return Err(EXPECTED.to_owned());
-        }
-        check_credentials(url, &['@', '/', '?', '#'])?;
-        let (url, extras) = split(url)?;
-        let mut config: Config = url.parse().map_err(|error| explain(&error))?;
-        let encrypts = match extras.mode.as_deref() {
-            _ if config.get_hosts().iter().all(is_socket) && config.get_hostaddrs().is_empty() => false,
-            Some("disable") => false,
-            Some("require" | "verify-ca" | "verify-full") => true,
-            None | Some("prefer" | "allow") => {
-                extras.authority.is_some() || extras.certificate.is_some() || !is_this_machine(&config)
-            }
-            Some(_) => {
-                return Err(
-                    "sslmode: it must be disable, prefer, require, verify-ca or verify-full".to_owned()
-                );
-            }
+    /// The error shows no password.
+    pub(super) fn read(text: &str, tls: &Tls, variables: Variables<'_>) -> Result<Self, String> {
+        let settings = Settings::read(text, variables)?;
+        let all = &settings.all;
+        refuse_unsupported(all)?;
+        let mut hosts = hosts(all, &common(all)?)?;
+        let encryption = match hosts.iter().all(is_socket) {
+            true => Encryption::NONE,
+            false => Encryption::new(&settings, tls, hosts.iter().all(is_local))?,
         };
-        config.ssl_mode(if encrypts { SslMode::Require } else { SslMode::Disable });
-        let tls = encrypts.then(|| connector(&extras)).transpose()?;
-        Ok(Self { config, tls, pool_size: extras.pool_size })
+        for config in &mut hosts {
+            let encrypts = encryption.first.is_some() && !is_socket(config);
+            config.ssl_mode(if encrypts { SslMode::Require } else { SslMode::Disable });
+        }
+        let schema = all.get("schema");
+        // The server would shorten a longer name, so that two names could mean one schema.
+        if all.has("schema") && schema.is_none_or(|name| name.len() > 63 || name.contains('\0')) {
+            return Err("schema must be a name of 1 to 63 bytes".to_owned());
+        }
+        let passfile = all.get("passfile").map(PathBuf::from);
+        let idle = number::<std::num::NonZeroU32>(all, "pool_idle_timeout")?;
+        Ok(Self {
+            hosts,
+            encryption,
+            other_user: settings.other_user.clone(),
+            passfile: passfile.or_else(|| Some(settings.home.as_ref()?.join(".pgpass"))),
+            schema: schema.map(str::to_owned),
+            pool_size: number(all, "pool_size")?,
+            pool_idle_timeout: idle.map(|seconds| Duration::from_secs(seconds.get().into())),
+        })
     }
 }
 
-fn split(url: &str) -> Result<(String, Extras), String> {
-    let (place, query) = url.split_once('?').unwrap_or((url, ""));
-    let (mut extras, mut rest) = (Extras::default(), Vec::new());
-    for pair in query.split_terminator('&') {
-        let value = |text| Some(percent_decode_str(text).decode_utf8_lossy().into_owned());
-        match pair.split_once('=') {
-            Some(("sslmode", text)) => extras.mode = value(text),
-            Some(("sslrootcert", text)) => extras.authority = value(text),
-            Some(("sslcert", text)) => extras.certificate = value(text),
-            Some(("sslkey", text)) => extras.key = value(text),
-            Some(("pool_size", text)) => {
-                extras.pool_size = Some(text.parse().map_err(|_| "pool_size must be a number")?)
-            }
-            Some(("keepalives_count", text)) => rest.push(format!("keepalives_retries={text}")),
-            Some((name, _)) if UNSUPPORTED.split(' ').any(|known| known == name) => {
-                return Err(format!("the libpq parameter {name} is not supported; remove it from the URL"));
-            }
-            _ => rest.push(pair.to_owned()),
+fn refuse_unsupported(all: &Parameters) -> Result<(), String> {
+    for (name, accepted) in LIMITED {
+        if all.get(name).is_some_and(|value| !accepted.iter().any(|it| it.eq_ignore_ascii_case(value))) {
+            return Err(match accepted {
+                [] => format!("the libpq parameter {name} is not supported; remove it"),
+                _ => format!("the libpq parameter {name} is supported only as {}", accepted.join(" or ")),
+            });
         }
     }
-    let mark = if rest.is_empty() { "" } else { "?" };
-    Ok((format!("{place}{mark}{}", rest.join("&")), extras))
+    Ok(())
 }
 
-/// Only what names an option and shows no value.
-fn explain(error: &tokio_postgres::Error) -> String {
-    let cause = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
-    match cause.starts_with("invalid value for option") {
-        true => format!("{cause}; {EXPECTED}"),
-        false if cause.starts_with("unknown option") => format!("unknown URL parameter; {EXPECTED}"),
-        false => EXPECTED.to_owned(),
+/// What all hosts share.
+fn common(all: &Parameters) -> Result<Config, String> {
+    let (mut pairs, mut config) = (String::new(), Config::new());
+    for (name, theirs) in PASSED {
+        let Some(value) = all.get(name) else { continue };
+        pairs += &format!("{theirs}='{}' ", value.replace('\\', r"\\").replace('\'', r"\'"));
+        config = pairs.parse().map_err(|_| invalid(name))?;
     }
-}
-
-fn is_socket(host: &Host) -> bool {
-    !matches!(host, Host::Tcp(_))
-}
-
-fn is_this_machine(config: &Config) -> bool {
-    let names = config.get_hosts().iter().all(|host| match host {
-        Host::Tcp(name) => name == "localhost" || name.parse().is_ok_and(|addr: IpAddr| addr.is_loopback()),
-        #[cfg(unix)]
-        Host::Unix(_) => true,
+    all.bytes("password").map(|password| config.password(password));
+    let application = all.get("application_name").or(all.get("fallback_application_name"));
+    config.application_name(application.unwrap_or("redfence"));
+    match number::<i64>(all, "tcp_user_timeout")?.unwrap_or(0) {
+        ..=0 => &mut config,
+        // libpq counts milliseconds, and 0.3.0 counted seconds.
+        seconds @ ..1000 => config.tcp_user_timeout(Duration::from_secs(seconds.cast_unsigned())),
+        millis => config.tcp_user_timeout(Duration::from_millis(millis.cast_unsigned())),
+    };
+    config.target_session_attrs(match all.get("target_session_attrs") {
+        None | Some("any" | "prefer-standby") => TargetSessionAttrs::Any,
+        Some("read-write" | "primary") => TargetSessionAttrs::ReadWrite,
+        Some("read-only" | "standby") => TargetSessionAttrs::ReadOnly,
+        Some(_) => return Err(invalid("target_session_attrs")),
     });
-    names && config.get_hostaddrs().iter().all(IpAddr::is_loopback)
+    Ok(config)
 }
 
-/// TLS with servers whose certificate one of these authorities signed, for the host that is asked.
-fn connector(extras: &Extras) -> Result<MakeRustlsConnect, String> {
-    let provider =
-        CryptoProvider::get_default().cloned().unwrap_or_else(|| crate::backend::crypto::provider().into());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots(extras.authority.as_deref())?);
-    let config = match (&extras.certificate, &extras.key) {
-        (None, None) => builder.with_no_client_auth(),
-        (Some(certificate), Some(key)) => {
-            let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
-            let chain = chain.map_err(|error| format!("sslcert: {}", in_full(&error)))?;
-            let key = PrivateKeyDer::from_pem_file(key)
-                .map_err(|_| "sslkey: cannot read an unencrypted PEM key from this file")?;
-            builder
-                .with_client_auth_cert(chain, key)
-                .map_err(|error| format!("sslcert and sslkey: {error}"))?
+fn hosts(all: &Parameters, common: &Config) -> Result<Vec<Config>, String> {
+    let (names, addresses, ports) = (all.list("host"), all.list("hostaddr"), all.list("port"));
+    let count = names.len().max(addresses.len()).max(1);
+    if ![0, count].contains(&names.len().min(addresses.len())) || ![0, 1, count].contains(&ports.len()) {
+        return Err("the lists of host, hostaddr and port have different lengths".to_owned());
+    }
+    let host = |index: usize| {
+        let mut config = common.clone();
+        let [name, address, port] =
+            [names.get(index), addresses.get(index), ports.get(index).or(ports.first())]
+                .map(|element| element.copied().filter(|element| !element.is_empty()));
+        if let Some(address) = address {
+            config.hostaddr(address.parse().map_err(|_| invalid("hostaddr"))?);
         }
-        _ => return Err("sslcert and sslkey must be given together".to_owned()),
+        // A URL in the wrong place would be shown as the name of the host.
+        if name.is_some_and(|name| !name.starts_with('/') && name.contains(['@', '='])) {
+            return Err(invalid("host"));
+        }
+        config.host(name.or(address).unwrap_or_else(|| default_host()));
+        config.port(port.map_or(Ok(5432), |port| port.trim().parse()).map_err(|_| invalid("port"))?);
+        Ok(config)
     };
-    Ok(MakeRustlsConnect::new(config))
+    if all.get("dbname").is_some_and(|name| name.contains("://") || name.contains("password=")) {
+        return Err("dbname must be the name of a database, and not a connection string".to_owned());
+    }
+    (0..count).map(host).collect()
 }
 
-fn roots(authority: Option<&str>) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    let Some(file) = authority.filter(|file| *file != "system") else {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return match roots.is_empty() {
-            false => Ok(roots),
-            true => Err(
-                "TLS: this system has no trusted CA certificates; install them (Debian: ca-certificates), \
-                           or name a file with sslrootcert"
-                    .to_owned(),
-            ),
-        };
-    };
-    let problem =
-        |error: &dyn std::fmt::Display| format!("sslrootcert: no certificate in this file: {error}");
-    let certificates = CertificateDer::pem_file_iter(file).map_err(|error| problem(&in_full(&error)))?;
-    for certificate in certificates {
-        let certificate = certificate.map_err(|error| problem(&in_full(&error)))?;
-        roots.add(certificate).map_err(|error| problem(&error))?;
-    }
-    if roots.is_empty() {
-        return Err(problem(&"it is empty"));
-    }
-    Ok(roots)
+fn number<T: std::str::FromStr>(all: &Parameters, name: &str) -> Result<Option<T>, String> {
+    all.get(name).map(|text| text.parse().map_err(|_| invalid(name))).transpose()
+}
+
+/// The host of a connection string that names none.
+pub(super) fn default_host() -> &'static str {
+    SOCKET_FOLDERS.into_iter().find(|folder| cfg!(unix) && Path::new(folder).is_dir()).unwrap_or("localhost")
+}
+
+pub(super) fn is_socket(config: &Config) -> bool {
+    config.get_hostaddrs().is_empty() && !matches!(config.get_hosts(), [Host::Tcp(_)])
+}
+
+fn is_local(config: &Config) -> bool {
+    let is_remote =
+        |name: &str| name != "localhost" && !name.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+    !matches!(config.get_hosts(), [Host::Tcp(name)] if is_remote(name))
+        && config.get_hostaddrs().iter().all(IpAddr::is_loopback)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::tls::Verify;
+
+    fn read(text: &str, variables: &[(&str, &str)]) -> Result<Address, String> {
+        let variable = |name: &str| {
+            let mut all = variables.iter().chain(&[("HOME", "/nonexistent")]);
+            all.find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+        };
+        Address::read(text, &Tls::default(), &variable)
+    }
+
+    fn verification(text: &str, variables: &[(&str, &str)]) -> Option<Verify> {
+        match read(text, variables) {
+            Ok(address) => address.encryption.first.map(|(_, verify)| verify),
+            Err(problem) if problem.contains("no trusted CA") => Some(Verify::Host),
+            Err(problem) => panic!("{text}: {problem}"),
+        }
+    }
 
     #[test]
     fn plain_text_stays_on_this_machine_unless_it_is_asked_for() {
-        let encrypts = |url: &str| Address::read(url).map(|address| address.tls.is_some());
         for url in [
             "postgres://u:p@localhost/x",
             "postgres://u:p@127.0.0.1:1/x?sslmode=prefer",
@@ -179,34 +207,51 @@ mod tests {
             "postgres://u@%2Frun%2Fpostgresql/x?sslmode=require",
             "postgres://u:p@db.example/x?sslmode=disable",
         ] {
-            assert_eq!(encrypts(url), Ok(false), "{url}");
+            assert_eq!(verification(url, &[]), None, "{url}");
         }
-        for url in [
-            "postgres://u:p@db.example/x",
-            "postgres://u:p@10.0.0.1/x?sslmode=prefer",
-            "postgres://u:p@localhost,db.example/x?application_name=a&sslmode=allow",
-            "postgres://u:p@localhost/x?sslmode=verify-full&options=-csearch_path%3Da",
-        ] {
-            // Some systems trust nobody, and then it is said.
-            assert!(encrypts(url).unwrap_or_else(|told| told.contains("no trusted CA")), "{url}");
-        }
+        assert_eq!(verification("host=db.example", &[("PGSSLMODE", "disable")]), None);
     }
 
     #[test]
-    fn what_cannot_be_read_is_explained_and_not_shown() {
-        let problem = |url: &str| Address::read(url).err().expect("it cannot be read");
+    fn only_the_url_itself_turns_verification_off() {
         for url in [
-            "postgres://u:se@cret@host/x",
-            "postgres://u:secret@host:secret/x",
-            "postgres://u:p@host/x?secret=1",
-            "postgres://u:p@host/x?secret",
-            "postgres://u:p@host/x?sslmode=secret",
-            "host=secret user=secret",
+            "postgres://u:p@db.example/x",
+            "postgres://u:p@db.example/x?sslmode=require",
+            "postgres://u:p@10.0.0.1/x?sslmode=prefer",
+            "postgres://u:p@localhost,db.example/x?application_name=a&sslmode=allow",
+            "postgres://u:p@localhost/x?sslmode=require",
+            "postgres://u:p@localhost/x?sslrootcert=system",
+            "postgres://u:p@localhost/x?sslmode=verify-full&options=-csearch_path%3Da",
         ] {
-            let told = problem(url);
-            assert!(!told.contains("secret") && !told.contains("cret@"), "{told}");
+            for mode in ["disable", "allow", "prefer", "require", "no-verify"] {
+                let variables = [("PGSSLMODE", mode), ("PGSSLROOTCERT", "/nonexistent")];
+                assert_eq!(verification(url, &variables), Some(Verify::Host), "{url} with {mode}");
+            }
         }
-        assert!(problem("postgres://u:a@b@host/x").contains("%40 for @"));
-        assert!(problem("postgres://u:p@host:port/x").contains("`port`"));
+        assert_eq!(verification("postgres://db.example?sslmode=no-verify", &[]), Some(Verify::Nothing));
+    }
+
+    #[test]
+    fn each_host_has_all_other_settings() {
+        let hosts = |text: &str| read(text, &[]).map(|address| address.hosts).unwrap();
+        let rest = "user=u password=p dbname=d keepalives_count=5 tcp_user_timeout=1500 sslmode=disable";
+        let each =
+            ["host=a port=1", "host=/b port=5432"].map(|host| hosts(&format!("{host} {rest}")).remove(0));
+        assert_eq!(hosts(&format!("host=a,/b port=1, {rest}")), each);
+        assert_eq!(each[0].get_tcp_user_timeout(), Some(&Duration::from_millis(1500)));
+        assert_eq!(hosts("postgres:///d"), hosts(&format!("host={} dbname=d", default_host())));
+    }
+
+    #[test]
+    fn a_wrong_value_is_named_and_not_shown() {
+        let names = "port hostaddr sslmode connect_timeout keepalives_count target_session_attrs gssencmode \
+                     sslcrl pool_size pool_idle_timeout";
+        for name in names.split_whitespace() {
+            let problem = read(&format!("host=h {name}=secret"), &[]).err().expect(name);
+            assert!(problem.contains(name) && !problem.contains("secret"), "{problem}");
+        }
+        for text in ["host=postgres://u:secret@h", "dbname=postgres://u:secret@h", "host= password=secret"] {
+            assert!(read(text, &[]).is_err_and(|problem| !problem.contains("secret")), "{text}");
+        }
     }
 }

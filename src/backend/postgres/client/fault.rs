@@ -5,6 +5,7 @@ use std::error::Error as StdError;
 use tokio_postgres::Error;
 use tokio_postgres::error::{Severity, SqlState};
 
+use super::encryption;
 use crate::backend::fault::{Verdict, in_full};
 
 /// Why there is no connection.
@@ -20,11 +21,26 @@ impl ConnectError {
     pub(crate) fn transient(source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { verdict: Verdict::Later, source: source.into() }
     }
+
+    /// A failure that lasts until the configuration changes.
+    pub(crate) fn lasting(problem: impl Into<String>) -> Self {
+        Self { verdict: Verdict::Never, source: problem.into().into() }
+    }
 }
 
 impl From<Error> for ConnectError {
     fn from(error: Error) -> Self {
-        Self { verdict: classify(&error).unwrap_or(Verdict::Later), source: error.into() }
+        let (verdict, text) = (classify(&error).unwrap_or(Verdict::Later), in_full(&error));
+        if verdict == Verdict::Tls {
+            return Self { verdict, source: format!("{text} ({})", encryption::ADVICE).into() };
+        }
+        // PgBouncer's words.
+        if text.contains("unsupported startup parameter") {
+            return Self::lasting(format!(
+                "the pooler refuses options ({text}); remove them, and select a store with schema=NAME"
+            ));
+        }
+        Self { verdict, source: error.into() }
     }
 }
 

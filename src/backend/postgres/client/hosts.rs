@@ -26,19 +26,13 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    pub(super) fn new(mut config: Config) -> Self {
-        let (names, addresses) = (config.get_hosts().len(), config.get_hostaddrs().len());
-        let count = names.max(addresses);
-        // The client library reports lists of different lengths.
-        let consistent =
-            [0, count].contains(&names.min(addresses)) && [0, 1, count].contains(&config.get_ports().len());
-        if count < 2 || !consistent {
-            return Self { configs: vec![config], preferred: 0.into() };
+    pub(super) fn new(mut configs: Vec<Config>) -> Self {
+        if configs.len() > 1 && configs[0].get_target_session_attrs() == TargetSessionAttrs::Any {
+            for config in &mut configs {
+                config.target_session_attrs(TargetSessionAttrs::ReadWrite);
+            }
         }
-        if config.get_target_session_attrs() == TargetSessionAttrs::Any {
-            config.target_session_attrs(TargetSessionAttrs::ReadWrite);
-        }
-        Self { configs: (0..count).map(|index| select(&config, index)).collect(), preferred: 0.into() }
+        Self { configs, preferred: 0.into() }
     }
 
     /// The store's name, without credentials.
@@ -47,10 +41,6 @@ impl Hosts {
         let database = first.get_dbname().or(first.get_user()).unwrap_or_default();
         let others = if self.configs.len() > 1 { " or its alternative hosts" } else { "" };
         format!("postgres at {}/{database}{others}", address(first))
-    }
-
-    pub(super) fn has_host(&self) -> bool {
-        !(self.configs[0].get_hosts().is_empty() && self.configs[0].get_hostaddrs().is_empty())
     }
 
     /// `host:port` of each host, separated by commas.
@@ -95,64 +85,18 @@ impl Hosts {
     }
 }
 
-/// `host:port` of the first host.
+/// `host:port` of one host's configuration.
 pub(super) fn address(config: &Config) -> String {
+    let (host, port) = host_and_port(config);
+    format!("{host}:{port}")
+}
+
+pub(super) fn host_and_port(config: &Config) -> (String, u16) {
     let host = match config.get_hosts().first() {
         Some(Host::Tcp(host)) => host.clone(),
         #[cfg(unix)]
         Some(Host::Unix(path)) => path.display().to_string(),
-        None => config.get_hostaddrs().first().map_or_else(|| "localhost".to_owned(), ToString::to_string),
+        None => String::new(),
     };
-    format!("{host}:{}", config.get_ports().first().copied().unwrap_or(5432))
-}
-
-/// Copies every setting but the other hosts, since a `Config` cannot remove one.
-fn select(all: &Config, index: usize) -> Config {
-    let mut one = Config::new();
-    all.get_hosts().get(index).map(|host| match host {
-        Host::Tcp(name) => one.host(name),
-        #[cfg(unix)]
-        Host::Unix(path) => one.host_path(path),
-    });
-    all.get_hostaddrs().get(index).map(|address| one.hostaddr(*address));
-    all.get_ports().get(index).or(all.get_ports().first()).map(|port| one.port(*port));
-    all.get_user().map(|user| one.user(user));
-    all.get_password().map(|password| one.password(password));
-    all.get_dbname().map(|name| one.dbname(name));
-    all.get_options().map(|options| one.options(options));
-    all.get_application_name().map(|name| one.application_name(name));
-    all.get_connect_timeout().map(|limit| one.connect_timeout(*limit));
-    all.get_tcp_user_timeout().map(|limit| one.tcp_user_timeout(*limit));
-    all.get_keepalives_interval().map(|interval| one.keepalives_interval(interval));
-    all.get_keepalives_retries().map(|retries| one.keepalives_retries(retries));
-    one.keepalives(all.get_keepalives())
-        .keepalives_idle(all.get_keepalives_idle())
-        .ssl_mode(all.get_ssl_mode())
-        .ssl_negotiation(all.get_ssl_negotiation())
-        .channel_binding(all.get_channel_binding())
-        .target_session_attrs(all.get_target_session_attrs())
-        .load_balance_hosts(all.get_load_balance_hosts());
-    one
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_host_keeps_all_other_settings() {
-        let parse = |hosts: &str| {
-            let settings = "user=u password=p dbname=d options=o application_name=a connect_timeout=1 \
-                tcp_user_timeout=2 keepalives=0 keepalives_idle=3 keepalives_interval=4 keepalives_retries=5 \
-                sslmode=require sslnegotiation=direct channel_binding=require \
-                target_session_attrs=read-only load_balance_hosts=random";
-            format!("{hosts} {settings}").parse::<Config>().unwrap()
-        };
-        for (all, each) in [
-            ("host=a,/b port=1,2", ["host=a port=1", "host=/b port=2"]),
-            ("hostaddr=127.0.0.1,::1 port=1", ["hostaddr=127.0.0.1 port=1", "hostaddr=::1 port=1"]),
-        ] {
-            assert_eq!(Hosts::new(parse(all)).configs, each.map(parse));
-        }
-    }
+    (host, config.get_ports().first().copied().unwrap_or(5432))
 }

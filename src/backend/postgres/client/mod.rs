@@ -1,9 +1,15 @@
-//! Connections to PostgreSQL, shared by the lock and by the store: URLs, TLS, the choice among
-//! hosts, the pool, and the classes of errors.
+//! Connections to PostgreSQL, shared by the lock and by the store: connection strings, TLS, the choice
+//! among hosts, the pool, and the classes of errors.
 
 mod address;
+mod encryption;
+mod environment;
 mod fault;
 mod hosts;
+mod login;
+mod options;
+mod parameters;
+mod passfile;
 mod pool;
 
 pub(crate) use fault::{ConnectError, classify, is_rollback};

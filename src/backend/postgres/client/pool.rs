@@ -1,52 +1,83 @@
 //! How the pool opens connections, and which ones it reuses.
 
-use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use deadpool::managed::{Manager, Metrics, Object, QueueMode, RecycleError, RecycleResult};
+use deadpool::managed::{Manager, Metrics, Object, QueueMode, RecycleError, RecycleResult, WeakPool};
 use deadpool_postgres::ClientWrapper;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::mpsc::UnboundedSender;
-use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Notification, Socket};
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::JoinHandle;
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_postgres::types::Type;
+use tokio_postgres::{AsyncMessage, Config, Error, NoTls, Notification};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::ConnectError;
 use super::address::Address;
-use super::hosts::{Hosts, address};
+use super::hosts::Hosts;
+use super::login::{Login, Opened};
+use super::{ConnectError, environment, options};
 use crate::backend::failover::{self, Primary};
 use crate::backend::fault::in_full;
+use crate::backend::tls::Tls;
 use crate::credentials::CredentialsProvider;
 
 const POOL_SIZE: usize = 10;
 const MAX_POOL_SIZE: usize = 1000;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to a standby is reused only briefly, since the address may move to the primary.
 const STANDBY_LIFETIME: Duration = Duration::from_millis(500);
+
+/// Reads the settings that the client relies on. `$1` and `$2` are the search path and the role that
+/// `options` asks for. The search path is set for this statement only, to see whether that changes anything.
+const ABOUT: &str = "WITH actual AS MATERIALIZED (SELECT current_schemas(false) AS schemas),
+      asked AS MATERIALIZED (
+        SELECT schemas, set_config('search_path', coalesce($1, current_setting('search_path')), true) FROM actual)
+    SELECT CASE WHEN NOT current_setting('transaction_read_only')::bool
+             THEN extract(epoch FROM pg_postmaster_start_time())::text END,
+      current_setting('transaction_isolation') = 'read committed',
+      current_setting('client_encoding') = 'UTF8',
+      CASE WHEN $2 NOT IN ('none', current_user::text) THEN format('the role %s', current_user)
+        WHEN schemas <> current_schemas(false) THEN format('the schemas (%s)', array_to_string(schemas, ', ')) END
+    FROM asked";
 
 pub(crate) type Pool = deadpool::managed::Pool<Connector>;
 
 /// Where a connection delivers its notifications. The channel closes when the connection ends.
 type Inbox = UnboundedSender<Notification>;
 
-/// A pool for this URL, which connects on demand. `size` overrides the URL. The error shows nothing
-/// of the URL.
+/// A pool for this connection string, which connects on demand. `size` overrides the string, and the string
+/// overrides `tls`. The error shows no password.
 pub(crate) fn pool(
     url: &str,
     size: Option<usize>,
     credentials: Option<Arc<dyn CredentialsProvider>>,
+    tls: &Tls,
 ) -> Result<Pool, String> {
-    let Address { mut config, tls, pool_size } = Address::read(url)?;
+    let Address { hosts, encryption, other_user, passfile, schema, pool_size, pool_idle_timeout } =
+        Address::read(url, tls, &environment::variable)?;
     let size = size.or(pool_size).unwrap_or(POOL_SIZE);
     if !(1..=MAX_POOL_SIZE).contains(&size) {
         return Err(format!("pool_size must be between 1 and {MAX_POOL_SIZE}"));
     }
-    let application = config.get_application_name().unwrap_or("redfence").to_owned();
-    config.application_name(&application);
-    let (hosts, primary) = (Hosts::new(config), Primary::default());
-    let connector = Connector { name: hosts.name(), hosts, tls, credentials, application, primary };
+    let application = hosts[0].get_application_name().unwrap_or_default().to_owned();
+    let hosts = Hosts::new(hosts);
+    let connector = Connector {
+        name: hosts.name(),
+        hosts,
+        login: Login { encryption, credentials, passfile, other_user, needs_other_user: false.into() },
+        idle_timeout: pool_idle_timeout.unwrap_or(IDLE_TIMEOUT),
+        pool: Arc::default(),
+        application,
+        schema,
+        primary: Primary::default(),
+    };
     let pool = Pool::builder(connector).max_size(size).queue_mode(QueueMode::Lifo);
-    pool.build().map_err(|error| error.to_string())
+    let pool = pool.build().map_err(|error| error.to_string())?;
+    pool.manager().pool.get_or_init(|| pool.weak());
+    Ok(pool)
 }
 
 /// Closes a connection on drop, because a statement may still be running on it.
@@ -62,12 +93,15 @@ impl Drop for InUse {
 /// or tell which server a connection leads to.
 pub(crate) struct Connector {
     hosts: Hosts,
-    tls: Option<MakeRustlsConnect>,
-    credentials: Option<Arc<dyn CredentialsProvider>>,
+    login: Login,
+    idle_timeout: Duration,
+    pool: Arc<OnceLock<WeakPool<Connector>>>,
     /// Describes the database, without credentials.
     pub(crate) name: String,
     /// The `application_name` of every connection.
     pub(crate) application: String,
+    /// The parameter `schema`, which selects a store.
+    pub(crate) schema: Option<String>,
     pub(crate) primary: Primary,
 }
 
@@ -77,16 +111,17 @@ pub(crate) struct Session {
     pub(crate) primary_id: Option<String>,
     /// Whether transactions default to the isolation level that the store's functions need.
     pub(crate) read_committed: bool,
+    /// What the session uses instead, if the search path or the role in `options` did not reach the server.
+    pub(crate) misdirected: Option<String>,
+    /// The notifications of a pooled connection, until a listener takes them.
+    pub(crate) notifications: Option<UnboundedReceiver<Notification>>,
+    tls: Option<MakeRustlsConnect>,
 }
 
 impl Connector {
     /// `host:port` of each host, separated by commas.
     pub(crate) fn addresses(&self) -> String {
         self.hosts.addresses()
-    }
-
-    pub(crate) fn has_host(&self) -> bool {
-        self.hosts.has_host()
     }
 
     /// Opens a connection outside the pool. The caller bounds the wait.
@@ -103,34 +138,41 @@ impl Connector {
         self.primary.give_up(session.primary_id.as_deref(), limit, &|| Box::pin(self.dial(None))).await
     }
 
-    async fn dial_host(&self, mut config: Config, inbox: Option<&Inbox>) -> Result<Session, ConnectError> {
-        if let Some(provider) = &self.credentials {
-            let failed = |error| ConnectError::transient(format!("cannot get credentials: {error}"));
-            let credentials = provider.credentials(&address(&config)).await.map_err(failed)?;
-            config.password(credentials.password());
-            if let Some(user) = credentials.user() {
-                config.user(user);
-            }
+    async fn dial_host(&self, config: Config, inbox: Option<&Inbox>) -> Result<Session, ConnectError> {
+        let asked = |name| options::setting(config.get_options()?, name).filter(|_| self.schema.is_none());
+        let (search_path, role) = (asked("search_path"), asked("role"));
+        let Opened { client, messages, tls } = Box::pin(self.login.open(config)).await?;
+        let client = ClientWrapper::new(client, self.drive(messages, inbox.cloned()));
+        let row = client.query_typed_one(ABOUT, &[(&search_path, Type::TEXT), (&role, Type::TEXT)]).await?;
+        if !row.try_get::<_, bool>(2)? {
+            return Err(ConnectError::lasting("client_encoding is not UTF8; a pooler may have dropped it"));
         }
-        let client = match &self.tls {
-            Some(tls) => self.drive(config.connect(tls.clone()).await?, inbox.cloned()),
-            None => self.drive(config.connect(NoTls).await?, inbox.cloned()),
-        };
-        let about = "SELECT CASE WHEN NOT current_setting('transaction_read_only')::bool
-                            THEN extract(epoch FROM pg_postmaster_start_time())::text END,
-                     current_setting('transaction_isolation') = 'read committed'";
-        let row = client.query_typed_one(about, &[]).await?;
-        Ok(Session { client, primary_id: row.try_get(0)?, read_committed: row.try_get(1)? })
+        let (primary_id, read_committed, misdirected) = (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
+        Ok(Session { client, primary_id, read_committed, misdirected, notifications: None, tls })
     }
 
-    fn drive<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    /// Runs a connection. Meanwhile it closes the pool's idle ones, so an empty pool needs no task.
+    fn drive(
         &self,
-        (client, mut connection): (Client, Connection<Socket, T>),
+        mut messages: BoxStream<'static, Result<AsyncMessage, Error>>,
         inbox: Option<Inbox>,
-    ) -> ClientWrapper {
-        let server = self.name.clone();
-        let task = tokio::spawn(async move {
-            while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
+    ) -> JoinHandle<()> {
+        let (server, pool, idle_timeout) = (self.name.clone(), Arc::clone(&self.pool), self.idle_timeout);
+        tokio::spawn(async move {
+            let mut checks = interval(idle_timeout / 4);
+            checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                let message = tokio::select! {
+                    biased;
+                    message = messages.next() => message,
+                    _ = checks.tick() => {
+                        if let Some(pool) = pool.get().and_then(WeakPool::upgrade) {
+                            pool.retain(|_, metrics| metrics.last_used() < idle_timeout);
+                        }
+                        continue;
+                    }
+                };
+                let Some(message) = message else { return };
                 match (message, &inbox) {
                     (Ok(AsyncMessage::Notification(notification)), Some(inbox)) => {
                         let _ = inbox.send(notification);
@@ -143,13 +185,12 @@ impl Connector {
                     }
                 }
             }
-        });
-        ClientWrapper::new(client, task)
+        })
     }
 
     /// Asks the server, in the background, to stop a statement that nobody waits for.
     pub(crate) fn cancel(&self, session: &Session, limit: Duration) {
-        let (token, tls) = (session.client.cancel_token(), self.tls.clone());
+        let (token, tls) = (session.client.cancel_token(), session.tls.clone());
         tokio::spawn(tokio::time::timeout(limit, async move {
             match tls {
                 Some(tls) => token.cancel_query(tls).await,
@@ -164,7 +205,9 @@ impl Manager for Connector {
     type Error = ConnectError;
 
     async fn create(&self) -> Result<Session, ConnectError> {
-        failover::connect(&|| Box::pin(self.dial(None))).await
+        let (inbox, notifications) = unbounded_channel();
+        let session = failover::connect(&|| Box::pin(self.dial(Some(&inbox)))).await?;
+        Ok(Session { notifications: Some(notifications), ..session })
     }
 
     async fn recycle(&self, session: &mut Session, metrics: &Metrics) -> RecycleResult<ConnectError> {

@@ -1,0 +1,148 @@
+//! Decides whether a connection uses TLS, and how the server's certificate is verified.
+
+use std::path::PathBuf;
+
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use super::environment::Settings;
+use super::parameters::Parameters;
+use crate::backend::tls::{Client, Tls, Verify};
+
+/// Follows the message of a failed TLS handshake.
+pub(super) const ADVICE: &str = "name the server's certificate or its CA in sslrootcert; sslmode=verify-ca skips \
+    the host name, sslmode=no-verify encrypts without verifying, and sslmode=disable does not encrypt";
+
+/// The TLS of a connection string's TCP connections.
+pub(super) struct Encryption {
+    /// `None`: in plain text.
+    pub(super) first: Option<(Client, Verify)>,
+    /// What to try if the server refuses `first`.
+    second: Option<(Tls, Verify)>,
+    sends_name: bool,
+}
+
+impl Encryption {
+    /// For Unix sockets, which never use TLS.
+    pub(super) const NONE: Self = Self { first: None, second: None, sends_name: true };
+
+    /// `given` has the certificates from outside the string, which the string overrides.
+    pub(super) fn new(settings: &Settings, given: &Tls, is_local: bool) -> Result<Self, String> {
+        let Settings { written, all, is_pinned, .. } = settings;
+        let sends_name = all.get("sslsni") != Some("0");
+        let mode = all.get("sslmode").unwrap_or("prefer");
+        if mode == "disable" {
+            return Ok(Self::NONE);
+        }
+        let named = files(written, given.clone());
+        let ambient = ambient(settings, &named);
+        let is_asked = named.is_given() || ["sslrootcert", "sslcert"].iter().any(|name| written.has(name));
+        let verify = match mode {
+            "verify-full" => Verify::Host,
+            // A variable must not take the host name out of the checks of a URL's own certificates.
+            "verify-ca" if *is_pinned && !written.has("sslmode") && written.has("sslrootcert") => {
+                Verify::Host
+            }
+            "verify-ca" => Verify::Chain,
+            "no-verify" => Verify::Nothing,
+            "allow" | "prefer" | "require" if is_asked || !is_local => Verify::Host,
+            "require" if written.has("sslmode") || all.has("sslrootcert") => Verify::Host,
+            "require" => Verify::Nothing,
+            "allow" | "prefer" if all.get("channel_binding") == Some("require") => Verify::Nothing,
+            "allow" | "prefer" => {
+                return Ok(Self { first: None, second: Some((ambient, Verify::Nothing)), sends_name });
+            }
+            _ => {
+                let modes = "disable, allow, prefer, require, verify-ca, verify-full or no-verify";
+                return Err(format!("sslmode: it must be {modes}"));
+            }
+        };
+        let has_identity = ambient.identity.is_some() || ambient.identity_files.is_some();
+        if !has_identity && (written.has("sslcert") || written.has("sslkey")) && !omits_identity(all) {
+            return Err("sslcert and sslkey must be given together".to_owned());
+        }
+        let load = |tls: &Tls| Client::new(tls).map_err(|why| format!("{}: {why}", source(tls, &why)));
+        let client = match load(&ambient) {
+            Err(error) if *is_pinned => {
+                let client = load(&named)?;
+                tracing::warn!(error, "ignoring the TLS files that the PostgreSQL URL does not name");
+                client
+            }
+            loaded => loaded?,
+        };
+        if verify != Verify::Nothing && client.trusts_nobody() {
+            let problem = "TLS: this system has no trusted CA certificates";
+            return Err(format!("{problem}; install them (Debian: ca-certificates), or {ADVICE}"));
+        }
+        // A client certificate that the environment holds for another server must not lock this URL out.
+        let second = (*is_pinned && ambient.identity_files != named.identity_files)
+            .then(|| (Tls { identity_files: named.identity_files, ..ambient }, verify.clone()));
+        Ok(Self { first: Some((client, verify)), second, sends_name })
+    }
+
+    /// The connector for a first attempt.
+    pub(super) async fn first(&self) -> Option<MakeRustlsConnect> {
+        let (client, verify) = self.first.as_ref()?;
+        Some(self.connector(client.config(verify.clone()).await))
+    }
+
+    /// The connector for a second attempt, if there is one.
+    pub(super) async fn second(&self) -> Option<MakeRustlsConnect> {
+        let (tls, verify) = self.second.clone()?;
+        let client = tokio::task::spawn_blocking(move || Client::new(&tls)).await.ok()?.ok()?;
+        Some(self.connector(client.last_config(verify)))
+    }
+
+    fn connector(&self, mut config: rustls::ClientConfig) -> MakeRustlsConnect {
+        config.enable_sni = self.sends_name;
+        // `sslnegotiation=direct` requires it, and libpq always sends it.
+        config.alpn_protocols = vec![b"postgresql".to_vec()];
+        MakeRustlsConnect::new(config)
+    }
+}
+
+/// `tls` with the files that `parameters` name.
+fn files(parameters: &Parameters, mut tls: Tls) -> Tls {
+    if let Some(file) = parameters.get("sslrootcert") {
+        (tls.authority, tls.authority_file) = (None, (file != "system").then(|| file.into()));
+    }
+    if let (Some(certificate), Some(key)) = (parameters.get("sslcert"), parameters.get("sslkey")) {
+        tls.identity_files = Some((certificate.into(), key.into()));
+    }
+    tls
+}
+
+/// `named`, completed from the variables and `~/.postgresql`.
+fn ambient(settings: &Settings, named: &Tls) -> Tls {
+    let file = |parameter, default: &str| {
+        let default =
+            || Some(settings.home.as_ref()?.join(".postgresql").join(default)).filter(|it| it.exists());
+        settings.all.get(parameter).map(PathBuf::from).or_else(default)
+    };
+    let mut tls = named.clone();
+    if tls.authority.is_none()
+        && tls.authority_file.is_none()
+        && settings.all.get("sslrootcert") != Some("system")
+    {
+        tls.authority_file = file("sslrootcert", "root.crt");
+        tls.keeps_system_authorities |= settings.is_pinned;
+    }
+    if omits_identity(&settings.all) {
+        (tls.identity, tls.identity_files) = (None, None);
+    } else if tls.identity.is_none() && tls.identity_files.is_none() {
+        tls.identity_files = file("sslcert", "postgresql.crt").zip(file("sslkey", "postgresql.key"));
+    }
+    tls
+}
+
+fn omits_identity(parameters: &Parameters) -> bool {
+    parameters.get("sslcertmode") == Some("disable")
+}
+
+/// The parameter that an error of [`Client::new`] is about.
+fn source(tls: &Tls, error: &str) -> &'static str {
+    let names = |file: &PathBuf| error.starts_with(&format!("{}:", file.display()));
+    match tls.authority_file.as_ref().is_some_and(names) || error.contains("TLS authority") {
+        true => "sslrootcert",
+        false => "sslcert and sslkey",
+    }
+}

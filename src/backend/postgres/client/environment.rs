@@ -1,0 +1,112 @@
+//! Completes a connection string from a service file and the `PG*` variables.
+//!
+//! 0.3.0 read no variable. So that its URLs keep their meaning, a URL that names a host takes nothing from
+//! the environment that could lead to another database or store, or turn off verification.
+
+use std::path::PathBuf;
+
+use super::parameters::{KNOWN, Parameters, after_scheme};
+
+/// Looks up an environment variable that is not empty.
+pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+pub(super) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// A connection string with its defaults.
+pub(super) struct Settings {
+    /// What the string and its service say.
+    pub(super) written: Parameters,
+    /// `written`, and the variables that apply.
+    pub(super) all: Parameters,
+    /// Whether it is a URL that names a host.
+    pub(super) is_pinned: bool,
+    /// `PGUSER`, if it applies only after the server has refused the operating system's user.
+    pub(super) other_user: Option<String>,
+    pub(super) home: Option<PathBuf>,
+}
+
+impl Settings {
+    pub(super) fn read(text: &str, variables: Variables<'_>) -> Result<Self, String> {
+        let mut written = Parameters::parse(text)?;
+        let has_host = written.has("host") || written.has("hostaddr");
+        let is_pinned = after_scheme(text).is_some() && has_host && !written.has("service");
+        let home = variables("HOME").map(PathBuf::from).or_else(std::env::home_dir);
+        let service = written.get("service").map(str::to_owned);
+        if let Some(name) = service.or_else(|| variables("PGSERVICE").filter(|_| !is_pinned)) {
+            let own = variables("PGSERVICEFILE").map(PathBuf::from);
+            let own = own.or_else(|| Some(home.as_ref()?.join(".pg_service.conf")));
+            let system =
+                variables("PGSYSCONFDIR").map(|folder| PathBuf::from(folder).join("pg_service.conf"));
+            written.fill(service_named(&name, own.into_iter().chain(system))?);
+        }
+        let (mut all, mut other_user) = (written.clone(), None);
+        for (name, variable) in KNOWN.iter().filter(|(name, it)| !it.is_empty() && !written.has(name)) {
+            let Some(value) = variables(variable) else { continue };
+            match (*name, value.as_str()) {
+                _ if !is_pinned => all.set(name, value)?,
+                ("password" | "passfile" | "application_name" | "sslrootcert" | "sslcert" | "sslkey", _)
+                | ("sslmode", "require" | "verify-ca" | "verify-full") => all.set(name, value)?,
+                ("connect_timeout", seconds) if seconds.parse::<i64>().is_ok() => all.set(name, value)?,
+                // Without a database in the URL, the user would select one.
+                ("user", _) if written.has("dbname") => other_user = Some(value),
+                ("port", "5432") | ("sslmode", "prefer") | ("gssencmode", "disable" | "prefer") => {}
+                _ => tracing::warn!(
+                    "{variable} is ignored, because the PostgreSQL URL names a host; put {name} in the URL"
+                ),
+            }
+        }
+        // Most likely the rest of the URL was in a shell variable that is not set.
+        if all.is_empty() {
+            return Err("no host or database is given, in the URL or in PGHOST or PGDATABASE".to_owned());
+        }
+        Ok(Self { written, all, is_pinned, other_user, home })
+    }
+}
+
+/// The section `[name]` of the first file that has it.
+fn service_named(name: &str, files: impl Iterator<Item = PathBuf>) -> Result<Parameters, String> {
+    for file in files.filter(|file| file.exists()) {
+        let text = crate::text::read(&file).map_err(|why| format!("{}: {why}", file.display()))?;
+        let mut lines = (1..).zip(text.lines().map(str::trim));
+        if !lines.any(|(_, line)| line.starts_with(&format!("[{name}]"))) {
+            continue;
+        }
+        let mut service = Parameters::default();
+        for (number, line) in lines.take_while(|(_, line)| !line.starts_with('[')) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let mut one = Parameters::default();
+            let set = match line.split_once('=') {
+                None => Err("expected NAME=VALUE".to_owned()),
+                Some(("service", _)) => Err("a service cannot name another service".to_owned()),
+                Some((name, value)) => one.set(name, value),
+            };
+            set.map_err(|why| format!("{}, line {number}: {why}", file.display()))?;
+            service.fill(one);
+        }
+        return Ok(service);
+    }
+    Err(format!("the service {name:?} is not defined in PGSERVICEFILE, ~/.pg_service.conf or PGSYSCONFDIR"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_cannot_redirect_a_url_that_names_a_host() {
+        let everything = |name: &str| Some(if name == "PGSSLMODE" { "no-verify" } else { "1" }.to_owned());
+        let taken = |text| {
+            let Settings { written, all, other_user, .. } = Settings::read(text, &everything).expect(text);
+            let names =
+                KNOWN.iter().map(|(name, _)| *name).filter(|name| all.has(name) && !written.has(name));
+            (names.collect::<Vec<_>>().join(" "), other_user.is_some())
+        };
+        let harmless = "application_name connect_timeout passfile password sslcert sslkey sslrootcert";
+        assert_eq!(taken("postgres://db"), (harmless.to_owned(), false));
+        assert_eq!(taken("postgres:///d?hostaddr=::1"), (harmless.to_owned(), true));
+    }
+}

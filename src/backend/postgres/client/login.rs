@@ -1,0 +1,119 @@
+//! Opens one connection to one host: the user, the password and TLS.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::stream::{BoxStream, StreamExt};
+use tokio_postgres::config::SslMode;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls, Socket};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use super::address::{default_host, is_socket};
+use super::encryption::Encryption;
+use super::hosts::{address, host_and_port};
+use super::{ConnectError, passfile};
+use crate::backend::fault::Verdict;
+use crate::credentials::CredentialsProvider;
+
+pub(super) struct Login {
+    pub(super) encryption: Encryption,
+    pub(super) credentials: Option<Arc<dyn CredentialsProvider>>,
+    pub(super) passfile: Option<PathBuf>,
+    /// The user to try if the server refuses the operating system's.
+    pub(super) other_user: Option<String>,
+    /// A login as `other_user` has succeeded.
+    pub(super) needs_other_user: AtomicBool,
+}
+
+pub(super) struct Opened {
+    pub(super) client: Client,
+    /// Must be polled for the client to work.
+    pub(super) messages: BoxStream<'static, Result<AsyncMessage, Error>>,
+    pub(super) tls: Option<MakeRustlsConnect>,
+}
+
+impl Login {
+    pub(super) async fn open(&self, mut config: Config) -> Result<Opened, ConnectError> {
+        if let Some(provider) = &self.credentials {
+            let failed = |error| ConnectError::transient(format!("cannot get credentials: {error}"));
+            let credentials = provider.credentials(&address(&config)).await.map_err(failed)?;
+            config.password(credentials.password());
+            if let Some(user) = credentials.user() {
+                config.user(user);
+            }
+        }
+        let Some(user) = self.other_user.as_ref().filter(|_| config.get_user().is_none()) else {
+            return self.connect(self.with_password(config).await).await;
+        };
+        if !self.needs_other_user.load(Ordering::Relaxed) {
+            match self.connect(config.clone()).await {
+                Err(error) if error.verdict == Verdict::Denied || is_refused(&error) => {}
+                result => return result,
+            }
+        }
+        config.user(user);
+        let opened = self.connect(self.with_password(config).await).await?;
+        self.needs_other_user.store(true, Ordering::Relaxed);
+        Ok(opened)
+    }
+
+    /// The file is read for each connection, so that a password can be rotated.
+    async fn with_password(&self, mut config: Config) -> Config {
+        let Some(file) = self.passfile.clone().filter(|_| config.get_password().is_none()) else {
+            return config;
+        };
+        let (host, port) = host_and_port(&config);
+        let [user, database] = [config.get_user(), config.get_dbname()].map(|name| name.map(str::to_owned));
+        let reading = tokio::task::spawn_blocking(move || {
+            let host = if host == default_host() { "localhost" } else { &host };
+            let user = user.or_else(|| whoami::username().ok())?;
+            passfile::password(&file, [host, &port.to_string(), database.as_ref().unwrap_or(&user), &user])
+        });
+        reading.await.ok().flatten().map(|password| config.password(password));
+        config
+    }
+
+    async fn connect(&self, mut config: Config) -> Result<Opened, ConnectError> {
+        if is_socket(&config) {
+            return dial(&config, None).await;
+        }
+        let tls = self.encryption.first().await;
+        let is_plain = tls.is_none();
+        let error = match dial(&config, tls).await {
+            Err(error) if error.verdict == Verdict::Tls || is_plain && is_refused(&error) => error,
+            result => return result,
+        };
+        let Some(tls) = self.encryption.second().await else { return Err(error) };
+        match dial(config.ssl_mode(SslMode::Require), Some(tls)).await {
+            Err(second) if second.verdict == Verdict::Tls => Err(error),
+            result => result,
+        }
+    }
+}
+
+/// Whether `pg_hba.conf` or a pooler turned the connection away before asking for a password.
+fn is_refused(error: &ConnectError) -> bool {
+    let said = error.source.downcast_ref::<Error>().and_then(Error::as_db_error);
+    said.is_some_and(|said| {
+        *said.code() == SqlState::INVALID_AUTHORIZATION_SPECIFICATION || said.message() == "SSL required"
+    })
+}
+
+async fn dial(config: &Config, tls: Option<MakeRustlsConnect>) -> Result<Opened, ConnectError> {
+    let (client, messages) = match tls.clone() {
+        Some(tls) => dial_with(config, tls).await?,
+        None => dial_with(config, NoTls).await?,
+    };
+    Ok(Opened { client, messages, tls })
+}
+
+async fn dial_with<T: MakeTlsConnect<Socket, Stream: Send + 'static>>(
+    config: &Config,
+    tls: T,
+) -> Result<(Client, BoxStream<'static, Result<AsyncMessage, Error>>), Error> {
+    let (client, mut connection) = config.connect(tls).await?;
+    Ok((client, futures_util::stream::poll_fn(move |context| connection.poll_message(context)).boxed()))
+}
