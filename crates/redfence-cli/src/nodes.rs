@@ -272,9 +272,13 @@ pub(crate) fn recovery_timeout(global: &Global) -> Duration {
     global.node_timeout * 60
 }
 
-/// The value of `--backend` as a PostgreSQL URL, if it is one. Its commas separate hosts, not URLs.
+/// The value of `--backend` as a PostgreSQL connection string, if it is one. Its commas separate hosts, not URLs.
 pub(crate) fn postgres_url(backend: &str) -> Option<String> {
-    let (scheme, rest) = backend.trim_start_matches('\u{feff}').trim().split_once("://")?;
+    let backend = backend.trim_start_matches('\u{feff}').trim();
+    if let Ok(redfence::memory::StoreUrl::Postgres(url)) = backend.parse() {
+        return Some(url);
+    }
+    let (scheme, rest) = backend.split_once("://")?;
     let scheme = scheme.to_ascii_lowercase();
     matches!(scheme.as_str(), "postgres" | "postgresql").then(|| format!("{scheme}://{rest}"))
 }

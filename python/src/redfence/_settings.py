@@ -12,6 +12,9 @@ from .errors import Rejected, SharingWarning
 
 Nodes = str | Iterable[str]
 
+# A URL, or libpq's key=value form.
+_POSTGRES = re.compile(r"postgres(ql)?:|[a-z_]+\s*=")
+
 
 @dataclass(frozen=True, repr=False)
 class Settings:
@@ -38,7 +41,7 @@ class Settings:
         text = ",".join(given)
         backend = "" if text else variable("REDFENCE_BACKEND")
         urls = tuple(url for url in re.split(r"[,\s]+", text or variable("REDFENCE_NODES")) if url)
-        database = backend if backend.startswith(("postgres://", "postgresql://")) else ""
+        database = backend if _POSTGRES.match(backend) else ""
         store = store or variable("REDFENCE_STORE") or database
         return cls(urls, backend, store, restart_after_total_loss, use_environment)
 
@@ -92,7 +95,7 @@ class Settings:
         if not (self.has_locks and self.store) or "".join(self.nodes).startswith("embedded:"):
             return
         # A namespace separates only what is in Redis.
-        if self.backend or self.store.startswith(("sqlite:", "postgres")):
+        if self.backend or self.store.startswith("sqlite:") or _POSTGRES.match(self.store):
             warn_of_ignored_name(name, "give each application its own lock service and database")
         elif name not in re.split(r"[^\w.-]+", self.namespace):
             namespace = f"{self.namespace}{name}:"

@@ -5,7 +5,7 @@
 //! client that freezes or dies cannot do so with a lock in its hands.
 //!
 //! Tables and functions (`redfence_..`) are created in the first schema of the search path at the
-//! first opening; so several stores fit into one database: `?options=-csearch_path%3Dnotes`.
+//! first opening; so several stores fit into one database: `?schema=notes`.
 //! No session state is used, so PgBouncer works in session and in transaction mode.
 
 mod approximate;
@@ -81,18 +81,10 @@ impl PostgresStore {
     /// store's tables and functions if necessary. Percent-encode special characters in the password:
     /// `%40` for `@`.
     ///
-    /// | `sslmode` | Connection |
-    /// |---|---|
-    /// | none, `prefer`, `allow` | Plaintext to a local server; otherwise TLS, with no fallback |
-    /// | `disable` | Plaintext, for trusted networks |
-    /// | `require`, `verify-ca`, `verify-full` | TLS, except on a Unix socket |
-    ///
-    /// A server is local if it is reached through a Unix socket, `localhost` or a loopback address.
-    ///
-    /// With TLS, the certificate must match the host name, and must be signed by an authority that the
-    /// system trusts or by one in the PEM file `sslrootcert=FILE`. This is stricter than libpq's
-    /// `require` and `verify-ca`. Setting `sslrootcert` implies TLS. `sslcert=FILE&sslkey=FILE`
-    /// presents a client certificate.
+    /// libpq's `key=value` form, its `PG*` variables and `~/.pgpass` work too. A connection to another
+    /// machine uses TLS and verifies the certificate, against `sslrootcert=FILE` or the system's
+    /// authorities. `sslmode=verify-ca` skips the host name, `no-verify` only encrypts, and `disable` is
+    /// plain text. `schema=NAME` selects one of several stores in a database. See `docs/postgres.md`.
     ///
     /// `pool_size=N` limits the pool (default 10). Of several hosts, the primary is used.
     ///

@@ -8,6 +8,7 @@ use redfence_testing as support;
 mod advice;
 mod agents;
 mod bad_input;
+mod connection_strings;
 mod deployments;
 mod doctor;
 mod experiments;
