@@ -9,7 +9,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError, RwLock};
+use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
 
@@ -32,6 +32,11 @@ pub(crate) struct Log {
     /// Bytes known to be on the disk. The lock is held while the disk works: those who come
     /// meanwhile find it done.
     synced: Mutex<u64>,
+    /// Why a write or a sync has failed. A later record would follow a torn one, and a later sync can report
+    /// success for data that the kernel has discarded, so neither is attempted.
+    failure: OnceLock<io::Error>,
+    /// The value of `written` when the file was opened or rewritten, and its length then.
+    base: Mutex<(u64, u64)>,
 }
 
 impl Log {
@@ -41,7 +46,9 @@ impl Log {
         let mut file = lock(path)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        let whole = replay(&bytes, redo)?;
+        // A power cut can extend the file without its data. A whole record ends with a line break, so none is cut.
+        let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        let whole = replay(&bytes[..end], redo)?;
         if whole < bytes.len() {
             tracing::warn!(
                 path = %path.display(),
@@ -60,13 +67,28 @@ impl Log {
             rewrite_at: AtomicU64::new(REWRITE_GROWTH),
             written: AtomicU64::new(whole as u64),
             synced: Mutex::new(whole as u64),
+            failure: OnceLock::new(),
+            base: Mutex::new((whole as u64, whole as u64)),
         })
+    }
+
+    /// Fails if an earlier write or sync has.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        self.failure.get().map_or(Ok(()), |error| Err(io::Error::new(error.kind(), error.to_string())))
+    }
+
+    fn unless_failed(&self, operation: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        self.check()?;
+        if let Err(error) = operation(&self.file.read().unwrap_or_else(PoisonError::into_inner)) {
+            let _ = self.failure.set(error);
+        }
+        self.check()
     }
 
     /// Writes the changes of one request. They count only after [`Log::sync`].
     pub(crate) fn append(&self, effects: Vec<Effect>) -> io::Result<()> {
         let out = encode(effects)?;
-        (&*self.file.read().unwrap_or_else(PoisonError::into_inner)).write_all(&out)?;
+        self.unless_failed(|mut file| file.write_all(&out))?;
         self.written.fetch_add(out.len() as u64, Ordering::Release);
         Ok(())
     }
@@ -75,7 +97,7 @@ impl Log {
     /// concurrently. After a failure the old log stays in use.
     pub(crate) fn compact(&self, contents: impl FnOnce() -> Vec<Effect>) {
         let written = self.written.load(Ordering::Acquire);
-        if written < self.rewrite_at.load(Ordering::Relaxed) {
+        if written < self.rewrite_at.load(Ordering::Relaxed) || self.failure.get().is_some() {
             return;
         }
         let size = self.rewrite(contents()).unwrap_or_else(|error| {
@@ -89,14 +111,24 @@ impl Log {
     fn rewrite(&self, contents: Vec<Effect>) -> io::Result<u64> {
         let (out, temporary) = (encode(contents)?, self.path.with_added_extension("rewrite"));
         let mut current = self.file.write().unwrap_or_else(PoisonError::into_inner);
-        let mut file = lock(&temporary)?;
-        file.set_permissions(current.metadata()?.permissions())?;
+        let (mut file, old) = (lock(&temporary)?, current.metadata()?);
+        file.set_permissions(old.permissions())?;
+        // Root may be writing another user's log. Other users cannot change the owner, and need not.
+        #[cfg(unix)]
+        if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) == 1 && !temporary.is_symlink() {
+            use std::os::unix::fs::{MetadataExt, fchown};
+            let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+        }
         file.set_len(0)?;
-        file.write_all(&out)?;
-        file.sync_all()?;
+        // A partial copy would keep a nearly full disk full.
+        file.write_all(&out).and_then(|()| file.sync_all()).inspect_err(|_| {
+            let _ = std::fs::remove_file(&temporary);
+        })?;
         std::fs::rename(&temporary, &self.path)?;
         sync_name(&self.path);
         *current = file;
+        *self.base.lock().unwrap_or_else(PoisonError::into_inner) =
+            (self.written.load(Ordering::Acquire), out.len() as u64);
         Ok(out.len() as u64)
     }
 
@@ -112,10 +144,23 @@ impl Log {
         let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
         if *synced < wanted {
             let reached = self.written.load(Ordering::Acquire);
-            self.file.read().unwrap_or_else(PoisonError::into_inner).sync_data()?;
+            self.unless_failed(File::sync_data)?;
             *synced = reached;
         }
         Ok(())
+    }
+}
+
+impl Drop for Log {
+    /// After a failure, removes what was never synced. The next node would otherwise read it from the page cache,
+    /// and acknowledge records that follow a gap on the disk.
+    fn drop(&mut self) {
+        if self.failure.get().is_some() {
+            let (written, length) = *self.base.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let synced = *self.synced.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let file = self.file.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let _ = file.set_len(length + synced.saturating_sub(written));
+        }
     }
 }
 
@@ -233,6 +278,47 @@ mod tests {
             log.append(vec![words("SET c 3")]).unwrap();
             drop(log);
             assert_eq!(reopen(&path).1, ["SET a 1", "SET c 3"], "cut at {cut}");
+        }
+    }
+
+    #[test]
+    fn zeros_at_the_end_are_cut_and_every_whole_record_is_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("log");
+        let first = encode(vec![words("SET a \0\0")]).unwrap();
+        let second = encode(vec![words("SET b 2"), words("DEL a")]).unwrap();
+        for cut in 0..=second.len() {
+            std::fs::write(&path, [&first[..], &second[..cut], &[0; 200]].concat()).unwrap();
+            let (kept, length) = if cut == second.len() { (3, first.len() + cut) } else { (1, first.len()) };
+            assert_eq!(reopen(&path).1, ["SET a \0\0", "SET b 2", "DEL a"][..kept], "cut at {cut}");
+            assert_eq!(std::fs::read(&path).unwrap().len(), length, "cut at {cut}");
+        }
+        // Records after the zeros may have been acknowledged.
+        let damaged = [&first[..], &[0; 200], &second[..]].concat();
+        std::fs::write(&path, &damaged).unwrap();
+        assert_eq!(Log::open(&path, |_| Ok(())).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(std::fs::read(&path).unwrap(), damaged);
+    }
+
+    #[test]
+    fn a_failed_log_takes_no_more_records_and_keeps_the_synced_ones() {
+        for rewrites in [false, true] {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("log");
+            let (log, _) = reopen(&path);
+            log.append(vec![words("SET a 1")]).unwrap();
+            if rewrites {
+                log.append(vec![words("SET a 1")]).unwrap();
+                log.rewrite(vec![words("SET a 1")]).unwrap();
+            }
+            log.append(vec![words("SET b 2")]).unwrap();
+            log.sync().unwrap();
+            log.append(vec![words("SET unsynced 3")]).unwrap();
+            log.unless_failed(|_| Err(io::ErrorKind::StorageFull.into())).unwrap_err();
+            assert_eq!(log.append(vec![words("SET late 4")]).unwrap_err().kind(), io::ErrorKind::StorageFull);
+            assert_eq!(log.sync().unwrap_err().kind(), io::ErrorKind::StorageFull);
+            drop(log);
+            assert_eq!(reopen(&path).1, ["SET a 1", "SET b 2"], "rewrites: {rewrites}");
         }
     }
 

@@ -112,8 +112,8 @@ impl NodeOptions {
     /// Persists the data in this file, in Redis's append-only format. Every change is synced before its
     /// reply, as with `appendfsync always`, and the file is compacted as it grows.
     ///
-    /// The node loads an existing file when it starts. An incomplete last record is truncated, with a
-    /// warning.
+    /// The node loads an existing file when it starts. An incomplete last record is truncated with a
+    /// warning, as are zeros at the end, which a power cut can leave in place of unsynced data.
     #[must_use]
     pub fn aof(mut self, path: impl Into<PathBuf>) -> Self {
         self.aof = Some(path.into());
@@ -220,6 +220,14 @@ impl EmbeddedNode {
     /// runtime.
     pub async fn listen(&self, address: impl ToSocketAddrs) -> io::Result<NodeHandle> {
         NodeHandle::new(self.clone(), address).await
+    }
+
+    /// Returns the error once a write to the append-only file has failed. The node then serves no more requests.
+    /// When all its clones have been dropped, a new node can load the file, with every acknowledged change.
+    pub async fn failed(&self) -> io::Error {
+        self.stop.cancelled().await;
+        let failure = self.log.as_ref().and_then(|log| log.check().err());
+        failure.unwrap_or_else(|| io::Error::other("the log could not be synced"))
     }
 
     /// Copies the node's data, for a later [`restart_from`](Self::restart_from).
