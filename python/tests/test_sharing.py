@@ -54,17 +54,15 @@ def test_a_heartbeat_restarts_a_killed_server_and_keeps_the_lease(tmp_path):
         assert rf.acquire("a").token > lease.token
 
 
-def test_a_deleted_directory_grants_no_lock_twice(tmp_path, monkeypatch):
+def test_a_deleted_directory_grants_no_lock_twice(tmp_path):
     with redfence.shared(directory=tmp_path) as first:
         lease = first.acquire("a", ttl=300)
         # Unlike a deletion, this is atomic while the server writes.
         shutil.rmtree(tmp_path.rename(tmp_path.with_suffix(".deleted")), ignore_errors=True)
-        monkeypatch.setattr("redfence._shared.STOP_TIMEOUT", 0)
         for start_another_server in (lambda: redfence.shared(directory=tmp_path), first._server.start):
             with pytest.raises(redfence.Rejected, match="deleted or replaced"):
                 start_another_server()
         assert lease.held
-    monkeypatch.setattr("redfence._shared.STOP_TIMEOUT", LIMIT)
     with redfence.shared(directory=tmp_path) as second:
         assert second.acquire("a").held
 

@@ -138,6 +138,10 @@ pub(crate) enum Command {
     /// Deprecated: use redfence join.
     #[command(hide = true)]
     Readmit,
+    /// Internal: find or start the server of --shared for the Python client.
+    #[cfg(all(unix, feature = "serve"))]
+    #[command(hide = true)]
+    Attach(crate::shared::attach::AttachArgs),
 }
 
 #[derive(Debug, Args)]

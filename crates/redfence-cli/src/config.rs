@@ -19,7 +19,7 @@ use crate::{output, parse};
 const FILE: &str = "REDFENCE_CONFIG";
 
 /// The options that the file may set: those of every command.
-const KEYS: [(&str, Kind); 15] = [
+const KEYS: [(&str, Kind); 16] = [
     ("nodes", Kind::Addresses),
     ("backend", Kind::Addresses),
     ("prefix", Kind::Text),
@@ -35,6 +35,7 @@ const KEYS: [(&str, Kind); 15] = [
     ("store-credentials", Kind::Path),
     ("namespace", Kind::Text),
     ("no-upgrade-nodes", Kind::Flag),
+    ("shared", Kind::Shared),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,6 +48,8 @@ enum Kind {
     Duration,
     /// Relative to the file's directory.
     Path,
+    /// A name, or a path if it contains a slash.
+    Shared,
 }
 
 /// One setting in the file.
@@ -69,10 +72,14 @@ pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
     for (key, Entry { kind, value, .. }) in set.iter().flatten() {
         let value = match kind {
             Kind::Path => path.with_file_name(value).into_os_string(),
+            Kind::Shared if value.contains('/') && !value.starts_with("~/") && !value.contains("://") => {
+                path.with_file_name(value).into_os_string()
+            }
             _ => value.into(),
         };
         command = command.mut_arg(key.replace('-', "_"), |arg| {
-            let hide = arg.is_hide_default_value_set() || matches!(kind, Kind::Addresses | Kind::Path);
+            let hide = arg.is_hide_default_value_set()
+                || matches!(kind, Kind::Addresses | Kind::Path | Kind::Shared);
             arg.default_value(value).hide_default_value(hide)
         });
     }
@@ -81,6 +88,9 @@ pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
     // Help is available even if the file is invalid.
     let set = match cli.command {
         Some(Command::Man { .. } | Command::Completions { .. }) => set.unwrap_or_default(),
+        // So is a shared server that already runs.
+        #[cfg(all(unix, feature = "serve"))]
+        Some(Command::Attach(_)) => set.unwrap_or_default(),
         _ => set?,
     };
     let origins = Origins::of(&matches, file, &set);
@@ -94,7 +104,63 @@ pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
         cli.global.mode = None;
     }
     cli.global.unset_empty_paths();
+    let store = innermost(&matches).try_get_raw("store").ok().flatten().and_then(|mut values| values.next());
+    let store = store.map(ToOwned::to_owned).or_else(|| variable("REDFENCE_STORE"));
+    cli.global.store_url = store.map(|url| url.to_string_lossy().into_owned());
     Ok((cli, origins))
+}
+
+/// The value of `--shared`, if this command is to use that server.
+pub(crate) fn shared_name(
+    global: &Global,
+    command: Option<&Command>,
+    origins: &Origins,
+) -> Result<Option<String>, Failure> {
+    let Some(name) = global.shared.clone() else { return Ok(None) };
+    let is_explicit = origins.of.contains(&("shared", "command line"));
+    let unsupported = match command {
+        Some(Command::Config | Command::Completions { .. } | Command::Man { .. }) => return Ok(None),
+        #[cfg(all(unix, feature = "serve"))]
+        Some(Command::Attach(_)) => return Ok(None),
+        // It takes no locks, so its own store leaves nothing to share.
+        Some(Command::Memory(_)) => global.store_url.as_ref().map(|_| "--store or REDFENCE_STORE"),
+        None | Some(Command::Tour(_) | Command::Simulate(_) | Command::Agents(_) | Command::Node(_)) => {
+            Some("this command")
+        }
+        #[cfg(feature = "mcp")]
+        Some(Command::Mcp(args)) => args.embedded.map(|_| "--embedded"),
+        // Python's local() starts a server that must stay private.
+        #[cfg(feature = "serve")]
+        Some(Command::Serve(args)) => {
+            (!is_explicit || args.has_own_nodes()).then_some("--embedded or --data-dir")
+        }
+        Some(_) => None,
+    };
+    let rival = ["nodes", "backend"].into_iter().find(|key| global.from_file.contains_key(key));
+    match (unsupported, global.from_file.get("shared").zip(rival)) {
+        (Some(what), _) if is_explicit && !matches!(command, Some(Command::Memory(_))) => {
+            Err(Failure::new(Exit::Usage, format!("--shared cannot be used with {what}")))
+        }
+        (Some(what), _) if is_explicit => {
+            output::note!("warning: --shared has no effect, because {what} names the store");
+            Ok(None)
+        }
+        (Some(_), _) => Ok(None),
+        (None, Some((place, key))) => {
+            let failure =
+                Failure::new(Exit::Configuration, format!("{place}: shared and {key} are both set"));
+            Err(failure.next("remove one of them"))
+        }
+        (None, None) => Ok(Some(name)),
+    }
+}
+
+/// The innermost command has the values of all options that belong to every command.
+fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
+    while let Some((_, inner)) = matches.subcommand() {
+        matches = inner;
+    }
+    matches
 }
 
 /// An empty environment variable counts as unset.
@@ -203,11 +269,7 @@ pub(crate) struct Origins {
 impl Origins {
     /// `set`: what the file sets.
     fn of(matches: &ArgMatches, file: Option<PathBuf>, set: &Entries) -> Self {
-        // The innermost command has the values of all options that belong to every command.
-        let mut innermost = matches;
-        while let Some((_, inner)) = innermost.subcommand() {
-            innermost = inner;
-        }
+        let innermost = innermost(matches);
         let origin = |(key, _): &(&'static str, Kind)| {
             let origin = match innermost.value_source(&key.replace('-', "_")) {
                 Some(ValueSource::CommandLine) => "command line",
@@ -242,6 +304,7 @@ pub(crate) fn show(global: &Global, origins: &Origins) -> Result<Exit, Failure> 
     let value = |name: &str| match name {
         "nodes" => global.nodes.as_deref().map(masked),
         "backend" => global.backend.as_deref().map(masked),
+        "shared" => global.shared.as_deref().map(redact::argument),
         "prefix" => Some(global.prefix.clone()),
         "namespace" => Some(redact::argument(&global.namespace)).filter(|text| !text.is_empty()),
         "allow-weak-quorum" => Some(global.allow_weak_quorum.to_string()),

@@ -28,6 +28,10 @@ pub(crate) struct Global {
     /// zookeeper://HOST:PORT,..[/chroot]. The last two require the cargo feature of that name.
     #[arg(long, global = true, help_heading = HEADING, value_parser = address_list, env = "REDFENCE_BACKEND", hide_env_values = true, value_name = "URL")]
     pub(crate) backend: Option<String>,
+    /// Use the locks and memory that this user's processes on this machine share under a name, as Python's
+    /// redfence.shared(NAME) does. A server is started when needed. A value with a slash is its directory.
+    #[arg(long, global = true, help_heading = HEADING, env = "REDFENCE_SHARED", hide_env_values = true, value_name = "NAME")]
+    pub(crate) shared: Option<String>,
     /// Key prefix, prepended to every lock name.
     #[arg(long, global = true, help_heading = HEADING, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
@@ -35,7 +39,7 @@ pub(crate) struct Global {
     #[arg(long, global = true, help_heading = HEADING, env = "REDFENCE_NAMESPACE", hide_env_values = true, default_value = "", hide_default_value = true)]
     pub(crate) namespace: String,
     /// Allow one node, or an even number of nodes.
-    #[arg(long, global = true, help_heading = HEADING)]
+    #[arg(long, global = true, help_heading = HEADING, env = "REDFENCE_ALLOW_WEAK_QUORUM", hide_env_values = true, value_parser = BoolishValueParser::new())]
     pub(crate) allow_weak_quorum: bool,
     /// Redlock with fencing tokens (fenced, the default) or without (classic).
     #[arg(long, global = true, help_heading = HEADING, value_enum, ignore_case = true)]
@@ -50,7 +54,7 @@ pub(crate) struct Global {
     pub(crate) max_rejoin_wait: Duration,
     /// Bootstrap the nodes without an operator after a majority has lost its data. Token order then
     /// depends on the clocks.
-    #[arg(long, global = true, help_heading = HEADING)]
+    #[arg(long, global = true, help_heading = HEADING, env = "REDFENCE_RESTART_AFTER_TOTAL_LOSS", hide_env_values = true, value_parser = BoolishValueParser::new())]
     pub(crate) restart_after_total_loss: bool,
     /// Fail instead of converting Redis nodes that a release before 0.4.0 wrote. The conversion stops the clients
     /// of those releases.
@@ -83,6 +87,9 @@ pub(crate) struct Global {
     /// Print the result as one JSON document.
     #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) json: bool,
+    /// The command's `--store` or else REDFENCE_STORE, as written; with `--shared`, by default that server's store.
+    #[arg(skip)]
+    pub(crate) store_url: Option<String>,
     /// The file and line of each setting that comes from the configuration file.
     #[arg(skip)]
     pub(crate) from_file: BTreeMap<&'static str, String>,
@@ -99,8 +106,9 @@ impl Global {
         self.mode.unwrap_or(ModeArg::Fenced)
     }
 
-    /// `--node-ca=` overrides the configuration file with no file at all.
+    /// `--node-ca=` overrides the configuration file with no file at all, and `--shared=` with no server.
     pub(crate) fn unset_empty_paths(&mut self) {
+        self.shared.take_if(|name| name.is_empty());
         let Self { node_credentials, node_ca, node_certificate, node_key, store_credentials, .. } = self;
         for path in [node_credentials, node_ca, node_certificate, node_key, store_credentials] {
             path.take_if(|path| path.as_os_str().is_empty());

@@ -5,7 +5,7 @@
 //! locks. The servers are in `redfence-server`, the demonstrations in `redfence-demo`.
 //!
 //! Arrows between modules only point down: `args` and `verbs` (the commands), `run`, `doctor`, `serve`,
-//! `mcp`, `memory` and `agents` (what they run), then `config`, `nodes`, `store`, `telemetry`,
+//! `mcp`, `memory` and `agents` (what they run), then `shared`, `config`, `nodes`, `store`, `telemetry`,
 //! `global`, `holder`, `failure`, `parse`, `redact`, `clock`, `output`, `signals`, `exit`.
 
 mod agents;
@@ -32,6 +32,8 @@ mod remedy;
 mod run;
 #[cfg(feature = "serve")]
 mod serve;
+#[cfg(all(unix, feature = "serve"))]
+mod shared;
 mod signals;
 mod store;
 mod telemetry;
@@ -43,6 +45,8 @@ use args::{Cli, Command, TourArgs};
 use config::Origins;
 use exit::Exit;
 use failure::Failure;
+#[cfg(all(unix, feature = "serve"))]
+use shared::enter as enter_shared;
 
 fn main() -> Exit {
     #[cfg(unix)]
@@ -53,6 +57,10 @@ fn main() -> Exit {
         Ok(arguments) => arguments,
         Err(failure) => return fail(&failure),
     };
+    #[cfg(all(unix, feature = "serve"))]
+    if matches!(&cli.command, Some(Command::Serve(args)) if args.shared_server.is_some()) {
+        shared::server::detach();
+    }
     // Experiments lose leases on purpose, and with faults nodes fail on purpose: warnings would be
     // noise.
     let telemetry = telemetry::start(match &cli.command {
@@ -90,7 +98,10 @@ fn main() -> Exit {
 }
 
 async fn dispatch(cli: Cli, origins: &Origins) -> Result<Exit, Failure> {
-    let Cli { global, command } = cli;
+    let Cli { mut global, command } = cli;
+    if let Some(name) = config::shared_name(&global, command.as_ref(), origins)? {
+        enter_shared(&mut global, &name).await?;
+    }
     match command {
         None => verbs::tour::run(&global, TourArgs::default()).await,
         Some(Command::Tour(args)) => verbs::tour::run(&global, args).await,
@@ -114,12 +125,20 @@ async fn dispatch(cli: Cli, origins: &Origins) -> Result<Exit, Failure> {
         Some(Command::Mcp(args)) => mcp::run(&global, args).await,
         #[cfg(feature = "serve")]
         Some(Command::Serve(args)) => serve::run(&global, args).await,
+        #[cfg(all(unix, feature = "serve"))]
+        Some(Command::Attach(args)) => shared::attach::run(&global, args).await,
         Some(Command::Config) => config::show(&global, origins),
         Some(Command::Completions { shell }) => verbs::manual::completions(shell),
         Some(Command::Man { command }) => verbs::manual::man(command.as_deref()),
         Some(Command::Agents(args)) => agents::run(&global, args).await,
         Some(Command::Readmit) => readmit::run(&global).await,
     }
+}
+
+#[cfg(not(all(unix, feature = "serve")))]
+async fn enter_shared(_: &mut global::Global, _: &str) -> Result<(), Failure> {
+    let what = "--shared needs a Unix system, and a build with the cargo feature serve";
+    Err(Failure::new(Exit::Configuration, what).next("pass --nodes or --backend instead"))
 }
 
 fn fail(failure: &Failure) -> Exit {

@@ -172,6 +172,11 @@ pub(crate) fn lock_with(
                 return Failure::new(Exit::Configuration, reason)
                     .next("check --node-ca, --node-certificate and --node-key");
             }
+            ConfigError::WeakQuorum { nodes: 1, .. } => {
+                let what = "only one Redis node is given, so locks stop whenever it does";
+                let failure = Failure::new(Exit::Configuration, what).next(remedy::ONE_NODE);
+                return located(failure, global, &["nodes"]);
+            }
             ConfigError::OutOfRange { .. } => &["node-timeout", "max-rejoin-wait"],
             ConfigError::Namespace { .. } => &["namespace", "prefix"],
             ConfigError::PlainNode { .. } => &["nodes", "node-ca", "node-certificate"],
@@ -203,10 +208,7 @@ pub(crate) async fn lock_or_embedded(
     embedded: Option<usize>,
     clock: &std::sync::Arc<dyn redfence::lock::clock::Clock>,
 ) -> Result<(DistributedLock, Option<EmbeddedCluster>), Failure> {
-    if global.mode() == crate::global::ModeArg::Classic {
-        let next = "use --mode fenced: the shared memory requires fencing tokens";
-        return Err(Failure::new(Exit::Usage, "this command does not support --mode classic").next(next));
-    }
+    require_fencing(global)?;
     let mut global = global.clone();
     if let Some(number) = embedded {
         (global.nodes, global.backend) = (Some(format!("{EMBEDDED}{number}")), None);
@@ -224,6 +226,15 @@ pub(crate) async fn lock_or_embedded(
         tokio::spawn(async move { locks.monitor().await });
     }
     Ok((locks, cluster))
+}
+
+#[cfg(any(feature = "serve", feature = "mcp"))]
+pub(crate) fn require_fencing(global: &Global) -> Result<(), Failure> {
+    if global.mode() == crate::global::ModeArg::Classic {
+        let next = "use --mode fenced: the shared memory requires fencing tokens";
+        return Err(Failure::new(Exit::Usage, "this command does not support --mode classic").next(next));
+    }
+    Ok(())
 }
 
 /// Fails if too many Redis nodes are of a kind that cannot serve locks. Nodes that are down, slow or reject the

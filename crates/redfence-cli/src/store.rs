@@ -29,7 +29,7 @@ pub(crate) fn durable(url: &str) -> Result<StoreUrl, Failure> {
 pub(crate) fn not_durable() -> Failure {
     Failure::new(Exit::Usage, "this command needs a durable store").next(
         "pass --store sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB; redis+sentinel:// and \
-         redis+cluster:// work too",
+         redis+cluster:// work too, as do REDFENCE_STORE and --shared NAME",
     )
 }
 
@@ -47,13 +47,15 @@ pub(crate) fn of_backend(global: &Global) -> Result<Option<(StoreUrl, StoreOptio
     Ok(Some((durable(&url)?, options(&Global { store_credentials, ..global.clone() })?)))
 }
 
-/// The store of a server: the given one, or else the database of a PostgreSQL back end that it uses.
+/// The store of a server: the given one, that of `--shared`, or the database of a PostgreSQL back end that it uses.
 #[cfg(any(feature = "serve", feature = "mcp"))]
 pub(crate) fn of_server(
     global: &Global,
     given: Option<StoreUrl>,
     locks: &redfence::DistributedLock,
 ) -> Result<(StoreUrl, StoreOptions), Failure> {
+    let implied = global.store_url.as_deref().filter(|_| given.is_none()).map(crate::parse::store);
+    let given = given.or(implied.transpose().map_err(|why| Failure::new(Exit::Usage, why))?);
     if given.is_none()
         && locks.backend_name() == "postgres"
         && let Some(store) = of_backend(global)?

@@ -52,12 +52,15 @@ class Settings:
         """Whether the user has chosen where the locks are."""
         return bool(self.nodes or self.backend)
 
-    def arguments(self) -> list[str]:
-        """Options of `redfence serve`."""
+    def flags(self) -> list[str]:
+        """Options of any `redfence` command."""
         single = ["--allow-weak-quorum"] if len(self.nodes) == 1 else []
         restart = ["--restart-after-total-loss"] if self.restart_after_total_loss else []
-        file = ["--store", self.store] if self.store.startswith("sqlite:") else []
-        return single + restart + file
+        return single + restart
+
+    def arguments(self) -> list[str]:
+        """Options of `redfence serve`."""
+        return self.flags() + (["--store", self.store] if self.store.startswith("sqlite:") else [])
 
     def environment(self) -> dict[str, str]:
         """The environment of `redfence serve`."""

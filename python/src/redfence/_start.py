@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import warnings
+import weakref
 from pathlib import Path
 
 from ._async.client import AsyncClient
@@ -27,6 +28,7 @@ def shared(
 
     The first client starts a server, any client restarts it after a crash, and it stops after the last one. Its
     data is in `directory`, by default `~/.local/share/redfence/NAME`, which must be on a local file system.
+    `redfence --shared NAME` gives MCP agents and shell commands the same locks and memory.
 
     For several machines, pass `nodes` (one or more Redis URLs) and `store` (`redis://` or `postgres://`), or set
     REDFENCE_NODES or REDFENCE_BACKEND, and REDFENCE_STORE. A `postgres://` URL in REDFENCE_BACKEND is also the
@@ -106,13 +108,24 @@ def _shared(
         settings.warn_if_half_shared("this machine")
     if name != "default":
         settings.warn_if_name_is_ignored(name)
-    # XDG_DATA_HOME is ignored: cron and a desktop session disagree about it, and would get separate locks.
-    location = Path(directory or f"~/.local/share/redfence/{name}").expanduser().resolve()
+    location = str(Path(directory).expanduser().resolve()) if directory else name
     try:
         server = SharedServer(location, settings)
     except OSError as error:
-        raise Rejected(f"cannot start a server in {location} (set with directory=): {error}") from error
+        raise Rejected(f"cannot start a server for {location}: {error}") from error
+    try:
+        for message in server.warnings:
+            warnings.warn(message, SharingWarning, stacklevel=3)
+    except SharingWarning:
+        server.stop()
+        raise
     client = Client(server=server)
-    client.transport.endpoint.start_server = server.start
-    client.transport.endpoint.last_answer = now()
+    # A cycle would keep the server running after the client has been dropped.
+    endpoint = weakref.proxy(client.transport.endpoint)
+
+    def start_server() -> None:
+        endpoint._path = server.start()
+
+    endpoint.start_server = start_server
+    endpoint.last_answer = now()
     return client

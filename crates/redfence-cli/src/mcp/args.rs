@@ -11,8 +11,8 @@ use crate::parse::{duration, store, ttl};
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct McpArgs {
     /// Store for the shared memory: in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB
-    /// [default: in-process]. With a PostgreSQL --backend, the default is that database.
-    #[arg(long, value_parser = store, value_name = "URL")]
+    /// [default: in-process]. With --shared or a PostgreSQL --backend, the default is their store.
+    #[arg(long, value_parser = store, env = "REDFENCE_STORE", hide_env_values = true, value_name = "URL")]
     pub(super) store: Option<StoreUrl>,
     #[command(flatten)]
     pub(super) embeddings: crate::embeddings::EmbeddingsArgs,
@@ -28,7 +28,7 @@ pub(crate) struct McpArgs {
     /// Start this many Redis nodes inside this process instead of using --nodes, for testing. The locks
     /// are then private to this process.
     #[arg(long, value_name = "N")]
-    pub(super) embedded: Option<usize>,
+    pub(crate) embedded: Option<usize>,
 }
 
 /// Tools that not everybody needs.
@@ -50,7 +50,10 @@ impl From<Tools> for redfence_server::mcp::Tools {
 }
 
 const AFTER_HELP: &str = "\
-Example client configuration, in the format that many MCP clients use:
+Example client configurations, in the format that many MCP clients use. For the agents of one machine:
+  {\"mcpServers\": {\"redfence\": {\"command\": \"redfence\", \"args\": [\"mcp\", \"--shared\", \"my-app\"]}}}
+
+With Redis nodes:
   {\"mcpServers\": {\"redfence\": {
     \"command\": \"redfence\",
     \"args\": [\"mcp\", \"--store\", \"sqlite:/var/lib/agents/memory.sqlite\"],

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use redfence::lock::clock::{Clock, SystemClock};
+use redfence::lock::error::ConfigError;
 use redfence::memory::StoreUrl;
 use redfence_server::mcp::{Terms, serve_stdio};
 
@@ -22,7 +23,12 @@ use crate::{nodes, signals, telemetry};
 pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure> {
     telemetry::serve_metrics(global)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-    let (locks, _nodes) = nodes::lock_or_embedded(global, args.embedded, &clock).await?;
+    if global.nodes.is_none() && global.backend.is_none() && args.embedded.is_none() {
+        let next =
+            "pass --shared NAME for the agents of this machine, or --nodes URL,URL,.. or set REDFENCE_NODES";
+        return Err(Failure::from(ConfigError::NoNodes).next(next));
+    }
+    let (locks, embedded) = nodes::lock_or_embedded(global, args.embedded, &clock).await?;
     nodes::refuse_unsupported(global, &locks).await?;
     let (store_url, options) = crate::store::of_server(global, args.store, &locks)?;
     let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
@@ -31,6 +37,17 @@ pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure>
     })?;
     if store_url == StoreUrl::InProcess {
         note!("the shared memory is in this process only and is lost on exit; --store persists it");
+    }
+    match (embedded.is_none(), store_url != StoreUrl::InProcess) {
+        (true, false) if global.store_url.is_none() => note!(
+            "warning: the locks are shared, but the memory is private to this process; pass --store or set \
+             REDFENCE_STORE (in-process if you use only locks)"
+        ),
+        (false, true) => note!(
+            "warning: the memory is shared, but the locks are private to this process, so two agents can hold one \
+             lock; use --shared NAME or --nodes instead of embedded nodes"
+        ),
+        _ => {}
     }
     let terms = Terms { ttl: args.ttl, max_hold: args.max_hold };
     let tools: Vec<_> = args.tools.into_iter().map(Into::into).collect();

@@ -22,9 +22,9 @@ Only put, import and upgrade create a missing store.
 Exit codes: 1 no value or another version, 2 bad input, 69 store unavailable (nothing was written), \
 74 output failed, 76 no answer (a write may have been applied), 78 the store refused.")]
 pub(crate) struct MemoryArgs {
-    /// The store: sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB. Required, unless it is the
-    /// PostgreSQL --backend.
-    #[arg(long, global = true, value_name = "URL")]
+    /// The store: sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB. Required, unless it is that of
+    /// --shared or the PostgreSQL --backend.
+    #[arg(long, global = true, env = "REDFENCE_STORE", hide_env_values = true, value_name = "URL")]
     pub(super) store: Option<String>,
     /// Prefix of the store's keys in a Redis server.
     #[arg(long, global = true, default_value = crate::store::REDIS_PREFIX, value_name = "TEXT")]

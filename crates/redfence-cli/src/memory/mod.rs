@@ -30,7 +30,7 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
         return Err(Failure::new(Exit::Usage, "--prefix applies only to list, search and export"));
     }
     let redis_prefix = store::redis_prefix(global, &redis_prefix)?;
-    let (url, mut options) = match url {
+    let (url, mut options) = match url.or_else(|| global.store_url.clone()) {
         Some(url) => (store::durable(&url)?, store::options(global)?),
         None => store::of_backend(global)?.ok_or_else(store::not_durable)?,
     };

@@ -73,6 +73,20 @@ pub(crate) struct ServeArgs {
     /// Stop when stdin ends: for a program that starts a server of its own.
     #[arg(long)]
     pub(super) stop_with_stdin: bool,
+    /// Internal: run as the server of --shared in this directory.
+    #[cfg(unix)]
+    #[arg(long, hide = true, value_name = "DIR")]
+    pub(crate) shared_server: Option<PathBuf>,
+    /// Internal: the guard file of that directory.
+    #[cfg(unix)]
+    #[arg(long, hide = true, value_name = "FILE", requires = "shared_server")]
+    pub(super) shared_guard: Option<PathBuf>,
+}
+
+impl ServeArgs {
+    pub(crate) const fn has_own_nodes(&self) -> bool {
+        self.embedded.is_some() || self.data_dir.is_some()
+    }
 }
 
 fn positive(text: &str) -> Result<Duration, String> {

@@ -3,6 +3,7 @@
 mod args;
 mod data_dir;
 mod deferred_store;
+mod durable_node;
 
 use std::sync::Arc;
 
@@ -29,6 +30,13 @@ struct ServeReport {
 
 pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failure> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+    #[cfg(unix)]
+    let mut shared = match &args.shared_server {
+        Some(directory) => {
+            Some(crate::shared::server::SharedServer::new(directory, args.shared_guard.as_deref())?)
+        }
+        None => None,
+    };
     let tls = args.tls_certificate.as_deref().zip(args.tls_key.as_deref());
     let server = Server::bind(&args.listen, args.tokens.as_deref(), tls).await?;
     #[cfg(unix)]
@@ -37,12 +45,16 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
         Some(_) => telemetry::serve_metrics(global).map(|()| None)?,
         None => Some(telemetry::record_metrics(global)?),
     };
-    let (locks, _durable);
-    let mut embedded = None;
-    match &args.data_dir {
-        Some(folder) => (locks, _durable) = data_dir::open(global, folder, &clock).await?,
-        None => (locks, embedded) = nodes::lock_or_embedded(global, args.embedded, &clock).await?,
-    }
+    #[cfg_attr(not(unix), allow(unused_variables))]
+    let (locks, durable, embedded) = match &args.data_dir {
+        Some(folder) => {
+            data_dir::open(global, folder, &clock).await.map(|(locks, node)| (locks, Some(node), None))?
+        }
+        None => {
+            let (locks, embedded) = nodes::lock_or_embedded(global, args.embedded, &clock).await?;
+            (locks, None, embedded)
+        }
+    };
     let (store_url, store_options) = crate::store::of_server(global, args.store.clone(), &locks)?;
     let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
     let store = DeferredStore::new(store_url.clone(), redis_prefix, store_options);
@@ -84,6 +96,10 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
                 let failure = Failure::new(Exit::Configuration, error.with_causes());
                 return Err(failure.next("check --store, and that its server is running"));
             }
+        }
+        #[cfg(unix)]
+        if let Some(shared) = &mut shared {
+            return shared.serve(global, durable).await.map(|()| Exit::Ok);
         }
         match global.json {
             true => output::json(&report)?,

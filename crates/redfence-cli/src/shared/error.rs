@@ -1,0 +1,75 @@
+//! Why a shared server cannot be used.
+
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+#[derive(Debug)]
+pub(super) enum Error {
+    Name,
+    Files(PathBuf, io::Error),
+    Deleted(PathBuf),
+    OtherSettings(PathBuf),
+    Outdated(PathBuf),
+    /// The directory, and the end of the server's log.
+    NotStarted(PathBuf, String),
+    Timeout(PathBuf),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name => {
+                write!(f, "--shared takes a plain name such as my-app, or a path that contains a slash")
+            }
+            Self::Files(directory, error) => write!(
+                f,
+                "cannot start a server in {}: {error}; choose another directory with --shared PATH, or with \
+                 directory= in Python",
+                directory.display()
+            ),
+            Self::Deleted(directory) => write!(
+                f,
+                "{} was deleted or replaced while in use, and its locks may still be held; close all clients that \
+                 opened it earlier, then try again",
+                directory.display()
+            ),
+            Self::OtherSettings(directory) => write!(
+                f,
+                "the server in {} runs with other nodes, another store or another namespace; give all processes the \
+                 same settings (REDFENCE_NODES, REDFENCE_STORE, REDFENCE_NAMESPACE), or use another name",
+                directory.display()
+            ),
+            Self::Outdated(directory) => write!(
+                f,
+                "the server in {} is older than 0.4.0, and this process may not replace it; omit \
+                 --no-upgrade-nodes, or run this command as the server's user and in its container",
+                directory.display()
+            ),
+            Self::NotStarted(directory, log) if log.is_empty() => write!(
+                f,
+                "redfence serve did not start, and logged nothing; check that {} has free space",
+                directory.display()
+            ),
+            Self::NotStarted(_, log) => write!(f, "redfence serve did not start: {log}"),
+            Self::Timeout(directory) => {
+                write!(f, "redfence serve did not start in time; see {}/server.log", directory.display())
+            }
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let exit = match error {
+            Error::Name => Exit::Usage,
+            Error::NotStarted(..) | Error::Timeout(_) => Exit::NoQuorum,
+            _ => Exit::Configuration,
+        };
+        Self::new(exit, error)
+    }
+}

@@ -1,0 +1,103 @@
+//! The files through which a shared server and its clients coordinate.
+
+use std::fs::{File, Metadata, OpenOptions};
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use rustix::fs::{FlockOperation, Mode, OFlags, flock};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+pub(super) const CLIENTS: &str = "clients";
+pub(super) const HTTP_SOCKET: &str = "socket";
+pub(super) const NODE_SOCKET: &str = "node.socket";
+pub(super) const SETTINGS: &str = "settings";
+pub(super) const LOCK: &str = "server.lock";
+pub(super) const PID: &str = "server.pid";
+pub(super) const LOG: &str = "server.log";
+pub(super) const PREVIOUS_LOG: &str = "server.previous.log";
+pub(super) const STORE: &str = "memory.sqlite";
+
+/// What a ready server writes to its lock file. A server of 0.3.0 writes its URL instead.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Announcement {
+    pub(super) version: String,
+    pub(super) prefix: String,
+    pub(super) namespace: String,
+}
+
+impl Announcement {
+    pub(super) fn is_older(&self) -> bool {
+        let numbers = |version: &str| -> Vec<u64> {
+            version.split(['.', '-', '+']).map_while(|part| part.parse().ok()).collect()
+        };
+        numbers(&self.version) < numbers(env!("CARGO_PKG_VERSION"))
+    }
+}
+
+/// Identifies a file for as long as any process keeps it open.
+pub(super) fn inode(file: &Metadata) -> String {
+    format!("{}:{}", file.dev(), file.ino())
+}
+
+/// Opens the FIFO for reading, which does not count as a client.
+pub(super) fn open_reader(fifo: &Path) -> io::Result<File> {
+    Ok(rustix::fs::open(fifo, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
+}
+
+/// Whether any process has this non-blocking FIFO open for writing.
+pub(super) fn has_writers(fifo: impl AsFd) -> bool {
+    rustix::io::read(fifo, &mut [0_u8; 1]) != Ok(0)
+}
+
+pub(super) fn has_clients(directory: &Path) -> bool {
+    open_reader(&directory.join(CLIENTS)).is_ok_and(has_writers)
+}
+
+pub(super) fn try_lock(file: &File, operation: FlockOperation) -> io::Result<bool> {
+    match flock(file, operation) {
+        Err(Errno::WOULDBLOCK) => Ok(false),
+        locked => Ok(locked.map(|()| true)?),
+    }
+}
+
+pub(super) fn open_guard(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)
+}
+
+/// Takes a shared lock on the guard, unless it is held for another FIFO.
+pub(super) fn claim_guard(mut guard: &File, fifo: &str) -> io::Result<bool> {
+    let names_fifo = |guard: &File| {
+        let mut named = [0; 100];
+        guard.read_at(&mut named, 0).map(|length| &named[..length] == fifo.as_bytes())
+    };
+    if try_lock(guard, FlockOperation::NonBlockingLockExclusive)? && !names_fifo(guard)? {
+        guard.set_len(0)?;
+        guard.write_all(fifo.as_bytes())?;
+    }
+    if try_lock(guard, FlockOperation::NonBlockingLockShared)? && names_fifo(guard)? {
+        return Ok(true);
+    }
+    flock(guard, FlockOperation::Unlock)?;
+    Ok(false)
+}
+
+/// Gives the files that root has created to the directory's owner, who could otherwise no longer use them.
+pub(super) fn keep_owner(directory: &Path) {
+    const DATA: [&str; 4] = ["node.aof", STORE, "memory.sqlite-wal", "memory.sqlite-shm"];
+    let Ok(owner) = directory.metadata() else { return };
+    if owner.uid() == 0 || !rustix::process::geteuid().is_root() {
+        return;
+    }
+    for name in
+        [CLIENTS, HTTP_SOCKET, NODE_SOCKET, SETTINGS, LOCK, PID, LOG, PREVIOUS_LOG].iter().chain(&DATA)
+    {
+        let path = directory.join(name);
+        // A link may lead to a file elsewhere, which must keep its owner.
+        if path.symlink_metadata().is_ok_and(|file| file.uid() == 0 && file.nlink() == 1) {
+            let _ = std::os::unix::fs::lchown(&path, Some(owner.uid()), Some(owner.gid()));
+        }
+    }
+}

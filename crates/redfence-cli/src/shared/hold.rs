@@ -1,0 +1,198 @@
+//! One client's hold on a shared server: finds it, starts it, and replaces that of an older release.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use nix::sys::stat::Mode;
+use rustix::fs::FlockOperation;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::net::UnixStream;
+use tokio::process::Command;
+use tokio::time::{Instant, sleep};
+
+use super::error::Error;
+use super::files::{self, Announcement};
+use super::place::Place;
+use super::settings::Settings;
+
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long to wait for a server to notice that its last client has left.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Shorter than the interval of 0.3.0, whose clients would otherwise restart their own release first.
+const POLL: Duration = Duration::from_millis(3);
+
+/// The shell exits at once, so no process manager sees the server as a child of its worker.
+const DETACH: &str = r#"exec 3<&0; "$@" <&3 3<&- & echo $! >"$0""#;
+
+/// The server runs for as long as this value, or a copy of its files, exists.
+pub(super) struct Hold {
+    pub(super) place: Place,
+    settings: Settings,
+    /// The inode of `_clients`.
+    pub(super) fifo: String,
+    _clients: File,
+    pub(super) guard: Option<(PathBuf, File)>,
+    /// Looked up early, because Linux no longer reports the path after an upgrade has replaced the file.
+    program: PathBuf,
+    /// A variable that is meant for this process, and not for the server.
+    pub(super) hidden_variable: Option<&'static str>,
+}
+
+/// A server that accepts connections.
+pub(super) struct Running {
+    pub(super) socket: PathBuf,
+    /// `None` for a server of 0.3.0.
+    pub(super) announcement: Option<Announcement>,
+    /// Whether this process has started it.
+    pub(super) is_new: bool,
+    /// `None` if it is in another PID namespace.
+    pid: Option<Pid>,
+}
+
+impl Hold {
+    /// Becomes a client. `held` is the FIFO of an earlier hold, which must still be the directory's.
+    pub(super) async fn take(place: Place, settings: Settings, held: Option<&str>) -> Result<Self, Error> {
+        let (path, until) = (place.file(files::CLIENTS), Instant::now() + STOP_TIMEOUT);
+        if held.is_some_and(|held| !is_fifo_of(&place, held)) {
+            return Err(Error::Deleted(place.directory));
+        }
+        match nix::unistd::mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR) {
+            Ok(()) => files::keep_owner(&place.directory),
+            Err(nix::Error::EEXIST) => {}
+            Err(error) => return Err(place.failed(error)),
+        }
+        // A server with other settings whose last client has just left must not be kept running.
+        while place.read(files::SETTINGS) != settings.identity()
+            && !files::has_clients(&place.directory)
+            && probe(&place).await?.is_some()
+            && Instant::now() < until
+        {
+            sleep(POLL).await;
+        }
+        let failed = |error| place.failed(error);
+        let clients = OpenOptions::new().read(true).write(true).open(&path).map_err(failed)?;
+        let fifo = files::inode(&clients.metadata().map_err(failed)?);
+        let guard = place.guard().and_then(|path| files::open_guard(&path).ok().map(|file| (path, file)));
+        while let Some((_, file)) = &guard
+            && !files::claim_guard(file, &fifo).map_err(failed)?
+        {
+            if Instant::now() > until {
+                return Err(Error::Deleted(place.directory.clone()));
+            }
+            sleep(POLL).await;
+        }
+        let program = std::env::current_exe().map_err(failed)?;
+        Ok(Self { place, settings, fifo, _clients: clients, guard, program, hidden_variable: None })
+    }
+
+    /// Returns when a server accepts connections, and starts one if necessary.
+    pub(super) async fn ensure(&self) -> Result<Running, Error> {
+        let running = self.await_server().await;
+        files::keep_owner(&self.place.directory);
+        running
+    }
+
+    async fn await_server(&self) -> Result<Running, Error> {
+        let (place, until) = (&self.place, Instant::now() + START_TIMEOUT);
+        let directory = || place.directory.clone();
+        let (mut is_new, mut stopping) = (false, None);
+        while Instant::now() < until {
+            if !is_fifo_of(place, &self.fifo) {
+                return Err(Error::Deleted(directory()));
+            }
+            match probe(place).await? {
+                Some(_) if place.read(files::SETTINGS) != self.settings.identity() => {
+                    return Err(Error::OtherSettings(directory()));
+                }
+                Some(running) if stopping.is_some() && running.pid == stopping => {}
+                // Leases survive a restart, and the old server's clients reconnect to the new one.
+                Some(running) if !is_new && self.stop_if_older(&running) => stopping = running.pid,
+                Some(running) => return Ok(Running { is_new, ..running }),
+                None => match self.lock().map_err(|error| place.failed(error))? {
+                    Some(_) if is_new => return Err(Error::NotStarted(directory(), self.end_of_log())),
+                    Some(lock) => {
+                        self.launch(lock).await?;
+                        is_new = true;
+                    }
+                    None => {}
+                },
+            }
+            sleep(POLL).await;
+        }
+        Err(Error::Timeout(directory()))
+    }
+
+    fn stop_if_older(&self, server: &Running) -> bool {
+        self.settings.may_upgrade()
+            && server.announcement.as_ref().is_none_or(Announcement::is_older)
+            && server.pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok())
+    }
+
+    /// The lock file, if no server has it.
+    fn lock(&self) -> io::Result<Option<File>> {
+        let file = OpenOptions::new().append(true).create(true).open(self.place.file(files::LOCK))?;
+        Ok(files::try_lock(&file, FlockOperation::NonBlockingLockExclusive)?.then_some(file))
+    }
+
+    fn end_of_log(&self) -> String {
+        let log = self.place.read(files::LOG);
+        log[log.ceil_char_boundary(log.len().saturating_sub(2000))..].to_owned()
+    }
+
+    async fn launch(&self, lock: File) -> Result<(), Error> {
+        let Self { place, settings, .. } = self;
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", DETACH]).arg(place.file(files::PID)).arg(&self.program);
+        command.args(["serve", "--stop-with-stdin"]).args(&settings.flags);
+        command.arg("--listen").arg(format!("unix:{}", place.socket(files::HTTP_SOCKET)?.display()));
+        command.arg("--shared-server").arg(&place.directory);
+        if let Some((path, _)) = &self.guard {
+            command.arg("--shared-guard").arg(path);
+        }
+        if !settings.has_locks() {
+            command.arg("--data-dir").arg(&place.directory);
+        }
+        command.envs(settings.variables(&place.directory)).process_group(0);
+        if let Some(name) = self.hidden_variable {
+            command.env_remove(name);
+        }
+        self.redirect(&mut command, lock).map_err(|error| place.failed(error))?;
+        command.status().await.map(drop).map_err(|error| place.failed(error))
+    }
+
+    fn redirect(&self, command: &mut Command, lock: File) -> io::Result<()> {
+        let (place, identity) = (&self.place, self.settings.identity());
+        lock.set_len(0)?;
+        if place.read(files::SETTINGS) != identity {
+            fs::write(place.file(files::SETTINGS), identity)?;
+        }
+        match fs::rename(place.file(files::LOG), place.file(files::PREVIOUS_LOG)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let clients = files::open_reader(&place.file(files::CLIENTS))?;
+        command.stdin(clients).stdout(lock).stderr(File::create(place.file(files::LOG))?);
+        Ok(())
+    }
+}
+
+fn is_fifo_of(place: &Place, fifo: &str) -> bool {
+    place.file(files::CLIENTS).metadata().is_ok_and(|found| files::inode(&found) == fifo)
+}
+
+/// The server, if it is ready. It binds first, and writes to its lock file when the store is open.
+async fn probe(place: &Place) -> Result<Option<Running>, Error> {
+    for socket in [Some(place.socket(files::HTTP_SOCKET)?), place.old_socket()].into_iter().flatten() {
+        let Ok(stream) = UnixStream::connect(&socket).await else { continue };
+        let text = place.read(files::LOCK);
+        // The file with the PID can be stale, or come from another container.
+        let pid = stream.peer_cred().ok().and_then(|peer| Pid::from_raw(peer.pid()?));
+        let announcement = serde_json::from_str(&text).ok();
+        return Ok((!text.is_empty()).then_some(Running { socket, announcement, is_new: false, pid }));
+    }
+    Ok(None)
+}

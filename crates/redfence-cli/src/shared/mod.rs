@@ -1,0 +1,108 @@
+//! The server that the processes of one user on one machine share: `--shared`, and `redfence.shared` in Python.
+//!
+//! The kernel does the bookkeeping, so a killed process leaves nothing to clean up:
+//!
+//! - The server's stdin is a FIFO that every client holds open. It stops when the last client has gone.
+//! - The server's stdout is a file that it inherits with an exclusive flock, so only one server can run. The
+//!   file is not empty while the server is ready. A client that cannot connect and obtains the flock starts
+//!   the next server.
+//! - The server and its clients hold a shared flock on a guard file outside the directory. It names their FIFO,
+//!   so a directory that was deleted and created again cannot grant their locks a second time.
+//!
+//! Python clients of 0.3.0 implement the same protocol, so file names and the digest of the settings are fixed.
+//! Python uses the server's HTTP socket. Commands use its lock node and open the same store.
+
+pub(crate) mod attach;
+mod error;
+mod files;
+mod hold;
+mod place;
+pub(crate) mod server;
+mod settings;
+
+use std::fmt::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
+
+use crate::failure::Failure;
+use crate::global::{Global, METRICS_VARIABLE};
+use crate::nodes::Nodes;
+use crate::output::note;
+use error::Error;
+use hold::Hold;
+use place::Place;
+use settings::Settings;
+
+/// The pauses between two checks of a server that has closed its connection, and of one that did not start.
+const RECHECK_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Points `global` at the locks and memory of `name`. The server runs until this process ends, or longer.
+pub(crate) async fn enter(global: &mut Global, name: &str) -> Result<(), Failure> {
+    let settings = Settings::of(global);
+    let place = Place::find(name, &settings, true)?;
+    for warning in place.warnings(&settings).into_iter().chain(settings.warnings()) {
+        note!("warning: {warning}");
+    }
+    global.store_url = Some(settings.store_in(&place.directory));
+    for key in ["nodes", "backend"] {
+        if global.from_file.remove(key).is_some() {
+            *(if key == "nodes" { &mut global.nodes } else { &mut global.backend }) = None;
+        }
+    }
+    if settings.has_locks() {
+        let nodes = global.nodes.as_deref().map(Nodes::parse);
+        global.allow_weak_quorum |= matches!(nodes, Some(Ok(Nodes::Urls(urls))) if urls.len() == 1);
+        return Ok(());
+    }
+    let mut hold = Hold::take(place, settings, None).await?;
+    hold.hidden_variable = Some(METRICS_VARIABLE);
+    let Some(server) = hold.ensure().await?.announcement else {
+        return Err(Error::Outdated(hold.place.directory).into());
+    };
+    // The server may have read another configuration file, and its lock names are those that Python uses.
+    let own_prefix = if global.from_file.contains_key("prefix") { "" } else { &global.prefix };
+    *global = Global {
+        nodes: Some(node_url(&hold.place.socket(files::NODE_SOCKET)?)),
+        prefix: server.prefix + own_prefix,
+        namespace: server.namespace,
+        allow_weak_quorum: true,
+        ..global.clone().without_node_files()
+    };
+    tokio::spawn(keep_running(hold));
+    Ok(())
+}
+
+/// Restarts the server whenever it ends.
+async fn keep_running(hold: Hold) {
+    let mut was_up = true;
+    loop {
+        if let Ok(socket) = hold.place.socket(files::NODE_SOCKET)
+            && let Ok(mut node) = UnixStream::connect(socket).await
+        {
+            // The node sends nothing unasked.
+            let _ = node.read_u8().await;
+        }
+        let started = hold.ensure().await;
+        if let (Err(error), true) = (&started, was_up) {
+            note!("warning: {error}");
+        }
+        was_up = started.is_ok();
+        tokio::time::sleep(if was_up { RECHECK_PAUSE } else { RETRY_PAUSE }).await;
+    }
+}
+
+fn node_url(socket: &Path) -> String {
+    let mut url = "unix://".to_owned();
+    for &byte in socket.as_os_str().as_bytes() {
+        let _ = match byte.is_ascii_alphanumeric() || b"/._-".contains(&byte) {
+            true => write!(url, "{}", char::from(byte)),
+            false => write!(url, "%{byte:02X}"),
+        };
+    }
+    url
+}

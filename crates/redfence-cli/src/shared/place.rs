@@ -1,0 +1,191 @@
+//! Where the files of a shared server are.
+
+use std::fs::DirBuilder;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::process::geteuid;
+
+use super::error::Error;
+use super::files;
+use super::settings::{Settings, digest, resolve};
+
+/// `sun_path` has 104 bytes on macOS, and 108 on Linux.
+const MAX_SOCKET_PATH: usize = 100;
+
+/// TMPDIR is ignored, because it can differ between processes that must find the same files.
+const RUNTIME: &str = "/tmp";
+
+/// Where a directory goes that cannot be created. The first usually survives a reboot.
+const SUBSTITUTES: [&str; 2] = ["/var/tmp", RUNTIME];
+
+#[derive(Debug)]
+pub(super) struct Place {
+    pub(super) directory: PathBuf,
+    /// The same, unless that cannot be written.
+    wanted: PathBuf,
+}
+
+impl Place {
+    pub(super) fn at(directory: &Path) -> Self {
+        Self { directory: directory.to_owned(), wanted: directory.to_owned() }
+    }
+
+    /// The place of a name or a path. Without `create`, a missing directory counts as deleted.
+    pub(super) fn find(name: &str, settings: &Settings, create: bool) -> Result<Self, Error> {
+        let is_path = name.contains('/');
+        let in_word = |char: char| char.is_alphanumeric() || char == '_';
+        let is_name =
+            name.starts_with(in_word) && name.chars().all(|char| in_word(char) || ".-".contains(char));
+        if name.contains("://") || !(is_path || is_name) {
+            return Err(Error::Name);
+        }
+        let home = || std::env::home_dir().unwrap_or_else(|| "/".into());
+        let given = match name.strip_prefix("~/") {
+            Some(rest) => home().join(rest),
+            None if is_path => name.into(),
+            // XDG_DATA_HOME is ignored: cron and a desktop session disagree about it, and would get separate locks.
+            None => home().join(".local/share/redfence").join(name),
+        };
+        let mut wanted = resolve(&given).map_err(|error| Error::Files(given, error))?;
+        if settings.is_stateless() {
+            // No data is kept here, so servers with different settings can run side by side.
+            wanted.push(settings.identity());
+        }
+        let is_kept = wanted.is_dir() && (!settings.is_stateless() || is_writable(&wanted));
+        let roots = if is_path && !settings.is_stateless() { &[][..] } else { &SUBSTITUTES };
+        let leaf = format!("{}.data", key(&wanted));
+        let place = |directory| Self { directory, wanted: wanted.clone() };
+        // A substitute stays in use when the wanted directory becomes writable, because it has the data.
+        let existing =
+            |root: &&str| Some(private(root, false).ok()?.join(&leaf)).filter(|path| path.is_dir());
+        if let Some(directory) = is_kept.then(|| wanted.clone()).or_else(|| roots.iter().find_map(existing)) {
+            return Ok(place(directory));
+        }
+        if !create {
+            return Err(Error::Deleted(wanted));
+        }
+        let error = match make_directory(&wanted) {
+            Ok(()) if is_writable(&wanted) => return Ok(place(wanted.clone())),
+            Ok(()) => ErrorKind::PermissionDenied.into(),
+            Err(error) => error,
+        };
+        // A full disk is temporary, and no reason to keep the data elsewhere.
+        let is_permanent = matches!(
+            error.kind(),
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory
+        );
+        let created = |root: &&str| {
+            Some(private(root, true).ok()?.join(&leaf)).filter(|path| make_directory(path).is_ok())
+        };
+        let substitute = roots.iter().filter(|_| is_permanent).find_map(created);
+        substitute.map(place).ok_or_else(|| Error::Files(wanted.clone(), error))
+    }
+
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    /// The text of a file, which is empty if the file is missing.
+    pub(super) fn read(&self, name: &str) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.file(name)).unwrap_or_default()).trim().to_owned()
+    }
+
+    pub(super) fn failed(&self, error: impl Into<io::Error>) -> Error {
+        Error::Files(self.directory.clone(), error.into())
+    }
+
+    /// A path that is short enough for a socket in the directory. Each container makes its own link.
+    pub(super) fn socket(&self, name: &str) -> Result<PathBuf, Error> {
+        if fits(&self.file(name)) {
+            return Ok(self.file(name));
+        }
+        let link = runtime_file(&self.directory, ".link").map_err(|error| self.failed(error))?;
+        match std::os::unix::fs::symlink(&self.directory, &link) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(self.failed(error)),
+            _ => Ok(link.join(name)),
+        }
+    }
+
+    /// Where 0.3.0 expects the HTTP socket of a directory with a long path.
+    pub(super) fn old_socket(&self) -> Option<PathBuf> {
+        (!fits(&self.file(files::HTTP_SOCKET))).then(|| runtime_file(&self.directory, "").ok()).flatten()
+    }
+
+    /// `None` where /tmp is unusable, as in a read-only container.
+    pub(super) fn guard(&self) -> Option<PathBuf> {
+        runtime_file(&self.wanted, ".guard").ok()
+    }
+
+    /// For root: a directory with a socket that any user may open. Its parent is private, so only processes that
+    /// have inherited a descriptor of it can reach that socket, as the workers of gunicorn do.
+    pub(super) fn workers(&self) -> Option<PathBuf> {
+        let is_possible = cfg!(target_os = "linux") && geteuid().is_root();
+        is_possible.then(|| runtime_file(&self.directory, ".workers").ok()).flatten()
+    }
+
+    /// Reasons why other processes with the same name may not share this one's locks.
+    pub(super) fn warnings(&self, settings: &Settings) -> Vec<String> {
+        let (wanted, mut warnings) = (self.wanted.display(), Vec::new());
+        if self.directory != self.wanted && !settings.is_stateless() {
+            warnings.push(format!(
+                "{wanted} could not be created, so the locks and the memory are in {}, which the system may \
+                 clean; to keep them, use a writable directory (--shared PATH, or directory= in Python)",
+                self.directory.display()
+            ));
+        }
+        let has_rival = match self.wanted.parent().filter(|_| settings.is_stateless()) {
+            Some(parent) => files::has_clients(parent),
+            None => self.wanted.read_dir().into_iter().flatten().flatten().any(|entry| {
+                let is_digest = |name: &[u8]| name.len() == 16 && name.iter().all(u8::is_ascii_hexdigit);
+                is_digest(entry.file_name().as_bytes()) && files::has_clients(&entry.path())
+            }),
+        };
+        if has_rival {
+            warnings.push(format!(
+                "other processes use the name of {wanted} with other settings, and do not share this one's locks; \
+                 give all of them the same REDFENCE_NODES and REDFENCE_STORE"
+            ));
+        }
+        warnings
+    }
+}
+
+fn key(directory: &Path) -> String {
+    digest(directory.as_os_str().as_bytes())
+}
+
+fn fits(socket: &Path) -> bool {
+    socket.as_os_str().len() <= MAX_SOCKET_PATH
+}
+
+fn is_writable(directory: &Path) -> bool {
+    accessat(CWD, directory, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS).is_ok()
+}
+
+/// Only the last component is private.
+fn make_directory(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    DirBuilder::new().mode(0o700).recursive(true).create(path)
+}
+
+fn runtime_file(directory: &Path, suffix: &str) -> io::Result<PathBuf> {
+    Ok(private(RUNTIME, true)?.join(key(directory) + suffix))
+}
+
+/// This user's directory below a root that all users can write.
+fn private(root: &str, create: bool) -> io::Result<PathBuf> {
+    let user = geteuid().as_raw();
+    let path = Path::new(root).join(format!("redfence-{user}"));
+    if create {
+        make_directory(&path)?;
+    }
+    let found = path.symlink_metadata()?;
+    match found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0 {
+        true => Ok(path),
+        false => Err(io::Error::other(format!("{} is not a private directory of this user", path.display()))),
+    }
+}

@@ -1,0 +1,172 @@
+//! The settings on which all clients of a shared server must agree.
+
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use sha2::{Digest, Sha256};
+
+use super::files;
+use crate::global::Global;
+
+/// An empty string is an absent setting. The URLs can contain passwords, so they stay out of command lines.
+pub(super) struct Settings {
+    nodes: String,
+    backend: String,
+    store: String,
+    namespace: String,
+    /// Options of the server that do not distinguish it from another.
+    pub(super) flags: Vec<&'static str>,
+}
+
+impl Settings {
+    /// The configuration file does not count, because Python does not read it.
+    pub(super) fn of(global: &Global) -> Self {
+        let given = |key, value: Option<&String>| {
+            value.filter(|_| !global.from_file.contains_key(key)).cloned().unwrap_or_default()
+        };
+        let backend = given("backend", global.backend.as_ref()).trim().to_owned();
+        let store = match global.store_url.as_deref().map(str::trim).filter(|url| !url.is_empty()) {
+            Some(url) => absolute_store(url),
+            None if crate::nodes::postgres_url(&backend).is_some() => backend.clone(),
+            None => String::new(),
+        };
+        let flags = [
+            (global.allow_weak_quorum, "--allow-weak-quorum"),
+            (global.restart_after_total_loss, "--restart-after-total-loss"),
+            (global.no_upgrade_nodes, "--no-upgrade-nodes"),
+        ];
+        Self {
+            nodes: given("nodes", global.nodes.as_ref()),
+            backend,
+            store,
+            namespace: given("namespace", Some(&global.namespace)),
+            flags: flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect(),
+        }
+    }
+
+    /// Whether the user has chosen where the locks are.
+    pub(super) fn has_locks(&self) -> bool {
+        !self.nodes.is_empty() || !self.backend.is_empty()
+    }
+
+    /// Whether the directory holds neither locks nor memory.
+    pub(super) fn is_stateless(&self) -> bool {
+        self.has_locks() && !self.store.is_empty()
+    }
+
+    /// A server of a newer release converts the lock nodes.
+    pub(super) fn may_upgrade(&self) -> bool {
+        !self.flags.contains(&"--no-upgrade-nodes")
+    }
+
+    pub(super) fn store_in(&self, directory: &Path) -> String {
+        match self.store.is_empty() {
+            true => format!("sqlite:{}", directory.join(files::STORE).display()),
+            false => self.store.clone(),
+        }
+    }
+
+    /// The server's variables. It treats an empty one as unset.
+    pub(super) fn variables(&self, directory: &Path) -> [(&'static str, String); 4] {
+        [
+            ("REDFENCE_NODES", self.nodes.clone()),
+            ("REDFENCE_BACKEND", self.backend.clone()),
+            ("REDFENCE_STORE", self.store_in(directory)),
+            ("REDFENCE_NAMESPACE", self.namespace.clone()),
+        ]
+    }
+
+    /// The digest that 0.3.0 computes from the `repr` of a Python tuple.
+    pub(super) fn identity(&self) -> String {
+        let separates = |char: char| char == ',' || char.is_whitespace();
+        let mut nodes: Vec<_> = self.nodes.split(separates).filter(|url| !url.is_empty()).collect();
+        nodes.sort_unstable();
+        let nodes = nodes.into_iter().map(python_repr).collect::<Vec<_>>().join(", ");
+        let mut parts = vec![format!("[{nodes}]"), python_repr(&self.backend), python_repr(&self.store)];
+        parts.extend((!self.namespace.is_empty()).then(|| python_repr(&self.namespace)));
+        digest(format!("({})", parts.join(", ")).as_bytes())
+    }
+
+    /// What a user of `--shared` may not expect. Python has its own wording for these.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let is_local =
+            self.store.is_empty() || self.store == "in-process" || self.store.starts_with("sqlite:");
+        if self.is_stateless() {
+            warnings.push("--shared has no effect, because both the nodes and the store are set");
+        } else if self.has_locks() {
+            warnings.push(
+                "the locks are on the given nodes, but the memory is private to this machine; set REDFENCE_STORE",
+            );
+        } else if !is_local {
+            warnings
+                .push("the memory is shared, but the locks are private to this machine; set REDFENCE_NODES");
+        }
+        if std::env::var_os("REDFENCE_URL").is_some_and(|url| !url.is_empty()) {
+            warnings.push("--shared ignores REDFENCE_URL, whose server Python's shared() uses instead");
+        }
+        warnings.into_iter().map(str::to_owned).collect()
+    }
+}
+
+pub(super) fn digest(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The absolute path without symbolic links. Its last components need not exist.
+pub(super) fn resolve(path: &Path) -> io::Result<PathBuf> {
+    let mut resolved = PathBuf::new();
+    for part in std::path::absolute(path)?.components() {
+        match part {
+            Component::ParentDir => drop(resolved.pop()),
+            part => resolved.push(part),
+        }
+        resolved = resolved.canonicalize().unwrap_or(resolved);
+    }
+    Ok(resolved)
+}
+
+/// Any client can restart the server, possibly from another working directory.
+fn absolute_store(url: &str) -> String {
+    let file = url.strip_prefix("sqlite:").filter(|file| !["", ":memory:"].contains(file));
+    let resolved = file.and_then(|file| resolve(Path::new(file)).ok());
+    resolved.map_or_else(|| url.to_owned(), |file| format!("sqlite:{}", file.display()))
+}
+
+fn python_repr(text: &str) -> String {
+    let quote = if text.contains('\'') && !text.contains('"') { '"' } else { '\'' };
+    let escape = |char: char| match (char, u32::from(char)) {
+        _ if char == quote => format!("\\{quote}"),
+        ('\\' | '\t' | '\n' | '\r', _) => char.escape_default().to_string(),
+        ('\'' | '"', _) => char.to_string(),
+        // After another character, Rust escapes the same unprintable characters as Python.
+        _ if format!("a{char}").escape_debug().count() == 2 => char.to_string(),
+        (_, code @ ..=0xff) => format!("\\x{code:02x}"),
+        (_, code @ ..=0xffff) => format!("\\u{code:04x}"),
+        (_, code) => format!("\\U{code:08x}"),
+    };
+    format!("{quote}{}{quote}", text.chars().map(escape).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected digests come from the Python client of 0.3.0.
+    #[test]
+    fn the_identity_is_that_of_release_0_3_0() {
+        for (nodes, store, namespace, expected) in [
+            ("", "", "", "1ac7c43be565135e"),
+            (
+                "redis://b, redis://:it's@a",
+                "sqlite:/a\\'\"\té\u{301}\u{a0}\u{200b}",
+                "x:",
+                "a71ce9025e592e90",
+            ),
+        ] {
+            let [nodes, store, namespace] = [nodes, store, namespace].map(str::to_owned);
+            let settings = Settings { nodes, backend: String::new(), store, namespace, flags: Vec::new() };
+            assert_eq!(settings.identity(), expected);
+        }
+    }
+}
