@@ -8,6 +8,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -262,3 +263,38 @@ def test_a_data_directory_continues_through_the_upgrade_and_a_crash(old: Client,
     with new.serve(directory) as http:
         assert http.delete(path).raise_for_status().json()["outcome"] == "released"
         assert lease(http, "held").raise_for_status().json()["token"] > held["token"]
+
+
+SHARED_CLIENT = """
+import sys, redfence
+with redfence.shared(directory=sys.argv[1]) as rf, rf.lock(sys.argv[2], ttl=300) as lease:
+    print(lease.token, flush=True)
+    sys.stdin.readline()
+    print(rf.memory.update("count", lambda count: (count or 0) + 1, lock=True), flush=True)
+"""
+
+
+@pytest.mark.parametrize("name", ["data", "long" * 25], ids=["short", "long"])
+def test_python_clients_of_a_shared_directory_outlast_the_upgrade(old_binary: Path, tmp_path: Path, name: str) -> None:
+    [release] = [each for each in history.releases(CHECKOUT) if each.version == OLD_VERSION]
+    history.extract(CHECKOUT, release, tmp_path / "old")
+    directory = tmp_path / name
+    current = Path(os.environ.get("REDFENCE_BIN") or CHECKOUT / "target/debug/redfence").resolve()
+    new = Client(Program(current, tmp_path, {"REDFENCE_SHARED": str(directory)}))
+    environment = {"PYTHONPATH": str(tmp_path / "old/python/src"), "REDFENCE_BIN": str(old_binary)}
+
+    def old_client(resource: str) -> subprocess.Popen[str]:
+        command, pipe = [sys.executable, "-c", SHARED_CLIENT, str(directory), resource], subprocess.PIPE
+        client = subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment)
+        assert client.stdout is not None and int(client.stdout.readline()) > 0
+        return client
+
+    with old_client("early") as early:
+        assert "older than 0.4.0" in new.run("list", "--no-upgrade-nodes", code=CONFIGURATION).stderr
+        new.run("acquire", "early", "--nowait", code=HELD)
+        with old_client("late") as late:
+            new.run("acquire", "late", "--nowait", code=HELD)
+            assert [client.communicate("\n")[0] for client in (early, late)] == ["1\n", "2\n"]
+    assert (early.returncode, late.returncode) == (0, 0)
+    assert new.run("memory", "get", "count").stdout == "2"
+    new.run("acquire", "early", "--nowait")

@@ -173,9 +173,7 @@ pub(crate) fn lock_with(
                     .next("check --node-ca, --node-certificate and --node-key");
             }
             ConfigError::WeakQuorum { nodes: 1, .. } => {
-                let what = "only one Redis node is given, so locks stop whenever it does";
-                let failure = Failure::new(Exit::Configuration, what).next(remedy::ONE_NODE);
-                return located(failure, global, &["nodes"]);
+                return located(Failure::from(error).next(remedy::ONE_NODE), global, &["nodes"]);
             }
             ConfigError::OutOfRange { .. } => &["node-timeout", "max-rejoin-wait"],
             ConfigError::Namespace { .. } => &["namespace", "prefix"],

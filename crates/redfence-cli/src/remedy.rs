@@ -14,8 +14,8 @@ pub(crate) const ALLOW_UPGRADE: &str = "stop the clients older than 0.4.0, then 
     --no-upgrade-nodes, REDFENCE_NO_UPGRADE_NODES and that key in the configuration file";
 
 /// For the commonest deployment, which needs consent.
-pub(crate) const ONE_NODE: &str = "to accept that, set REDFENCE_ALLOW_WEAK_QUORUM=1 or pass --allow-weak-quorum; \
-    otherwise use three or five nodes";
+pub(crate) const ONE_NODE: &str = "to use one Redis server, set REDFENCE_ALLOW_WEAK_QUORUM=1 or pass \
+    --allow-weak-quorum; locks are then unavailable while it is down";
 
 /// For a list that names a replaced node.
 pub(crate) const CURRENT_LIST: &str =

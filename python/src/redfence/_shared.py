@@ -11,6 +11,7 @@ import json
 import os
 import socket
 import subprocess
+import time
 import weakref
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -18,12 +19,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from ._deadline import now
 from ._server_log import log_migrations
 from ._settings import Settings
 from .errors import Rejected, Unavailable
 from .server import binary
 
 EXIT_CONFIGURATION = 78
+
+# How long a process that cannot restart the server waits for another to do so, as during an upgrade.
+RESTART_TIMEOUT = 5.0
 
 
 class SharedServer:
@@ -64,10 +69,13 @@ class SharedServer:
     def _socket_for_workers(self) -> str:
         """A process that has dropped root's privileges connects through a descriptor that it has inherited."""
         path = f"/proc/self/fd/{self._workers}/socket"
-        with socket.socket(socket.AF_UNIX) as probe:
-            probe.settimeout(1)
-            if self._workers is not None and probe.connect_ex(path) == 0:
-                return path
+        until = now() + RESTART_TIMEOUT
+        while self._workers is not None and now() < until:
+            with socket.socket(socket.AF_UNIX) as probe:
+                probe.settimeout(1)
+                if probe.connect_ex(path) == 0:
+                    return path
+            time.sleep(0.02)
         raise Rejected(
             f"this process has changed its user, and can neither reach nor restart the server in {self._directory}; "
             "restart the application, and pass a directory= that belongs to the user of its workers"

@@ -55,7 +55,9 @@ fn no_setting_reveals_its_secret() {
                     ["redis", "redis+cluster", "rediss+sentinel"].map(|scheme| addresses(scheme, &port));
                 (urls.concat(), String::new())
             }
-            "namespace" => (addresses("redis", &port).to_vec(), format!("redis://{}", port.addr())),
+            "namespace" | "shared" => {
+                (addresses("redis", &port).to_vec(), format!("redis://{}", port.addr()))
+            }
             "backend" => (addresses("etcd", &port).to_vec(), String::new()),
             "node-credentials" | "node-ca" | "node-certificate" | "node-key" | "store-credentials" => {
                 // A key that has lost its line breaks, and too many lines for credentials.
@@ -97,6 +99,7 @@ fn no_help_page_reveals_a_variable_or_the_file() {
         word.starts_with("REDFENCE_")
             && !word.contains([' ', '='])
             && !["REDFENCE_METRICS", "REDFENCE_NO_UPGRADE_NODES"].contains(word)
+            && !["REDFENCE_ALLOW_WEAK_QUORUM", "REDFENCE_RESTART_AFTER_TOTAL_LOSS"].contains(word)
     });
     for line in names.map(|name| format!("help {name}")).chain(others.map(str::to_owned)) {
         let mut command = words(&line);

@@ -1,0 +1,243 @@
+"""The server of `shared`, which MCP agents and commands use too, and the conditions in which it keeps working."""
+
+from __future__ import annotations
+
+import json
+import os
+import resource
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support import LIMIT, eventually, renewed
+
+import redfence
+from redfence.server import binary
+
+pytestmark = pytest.mark.filterwarnings("error::redfence.SharingWarning")
+
+as_root = pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="changes its user")
+
+NOBODY = 65534
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    return tmp_path
+
+
+def command(*arguments: str) -> str:
+    return subprocess.check_output([binary(), *arguments], text=True, timeout=LIMIT)
+
+
+def pid(directory: Path) -> int:
+    return int((directory / "server.pid").read_text())
+
+
+def has_stopped(directory: Path) -> bool:
+    return not (directory / "node.socket").exists()
+
+
+class Agent:
+    """An MCP client of `redfence mcp`."""
+
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        self._process = process
+        hello = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}
+        self._ask("initialize", hello)
+        self._send({"method": "notifications/initialized"})
+
+    def call(self, tool: str, **arguments: Any) -> Any:
+        return self._ask("tools/call", {"name": tool, "arguments": arguments})["structuredContent"]
+
+    def _send(self, message: dict[str, Any]) -> None:
+        print(json.dumps({"jsonrpc": "2.0", **message}), file=self._process.stdin, flush=True)
+
+    def _ask(self, method: str, params: dict[str, Any]) -> Any:
+        self._send({"id": os.urandom(8).hex(), "method": method, "params": params})
+        assert self._process.stdout is not None
+        return next(message["result"] for message in map(json.loads, self._process.stdout) if "id" in message)
+
+
+@contextmanager
+def agent(*options: str) -> Iterator[Agent]:
+    pipe = subprocess.PIPE
+    with subprocess.Popen([binary(), "mcp", *options], stdin=pipe, stdout=pipe, text=True) as process:
+        yield Agent(process)
+
+
+def test_agents_commands_and_python_share_locks_memory_and_tasks(home: Path) -> None:
+    with agent("--shared=app", "--tools=tasks", "--ttl=5m") as first, agent("--shared=app") as second:
+        held = first.call("lock_acquire", resource="main.py", purpose="refactor")
+        assert "lock_id" in held
+        assert "lock_id" not in second.call("lock_acquire", resource="main.py", purpose="edit")
+        with redfence.shared("app") as rf, redfence.shared("other") as other:
+            assert rf.locked("main.py") and not other.locked("main.py")
+            assert "refactor" in command("list", "--shared=app")
+            rf.memory.write("plan", "by Python")
+            assert "by Python" in json.dumps(second.call("memory_read", key="plan"))
+            assert json.loads(command("memory", "get", "plan", "--shared=app")) == "by Python"
+            rf.tasks("work").add("review", "the input")
+            assert "review" in json.dumps(first.call("task_claim", queue="work", claim_s=60))
+            command("break", "main.py", "--reason=stuck", "--yes", "--shared=app")
+            assert not rf.locked("main.py")
+    eventually(lambda: has_stopped(home / ".local/share/redfence/app"))
+
+
+def test_locks_survive_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # With SIGXFSZ ignored, a limit on the size of files makes writes fail as on a full disk.
+    wrapper = tmp_path / "redfence"
+    wrapper.write_text(f'#!/bin/sh\ntrap "" XFSZ\nexec "{binary()}" "$@"\n')
+    wrapper.chmod(0o755)
+    monkeypatch.setenv("REDFENCE_BIN", str(wrapper))
+    with redfence.shared(directory=tmp_path) as rf, rf.lock("held", ttl=300) as held:
+        with rf.lock("refused") as earlier:
+            server = pid(tmp_path)
+        limits = resource.prlimit(server, resource.RLIMIT_FSIZE)
+        resource.prlimit(server, resource.RLIMIT_FSIZE, ((tmp_path / "node.aof").stat().st_size + 10, limits[1]))
+        with pytest.raises(redfence.NoQuorum):
+            rf.acquire("refused", wait=0)
+        resource.prlimit(server, resource.RLIMIT_FSIZE, limits)
+        with rf.lock("refused", wait=LIMIT) as later:
+            assert later.token > earlier.token
+        renewed(held)
+        assert rf.try_acquire("held") is None and pid(tmp_path) == server
+
+
+def test_zeros_at_the_end_of_the_log_cost_no_grant(tmp_path: Path) -> None:
+    held = json.loads(command("acquire", "held", "--ttl=5m", f"--shared={tmp_path}"))
+    eventually(lambda: has_stopped(tmp_path))
+    with (tmp_path / "node.aof").open("ab") as log:
+        log.write(bytes(200))
+    with redfence.shared(directory=tmp_path) as rf:
+        assert rf.try_acquire("held") is None
+        command("release", "held", f"--owner={held['owner']}", f"--shared={tmp_path}")
+        assert rf.acquire("held").token > held["token"]
+
+
+def test_a_home_that_cannot_be_written(nodes: str, home: Path, key: str) -> None:
+    # Not even root can create a directory below a file.
+    (home / ".local").touch()
+    with redfence.shared(nodes=nodes, store=nodes.split(",")[0]) as rf:
+        assert rf.memory.update(key, lambda count: (count or 0) + 1, lock=True) == 1
+    substitutes = [rf._server._directory]
+    with pytest.warns(redfence.SharingWarning, match="could not be created"), redfence.shared("app") as rf:
+        substitutes.append(rf._server._directory)
+        with rf.lock("a", ttl=300):
+            # A process that can write there must find the same locks.
+            (home / ".local").unlink()
+            assert json.loads(command("status", "a", "--json", "--shared=app"))["state"] == "held"
+    (home / "file").touch()
+    with pytest.raises(redfence.Rejected, match="directory="):
+        redfence.shared(directory=home / "file/data")
+    for directory in substitutes:
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+def test_one_name_with_and_without_the_variables_warns(nodes: str, home: Path) -> None:
+    elsewhere = {"nodes": nodes, "store": "in-process"}
+    for first, second in [({}, elsewhere), (elsewhere, {})]:
+        with redfence.shared(**first), pytest.raises(redfence.SharingWarning, match="with other settings"):
+            redfence.shared(**second)
+
+
+def test_a_long_path_keeps_its_socket_in_the_directory(tmp_path: Path) -> None:
+    directory = tmp_path / ("a long, 100% odd name " * 5)
+    with redfence.shared(directory=directory) as rf, rf.lock("a", ttl=300):
+        assert (directory / "socket").is_socket()
+        # Another container has another /tmp, without this link.
+        Path(rf.url.removeprefix("unix:")).parent.unlink()
+        assert json.loads(command("status", "a", "--json", f"--shared={directory}"))["state"] == "held"
+
+
+def test_an_older_server_is_replaced_and_its_leases_continue(tmp_path: Path) -> None:
+    with redfence.shared(directory=tmp_path) as rf, rf.lock("a", ttl=300) as lease:
+        announcement = json.loads((tmp_path / "server.lock").read_text())
+        for version, is_replaced in [("99.0.0", False), ("0.3.10", True)]:
+            server = pid(tmp_path)
+            (tmp_path / "server.lock").write_text(json.dumps({**announcement, "version": version}))
+            with redfence.shared(directory=tmp_path) as other:
+                assert other.try_acquire("a") is None
+                assert (pid(tmp_path) != server) == is_replaced
+        renewed(lease)
+
+
+def test_a_private_server_ignores_the_shared_name(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("REDFENCE_SHARED", "default")
+    with redfence.shared() as rf, rf.lock("a", ttl=300), redfence.local() as private:
+        assert not private.locked("a")
+
+
+PRELOADED = """
+import encodings.idna, os, signal, sys, redfence
+directory, crashes = sys.argv[1], sys.argv[2] == "crashes"
+rf = redfence.shared(directory=directory)
+rf.memory.write("count", 1)
+if crashes:
+    with open(f"{directory}/server.pid") as file:
+        os.kill(int(file.read()), signal.SIGKILL)
+if os.fork() == 0:
+    os.setgid(65534)
+    os.setuid(65534)
+    print(rf.memory.update("count", lambda count: count + 1, lock=True))
+else:
+    os.wait()
+"""
+
+
+@pytest.fixture
+def public(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """A directory that any user can read, with the binary and its configuration."""
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+        os.chmod(folder, 0o755)
+        with suppress(OSError):
+            os.link(binary(), f"{folder}/redfence")
+        if not os.path.exists(f"{folder}/redfence"):
+            shutil.copy(binary(), f"{folder}/redfence")
+        monkeypatch.setenv("REDFENCE_BIN", f"{folder}/redfence")
+        monkeypatch.setenv("REDFENCE_CONFIG", shutil.copy(os.environ["REDFENCE_CONFIG"], folder))
+        yield Path(folder)
+
+
+@as_root
+def test_a_worker_that_drops_its_privileges(public: Path) -> None:
+    assert subprocess.check_output([sys.executable, "-c", PRELOADED, public / "data", "runs"]) == b"2\n"
+
+
+@as_root
+def test_a_worker_restarts_the_server_in_its_own_directory(public: Path) -> None:
+    (public / "data").mkdir()
+    os.chown(public / "data", NOBODY, NOBODY)
+    assert subprocess.check_output([sys.executable, "-c", PRELOADED, public / "data", "crashes"]) == b"2\n"
+
+
+@as_root
+def test_other_users_cannot_reach_a_server_of_root(public: Path) -> None:
+    with redfence.shared(directory=public) as rf:
+        workers = os.readlink(f"/proc/self/fd/{rf._server._workers}")
+        for path in (f"{workers}/socket", public / "socket", public / "node.socket"):
+            with socket.socket(socket.AF_UNIX) as connection:
+                os.seteuid(NOBODY)
+                try:
+                    with pytest.raises(PermissionError):
+                        connection.connect(str(path))
+                finally:
+                    os.seteuid(0)
+
+
+def test_an_agent_restarts_a_killed_server_and_keeps_its_lock(tmp_path: Path) -> None:
+    with agent(f"--shared={tmp_path}", "--ttl=5m") as first:
+        assert "lock_id" in first.call("lock_acquire", resource="a", purpose="edit")
+        os.kill(pid(tmp_path), signal.SIGKILL)
+        eventually(lambda: "lock_id" in first.call("lock_acquire", resource="b", purpose="edit"))
+        with redfence.shared(directory=tmp_path) as rf:
+            assert rf.locked("a") and rf.locked("b")
