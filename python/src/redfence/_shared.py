@@ -22,7 +22,7 @@ from typing import Any
 from ._deadline import now
 from ._server_log import log_migrations
 from ._settings import Settings
-from .errors import Rejected, Unavailable
+from .errors import Rejected, Unavailable, _Misconfigured
 from .server import binary
 
 EXIT_CONFIGURATION = 78
@@ -76,7 +76,7 @@ class SharedServer:
                 if probe.connect_ex(path) == 0:
                     return path
             time.sleep(0.02)
-        raise Rejected(
+        raise _Misconfigured(
             f"this process has changed its user, and can neither reach nor restart the server in {self._directory}; "
             "restart the application, and pass a directory= that belongs to the user of its workers"
         )
