@@ -188,7 +188,8 @@ if crashes:
 if os.fork() == 0:
     os.setgid(65534)
     os.setuid(65534)
-    print(rf.memory.update("count", lambda count: count + 1, lock=True))
+    signal.alarm(120)
+    print(rf.memory.update("count", lambda count: count + 1, lock=True, wait=None))
 else:
     os.wait()
 """
