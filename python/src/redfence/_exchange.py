@@ -119,6 +119,8 @@ class Exchange:
                 raise _Misconfigured(
                     f"TLS with {self._endpoint.label} failed: {self._error}; check the URL, certificates and verify="
                 ) from self._error
+            if self._error is not None and isinstance(self._error.__cause__, _Misconfigured):
+                raise self._error.__cause__
             if self.sent:
                 raise Unknown(f"{self._endpoint.label} gave no answer: {self._error}") from self._error
             raise Unavailable(f"{self._endpoint.label} cannot be reached: {self._error}") from self._error
@@ -166,7 +168,7 @@ class Exchange:
                 pass
             yield "lookup"
             if self._error is not None:
-                raise OSError(str(self._error))
+                raise OSError(str(self._error)) from self._error
             return (yield from self._connect_to_any())
         finally:
             self.timeout = timeout

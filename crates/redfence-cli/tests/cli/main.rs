@@ -30,6 +30,8 @@ mod secrets;
 #[cfg(feature = "serve")]
 mod serve;
 mod servers;
+#[cfg(feature = "serve")]
+mod shared;
 mod small_tokens;
 mod stalls;
 mod terminal;
@@ -87,6 +89,9 @@ fn program(name: impl AsRef<std::ffi::OsStr>, args: &[&str]) -> Command {
         "REDFENCE_NODE_PASSWORD",
         "REDFENCE_NAMESPACE",
         "REDFENCE_NO_UPGRADE_NODES",
+        "REDFENCE_SHARED",
+        "REDFENCE_STORE",
+        "REDFENCE_ALLOW_WEAK_QUORUM",
         "RUST_LOG",
     ] {
         command.env_remove(name);
@@ -170,6 +175,7 @@ fn settings_come_from_a_file_the_environment_and_the_command_line_and_the_last_w
         ["store-credentials", "", "default"],
         ["namespace", "", "default"],
         ["no-upgrade-nodes", "false", "default"],
+        ["shared", "", "default"],
     ];
     let expected =
         expected.map(|parts| parts.map(|part| Some(part.to_owned()).filter(|part| !part.is_empty())));
