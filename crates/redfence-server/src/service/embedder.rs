@@ -1,17 +1,38 @@
 //! A client for an OpenAI-compatible embeddings service.
 
 use std::error::Error;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, iter};
 
-use reqwest::header::{CONTENT_TYPE, HeaderValue};
+use redfence::lock::clock::{Clock, SystemClock};
+use reqwest::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use reqwest::redirect::Policy;
-use reqwest::{Client, Url};
+use reqwest::{Client, StatusCode, Url};
 use serde_json::{Value, json};
 
 use super::Service;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The limit for all requests about one text. MCP clients commonly give up after a minute.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// How long one text may wait for an overloaded service in total. HTTP clients time out after 15 s.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The pauses before the repetitions of one request, unless `Retry-After` asks for longer ones.
+const PAUSES: [Duration; 3] =
+    [Duration::from_millis(100), Duration::from_millis(300), Duration::from_millis(900)];
+
+/// The size of a piece until the service rejects one.
+const MAX_PIECE_BYTES: usize = 128 << 10;
+
+/// A piece of this size fits every model, so its rejection has another cause.
+const MIN_PIECE_BYTES: usize = 128;
+
+/// The rest of a value is stored without embeddings.
+#[cfg(feature = "mcp")]
+const MAX_PIECES: usize = 32;
 
 /// Several times the JSON of the largest embedding that a store accepts.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -27,8 +48,32 @@ pub struct Embedder {
 
 /// The embeddings service is misconfigured, or returned no embedding.
 #[derive(Debug, thiserror::Error)]
-#[error("embeddings service: {0}")]
-pub struct EmbedderError(String);
+#[error("embeddings service: {problem}")]
+pub struct EmbedderError {
+    problem: String,
+    status: Option<StatusCode>,
+    /// The service is overloaded, and may answer after this time.
+    pub(crate) retry_after: Option<Duration>,
+}
+
+impl EmbedderError {
+    fn new(problem: impl Into<String>) -> Self {
+        Self { problem: problem.into(), status: None, retry_after: None }
+    }
+
+    /// Services have no common error for an input that is too long, and llama.cpp reports it as 500.
+    fn may_be_too_long(&self) -> bool {
+        self.status.is_some_and(|status| matches!(status.as_u16(), 400 | 413 | 422 | 500))
+    }
+}
+
+/// The embeddings of consecutive pieces of a text.
+#[derive(Debug, Default)]
+pub(crate) struct Embedded {
+    pub(crate) vectors: Vec<Vec<f32>>,
+    /// How much of the text they cover.
+    pub(crate) bytes: usize,
+}
 
 impl Embedder {
     /// `url` is the endpoint or its base, such as `http://localhost:11434/v1`. `api_key` is sent as a
@@ -38,12 +83,12 @@ impl Embedder {
     /// The URL is not HTTP or HTTPS, the key cannot be a header, or TLS cannot be set up.
     pub fn new(url: &str, model: &str, api_key: Option<&str>) -> Result<Self, EmbedderError> {
         let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-        let mut url = url.ok_or_else(|| EmbedderError("not an http:// or https:// URL".to_owned()))?;
+        let mut url = url.ok_or_else(|| EmbedderError::new("not an http:// or https:// URL"))?;
         let base = url.path().trim_end_matches('/').trim_end_matches("/embeddings");
         url.set_path(&format!("{base}/embeddings"));
         let api_key = api_key.map(str::trim).filter(|key| !key.is_empty());
         if api_key.is_some_and(|key| HeaderValue::from_str(key).is_err()) {
-            return Err(EmbedderError("the API key contains a control character".to_owned()));
+            return Err(EmbedderError::new("the API key contains a control character"));
         }
         // reqwest needs a process-wide provider. This fails only if there already is one.
         #[allow(
@@ -54,21 +99,73 @@ impl Embedder {
         let builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none());
         // Plain HTTP must work on a system without certificates.
         let builder = if url.scheme() == "https" { builder } else { builder.tls_certs_only([]) };
-        let client = builder.build().map_err(|error| EmbedderError(causes(error)))?;
+        let client = builder.build().map_err(causes)?;
         Ok(Self { client, url, model: model.to_owned(), api_key: api_key.map(str::to_owned) })
     }
 
+    /// Embeds a query, or as much of its beginning as the model accepts.
     pub(crate) async fn embed(&self, text: &str) -> Result<Vec<f32>, EmbedderError> {
-        self.request(text).await.map_err(|problem| {
+        let embedded = self.embed_pieces(text, 1).await?;
+        embedded.vectors.into_iter().next().ok_or_else(|| EmbedderError::new("the query is empty"))
+    }
+
+    /// Embeds a value, in several pieces if the model does not accept it whole.
+    #[cfg(feature = "mcp")]
+    pub(crate) async fn embed_value(&self, text: &str) -> Result<Embedded, EmbedderError> {
+        self.embed_pieces(text, MAX_PIECES).await
+    }
+
+    async fn embed_pieces(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
+        let embedded = tokio::time::timeout(TOTAL_TIMEOUT, self.split(text, pieces)).await;
+        let late = |_| Err(EmbedderError::new(format!("not finished within {TOTAL_TIMEOUT:?}")));
+        embedded.unwrap_or_else(late).map_err(|mut error| {
             // A service may quote the key that it rejects.
-            let problem = self.api_key.iter().fold(problem, |problem, key| problem.replace(key, "***"));
-            let error = EmbedderError(problem.chars().take(400).collect());
+            let problem = self.api_key.iter().fold(error.problem, |problem, key| problem.replace(key, "***"));
+            error.problem = problem.chars().take(400).collect();
             tracing::warn!(%error, "no embedding was computed");
             error
         })
     }
 
-    async fn request(&self, text: &str) -> Result<Vec<f32>, String> {
+    /// The model's limit is unknown and counts tokens, so the size of a piece is halved until it fits.
+    async fn split(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
+        let (mut embedded, mut size, mut patience) = (Embedded::default(), MAX_PIECE_BYTES, PATIENCE);
+        while embedded.bytes < text.len() && embedded.vectors.len() < pieces {
+            let piece = first_piece(&text[embedded.bytes..], size);
+            if !piece.trim().is_empty() {
+                match self.request_patiently(piece, &mut patience).await {
+                    Ok(vector) => embedded.vectors.push(vector),
+                    Err(error) if error.may_be_too_long() && piece.len() > MIN_PIECE_BYTES => {
+                        // Slightly more than half, so that a cut between words leaves no tiny rest.
+                        size = piece.len() / 16 * 9;
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            embedded.bytes += piece.len();
+        }
+        Ok(embedded)
+    }
+
+    /// Repeats a request while the service is overloaded, and subtracts the pauses from `patience`.
+    async fn request_patiently(
+        &self,
+        text: &str,
+        patience: &mut Duration,
+    ) -> Result<Vec<f32>, EmbedderError> {
+        for least in PAUSES {
+            let result = self.request(text).await;
+            let pause =
+                result.as_ref().err().and_then(|error| error.retry_after).map(|asked| asked.max(least));
+            let Some(pause) = pause.filter(|pause| *pause <= *patience) else { return result };
+            *patience -= pause;
+            tokio::time::sleep(pause).await;
+        }
+        self.request(text).await
+    }
+
+    async fn request(&self, text: &str) -> Result<Vec<f32>, EmbedderError> {
         let body = json!({ "model": self.model, "input": [text] }).to_string();
         let mut request =
             self.client.post(self.url.clone()).header(CONTENT_TYPE, "application/json").body(body);
@@ -80,15 +177,25 @@ impl Embedder {
         while let Some(chunk) = response.chunk().await.map_err(causes)? {
             body.extend_from_slice(&chunk);
             if body.len() > MAX_RESPONSE_BYTES {
-                return Err(format!("the response is larger than {MAX_RESPONSE_BYTES} bytes"));
+                return Err(EmbedderError::new(format!(
+                    "the response is larger than {MAX_RESPONSE_BYTES} bytes"
+                )));
             }
         }
-        if !response.status().is_success() {
-            return Err(format!("{}: {}", response.status(), String::from_utf8_lossy(&body).trim()));
+        let status = response.status();
+        if !status.is_success() {
+            let overloaded =
+                matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+            let asked = response.headers().get(RETRY_AFTER).and_then(|header| pause(header.to_str().ok()?));
+            return Err(EmbedderError {
+                problem: format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
+                status: Some(status),
+                retry_after: overloaded.then(|| asked.unwrap_or_default()),
+            });
         }
         let document: Value = serde_json::from_slice(&body).unwrap_or_default();
         serde::Deserialize::deserialize(&document["data"][0]["embedding"])
-            .map_err(|_| "the response has no list of numbers at data[0].embedding".to_owned())
+            .map_err(|_| EmbedderError::new("the response has no list of numbers at data[0].embedding"))
     }
 }
 
@@ -106,8 +213,26 @@ impl Service {
     }
 }
 
-fn causes(error: reqwest::Error) -> String {
+/// At most `size` bytes, ending between words if there is a space in the last quarter.
+fn first_piece(text: &str, size: usize) -> &str {
+    if text.len() <= size {
+        return text;
+    }
+    let piece = &text[..text.floor_char_boundary(size)];
+    piece.rfind(char::is_whitespace).filter(|&end| end >= size / 4 * 3).map_or(piece, |end| &piece[..end])
+}
+
+/// Parses `Retry-After`, which is a number of seconds or a date.
+fn pause(header: &str) -> Option<Duration> {
+    let now = UNIX_EPOCH + Duration::from_micros(SystemClock::default().unix_micros());
+    match header.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => httpdate::parse_http_date(header).ok()?.duration_since(now).ok(),
+    }
+}
+
+fn causes(error: reqwest::Error) -> EmbedderError {
     let error = error.without_url();
     let chain = iter::successors(Some(&error as &dyn Error), |&error| error.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    EmbedderError::new(chain.map(ToString::to_string).collect::<Vec<_>>().join(": "))
 }
