@@ -104,7 +104,7 @@ async def test_the_tools_are_listed_with_what_they_are_for(either: Start) -> Non
     async with either() as client:
         tools = {tool.name: tool for tool in (await client.list_tools()).tools}
         memory = {"memory_read", "memory_update", "memory_search"}
-        assert set(tools) == {"lock_acquire", "lock_release", "lock_status"} | memory
+        assert set(tools) == {"lock_acquire", "lock_release", "lock_extend", "lock_status", "lock_list"} | memory
         for tool in tools.values():
             assert tool.description and len(tool.description) < 300
             assert all("description" in field for field in tool.input_schema["properties"].values()), tool
@@ -122,7 +122,8 @@ async def test_two_models_do_not_work_on_one_thing(either: Start, key: str) -> N
         busy = await refused(other, "lock_acquire", resource=key, purpose="the same")
         assert busy["code"] == "busy" and busy["retry_after_s"] > 0 and busy["locks_held"] == []
         assert busy["holder"] == "rewrite the summary"
-        assert (await refused(one, "lock_acquire", resource=key, purpose="again"))["code"] == "already_held"
+        again = await refused(one, "lock_acquire", resource=key, purpose="rewrite the summary")
+        assert again["code"] == "already_held"
         assert (await call(other, "lock_status", resource=key))["state"] == "held"
 
         written = {"key": key, "value": "one", "expected_version": 0, "lock_id": held["lock_id"]}
@@ -150,6 +151,57 @@ async def test_two_models_do_not_work_on_one_thing(either: Start, key: str) -> N
             await call(one, "lock_release", lock_id=held["lock_id"])
         assert set(messages) == {f"waiting for {key}"}
         assert (await refused(one, "memory_update", **written))["code"] == "lock_lost"
+
+
+@pytest.mark.parametrize("purposes", [("fix", "test", "document"), ("edit", "edit", "edit")])
+async def test_subagents_on_one_connection_take_turns(start: Start, key: str, purposes: tuple[str, ...]) -> None:
+    steps: list[str] = []
+
+    async def subagent(purpose: str) -> None:
+        held = await call(client, "lock_acquire", resource=key, purpose=purpose, wait_s=30)
+        steps.append("enter")
+        assert (await call(client, "lock_status", resource=key, lock_id=held["lock_id"]))["yours"] is True
+        steps.append("leave")
+        await call(client, "lock_release", lock_id=held["lock_id"])
+
+    async with start() as client, anyio.create_task_group() as tasks:
+        for purpose in purposes:
+            tasks.start_soon(subagent, purpose)
+    assert steps == ["enter", "leave"] * 3
+
+
+async def test_a_hold_lasts_while_it_is_extended(start: Start, rf: redfence.Client, key: str) -> None:
+    async with start("--max-hold", "3s") as client:
+        held = await call(client, "lock_acquire", resource=key, purpose="long work", agent="a")
+        until = now() + 3.5
+        while now() < until:
+            assert (await call(client, "lock_extend", lock_id=held["lock_id"]))["released_by_itself_after_s"] == 3
+            await anyio.sleep(0.2)
+        with pytest.raises(redfence.Busy):
+            rf.acquire(key, wait=0)
+        rf.acquire(key, wait=LIMIT).release()
+        assert (await call(client, "lock_status", resource=key, agent="b"))["locks_held"] == []
+        late = await refused(client, "lock_extend", lock_id=held["lock_id"], agent="a")
+        assert late["code"] == "lock_lost" and "hold" in late["locks_held"][0]["lost"]
+
+
+@pytest.fixture
+def beside(nodes: str, tmp_path: Path) -> Iterator[redfence.Client]:
+    """A Python client with the memory of `start` and `over_http`."""
+    server = redfence.Server(nodes=nodes, store=f"sqlite:{tmp_path}/memory")
+    with redfence.Client(server.url) as client:
+        yield client
+    server.stop()
+
+
+async def test_python_reads_what_a_model_wrote_as_json(start: Start, beside: redfence.Client) -> None:
+    values = {'a "note"': 'a "note"', "": "", '{"n": 1}': {"n": 1}, '"quoted"': "quoted", "NaN": "NaN"}
+    async with start() as client:
+        for version, (text, value) in enumerate(values.items()):
+            await call(client, "memory_update", key="k", value=text, expected_version=version, json=True)
+            assert beside.memory.get("k") == value
+        await call(client, "memory_update", key="k", value="a note", expected_version=len(values))
+    assert beside.memory.raw.get("k") == b"a note"
 
 
 async def test_a_call_that_is_cancelled_takes_no_lock(either: Start, key: str) -> None:

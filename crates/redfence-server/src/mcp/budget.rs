@@ -20,8 +20,8 @@ struct Reserve {
     budget: String,
     /// The maximum cost of the operation.
     amount: u64,
-    /// A new label under 32 bytes, such as "call-7"; do not invent a UUID. Repeating the call with it
-    /// in this session returns the first result.
+    /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
+    /// Repeating the call with it in this session returns the first result.
     idempotency_key: Option<String>,
 }
 
@@ -36,8 +36,8 @@ struct Settle {
     amount: u64,
     /// The amount actually spent. 0 refunds the whole reservation.
     spent: u64,
-    /// A new label under 32 bytes, such as "call-7"; do not invent a UUID. Repeating the call with it
-    /// in this session returns the first result.
+    /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
+    /// Repeating the call with it in this session returns the first result.
     idempotency_key: Option<String>,
 }
 

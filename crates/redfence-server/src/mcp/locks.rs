@@ -1,7 +1,9 @@
 //! Tools for locks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use redfence::lock::LockState;
 use redfence::lock::error::AcquireError;
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::{CallToolResult, ProgressNotificationParam};
@@ -12,7 +14,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::answer::Refusal;
-use super::session::Session;
+use super::held::Handle;
+use super::session::{Session, not_held};
+use crate::service::client::Right;
 use crate::service::leases::{Renewal, Terms};
 use crate::service::locks::{NotAcquired, Resource};
 
@@ -21,6 +25,9 @@ const MAX_WAIT_S: u64 = 30;
 
 /// How often a client that waits is told so.
 const PROGRESS: Duration = Duration::from_secs(1);
+
+/// Most locks on one page of a listing.
+const PAGE: usize = 100;
 
 /// The lock to acquire.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -37,7 +44,7 @@ struct Acquire {
 
 /// A lock that you hold.
 #[derive(Debug, Deserialize, JsonSchema)]
-struct Release {
+struct Own {
     /// The `lock_id` from lock_acquire.
     lock_id: String,
 }
@@ -47,6 +54,18 @@ struct Release {
 struct Status {
     /// The lock name.
     resource: String,
+    /// Your `lock_id`, to check that you still hold the lock.
+    lock_id: Option<String>,
+}
+
+/// The locks to list.
+#[derive(Debug, Deserialize, JsonSchema)]
+struct List {
+    /// Only lock names that begin with this.
+    #[serde(default)]
+    prefix: String,
+    /// The `next` of the previous page.
+    after: Option<String>,
 }
 
 #[tool_router(router = lock_tools, vis = "pub(super)")]
@@ -66,24 +85,38 @@ impl Session {
         };
         // The lock and the cancellation may have come at the same time.
         if context.ct.is_cancelled() {
-            self.cancel(&context.id);
+            self.held().cancel(&context.id);
         }
         self.answer(acquired)
     }
 
     /// Release a lock as soon as the work under it is done.
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
-    async fn lock_release(&self, Parameters(Release { lock_id }): Parameters<Release>) -> CallToolResult {
+    async fn lock_release(&self, Parameters(Own { lock_id }): Parameters<Own>) -> CallToolResult {
         let released = self.release(&lock_id).await;
         self.answer(released.map(|outcome| json!({ "outcome": outcome })))
     }
 
-    /// Check whether a lock is held, without waiting for it. Every tool result already lists your own
-    /// locks.
+    /// Keep a lock for longer. Call this before `released_by_itself_after_s` has passed, if you are still
+    /// working.
+    #[tool(annotations(read_only_hint = false, destructive_hint = false, idempotent_hint = true))]
+    async fn lock_extend(&self, Parameters(Own { lock_id }): Parameters<Own>) -> CallToolResult {
+        let left = self.held().get(&lock_id).and_then(|handle| handle.hold.extend()).ok_or_else(not_held);
+        self.answer(left.map(|left| json!({ "released_by_itself_after_s": left.as_secs() })))
+    }
+
+    /// Check whether a lock is held, without waiting for it.
     #[tool(annotations(read_only_hint = true))]
-    async fn lock_status(&self, Parameters(Status { resource }): Parameters<Status>) -> CallToolResult {
-        let status = self.status(&resource).await;
+    async fn lock_status(&self, Parameters(wanted): Parameters<Status>) -> CallToolResult {
+        let status = self.status(&wanted).await;
         self.answer(status)
+    }
+
+    /// List the locks that any agent or program holds, with their purposes.
+    #[tool(annotations(read_only_hint = true))]
+    async fn lock_list(&self, Parameters(wanted): Parameters<List>) -> CallToolResult {
+        let listed = self.list(&wanted).await;
+        self.answer(listed)
     }
 }
 
@@ -95,27 +128,68 @@ impl Session {
     ) -> Result<Value, Refusal> {
         let Acquire { resource, purpose, wait_s } = wanted;
         let lock = self.service.resource(&self.client, resource)?;
-        if let Some(id) = self.own(resource) {
-            let hint = format!("You already hold this lock, as {id}: continue your work.");
-            return Err(Refusal::new("already_held", hint));
-        }
-        let (ttl, max_hold) = (self.terms.ttl, self.terms.max_hold);
-        let terms = Terms { renewal: Renewal::Automatic, holder: purpose.clone(), ttl, max_hold };
+        let request = self.held().request(context.id.clone(), &self.caller, resource);
+        let identical = || self.held().identical(&self.caller, resource, purpose);
+        let earlier = identical();
+        // The lock enforces the total. A period of zero is passed on, to be rejected.
+        let max_hold = if self.terms.max_hold.is_zero() { Duration::ZERO } else { self.total_hold };
+        let terms =
+            Terms { renewal: Renewal::Automatic, holder: purpose.clone(), ttl: self.terms.ttl, max_hold };
         let wait = Duration::from_secs((*wait_s).min(MAX_WAIT_S));
         let held = match lock.acquire(terms, wait).await {
             Ok(held) => held,
+            // A repetition by the holder looks exactly like a request of its twin.
+            Err(_) if earlier.is_some() && earlier == identical() => {
+                let hint = "An earlier call on this connection holds this lock for the same purpose. If that call \
+                            was yours, use the lock_id that it returned. If you have no lock_id, another agent \
+                            holds the lock: leave the resource alone, and try again with a longer wait_s.";
+                let refusal = Refusal::new("already_held", hint).retry_after(5);
+                return Err(refusal.with(json!({ "holder": purpose })));
+            }
             Err(error) => return Err(Self::not_acquired(&lock, error).await),
         };
-        let id = self.hold(held, context.id.clone());
+        let handle = Handle::new(Arc::clone(&self.service.leases), held, self.new_hold(), request);
+        let id = self.held().insert(handle);
         Ok(json!({ "lock_id": id, "released_by_itself_after_s": self.terms.max_hold.as_secs() }))
     }
 
-    async fn status(&self, resource: &str) -> Result<Value, Refusal> {
+    async fn status(&self, Status { resource, lock_id }: &Status) -> Result<Value, Refusal> {
         let seen = self.service.resource(&self.client, resource)?.inspect().await;
         let (seen, _) = seen.map_err(|error| Refusal::new("rejected", error.to_string()))?;
         let holder = seen.label.map(|label| label.text);
-        let yours = self.own(resource).is_some();
-        Ok(json!({ "resource": resource, "state": seen.state.to_string(), "holder": holder, "yours": yours }))
+        let mut status = json!({ "resource": resource, "state": seen.state.to_string(), "holder": holder });
+        let held = self.held();
+        status["yours"] = match (lock_id, held.is_own(&self.caller, resource)) {
+            (Some(id), _) => held.get(id).is_some_and(|handle| handle.held.lease.resource() == resource),
+            (None, None) => false,
+            (None, Some(own)) => {
+                status["hint"] = "An agent on this connection holds this lock. It is yours only if your own \
+                                  lock_acquire returned a lock_id; pass that to check."
+                    .into();
+                own
+            }
+        }
+        .into();
+        Ok(status)
+    }
+
+    async fn list(&self, List { prefix, after }: &List) -> Result<Value, Refusal> {
+        self.client.may(Right::Lock, prefix)?;
+        let listing = self.service.locks.list().await;
+        if listing.failed.len() > self.service.locks.quorum().spare() {
+            let hint = "The lock service does not answer. Try again later.";
+            return Err(Refusal::new("unavailable", hint).retry_after(5));
+        }
+        let mut wanted = listing.locks.iter().filter(|&(name, lock)| {
+            name.starts_with(prefix) && Some(name) > after.as_ref() && lock.state != LockState::Free
+        });
+        let page = wanted.by_ref().take(PAGE).map(|(name, lock)| {
+            let (state, holder) = (lock.state.to_string(), lock.label.as_ref().map(|label| &label.text));
+            json!({ "resource": name, "state": state, "holder": holder })
+        });
+        let page: Vec<_> = page.collect();
+        let next = wanted.next().and(page.last()).map(|last| &last["resource"]);
+        Ok(json!({ "locks": page, "next": next }))
     }
 
     async fn not_acquired(lock: &Resource<'_>, error: NotAcquired) -> Refusal {

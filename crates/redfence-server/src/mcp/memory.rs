@@ -7,11 +7,13 @@ use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
 use rmcp::{tool, tool_router};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
 use super::answer::Refusal;
 use super::session::{Session, not_held};
 use crate::EmbedderError;
+use crate::service::embedder::Embedded;
 use crate::service::memory::reported;
 use crate::service::write::{Condition, Content, Outcome, Write, new_name};
 
@@ -41,6 +43,10 @@ struct Update {
     key: String,
     /// The whole new value, as text.
     value: String,
+    /// Set this if programs read the value: they expect JSON. Text that is not valid JSON is then stored
+    /// as a JSON string.
+    #[serde(default)]
+    json: bool,
     /// The version that memory_read returned, even if the value was null; 0 for a key that was never
     /// written.
     expected_version: u64,
@@ -168,8 +174,10 @@ impl Session {
         let writer = self.service.writer(&self.client, &update.key)?;
         let name = update.idempotency_key.clone().unwrap_or_else(new_name);
         let scoped = self.scoped_key(Some(&name))?.unwrap_or_default();
+        let is_json = || serde_json::from_str::<IgnoredAny>(&update.value).is_ok();
+        let quoted = (update.json && !is_json()).then(|| json!(update.value).to_string());
         let content = Content {
-            value: Some(update.value.as_bytes()),
+            value: Some(quoted.as_ref().unwrap_or(&update.value).as_bytes()),
             embeddings: update.embedding.as_ref().map(std::slice::from_ref),
             ttl_ms: update.ttl_s.map(|seconds| (seconds > 0).then_some(u64::from(seconds) * 1000)),
         };
@@ -177,18 +185,26 @@ impl Session {
         let mut write = Write::new(&scoped, lock.map(str::as_bytes), condition, content);
         let failed = |error| write_failed(error, &name);
         let computed = self.embed(update).await;
+        let covered = computed.as_ref().ok().and_then(Option::as_ref).map(|embedded| embedded.bytes);
         // An earlier call with this name may have been applied, whatever stops this one.
         let outcome = match (self.fence(lock), computed) {
             (Err(refusal), _) | (_, Err(refusal)) if update.idempotency_key.is_none() => return Err(refusal),
             (Err(lost), _) => writer.cancel(&write).await.map_err(failed)?.ok_or(lost)?,
             (_, Err(refusal)) => writer.recall(&write).await.map_err(failed)?.ok_or(refusal)?,
             (Ok(fence), Ok(computed)) => {
-                write.content.embeddings = content.embeddings.or(computed.as_deref());
+                write.content.embeddings =
+                    content.embeddings.or(computed.as_ref().map(|embedded| &embedded.vectors[..]));
                 writer.write(&write, fence.as_ref()).await.map_err(failed)?
             }
         };
         let (value, version) = match outcome {
-            Outcome::Applied { version } => return Ok(json!({ "version": version })),
+            Outcome::Applied { version } => {
+                let mut applied = json!({ "version": version });
+                if let Some(bytes) = covered.filter(|&bytes| bytes < update.value.len()) {
+                    applied["embedded_bytes"] = bytes.into();
+                }
+                return Ok(applied);
+            }
             Outcome::Conflict { value, version, reserved: false } => (value.as_deref().map(text_of), version),
             Outcome::Conflict { value, version, reserved: true } => {
                 let hint = "A lock holder is updating this value, and nothing was written. Read it again later, \
@@ -226,18 +242,21 @@ impl Session {
     }
 
     /// The embeddings of the new value, if the server is to compute them.
-    async fn embed(&self, update: &Update) -> Result<Option<Vec<Vec<f32>>>, Refusal> {
+    async fn embed(&self, update: &Update) -> Result<Option<Embedded>, Refusal> {
         Ok(match self.service.embedder.as_ref().filter(|_| update.embedding.is_none()) {
             None => None,
-            Some(_) if update.value.trim().is_empty() => Some(Vec::new()),
-            Some(embedder) => Some(vec![embedder.embed(&update.value).await?]),
+            Some(embedder) => Some(embedder.embed_value(&update.value).await?),
         })
     }
 }
 
 impl From<EmbedderError> for Refusal {
     fn from(error: EmbedderError) -> Self {
-        Self::new("embeddings", format!("{error}. This call did nothing."))
+        let refusal = Self::new("embeddings", format!("{error}. This call did nothing."));
+        match error.retry_after {
+            Some(pause) => refusal.retry_after(pause.as_secs().max(1)),
+            None => refusal,
+        }
     }
 }
 

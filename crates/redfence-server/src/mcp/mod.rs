@@ -7,6 +7,9 @@
 
 mod answer;
 mod budget;
+mod caller;
+mod held;
+mod hold;
 mod locks;
 mod memory;
 mod recipes;

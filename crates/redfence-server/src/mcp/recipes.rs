@@ -3,20 +3,19 @@
 use redfence::memory::UpdateError;
 
 use super::answer::Refusal;
+use super::caller::PORTABLE_KEY_BYTES;
 use super::session::Session;
 use crate::service::write::checked_name;
 
-/// A key of this length is taken to be random, and so is valid in every session.
-const PORTABLE_KEY_BYTES: usize = 32;
-
 impl Session {
-    /// Confines a short idempotency key to this session, because two copies of a model invent the same
-    /// labels and must not share a result.
+    /// Confines a short idempotency key to this session and agent name, because two copies of a model
+    /// invent the same labels and must not share a result.
     pub(super) fn scoped_key(&self, key: Option<&str>) -> Result<Option<Vec<u8>>, Refusal> {
         let Some(key) = key else { return Ok(None) };
+        let agent = &self.caller.agent;
         Ok(Some(match checked_name(key.as_bytes())?.len() {
             PORTABLE_KEY_BYTES.. => key.into(),
-            _ => format!("{:032x}/{key}", self.id).into_bytes(),
+            _ => format!("{:032x}/{}:{agent}/{key}", self.id, agent.len()).into_bytes(),
         }))
     }
 }

@@ -1,7 +1,6 @@
 //! What one client of the protocol holds.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,50 +10,42 @@ use rmcp::handler::server::router::tool::ToolRouter;
 use rmcp::handler::server::tool::ToolCallContext;
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, CancelledNotificationParam, Implementation,
-    ProtocolVersion, RequestId, ServerCapabilities, ServerConfig,
+    ProtocolVersion, ServerCapabilities, ServerConfig,
 };
 use rmcp::service::{NotificationContext, RequestContext};
 use rmcp::{ErrorData, RoleServer, ServerHandler, tool_handler};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Tools;
 use super::answer::{Refusal, told};
+use super::caller::{Answered, Caller};
+use super::held::HeldLocks;
+use super::hold::Hold;
 use super::retention::Retention;
 use crate::service::Service;
 use crate::service::client::Client;
-use crate::service::leases::{Held, Leases};
 
 /// How long releases may take at the end.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long extensions can keep a lock over stdio, unless one period is longer.
+const TOTAL_HOLD: Duration = Duration::from_secs(24 * 3600);
 
 /// Told to the model once, before it uses any tool.
 const INSTRUCTIONS: &str = "Locks and shared memory for several agents. To change a shared value in one quick step, \
     call memory_read and then memory_update with expected_version; no lock is needed. Acquire a lock only for work \
     that is long-running or has external side effects, and release it as soon as the work is done. Never work on \
-    a resource whose lock you failed to acquire.";
+    a resource whose lock you failed to acquire. Other agents may share this connection, and locks_held can list \
+    their locks: you hold only a lock whose lock_id your own lock_acquire returned.";
 
 /// How long locks live.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Terms {
     /// How long a lock outlives a killed server.
     pub ttl: Duration,
-    /// How long a lock may be held before the server releases it.
+    /// How long a lock may be held without `lock_extend` before the server releases it.
     pub max_hold: Duration,
-}
-
-/// The lease behind a `lock_id`. Dropping it releases the lock, so locks end with their session.
-struct Handle {
-    leases: Arc<Leases>,
-    held: Arc<Held>,
-    /// The call that acquired it.
-    request: RequestId,
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.leases.abandon(&self.held);
-    }
 }
 
 /// The tools, with what they share. Clones are one session.
@@ -64,7 +55,12 @@ pub(crate) struct Session {
     pub(super) client: Client,
     pub(super) terms: Terms,
     pub(super) id: u128,
-    held: Arc<Mutex<BTreeMap<String, Handle>>>,
+    /// The sender of the call that this clone serves.
+    pub(super) caller: Caller,
+    /// How long extensions can keep a lock.
+    pub(super) total_hold: Duration,
+    held: Arc<Mutex<HeldLocks>>,
+    answered: Arc<Answered>,
     tools: ToolRouter<Self>,
     newest: ProtocolVersion,
     retention: Option<Retention>,
@@ -81,12 +77,16 @@ impl Session {
                 Tools::Budget => Self::budget_tools(),
             });
         }
+        tools.map.values_mut().for_each(|route| Caller::describe(&mut route.attr));
         Self {
             service,
             client,
             terms,
             id: redfence::memory::new_operation().0,
+            caller: Caller::default(),
+            total_hold: TOTAL_HOLD.max(terms.max_hold),
             held: Arc::default(),
+            answered: Arc::default(),
             tools,
             newest: ProtocolVersion::LATEST,
             retention: None,
@@ -96,8 +96,14 @@ impl Session {
 
     /// Over HTTP the newest version has no sessions, and a lock belongs to one.
     #[cfg(feature = "serve")]
-    pub(super) fn over_http(self, place: OwnedSemaphorePermit, retention: Retention) -> Self {
+    pub(super) fn over_http(
+        self,
+        place: OwnedSemaphorePermit,
+        retention: Retention,
+        total_hold: Duration,
+    ) -> Self {
         Self {
+            total_hold,
             newest: ProtocolVersion::LATEST_WITH_INITIALIZE,
             retention: Some(retention),
             _place: Some(Arc::new(place)),
@@ -105,23 +111,21 @@ impl Session {
         }
     }
 
-    fn held(&self) -> MutexGuard<'_, BTreeMap<String, Handle>> {
+    pub(super) fn held(&self) -> MutexGuard<'_, HeldLocks> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers the model. Locks that were lost are listed once more, with the reason.
+    pub(super) fn new_hold(&self) -> Arc<Hold> {
+        Hold::begin(Arc::clone(&self.service.clock), self.terms.max_hold, self.total_hold)
+    }
+
+    /// Answers the model, and reminds it of its locks.
     pub(super) fn answer(&self, done: Result<Value, Refusal>) -> CallToolResult {
-        let mut held = self.held();
-        let locks = held.iter().map(|(id, Handle { held, .. })| {
-            let (resource, purpose) = (held.lease.resource(), &held.terms.holder);
-            match held.lease.lost_reason() {
-                None => json!({ "lock_id": id, "resource": resource, "purpose": purpose }),
-                Some(reason) => json!({ "lock_id": id, "resource": resource, "lost": reason.to_string() }),
-            }
-        });
-        let locks = Value::Array(locks.collect());
-        held.retain(|_, handle| handle.held.lease.is_held());
-        drop(held);
+        let mut caller = self.caller.clone();
+        if let Some(granted) = done.as_ref().ok().and_then(|done| done["lock_id"].as_str()) {
+            caller.lock_id = Some(granted.to_owned());
+        }
+        let locks = self.held().list(&caller);
         match &self.retention {
             Some(retention) => told(retention.admit(done), locks),
             None => told(done, locks),
@@ -132,35 +136,13 @@ impl Session {
     pub(super) fn fence(&self, lock_id: Option<&str>) -> Result<Option<Fence>, Refusal> {
         let Some(id) = lock_id else { return Ok(None) };
         let held = self.held();
-        let handle = held.get(id).filter(|handle| handle.held.lease.is_held()).ok_or_else(not_held)?;
+        let handle = held.get(id).ok_or_else(not_held)?;
         Ok(self.service.fence_of(&handle.held))
     }
 
     /// The lease behind a `lock_id`. It does not keep the lock alive.
     pub(super) fn lease(&self, id: &str) -> Result<redfence::Lease, Refusal> {
         self.held().get(id).map(|handle| handle.held.lease.clone()).ok_or_else(not_held)
-    }
-
-    /// The lock of this resource, if the model holds it.
-    pub(super) fn own(&self, resource: &str) -> Option<String> {
-        let held = self.held();
-        let own = held
-            .iter()
-            .find(|(_, Handle { held, .. })| held.lease.resource() == resource && held.lease.is_held());
-        own.map(|(id, _)| id.clone())
-    }
-
-    /// Keeps a lock for the model, and returns its `lock_id`.
-    pub(super) fn hold(&self, held: Arc<Held>, request: RequestId) -> String {
-        // Short enough for a model to copy; not one that it has seen in an earlier session.
-        let id = format!("lock-{:08x}", redfence::memory::new_operation().0 as u32);
-        self.held().insert(id.clone(), Handle { leases: Arc::clone(&self.service.leases), held, request });
-        id
-    }
-
-    /// Releases what a call acquired whose answer the client has not waited for.
-    pub(super) fn cancel(&self, request: &RequestId) {
-        self.held().retain(|_, held| held.request != *request);
     }
 
     /// Gives one lock back.
@@ -198,16 +180,25 @@ impl ServerHandler for Session {
 
     async fn call_tool(
         &self,
-        request: CallToolRequestParams,
+        mut request: CallToolRequestParams,
         context: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
-        let (session, uses_store) = (self.clone(), !request.name.starts_with("lock_"));
+        let session = match Caller::take(&mut request) {
+            Ok(caller) => Self { caller, ..self.clone() },
+            Err(refusal) => return Ok(self.answer(Err(refusal)).into()),
+        };
+        let digest = Answered::digest(&session.caller, &request);
+        let uses_store = !request.name.starts_with("lock_");
         let call = async move { session.tools.call(ToolCallContext::new(&session, request, context)).await };
         if !uses_store {
             return call.await;
         }
         let aborted = || ErrorData::internal_error("the call was aborted; it may have been applied", None);
-        self.service.workers.run(call).await.ok_or_else(aborted)?
+        let mut response = self.service.workers.run(call).await.ok_or_else(aborted)??;
+        if let (Some(digest), CallToolResponse::Complete(result)) = (digest, &mut response) {
+            self.answered.note(digest, result);
+        }
+        Ok(response)
     }
 
     fn supported_protocol_versions(&self) -> Cow<'static, [ProtocolVersion]> {
@@ -217,7 +208,7 @@ impl ServerHandler for Session {
     /// It may come after the answer, which the client then throws away.
     async fn on_cancelled(&self, cancelled: CancelledNotificationParam, _: NotificationContext<RoleServer>) {
         if let Some(request) = &cancelled.request_id {
-            self.cancel(request);
+            self.held().cancel(request);
         }
     }
 }

@@ -45,8 +45,11 @@ pub(crate) fn endpoint(
         let place = Arc::clone(&places)
             .try_acquire_owned()
             .map_err(|_| std::io::Error::other("too many sessions"))?;
-        Ok(Session::new(Arc::clone(&service), client.clone(), terms, &tools)
-            .over_http(place, retention.clone()))
+        Ok(Session::new(Arc::clone(&service), client.clone(), terms, &tools).over_http(
+            place,
+            retention.clone(),
+            max_hold,
+        ))
     };
     StreamableHttpService::new(session, Arc::new(manager), config)
 }

@@ -21,8 +21,8 @@ struct Take {
     queue: String,
     /// Seconds until the claim expires and other workers can claim the task. Allow more time than you need.
     claim_s: u64,
-    /// A new label under 32 bytes, such as "call-7"; do not invent a UUID. Repeating the call with it
-    /// in this session returns the first result.
+    /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
+    /// Repeating the call with it in this session returns the first result.
     idempotency_key: Option<String>,
 }
 
@@ -35,8 +35,8 @@ struct Done {
     task: String,
     /// The `number` from task_claim.
     number: u32,
-    /// A new label under 32 bytes, such as "call-7"; do not invent a UUID. Repeating the call with it
-    /// in this session returns the first result.
+    /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
+    /// Repeating the call with it in this session returns the first result.
     idempotency_key: Option<String>,
 }
 

@@ -1,5 +1,8 @@
 //! `/mcp`: access rights, and the leases that it shares with the HTTP routes.
 
+mod agents;
+mod embeddings;
+
 use std::cell::Cell;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -87,10 +90,10 @@ impl<'a> Session<'a> {
         let listed = self.request("tools/list", &json!({}));
         let names =
             listed["tools"].as_array().expect("a list").iter().filter_map(|tool| tool["name"].as_str());
-        // It takes no name, only a lock of this session.
-        let names = names.filter(|name| *name != "lock_release");
+        // They take no name, only a lock of this session.
+        let names = names.filter(|name| !["lock_release", "lock_extend"].contains(name));
         let answers: Vec<_> = names.map(|name| (name.to_owned(), self.tool(name, &arguments))).collect();
-        assert_eq!(answers.len(), 9);
+        assert_eq!(answers.len(), 10);
         answers
     }
 }

@@ -1,0 +1,99 @@
+//! How long the server keeps a lock or a claim for a model that may have forgotten it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use redfence::Timestamp;
+use redfence::lock::clock::Clock;
+use tokio_util::task::AbortOnDropHandle;
+
+/// A deadline that can be moved until it has passed.
+pub(super) struct Hold {
+    clock: Arc<dyn Clock>,
+    period: Duration,
+    ceiling: Timestamp,
+    until: Mutex<Timestamp>,
+}
+
+impl Hold {
+    /// Ends `period` after the last extension, and at the latest `total` from now.
+    pub(super) fn begin(clock: Arc<dyn Clock>, period: Duration, total: Duration) -> Arc<Self> {
+        let now = clock.now();
+        Arc::new(Self { clock, period, ceiling: now + total, until: Mutex::new(now + period.min(total)) })
+    }
+
+    /// Starts a new period. Returns the time left, or `None` if the hold is over.
+    pub(super) fn extend(&self) -> Option<Duration> {
+        let mut until = self.until();
+        let now = self.clock.now();
+        (now < *until).then(|| {
+            *until = self.ceiling.min(now + self.period);
+            until.since(now)
+        })
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.left().is_zero()
+    }
+
+    /// Runs `end` when the hold is over, unless the result is dropped first.
+    pub(super) fn then(
+        self: &Arc<Self>,
+        end: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortOnDropHandle<()> {
+        let hold = Arc::clone(self);
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            while !hold.is_over() {
+                hold.clock.sleep(hold.left()).await;
+            }
+            end.await;
+        }))
+    }
+
+    /// The clock is read under the mutex, so a hold that was seen to be over is never extended.
+    fn left(&self) -> Duration {
+        let until = self.until();
+        until.since(self.clock.now())
+    }
+
+    fn until(&self) -> MutexGuard<'_, Timestamp> {
+        self.until.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    #[derive(Debug)]
+    struct Virtual(Instant);
+
+    impl Clock for Virtual {
+        fn now(&self) -> Timestamp {
+            Timestamp::ORIGIN + self.0.elapsed()
+        }
+
+        fn unix_micros(&self) -> u64 {
+            self.now().as_micros()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn extensions_move_the_end_up_to_the_ceiling() {
+        for (extensions, minutes) in [(&[][..], 5), (&[5], 9), (&[5, 4], 12)] {
+            let begun = Instant::now();
+            let hold = Hold::begin(Arc::new(Virtual(begun)), MINUTE * 5, MINUTE * 12);
+            let ended = hold.then(async move { assert_eq!(begun.elapsed(), MINUTE * minutes) });
+            for &left in extensions {
+                sleep(MINUTE * 4).await;
+                assert_eq!(hold.extend(), Some(MINUTE * left));
+            }
+            ended.await.unwrap();
+            assert_eq!(hold.extend(), None);
+        }
+    }
+}
