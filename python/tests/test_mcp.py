@@ -111,7 +111,8 @@ async def test_the_tools_are_listed_with_what_they_are_for(either: Start) -> Non
         assert "release it as soon as" in (client.instructions or "")
     async with either("--tools", "tasks,budget") as client:
         more = {tool.name for tool in (await client.list_tools()).tools} - set(tools)
-        assert more == {"task_claim", "task_complete", "budget_reserve", "budget_settle"}
+        tasks = {"task_add", "task_claim", "task_extend", "task_complete", "task_give_back", "task_list"}
+        assert more == tasks | {"budget_reserve", "budget_settle"}
 
 
 async def test_two_models_do_not_work_on_one_thing(either: Start, key: str) -> None:
@@ -299,6 +300,33 @@ async def test_tasks_and_budgets(either: Start, key: str) -> None:
         assert (await call(client, "task_claim", queue="q", claim_s=60))["task"] is None
         assert (await refused(client, "task_complete", queue="q", task="t", number=1))["code"] == "stale"
         assert (await refused(client, "budget_reserve", budget="b", amount=5))["code"] == "rejected"
+
+
+async def test_a_claim_is_renewed_while_its_hold_is_extended(start: Start, beside: redfence.Client) -> None:
+    tasks = beside.tasks("q")
+    async with start("--tools", "tasks", "--max-hold", "3s") as client:
+        await call(client, "task_add", queue="q", task="t")
+        claim = await call(client, "task_claim", queue="q", claim_s=2, renew=True)
+        own = {"queue": "q", "task": "t", "number": claim["number"]}
+        until = now() + 3.5
+        while now() < until:
+            assert await call(client, "task_extend", **own) == {"renewed_for_s": 3, "locks_held": []}
+            assert tasks.claim("other") is None
+            await anyio.sleep(0.2)
+        assert eventually(lambda: tasks.claim("other")).number == 2
+        late = await refused(client, "memory_update", key="k", value="1", expected_version=0, claim_id=claim["claim_id"])
+        assert late["code"] == "stale"
+        assert [(lost["claim_id"], lost["lost"]) for lost in late["claims_lost"]] == [(claim["claim_id"], "max hold")]
+        assert (await refused(client, "task_extend", **own))["code"] == "stale"
+
+
+async def test_only_renewed_claims_end_with_their_client(either: Start, beside: redfence.Client) -> None:
+    async with either("--tools", "tasks") as client:
+        for task, renew in (("fixed", False), ("renewed", True)):
+            await call(client, "task_add", queue="q", task=task)
+            assert (await call(client, "task_claim", queue="q", claim_s=3600, renew=renew))["task"] == task
+    assert eventually(lambda: beside.tasks("q").claim("other")).task == "renewed"
+    assert beside.tasks("q").claim("other") is None
 
 
 async def test_the_next_one_is_in_when_a_server_is_killed(nodes: str, rf: redfence.Client, key: str) -> None:

@@ -27,6 +27,12 @@ impl Refusal {
         Self { code, hint: hint.into(), retry_after_s: None, more: json!({}) }
     }
 
+    pub(super) fn stale() -> Self {
+        let hint = "Your claim on this task has ended: another worker claimed it, or it was completed or given \
+                    back. This call did nothing. Do not use your result; claim another task.";
+        Self::new("stale", hint)
+    }
+
     pub(super) fn details(&self) -> &Value {
         &self.more
     }
@@ -61,6 +67,7 @@ impl From<StoreError> for Refusal {
                 "The shared memory does not answer; nothing was done. Try again later.",
             )
             .retry_after(5),
+            StoreError::StaleClaim { .. } => Self::stale(),
             error => Self::new("rejected", format!("{error}. Trying again does not help.")),
         }
     }
@@ -76,13 +83,16 @@ impl From<UpdateError> for Refusal {
 }
 
 /// What was done, or why not, with the locks that the model holds: it forgets them otherwise.
-pub(super) fn told(done: Result<Value, Refusal>, locks: Value) -> CallToolResult {
+pub(super) fn told(done: Result<Value, Refusal>, locks: Value, lost_claims: Vec<Value>) -> CallToolResult {
     let (mut document, failed) = match done {
         Ok(document) => (document, false),
         Err(refusal) => (serde_json::to_value(refusal).unwrap_or_default(), true),
     };
     if let Some(document) = document.as_object_mut() {
         document.insert("locks_held".to_owned(), locks);
+        if !lost_claims.is_empty() {
+            document.insert("claims_lost".to_owned(), lost_claims.into());
+        }
     }
     match failed {
         true => CallToolResult::structured_error(document),

@@ -36,6 +36,10 @@ struct Settle {
     amount: u64,
     /// The amount actually spent. 0 refunds the whole reservation.
     spent: u64,
+    /// Set this if `spent` exceeds `amount`, to record all of it. Otherwise only `amount` is recorded, and the
+    /// call reports an error.
+    #[serde(default)]
+    in_full: bool,
     /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
     /// Repeating the call with it in this session returns the first result.
     idempotency_key: Option<String>,
@@ -70,7 +74,11 @@ impl Session {
             let key = self.scoped_key(settle.idempotency_key.as_deref())?;
             let budget =
                 self.service.budget_call(&self.client, Right::Spend, &settle.budget, key.as_deref())?;
-            budget.settle(&reservation, settle.spent).await.map_err(refused)
+            let settled = match settle.in_full {
+                true => budget.settle_in_full(&reservation, settle.spent).await,
+                false => budget.settle(&reservation, settle.spent).await,
+            };
+            settled.map_err(refused)
         };
         self.answer(settled.await.map(|()| json!({ "settled": true })))
     }

@@ -43,10 +43,7 @@ impl Handle {
     }
 
     fn lost_reason(&self) -> Option<LostReason> {
-        match self.held.lease.lost_reason() {
-            None | Some(LostReason::Released) if self.hold.is_over() => Some(LostReason::MaxHold),
-            reason => reason,
-        }
+        self.hold.lost_reason(&self.held.lease)
     }
 
     /// Whether the caller may be told that this lock is its own.
@@ -109,7 +106,8 @@ impl HeldLocks {
     /// Keeps a lock, and returns its `lock_id`.
     pub(super) fn insert(&mut self, handle: Handle) -> String {
         self.pending.retain(|request| request.as_ptr() != Arc::as_ptr(&handle.request));
-        let id = new_id("lock");
+        // Short enough for a model to copy; not one that it has seen in an earlier session.
+        let id = format!("lock-{:08x}", redfence::memory::new_operation().0 as u32);
         self.handles.insert(id.clone(), handle);
         id
     }
@@ -164,9 +162,4 @@ impl HeldLocks {
     fn live(&self) -> impl Iterator<Item = (&String, &Handle)> {
         self.handles.iter().filter(|(_, handle)| handle.lost_reason().is_none())
     }
-}
-
-/// Short enough for a model to copy, and not one that it has seen in an earlier session.
-pub(super) fn new_id(kind: &str) -> String {
-    format!("{kind}-{:08x}", redfence::memory::new_operation().0 as u32)
 }

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use redfence::Timestamp;
 use redfence::lock::clock::Clock;
+use redfence::{Lease, LostReason, Timestamp};
 use tokio_util::task::AbortOnDropHandle;
 
 /// A deadline that can be moved until it has passed.
@@ -32,7 +32,15 @@ impl Hold {
         })
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    /// Why the lease under this hold has ended, if it has.
+    pub(super) fn lost_reason(&self, lease: &Lease) -> Option<LostReason> {
+        match lease.lost_reason() {
+            None | Some(LostReason::Released) if self.is_over() => Some(LostReason::MaxHold),
+            reason => reason,
+        }
+    }
+
+    fn is_over(&self) -> bool {
         self.left().is_zero()
     }
 

@@ -85,7 +85,7 @@ impl Session {
         };
         // The lock and the cancellation may have come at the same time.
         if context.ct.is_cancelled() {
-            self.held().cancel(&context.id);
+            self.cancel(&context.id);
         }
         self.answer(acquired)
     }

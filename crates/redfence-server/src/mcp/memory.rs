@@ -1,7 +1,7 @@
 //! Tools for shared memory.
 
 use redfence::FencingToken;
-use redfence::memory::{Entry, Fetch, Filter, Query, Read, StoreError};
+use redfence::memory::{Entry, Fetch, Filter, Query, Read, SharedMemory, StoreError};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
@@ -11,8 +11,10 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
 use super::answer::Refusal;
+use super::claims::parse_claim_id;
 use super::session::{Session, not_held};
 use crate::EmbedderError;
+use crate::service::client::Right;
 use crate::service::embedder::Embedded;
 use crate::service::memory::reported;
 use crate::service::write::{Condition, Content, Outcome, Write, new_name};
@@ -28,6 +30,9 @@ struct ReadValue {
     /// The `lock_id`, if you hold the lock that protects this value.
     #[serde(default)]
     lock_id: Option<String>,
+    /// The `claim_id`, if you work on a task. The call fails once the task is no longer yours.
+    #[serde(default)]
+    claim_id: Option<String>,
     /// With `lock_id`: makes writers without the lock wait until you update the value or release.
     #[serde(default)]
     reserve: bool,
@@ -53,6 +58,9 @@ struct Update {
     /// The `lock_id`, if you hold the lock that protects this value.
     #[serde(default)]
     lock_id: Option<String>,
+    /// The `claim_id`, if you work on a task. Nothing is written once the task is no longer yours.
+    #[serde(default)]
+    claim_id: Option<String>,
     /// Seconds until the value expires; 0 for never. Omit it to keep the current expiry.
     #[serde(default)]
     ttl_s: Option<u32>,
@@ -123,16 +131,21 @@ impl Session {
 impl Session {
     async fn read(&self, wanted: &ReadValue) -> Result<Value, Refusal> {
         let reader = self.service.reader(&self.client, &wanted.key)?;
+        let claimed = self.claimed(wanted.claim_id.as_deref())?;
         let fence = self.fence(wanted.lock_id.as_deref())?;
         let mut options = Fetch::default();
         options.fence = fence.as_ref();
         let read = match (wanted.reserve, &wanted.lock_id) {
-            (false, _) => reader.read(options).await,
+            (false, _) => reader.under(claimed.as_ref()).read(options).await,
             (true, None) => return Err(Refusal::new("rejected", "reserve needs a lock_id.")),
             (true, Some(id)) => {
                 let lease = self.lease(id)?;
                 let held = move || std::future::ready(lease.is_held());
-                self.service.writer(&self.client, &wanted.key)?.reserve(options, held).await
+                self.service
+                    .writer(&self.client, &wanted.key)?
+                    .under(claimed.as_ref())
+                    .reserve(options, held)
+                    .await
             }
         };
         match read.map_err(not_done)? {
@@ -171,7 +184,8 @@ impl Session {
     }
 
     async fn write(&self, update: &Update) -> Result<Value, Refusal> {
-        let writer = self.service.writer(&self.client, &update.key)?;
+        let claimed = self.claimed(update.claim_id.as_deref())?;
+        let writer = self.service.writer(&self.client, &update.key)?.under(claimed.as_ref());
         let name = update.idempotency_key.clone().unwrap_or_else(new_name);
         let scoped = self.scoped_key(Some(&name))?.unwrap_or_default();
         let is_json = || serde_json::from_str::<IgnoredAny>(&update.value).is_ok();
@@ -182,7 +196,8 @@ impl Session {
             ttl_ms: update.ttl_s.map(|seconds| (seconds > 0).then_some(u64::from(seconds) * 1000)),
         };
         let (lock, condition) = (update.lock_id.as_deref(), Condition::Version(update.expected_version));
-        let mut write = Write::new(&scoped, lock.map(str::as_bytes), condition, content);
+        let leases = [lock, update.claim_id.as_deref()].map(Option::unwrap_or_default).concat();
+        let mut write = Write::new(&scoped, Some(leases.as_bytes()), condition, content);
         let failed = |error| write_failed(error, &name);
         let computed = self.embed(update).await;
         let covered = computed.as_ref().ok().and_then(Option::as_ref).map(|embedded| embedded.bytes);
@@ -227,6 +242,14 @@ impl Session {
              call memory_update again with expected_version {version}."
         );
         Err(Refusal::new("conflict", hint).with(json!({ "value": value, "version": version })))
+    }
+
+    /// The memory that a claim fences, if the model names one.
+    fn claimed(&self, claim_id: Option<&str>) -> Result<Option<SharedMemory>, Refusal> {
+        let Some(id) = claim_id else { return Ok(None) };
+        let malformed = || Refusal::new("rejected", "Pass the claim_id exactly as task_claim returned it.");
+        let (queue, claim) = parse_claim_id(id).ok_or_else(malformed)?;
+        Ok(Some(self.service.queue(&self.client, Right::Write, queue)?.fenced(&claim)))
     }
 
     /// The store has rejected the token of this lock.

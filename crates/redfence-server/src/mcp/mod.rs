@@ -8,6 +8,7 @@
 mod answer;
 mod budget;
 mod caller;
+mod claims;
 mod held;
 mod hold;
 mod locks;
@@ -44,7 +45,7 @@ pub enum Tools {
 }
 
 /// Serves one client over standard input and output until it disconnects or `shutdown` completes, then
-/// releases its locks.
+/// releases its locks and gives back its renewed claims.
 ///
 /// # Errors
 /// Fails if the client does not complete the MCP handshake, or if the session's task panics.

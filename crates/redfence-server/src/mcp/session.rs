@@ -10,16 +10,18 @@ use rmcp::handler::server::router::tool::ToolRouter;
 use rmcp::handler::server::tool::ToolCallContext;
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, CancelledNotificationParam, Implementation,
-    ProtocolVersion, ServerCapabilities, ServerConfig,
+    ProtocolVersion, RequestId, ServerCapabilities, ServerConfig,
 };
 use rmcp::service::{NotificationContext, RequestContext};
 use rmcp::{ErrorData, RoleServer, ServerHandler, tool_handler};
 use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinSet;
 
 use super::Tools;
 use super::answer::{Refusal, told};
 use super::caller::{Answered, Caller};
+use super::claims::{HeldClaims, Renewed};
 use super::held::HeldLocks;
 use super::hold::Hold;
 use super::retention::Retention;
@@ -57,9 +59,10 @@ pub(crate) struct Session {
     pub(super) id: u128,
     /// The sender of the call that this clone serves.
     pub(super) caller: Caller,
-    /// How long extensions can keep a lock.
+    /// How long extensions can keep a lock or a claim.
     pub(super) total_hold: Duration,
     held: Arc<Mutex<HeldLocks>>,
+    claims: Arc<Mutex<HeldClaims>>,
     answered: Arc<Answered>,
     tools: ToolRouter<Self>,
     newest: ProtocolVersion,
@@ -86,6 +89,7 @@ impl Session {
             caller: Caller::default(),
             total_hold: TOTAL_HOLD.max(terms.max_hold),
             held: Arc::default(),
+            claims: Arc::default(),
             answered: Arc::default(),
             tools,
             newest: ProtocolVersion::LATEST,
@@ -115,20 +119,31 @@ impl Session {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn claims(&self) -> MutexGuard<'_, HeldClaims> {
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Releases what a call acquired whose answer the client has not waited for.
+    pub(super) fn cancel(&self, request: &RequestId) {
+        self.held().cancel(request);
+        self.claims().cancel(request);
+    }
+
     pub(super) fn new_hold(&self) -> Arc<Hold> {
         Hold::begin(Arc::clone(&self.service.clock), self.terms.max_hold, self.total_hold)
     }
 
-    /// Answers the model, and reminds it of its locks.
+    /// Answers the model, and reminds it of its locks and of lost claims.
     pub(super) fn answer(&self, done: Result<Value, Refusal>) -> CallToolResult {
         let mut caller = self.caller.clone();
         if let Some(granted) = done.as_ref().ok().and_then(|done| done["lock_id"].as_str()) {
             caller.lock_id = Some(granted.to_owned());
         }
         let locks = self.held().list(&caller);
+        let lost_claims = self.claims().losses(&caller.agent);
         match &self.retention {
-            Some(retention) => told(retention.admit(done), locks),
-            None => told(done, locks),
+            Some(retention) => told(retention.admit(done), locks, lost_claims),
+            None => told(done, locks, lost_claims),
         }
     }
 
@@ -155,11 +170,13 @@ impl Session {
         }
     }
 
-    /// Gives all locks back: the client is gone.
+    /// Gives all locks and renewed claims back: the client is gone.
     pub(super) async fn release_all(&self) {
         let held = std::mem::take(&mut *self.held());
         drop(held);
-        self.service.locks.drain(DRAIN_TIMEOUT).await;
+        let giving: JoinSet<_> = self.claims().remove_all().into_iter().map(Renewed::give_back).collect();
+        let given = tokio::time::timeout(DRAIN_TIMEOUT, giving.join_all());
+        let _ = tokio::join!(given, self.service.locks.drain(DRAIN_TIMEOUT));
     }
 }
 
@@ -208,7 +225,7 @@ impl ServerHandler for Session {
     /// It may come after the answer, which the client then throws away.
     async fn on_cancelled(&self, cancelled: CancelledNotificationParam, _: NotificationContext<RoleServer>) {
         if let Some(request) = &cancelled.request_id {
-            self.held().cancel(request);
+            self.cancel(request);
         }
     }
 }

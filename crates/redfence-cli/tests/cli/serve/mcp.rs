@@ -1,6 +1,7 @@
 //! `/mcp`: access rights, and the leases that it shares with the HTTP routes.
 
 mod agents;
+mod claims;
 mod embeddings;
 
 use std::cell::Cell;
@@ -93,7 +94,7 @@ impl<'a> Session<'a> {
         // They take no name, only a lock of this session.
         let names = names.filter(|name| !["lock_release", "lock_extend"].contains(name));
         let answers: Vec<_> = names.map(|name| (name.to_owned(), self.tool(name, &arguments))).collect();
-        assert_eq!(answers.len(), 10);
+        assert_eq!(answers.len(), 14);
         answers
     }
 }
@@ -122,8 +123,11 @@ fn every_tool_checks_the_prefix_and_the_right() {
         names.join(" ")
     };
     assert_eq!(allowed(PLANNER), "");
-    assert_eq!(allowed(READER), "memory_read memory_search");
-    assert_eq!(allowed(WRITER), "budget_reserve budget_settle memory_update task_complete");
+    assert_eq!(allowed(READER), "memory_read memory_search task_list");
+    assert_eq!(
+        allowed(WRITER),
+        "budget_reserve budget_settle memory_update task_add task_complete task_extend task_give_back"
+    );
 }
 
 #[test]

@@ -1,0 +1,168 @@
+//! The claims that the server renews for one session, and the `claim_id` that fences memory calls.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use redfence::memory::recipes::{Claim, ClaimGuard};
+use redfence::{Lease, LostReason};
+use rmcp::model::RequestId;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::held::Untold;
+use super::hold::Hold;
+
+/// How many claims one session can have renewed.
+pub(super) const MAX_RENEWED: usize = 100;
+
+/// Names a claim without any state, so that the name outlives a session.
+pub(super) fn claim_id(queue: &str, claim: &Claim) -> String {
+    format!("{}:{}:{queue}/{}", claim.number, queue.len(), claim.task)
+}
+
+/// The queue and the claim, without its payload.
+pub(super) fn parse_claim_id(id: &str) -> Option<(&str, Claim)> {
+    let (number, rest) = id.split_once(':')?;
+    let (length, names) = rest.split_once(':')?;
+    let (queue, task) = names.split_at_checked(length.parse().ok()?)?;
+    let task = task.strip_prefix('/')?.to_owned();
+    Some((queue, Claim { task, payload: Vec::new(), number: number.parse().ok()? }))
+}
+
+/// `None` once the renewal has stopped.
+#[derive(Clone)]
+struct Slot(Arc<Mutex<Option<ClaimGuard>>>);
+
+impl Slot {
+    fn take(&self) -> Option<ClaimGuard> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// Leaves the claim to expire.
+    fn stop(&self) {
+        drop(self.take().map(ClaimGuard::keep));
+    }
+}
+
+/// A claim that is renewed until its hold is over. Dropping it gives the task back.
+pub(super) struct Renewed {
+    guard: Slot,
+    lease: Lease,
+    hold: Arc<Hold>,
+    agent: String,
+    /// The call whose cancellation gives the task back.
+    request: Option<RequestId>,
+    shutdown: CancellationToken,
+    _timer: AbortOnDropHandle<()>,
+}
+
+impl Renewed {
+    pub(super) fn new(
+        guard: ClaimGuard,
+        hold: Arc<Hold>,
+        agent: String,
+        request: Option<RequestId>,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let lease = guard.lease().clone();
+        let guard = Slot(Arc::new(Mutex::new(Some(guard))));
+        let forgotten = guard.clone();
+        let _timer = hold.then(async move { forgotten.stop() });
+        Self { guard, lease, hold, agent, request, shutdown, _timer }
+    }
+
+    /// Stops the renewal without giving the task back.
+    pub(super) fn stop(self) {
+        self.guard.stop();
+    }
+
+    /// If the store fails, the claim expires.
+    pub(super) async fn give_back(self) {
+        if let Some(guard) = self.guard.take().filter(|guard| guard.is_held()) {
+            let _ = guard.give_back().await;
+        }
+    }
+
+    fn lost_reason(&self) -> Option<LostReason> {
+        self.hold.lost_reason(&self.lease)
+    }
+}
+
+impl Drop for Renewed {
+    fn drop(&mut self) {
+        // At shutdown, sessions end although their clients may still be working.
+        match self.shutdown.is_cancelled() {
+            true => self.guard.stop(),
+            false => drop(self.guard.take()),
+        }
+    }
+}
+
+/// By `claim_id`.
+#[derive(Default)]
+pub(super) struct HeldClaims {
+    renewed: BTreeMap<String, Renewed>,
+    lost: Untold,
+}
+
+impl HeldClaims {
+    pub(super) fn is_full(&self) -> bool {
+        self.renewed.len() >= MAX_RENEWED
+    }
+
+    /// Replaces an earlier renewal of the same claim. Returns false if there was one.
+    pub(super) fn insert(&mut self, id: String, claim: Renewed) -> bool {
+        self.renewed.insert(id, claim).map(Renewed::stop).is_none()
+    }
+
+    pub(super) fn remove(&mut self, id: &str) -> Option<Renewed> {
+        self.renewed.remove(id)
+    }
+
+    pub(super) fn remove_all(&mut self) -> Vec<Renewed> {
+        std::mem::take(&mut self.renewed).into_values().collect()
+    }
+
+    /// Extends the hold of a claim that is being renewed, and returns the time left.
+    pub(super) fn extend(&self, id: &str) -> Option<Duration> {
+        self.renewed.get(id).filter(|claim| claim.lease.is_held())?.hold.extend()
+    }
+
+    /// Gives back what this call claimed.
+    pub(super) fn cancel(&mut self, request: &RequestId) {
+        self.renewed.retain(|_, claim| claim.request.as_ref() != Some(request));
+    }
+
+    /// The claims of this agent that were lost since its last call.
+    pub(super) fn losses(&mut self, agent: &str) -> Vec<Value> {
+        self.renewed.retain(|id, claim| {
+            let Some(reason) = claim.lost_reason() else { return true };
+            claim.guard.stop();
+            let (lost, hint) = match reason {
+                LostReason::QuorumGone => ("stale".to_owned(), "If this claim is yours, stop its work."),
+                reason => (reason.to_string(), "If this claim is yours, call task_extend before you go on."),
+            };
+            self.lost.add(&claim.agent, json!({ "claim_id": id, "lost": lost, "hint": hint }));
+            false
+        });
+        self.lost.take(agent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_names_one_claim() {
+        for (queue, task) in [("a", "b/c"), ("a/b", "c"), ("1:é:", "/2:"), ("", "t")] {
+            let claim = Claim { task: task.to_owned(), payload: Vec::new(), number: 7 };
+            assert_eq!(parse_claim_id(&claim_id(queue, &claim)), Some((queue, claim)));
+        }
+        for id in ["", "lock-1", "1:9:q/t", "1:1:é/t", "-1:1:q/t", "1:1:qt"] {
+            assert_eq!(parse_claim_id(id), None, "{id}");
+        }
+    }
+}
