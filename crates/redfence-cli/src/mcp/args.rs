@@ -19,7 +19,7 @@ pub(crate) struct McpArgs {
     /// Tools to serve in addition to those for locks and memory.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND,..")]
     pub(super) tools: Vec<Tools>,
-    /// Maximum hold time, after which a lock is released.
+    /// How long a lock or a renewed claim is held unless the model extends it.
     #[arg(long, value_parser = duration, default_value = "5m", value_name = "DURATION")]
     pub(super) max_hold: Duration,
     /// How long others wait for a lock if this process is killed.
@@ -34,7 +34,7 @@ pub(crate) struct McpArgs {
 /// Tools that not everybody needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Tools {
-    /// Claim tasks, each of which is completed once.
+    /// Add and claim tasks, each of which is completed once.
     Tasks,
     /// Reserve before you spend.
     Budget,
