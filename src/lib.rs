@@ -139,7 +139,7 @@ pub use lock::{
 };
 pub use redfence_proto::{Drift, FencingToken, NodeId, Owner, Quorum, Timestamp};
 
-/// The protocol: one name for it in every room. Public because release 0.1.0 had this path.
+/// The protocol crate, re-exported for compatibility with release 0.1.0.
 #[doc(hidden)]
 pub use redfence_proto as proto;
 

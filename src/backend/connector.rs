@@ -10,11 +10,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// Opens byte streams to nodes, in place of TCP: how a simulation runs the very same driver.
+/// Opens byte streams to nodes in place of TCP, for example in a simulation or through a tunnel.
 pub trait Connector: Send + Sync + fmt::Debug {
     /// Opens a stream to the node at this address (`host:port`).
     fn connect<'a>(&'a self, address: &'a str) -> ConnectFuture<'a>;
 }
 
-/// A byte stream on its way.
+/// The future that [`Connector::connect`] returns.
 pub type ConnectFuture<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn ByteStream>>> + Send + 'a>>;

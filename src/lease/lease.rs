@@ -17,11 +17,11 @@ use super::report::Report;
 use crate::proto::session::{LostReason, ReleaseOutcome};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 
-/// A read-only, cloneable view of a lock: its token, its deadline and its loss. It does not keep
-/// the lock alive.
+/// A read-only, cloneable view of a held lock: its token, its deadline and whether it is lost. Keeping it
+/// does not keep the lock.
 ///
-/// Its methods read a clock and ask no node. After the process was frozen or the machine suspended
-/// for longer than the validity, the first call reports the loss.
+/// Its methods read the local clock and send no request. If the process was paused or the machine suspended
+/// beyond the deadline, the first call afterwards reports the loss.
 #[derive(Clone)]
 pub struct Lease {
     state: Arc<State>,
@@ -75,7 +75,7 @@ impl Lease {
         Self { state: Arc::new(state) }
     }
 
-    /// What is locked.
+    /// The lock name.
     pub fn resource(&self) -> &str {
         &self.state.resource
     }
@@ -86,15 +86,15 @@ impl Lease {
         crate::proto::semaphore::parse_permit(self.resource()).map(|(_, index)| index)
     }
 
-    /// The value that signs the lock keys.
+    /// The random value stored in the lock keys. Any client that knows it can release the lock.
     pub fn owner(&self) -> Owner {
         self.state.owner
     }
 
-    /// The fencing token: pass it to every read and write of the protected resource (`R9` in
-    /// `docs/safety.md`).
+    /// The fencing token. Pass it to every read and write of the protected resource, which must reject a
+    /// token smaller than the largest that it has seen.
     ///
-    /// `None` in classic mode only. It stays the same through extensions.
+    /// Extensions do not change it. It is `None` only in classic mode.
     pub fn token(&self) -> Option<FencingToken> {
         self.state.token
     }
@@ -110,7 +110,8 @@ impl Lease {
         self.state.backend.get_or_init(|| backend);
     }
 
-    /// The validity left: TTL - elapsed - drift. Zero once the lock is lost.
+    /// The time until the lease ends: the TTL, less the elapsed time and the drift allowance. Zero once the
+    /// lock is lost.
     pub fn remaining(&self) -> Duration {
         match self.lost_reason() {
             Some(_) => Duration::ZERO,
@@ -118,20 +119,19 @@ impl Lease {
         }
     }
 
-    /// The end of validity, on the lock's own clock.
+    /// The lease's deadline, on the lock client's own clock.
     pub fn valid_until(&self) -> Timestamp {
         Timestamp::from_micros(self.state.valid_until.load(Ordering::Acquire))
     }
 
-    /// Whether the lock is still valid.
+    /// Whether the lease is still valid.
     ///
-    /// True says nothing about the next moment: a check before a write does not replace the fencing
-    /// token.
+    /// The process can be paused right after this check, so the check does not replace the fencing token.
     pub fn is_held(&self) -> bool {
         self.lost_reason().is_none()
     }
 
-    /// Why the lock is lost, if it is.
+    /// Why the lock is lost, or `None` while it is held.
     pub fn lost_reason(&self) -> Option<LostReason> {
         if let Some(reason) = self.state.lost.get() {
             return Some(*reason);
@@ -144,7 +144,7 @@ impl Lease {
         Some(self.lose(if capped { LostReason::MaxHold } else { LostReason::Expired }))
     }
 
-    /// What every node said to the last extension that failed: why the lock was lost, or may be soon.
+    /// Each node's reply to the last failed extension, which explains an actual or imminent loss.
     pub fn refusals(&self) -> Option<Report> {
         self.state.refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -153,12 +153,12 @@ impl Lease {
         *self.state.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(report);
     }
 
-    /// Waits until the lock is lost. Returns before the keys can expire, even if no node answers, and
-    /// at the latest a second after a suspended machine wakes up.
+    /// Waits until the lock is lost. Returns before the keys can expire, even if no node responds, and within
+    /// a second after a suspended machine resumes.
     ///
-    /// It needs the runtime to run it. Where all threads of the runtime are blocked, nothing that waits
-    /// is told; [`is_held`](Self::is_held) and [`remaining`](Self::remaining) tell the truth all the
-    /// same. If the runtime on which the lock was acquired ends, the lock is lost at once.
+    /// The future cannot complete while all threads of the runtime are blocked; [`is_held`](Self::is_held)
+    /// and [`remaining`](Self::remaining) are accurate even then. If the runtime that acquired the lock shuts
+    /// down, the lock is lost immediately.
     pub async fn lost(&self) -> LostReason {
         loop {
             if let Some(reason) = self.lost_reason() {
@@ -183,8 +183,8 @@ impl Lease {
         }
     }
 
-    /// Waits until an extension has moved the end of validity beyond `known`, and returns the new end:
-    /// for holders that tell the deadline to somebody else. Waits for ever once the lock is lost.
+    /// Waits until an extension moves the deadline beyond `known`, and returns the new deadline. Use it to
+    /// pass deadlines on to another process. It never returns once the lock is lost.
     pub async fn extended(&self, known: Timestamp) -> Timestamp {
         loop {
             let notified = self.state.extended.notified();
@@ -295,13 +295,13 @@ impl Drop for Attended {
     }
 }
 
-/// What became of a release, and what every node said.
+/// The outcome of a release, with each node's reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ReleaseReport {
-    /// Released, not held any more, or unknown.
+    /// Whether the lock was released, was no longer held, or is in an unknown state.
     pub outcome: ReleaseOutcome,
-    /// What every node said.
+    /// Each node's last reply.
     pub report: Report,
 }
 

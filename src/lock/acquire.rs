@@ -19,7 +19,7 @@ use crate::proto::Timestamp;
 use crate::proto::retry::Backoff;
 use crate::proto::semaphore::Size;
 
-/// One acquisition with its own settings: [`DistributedLock::lock`] makes it.
+/// The settings of one acquisition. [`DistributedLock::lock`] returns it.
 ///
 /// ```no_run
 /// # async fn example(locks: redfence::DistributedLock) -> Result<(), Box<dyn std::error::Error>> {
@@ -65,7 +65,7 @@ impl LockRequest {
         }
     }
 
-    /// Uses another TTL than [`LockBuilder::ttl`](super::LockBuilder::ttl).
+    /// Overrides [`LockBuilder::ttl`](super::LockBuilder::ttl).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.defaults.ttl = ttl;
         self
@@ -78,17 +78,16 @@ impl LockRequest {
         self
     }
 
-    /// Makes at most this many attempts, at least one. Default: no limit.
+    /// Limits the number of attempts; the minimum is one. Default: no limit.
     ///
-    /// Such a request takes its own place in the queue, and not that of this handle. On etcd and ZooKeeper
-    /// each place is one attempt. A single attempt never waits.
+    /// Such a request has its own queue entry, instead of sharing this client's. On etcd and ZooKeeper, each
+    /// queue entry is one attempt. A single attempt never waits.
     pub fn max_attempts(mut self, max_attempts: u32) -> Self {
         self.max_attempts = Some(max_attempts.max(1));
         self
     }
 
-    /// Uses other pauses between attempts than
-    /// [`LockBuilder::backoff`](super::LockBuilder::backoff).
+    /// Overrides [`LockBuilder::backoff`](super::LockBuilder::backoff).
     pub fn backoff(mut self, initial: Duration, max: Duration) -> Self {
         self.defaults.backoff = Backoff { initial, max };
         self
@@ -101,14 +100,13 @@ impl LockRequest {
         self
     }
 
-    /// Uses another limit of automatic extension than
-    /// [`LockBuilder::max_hold`](super::LockBuilder::max_hold).
+    /// Overrides [`LockBuilder::max_hold`](super::LockBuilder::max_hold).
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.defaults.max_hold = max_hold;
         self
     }
 
-    /// Uses another label than [`LockBuilder::label`](super::LockBuilder::label).
+    /// Overrides [`LockBuilder::label`](super::LockBuilder::label).
     pub fn label(mut self, text: &str) -> Self {
         self.label = Some(one_line(text).into());
         self

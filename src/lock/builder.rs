@@ -106,20 +106,20 @@ impl LockBuilder {
         self
     }
 
-    /// Names the service that issues the tokens, for stores that compare them: see [`BackendId`].
-    /// Default: the kind, `redlock`, `etcd`, `zookeeper` or `postgres`; in a Redis namespace,
-    /// `redlock:NAMESPACE`. Name the clusters where a store may meet two of one kind.
+    /// Names the service that issues the tokens, so that a store never compares tokens of two services; see
+    /// [`BackendId`]. Set it if one store may meet two clusters of the same kind. Default: `redlock`, `etcd`,
+    /// `zookeeper` or `postgres`; in a Redis namespace, `redlock:NAMESPACE`.
     pub fn backend_id(mut self, id: BackendId) -> Self {
         self.backend_id = Some(id);
         self
     }
 
-    /// Says who holds the locks of this handle, for people who look at them: a host, a process, a
-    /// purpose. One line, cut after 200 bytes. Default: nothing.
+    /// Describes this client to operators, for example by its host, process and purpose. The text is one
+    /// line, truncated to 200 bytes. Default: no label.
     ///
-    /// It is written after a lock was acquired, and shown by
-    /// [`inspect`](DistributedLock::inspect), [`list`](DistributedLock::list) and `redfence status`.
-    /// On Redis it costs one more request for each acquisition and extension, which nobody waits for.
+    /// It is written after each acquisition, and shown by [`inspect`](DistributedLock::inspect),
+    /// [`list`](DistributedLock::list) and `redfence status`. On Redis it adds one background request to each
+    /// acquisition and extension.
     ///
     /// ```
     /// # use redfence::DistributedLock;
@@ -176,34 +176,34 @@ impl LockBuilder {
         self
     }
 
-    /// The life of the lock keys, a whole number of milliseconds. Default: 10 s.
+    /// The TTL of the lock keys, a whole number of milliseconds. Default: 10 s.
     ///
-    /// If the holder crashes, nobody gets the lock for this long. Extend the lock for longer work.
+    /// If a holder crashes, the lock stays taken for up to this long. Extend the lock for longer work.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// The clock error to allow for. Default: 1 % of the TTL plus 2 ms, as on the Redis page.
+    /// The allowance for clock drift, which is subtracted from each lease. Default: 1% of the TTL plus 2 ms,
+    /// which assumes that the rate of each clock is accurate to about 0.5%.
     pub fn drift(mut self, drift: Drift) -> Self {
         self.backend.drift = drift;
         self
     }
 
-    /// How long one attempt, one extension or one release waits for nodes at most: 1 ms to 1 h. Default:
+    /// The longest wait for the nodes' replies to one attempt, extension or release: 1 ms to 1 h. Default:
     /// 500 ms.
     ///
-    /// The lock never waits for the slowest node; this bounds the wait when too few nodes answer. A
-    /// node that has answered nothing for twice as long, and for at least a second, gets a new
-    /// connection. [`extend_interval`](Self::extend_interval) says what that means for automatic
-    /// extension.
+    /// A round ends as soon as a quorum has replied, so this applies only when too few nodes respond. A node
+    /// that is unresponsive for twice as long, and for at least a second, is reconnected. See
+    /// [`extend_interval`](Self::extend_interval) for the effect on automatic extension.
     pub fn node_timeout(mut self, node_timeout: Duration) -> Self {
         self.backend.node_timeout = node_timeout;
         self
     }
 
-    /// A prefix for the key of every resource. Default: none, so that the key is the resource name,
-    /// and other Redlock clients on the same nodes and this one exclude each other.
+    /// A prefix for every lock key. Default: none. The key is then the lock name, so this client and other
+    /// Redlock clients of the same nodes exclude each other.
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.backend.prefix = prefix.into();
         self
@@ -219,15 +219,15 @@ impl LockBuilder {
         self
     }
 
-    /// The pauses between attempts while waiting: they double from `initial` to `max`, and each is
-    /// drawn from its upper half. 1 ms to 24 h; default: 4 ms to 250 ms. A release or the end of the
-    /// holder's TTL ends a pause early. On Redis, the first in the wait list polls at `max`, and others less often.
+    /// The pauses between attempts. They double from `initial` to `max`, less a jitter of up to half. Each is
+    /// 1 ms to 24 h; default: 4 ms and 250 ms. A release, or the end of the holder's TTL, ends a pause early.
+    /// On Redis, the first waiter polls every `max`, and the others less often.
     pub fn backoff(mut self, initial: Duration, max: Duration) -> Self {
         self.backoff = Backoff { initial, max };
         self
     }
 
-    /// With automatic extension: the longest time to hold a lock in all, at least 1 ms. Default: 1 h.
+    /// Limits the total time for which a lock is extended automatically; at least 1 ms. Default: 1 h.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.max_hold = max_hold;
         self
@@ -245,11 +245,11 @@ impl LockBuilder {
         self
     }
 
-    /// Whether this client brings nodes back that do not vote: new ones, restarted ones, and those that
-    /// lost their data. Default: true.
+    /// Whether this client rejoins nodes that do not vote because they are new, have restarted or have lost
+    /// their data. Default: true.
     ///
-    /// It happens in the background, and takes a few round trips. Any number of clients may do it at the
-    /// same time. Without it, run `redfence join` by hand: a lease cannot be extended while no quorum votes.
+    /// A rejoin runs in the background and takes a few round trips. Any number of clients may run one at
+    /// once. If no client does, run `redfence join`: a lease cannot be extended while no quorum votes.
     pub fn auto_join(mut self, on: bool) -> Self {
         self.backend.auto_join = on;
         self
@@ -273,13 +273,12 @@ impl LockBuilder {
         self
     }
 
-    /// Whether this client starts nodes anew after more of them lost their numbers than a quorum can
-    /// spare, while others still know theirs. Default: false; an operator decides, with `redfence init`.
+    /// Whether this client bootstraps the nodes again when some have kept their token counters, but fewer
+    /// than a quorum. Default: false, which leaves the decision to an operator and `redfence init`.
     ///
-    /// Tokens then begin above the numbers that are still known and above the time in microseconds,
-    /// so they grow as far as the clocks are right. Clients whose lists of nodes differ look the same as
-    /// such a loss to each other: with `true`, each of two lists that overlap in a minority can have a
-    /// holder of its own.
+    /// Tokens then start above the surviving counters and above the time in microseconds, so they keep
+    /// growing only if the clocks are right. Different node lists look like such a loss: with `true`, two
+    /// lists that overlap in a minority can each have a holder.
     pub fn restart_after_total_loss(mut self, allow: bool) -> Self {
         self.backend.start = if allow { Start::Always } else { Start::UnlessLost };
         self
@@ -294,19 +293,19 @@ impl LockBuilder {
         self
     }
 
-    /// Uses another clock: for simulations.
+    /// Overrides the clock, for example in a simulation.
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = Some(clock);
         self
     }
 
-    /// Uses another source of owner values and jitter: for simulations.
+    /// Overrides the source of owner values and jitter, for example in a simulation.
     pub fn entropy(mut self, entropy: Arc<dyn Entropy>) -> Self {
         self.entropy = Some(entropy);
         self
     }
 
-    /// Opens byte streams to nodes in another way: for simulations, tunnels and in-process nodes.
+    /// Overrides how connections to nodes are opened, for simulations, tunnels and in-process nodes.
     pub fn connector(mut self, connector: Arc<dyn Connector>) -> Self {
         self.backend.connector = Some(connector);
         self
@@ -326,10 +325,10 @@ impl LockBuilder {
         self
     }
 
-    /// Builds the lock. It opens connections later, when it needs them.
+    /// Builds the lock client. It connects when it is first used.
     ///
     /// # Errors
-    /// A [`ConfigError`] with the numbers and the next step.
+    /// A [`ConfigError`] if a setting is invalid.
     pub fn build(mut self) -> Result<DistributedLock, ConfigError> {
         in_range("the node timeout", self.backend.node_timeout, HOUR)?;
         let (given, min, max) = (self.max_rejoin_wait, Duration::from_millis(100), HOUR * 24);

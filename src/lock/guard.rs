@@ -13,15 +13,14 @@ use crate::proto::Ttl;
 use crate::proto::session::{LostReason, ReleaseOutcome};
 use crate::spans;
 
-/// A lock that is held. Dropping it starts a release in the background.
+/// A held lock. Dropping the guard starts a release in the background.
 ///
-/// The guard reads like its [`Lease`]: `token`, `remaining`, `is_held`, `lost`,
+/// It dereferences to its [`Lease`], which has `token`, `remaining`, `is_held`, `lost` and
 /// `cancellation_token`.
 ///
-/// Dropping works anywhere, also outside a runtime and in a panic, and never blocks. The release
-/// runs on the runtime on which the lock was acquired. If that runtime ends first, as it does when
-/// `main` returns right after the drop, the keys end with their TTL. One line at the end of `main`
-/// makes sure that none stays:
+/// Dropping never blocks, and also works outside a runtime and during a panic. The release runs on the
+/// runtime that acquired the lock. If that runtime shuts down first, as when `main` returns right after the
+/// drop, the keys remain until their TTL. To prevent that, end `main` with:
 ///
 /// ```no_run
 /// # async fn example(locks: redfence::DistributedLock) {
@@ -51,19 +50,18 @@ impl LockGuard {
         &self.hold.lease
     }
 
-    /// Extends the lock to `ttl` from now, with the same token. Returns the validity left: TTL -
-    /// elapsed - drift, counted from the start of this call.
+    /// Extends the lock to `ttl` from now, with the same token. Returns the remaining validity, which is
+    /// counted from the start of this call.
     ///
-    /// An extension only lengthens: a `ttl` shorter than what is left changes nothing. On PostgreSQL,
-    /// etcd and ZooKeeper it renews for the TTL of the grant, and a longer `ttl` is
-    /// [`ConfigError::TtlFixed`].
+    /// An extension never shortens a lease. PostgreSQL, etcd and ZooKeeper always renew for the original TTL,
+    /// and a longer `ttl` fails with [`ConfigError::TtlFixed`].
     ///
-    /// One extension is under way at a time. A second one overtakes the first, which then fails with
-    /// [`ExtendError::Overtaken`]; the lock is held all the same.
+    /// A second concurrent extension supersedes the first, which fails with [`ExtendError::Overtaken`]. The
+    /// lock is still held.
     ///
     /// # Errors
-    /// [`ExtendError::Lost`] when the lock is lost: stop. [`ExtendError::NoQuorum`] when too few
-    /// nodes answered in time: the validity from before still holds.
+    /// [`ExtendError::Lost`] if the lock is lost; stop the work. [`ExtendError::NoQuorum`] if too few nodes
+    /// replied in time; the previous deadline still applies.
     pub async fn extend(&self, ttl: Duration) -> Result<Duration, ExtendError> {
         let ttl = Ttl::from_duration(ttl).ok_or(ConfigError::Ttl(ttl))?;
         if let Some(reason) = self.lost_reason() {
@@ -103,16 +101,14 @@ impl LockGuard {
         outcome.unwrap_or(gone)
     }
 
-    /// Leaves the keys at the nodes until their TTL ends, even when this process ends before: for a
-    /// holder that continues elsewhere and knows the owner value. Nothing extends the lock any
-    /// more, and only [`DistributedLock::release_owner`](super::DistributedLock::release_owner)
-    /// releases it.
+    /// Leaves the lock held until its TTL ends, even if this process exits first. Use it when another process
+    /// continues with the owner value. The lock is no longer extended, and only
+    /// [`DistributedLock::release_owner`](super::DistributedLock::release_owner) releases it.
     ///
-    /// On ZooKeeper the lock depends on a session of this process, so nobody else can extend it.
+    /// On ZooKeeper the lock depends on this process's session, so no other process can extend it.
     ///
-    /// The lease is lost when its validity ends.
-    /// [`DistributedLock::drain`](super::DistributedLock::drain) waits for grants still on their
-    /// way.
+    /// The returned lease is lost at its deadline. [`DistributedLock::drain`](super::DistributedLock::drain)
+    /// waits for grants that are still in flight.
     pub fn keep(mut self) -> Lease {
         self.settled = self.hold.commands.send(Box::new(Command::Keep));
         #[cfg(feature = "metrics")]

@@ -8,10 +8,10 @@ use crate::backend::Backend;
 use crate::lease::error::ConfigError;
 use crate::proto::memory::BackendId;
 
-/// A distributed lock on a quorum of independent Redis nodes, on etcd, on ZooKeeper or in PostgreSQL.
+/// A client for distributed locks on a quorum of independent Redis nodes, etcd, ZooKeeper or PostgreSQL.
 ///
-/// One value serves any number of resources and tasks. Clones share its connections, and it opens a
-/// connection when it first needs one.
+/// One client serves any number of locks and tasks. It connects when it is first used, and its clones share
+/// the connections.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {

@@ -59,43 +59,43 @@ use error::{AcquireError, ConfigError};
 use report::{NodeAnswer, NodeError, Report};
 
 impl DistributedLock {
-    /// Starts to build a lock.
+    /// Returns a builder with the default settings.
     pub fn builder() -> LockBuilder {
         LockBuilder::default()
     }
 
-    /// Tries once, and does not wait for another holder. A vote that simultaneous callers split is
+    /// Tries once, and does not wait for another holder. If simultaneous callers split the vote, it is
     /// retried briefly, so that one of them gets the lock.
     ///
     /// Cancel-safe: dropping the future leaves no key behind.
     ///
     /// # Errors
-    /// [`AcquireError::Contended`] if somebody else holds the lock. [`AcquireError`] documents the
-    /// others.
+    /// [`AcquireError::Contended`] if another client holds the lock; see [`AcquireError`] for the others.
     pub async fn try_acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
         self.lock(resource).try_acquire().await
     }
 
-    /// Waits for the lock, without a limit.
+    /// Waits for the lock without a time limit. The lease ends after its TTL, 10 s by default, unless you
+    /// [extend](LockGuard::extend) it; [`run`](Self::run) extends it automatically.
     ///
-    /// Waiters are served in order of arrival. Tasks that share this handle take one place in that order at
-    /// a time, so they take turns with other processes. A release wakes the next waiter, which also polls
-    /// in case that notice is lost.
+    /// Waiters are served in order of arrival. The tasks of one client share one queue entry, so they take
+    /// turns with other processes. A release wakes the next waiter, which also polls in case that notice is
+    /// lost.
     ///
-    /// A lock is not re-entrant: who holds it and acquires it again waits for himself.
+    /// The lock is not reentrant: a second call waits until the first lease ends.
     ///
     /// Cancel-safe: dropping the future leaves no key behind.
     ///
     /// # Errors
-    /// Returns at once what waiting cannot cure, see [`AcquireError::is_retryable`].
+    /// Any error that is not [retryable](AcquireError::is_retryable), without waiting.
     pub async fn acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
         self.lock(resource).acquire().await
     }
 
-    /// Waits for the lock for at most `timeout`, otherwise like [`acquire`](Self::acquire).
+    /// Like [`acquire`](Self::acquire), but waits for at most `timeout`.
     ///
     /// # Errors
-    /// The error of the last attempt when the timeout is over; at once what waiting cannot cure.
+    /// The last attempt's error after the timeout, or without waiting one that is not retryable.
     pub async fn acquire_timeout(
         &self,
         resource: &str,
@@ -109,19 +109,16 @@ impl DistributedLock {
         LockRequest::new(self.clone(), resource)
     }
 
-    /// Runs `work` under the lock, and waits for the lock without a limit.
+    /// Waits for the lock without a time limit, and runs `work` under it.
     ///
-    /// The lock is extended while the work runs, and released at its end. If the lock is lost, the
-    /// work is stopped.
+    /// The lock is extended while the work runs, and released when it ends. `work` receives the [`Lease`].
     ///
-    /// `work` receives the [`Lease`]. It is stopped by dropping its future, at the latest at its
-    /// next `.await`. What it has spawned, or what blocks, is not stopped: pass the lease's
-    /// cancellation token to that work, and the fencing token to whatever it writes. A process that it
-    /// started goes on, and so do the processes which that one started: the command `redfence run` ends
-    /// them all.
+    /// If the lock is lost, the work's future is dropped at its next `.await`. That does not stop blocking
+    /// code or spawned tasks: pass them the lease's cancellation token, and pass the fencing token to every
+    /// write. Nor does it stop child processes; the command `redfence run` does.
     ///
     /// # Errors
-    /// [`RunError::Acquire`] if the work was not begun, [`RunError::Lost`] if it was stopped.
+    /// [`RunError::Acquire`] if the work was not started, [`RunError::Lost`] if it was stopped.
     pub async fn run<T, F>(&self, resource: &str, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
     where
         F: Future<Output = T>,
@@ -146,7 +143,7 @@ impl DistributedLock {
         self.lock(resource).timeout(timeout).run(work).await
     }
 
-    /// What the back end can do.
+    /// The properties of the back end.
     pub fn capabilities(&self) -> Capabilities {
         self.inner.backend.capabilities()
     }
@@ -162,8 +159,7 @@ impl DistributedLock {
         self.inner.id.clone()
     }
 
-    /// How many nodes there are, and how many must agree. One of one for etcd and ZooKeeper, which
-    /// vote within themselves.
+    /// The number of nodes, and how many must agree. It is one of one for PostgreSQL, etcd and ZooKeeper.
     pub fn quorum(&self) -> Quorum {
         self.inner.backend.quorum()
     }
@@ -174,10 +170,10 @@ impl DistributedLock {
         self.inner.backend.addresses()
     }
 
-    /// Asks every node what it knows of a lock. Changes nothing.
+    /// Reads the state of a lock from every node. Changes nothing.
     ///
     /// # Errors
-    /// If the resource name is not valid.
+    /// If the lock name is invalid.
     pub async fn inspect(
         &self,
         resource: &str,
@@ -186,10 +182,10 @@ impl DistributedLock {
         Ok(self.inner.backend.inspect(&resource).await)
     }
 
-    /// Lists the locks that are held, by resource. Changes nothing.
+    /// Lists the held locks by name. Changes nothing.
     ///
-    /// On Redis it looks at all keys behind the prefix, in small steps, and finds the locks of
-    /// redfence: give the nodes to locks alone, or the locks a [`prefix`](LockBuilder::prefix).
+    /// On Redis it scans all keys under the prefix, in small steps. If the nodes also hold other data, give
+    /// the locks a [`prefix`](LockBuilder::prefix).
     ///
     /// ```no_run
     /// # async fn example(locks: redfence::DistributedLock) {
@@ -205,16 +201,16 @@ impl DistributedLock {
         Listing::of(told, without_vote, self.quorum())
     }
 
-    /// Frees a lock that somebody else holds, for the case that its holder is stuck.
+    /// Frees a lock whose holder is stuck.
     ///
-    /// The old holder is not stopped. It learns of the loss at its next extension, and may write until
-    /// then. [`Broken::token`] is larger than its token: show it to the store, and the store rejects the
-    /// old holder from then on (`R9`). The next holder does that by itself, when it reads.
+    /// The old holder is not stopped. It detects the loss at its next extension, and can write until then.
+    /// [`Broken::token`] is larger than its token: once the store has seen that token, or the next holder's,
+    /// it rejects the old holder.
     ///
-    /// `reason` stays at the Redis nodes for a week, where [`inspect`](Self::inspect) shows it.
+    /// Redis nodes keep `reason` for a week, and [`inspect`](Self::inspect) shows it.
     ///
     /// # Errors
-    /// If the resource name is not valid.
+    /// If the lock name is invalid.
     pub async fn break_lock(&self, resource: &str, reason: &str) -> Result<Broken, ConfigError> {
         let seen = self.inspect(resource).await?;
         let former = Overview::of(&seen, self.quorum());
@@ -286,14 +282,13 @@ impl DistributedLock {
         extended.instrument(spans::extend(&resource, owner)).await
     }
 
-    /// Waits until everything in the background is done: releases, late answers. Returns whether it
-    /// is done within `timeout`.
+    /// Waits for background work, such as releases. Returns whether it finished within `timeout`.
     ///
-    /// False means that a node which may hold a key has not confirmed its release: it is away, or so
-    /// slow that the request to lock may still reach it. Such a key ends with its TTL.
+    /// False means that a node which may have a key has not confirmed its release, because it is unreachable
+    /// or slow. Such a key expires with its TTL.
     ///
-    /// Call it at the end of a program, after the last guard is gone. The remaining time is used to
-    /// finish a rejoin that is due, so that short-lived programs also bring nodes back.
+    /// Call it at the end of a program, after the last guard is dropped. Any remaining time is used to finish
+    /// a rejoin, so that short-lived programs also restore the nodes' votes.
     pub async fn drain(&self, timeout: Duration) -> bool {
         let (backend, mut drained) = (&self.inner.backend, false);
         let draining = async {

@@ -9,18 +9,17 @@ use crate::lease::report::{NodeError, NodeReport, Report};
 use crate::lease::{Inspection, Label, Waiter};
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Quorum};
 
-/// Whether a lock is held, as far as the nodes that answered can say.
+/// Whether a lock is held, according to the nodes that replied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum LockState {
     /// A quorum of nodes has one owner's key.
     Held,
-    /// No quorum has. Some nodes may have a key all the same: of an attempt under way, or of one that
-    /// was cut off.
+    /// No owner has a quorum. Some nodes may still have a key from a current or interrupted attempt.
     Free,
     /// The key holds other data on so many nodes that no quorum is possible.
     NotALock,
-    /// Nodes that did not answer, or that may have lost data, could make it either.
+    /// The state depends on nodes that did not reply or may have lost data.
     Unknown,
 }
 
@@ -35,25 +34,25 @@ impl fmt::Display for LockState {
     }
 }
 
-/// What all nodes together say of a lock.
+/// The state of a lock, combined from all nodes' replies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Overview {
-    /// Whether it is held.
+    /// Whether the lock is held.
     pub state: LockState,
-    /// The owner value that most nodes have. Who knows it can release the lock.
+    /// The owner value that most nodes have. Any client that knows it can release the lock.
     pub holder: Option<String>,
-    /// How many nodes have it.
+    /// The number of nodes that have that owner value.
     pub held_on: usize,
-    /// How long a quorum of the keys lives on, unless the lock is extended or released. `None` if it is
-    /// not held, or if its keys have no TTL.
+    /// The time until fewer than a quorum of the keys remain, unless the lock is extended or released. `None`
+    /// if it is not held, or if its keys have no TTL.
     pub remaining: Option<Duration>,
-    /// Who the holder is, and since when, if it has said so.
+    /// The holder's label, if it set one.
     pub label: Option<Label>,
     /// Owner values that are on too few nodes to hold the lock: attempts under way, or keys that a release
     /// missed.
     pub leftovers: Vec<String>,
-    /// Who waits on Redis nodes, in order. Empty in a [`Listing`].
+    /// The waiters on Redis nodes, in order. Empty in a [`Listing`].
     pub waiters: Vec<Waiter>,
 }
 
@@ -61,7 +60,7 @@ pub struct Overview {
 const NO_TTL: Duration = Duration::MAX;
 
 impl Overview {
-    /// Sums up the answers of [`inspect`](super::DistributedLock::inspect).
+    /// Combines the replies that [`inspect`](super::DistributedLock::inspect) returns.
     pub fn of(seen: &Report<Result<Inspection, NodeError>>, quorum: Quorum) -> Self {
         let mut holders = BTreeMap::<&str, Vec<Duration>>::new();
         let known = || seen.iter().filter_map(|node| node.answer.as_ref().ok());
@@ -132,9 +131,9 @@ fn waiters<'a>(nodes: impl Iterator<Item = &'a Inspection>) -> Vec<Waiter> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Listing {
-    /// By resource. Those that no quorum holds are there too: leftovers, and attempts under way.
+    /// The locks by name, including keys that are on fewer than a quorum of nodes.
     pub locks: BTreeMap<String, Overview>,
-    /// Nodes that could not say which locks they have.
+    /// The nodes that could not be listed, with their errors.
     pub failed: Report<NodeError>,
 }
 
@@ -172,15 +171,15 @@ impl Listing {
     }
 }
 
-/// What became of a lock that was broken.
+/// The result of breaking a lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Broken {
-    /// The lock before. Nobody held it if there is no holder.
+    /// The state of the lock before it was broken.
     pub former: Overview,
-    /// A token above that of the old holder; `None` in classic mode, and if `next` says why.
+    /// A token larger than the old holder's; `None` in classic mode, or if `next` is set.
     pub token: Option<FencingToken>,
-    /// Why there is no token: most often somebody else has the lock already, with a larger one.
+    /// Why there is no token. Usually another client has acquired the lock already, with a larger token.
     pub next: Option<AcquireError>,
 }
 

@@ -9,29 +9,29 @@ use crate::proto::NodeSet;
 use crate::proto::join::{JoinOutcome, Start};
 use crate::proto::message::MAX_NUMBER;
 
-/// What an operator knows of a cluster that starts.
+/// An operator's settings for bootstrapping the nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FirstStart {
-    /// Tokens begin above this number: 0 for a new cluster; at least the largest token ever used for
-    /// one that replaces an older cluster.
+    /// Tokens start above this number. Use 0 for a new cluster, and at least the largest token ever issued
+    /// for one that replaces an older cluster.
     pub floor: u64,
-    /// A restart of these nodes loses nothing: each runs with `appendfsync always`, and has no replica
-    /// that may be promoted. They then vote at once after a restart. If it is not so, a token can
-    /// repeat.
+    /// Declares that a restart loses no data: each node runs with `appendfsync always`, and has no replica
+    /// that can be promoted. Nodes then keep their vote across a restart. If the declaration is false, a
+    /// token can repeat.
     pub trust_restarts: bool,
 }
 
-/// How a join of nodes ended.
+/// The result of a rejoin or a bootstrap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Joined {
-    /// What became of it.
+    /// How it ended.
     pub outcome: JoinOutcome,
     /// Nodes that failed or refused their step, with the reason.
     pub report: Report,
 }
 
-/// Nodes by their place in the configured list, as a [`JoinOutcome`] names them.
+/// A set of nodes, identified by their positions in the configured list, as in a [`JoinOutcome`].
 pub type Nodes = NodeSet;
 
 impl DistributedLock {

@@ -8,11 +8,11 @@ use crate::lease::error::AcquireError;
 use crate::lease::report::Report;
 use crate::proto::session::LostReason;
 
-/// Why work under a lock did not end by itself.
+/// Why work under a lock did not run to its end.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
-    /// The lock was not acquired; the work was not begun.
+    /// The lock was not acquired, so the work was not started.
     #[error(transparent)]
     Acquire(#[from] AcquireError),
     /// The lock was lost, and the work was stopped. Its effects so far may mix with those of
@@ -20,17 +20,17 @@ pub enum RunError {
     /// run to its end.
     #[error("the lock on {resource:?} was lost ({reason}) and the work was stopped{}", told(.report))]
     Lost {
-        /// The resource.
+        /// The lock name.
         resource: String,
-        /// Why.
+        /// Why the lock was lost.
         reason: LostReason,
-        /// What every node said to the last extension that failed; empty if none did.
+        /// Each node's reply to the last failed extension; empty if none failed.
         report: Report,
     },
 }
 
 impl RunError {
-    /// What every node said, if nodes were asked.
+    /// Each node's last reply, if the error has a report.
     pub fn report(&self) -> Option<&Report> {
         match self {
             Self::Acquire(error) => error.report(),

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// How many classes get a label of their own. Those that come later share the class `other`, so that
-/// names without a common beginning cannot fill the memory of whoever collects the metrics.
+/// The maximum number of classes with a label of their own. Further classes share the label `other`, which
+/// bounds the number of time series.
 pub const MAX_CLASSES: usize = 50;
 
 static ON: AtomicBool = AtomicBool::new(false);

@@ -39,11 +39,11 @@ pub use table::{ALL, Kind, Metric};
 /// Whether somebody wants to see the metrics.
 static DESCRIBED: AtomicBool = AtomicBool::new(false);
 
-/// Tells the installed recorder the unit and the meaning of every metric, and the version of this
-/// library.
+/// Registers the unit and description of every metric with the installed recorder, and records this library's
+/// version.
 ///
-/// From then on the lock also asks its Redis nodes for their time, every few seconds while it uses
-/// them, to measure [`redfence_clock_skew_seconds`](ALL).
+/// From then on, a lock client also reads the time of its Redis nodes every few seconds while it uses them,
+/// to measure [`redfence_clock_skew_seconds`](ALL).
 pub fn describe() {
     for metric in ALL {
         let (name, help) = (metric.name, metric.help);

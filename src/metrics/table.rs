@@ -2,11 +2,11 @@
 
 use ::metrics::{Key, Label, Level, Metadata, with_recorder};
 
-/// One metric.
+/// The description of one metric.
 #[derive(Clone, Copy, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct Metric {
-    /// As Prometheus knows it.
+    /// Its name in Prometheus.
     pub name: &'static str,
     /// Counter, gauge or histogram.
     pub kind: Kind,
@@ -14,7 +14,7 @@ pub struct Metric {
     pub labels: &'static [&'static str],
     /// Whether [`label_classes`](super::label_classes) adds the label `class`.
     pub has_class: bool,
-    /// What it says.
+    /// Its help text.
     pub help: &'static str,
 }
 
@@ -22,16 +22,16 @@ pub struct Metric {
 #[derive(Clone, Copy, PartialEq, Debug)]
 #[non_exhaustive]
 pub enum Kind {
-    /// Only grows.
+    /// A value that only increases.
     Counter,
-    /// Goes up and down.
+    /// A value that can increase and decrease.
     Gauge,
-    /// Counts values in buckets. These are the upper bounds of buckets that fit.
+    /// Counts observations in buckets. The field has suitable upper bounds.
     Histogram(&'static [f64]),
 }
 
 impl Kind {
-    /// The name of the type, as Prometheus has it.
+    /// The name of the type in Prometheus.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Counter => "counter",
@@ -230,7 +230,7 @@ pub const ALL: &[Metric] = &[
 const METADATA: Metadata<'static> = Metadata::new("redfence", Level::INFO, Some("redfence"));
 
 impl Metric {
-    /// Its unit, which its name tells: `seconds`, `ratio`, or nothing where it counts.
+    /// The unit that the metric's name ends with: `seconds`, `ratio`, or none for a count.
     pub fn unit(&self) -> &'static str {
         let ends = |end| self.name.ends_with(end);
         match () {

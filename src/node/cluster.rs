@@ -11,8 +11,8 @@ use super::clock::steady;
 use super::{EmbeddedNode, NodeHandle, NodeOptions};
 use crate::proto::tally::MAX_NODES;
 
-/// Nodes inside this process, each on a free port. They end, with all they know, when the last
-/// clone is dropped.
+/// Redis nodes inside this process, each on a free port. They stop, and lose their data, when the last clone
+/// is dropped.
 #[derive(Clone, Debug)]
 pub struct EmbeddedCluster {
     nodes: Arc<[Ours]>,
@@ -30,10 +30,10 @@ struct Ours {
 }
 
 impl EmbeddedCluster {
-    /// Starts `number` fresh nodes.
+    /// Starts `number` new nodes.
     ///
     /// # Errors
-    /// If there are none or too many, or if nobody may listen on loopback.
+    /// If `number` is zero or too large, or if no loopback port can be opened.
     pub async fn start(number: usize) -> Result<Self, std::io::Error> {
         if !(1..=MAX_NODES).contains(&number) {
             let message = format!("{number} nodes: a cluster has 1 to {MAX_NODES}");
@@ -51,14 +51,14 @@ impl EmbeddedCluster {
         self.nodes.iter().map(|ours| ours.url.clone()).collect()
     }
 
-    /// Ends all connections of a node, and refuses new ones. Its data stay.
+    /// Closes all connections of a node, and refuses new ones. The node keeps its data.
     pub async fn take_away(&self, node: usize) {
         if let Some(handle) = self.nodes[node].listening.lock().await.take() {
             handle.shutdown().await;
         }
     }
 
-    /// Lets a node that is away listen again.
+    /// Lets a node accept connections again after [`take_away`](Self::take_away).
     pub async fn bring_back(&self, node: usize) -> Result<(), std::io::Error> {
         let ours = &self.nodes[node];
         let mut listening = ours.listening.lock().await;
@@ -68,12 +68,12 @@ impl EmbeddedCluster {
         Ok(())
     }
 
-    /// Starts a node's server again with all its data.
+    /// Restarts a node with all its data.
     pub fn restart(&self, node: usize) -> Result<(), std::io::Error> {
         self.nodes[node].node.restart()
     }
 
-    /// Makes it a node that lost its data.
+    /// Restarts a node without its data.
     pub fn wipe(&self, node: usize) -> Result<(), std::io::Error> {
         self.nodes[node].node.wipe()
     }

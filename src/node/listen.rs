@@ -12,8 +12,8 @@ use super::EmbeddedNode;
 
 /// A node that listens on a TCP address; see [`EmbeddedNode::listen`].
 ///
-/// Dropping it closes the address and every connection. The data stay with the [`EmbeddedNode`]:
-/// listening again is a node that was away for a while.
+/// Dropping it closes the listener and every connection. The [`EmbeddedNode`] keeps the data, and can listen
+/// again.
 #[derive(Debug)]
 pub struct NodeHandle {
     node: EmbeddedNode,
@@ -36,12 +36,12 @@ impl NodeHandle {
         Ok(Self { node, address, stop, tasks })
     }
 
-    /// Where it listens, with the port that was chosen if port 0 was asked for.
+    /// The listening address, with the chosen port if port 0 was requested.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The same as a URL that Redis clients take.
+    /// The address as a `redis://` URL.
     pub fn url(&self) -> String {
         format!("redis://{}", self.address)
     }

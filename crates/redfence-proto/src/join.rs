@@ -76,53 +76,54 @@ pub enum Step {
     Done(JoinOutcome),
 }
 
-/// How a run ended.
+/// The outcome of a rejoin or a bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum JoinOutcome {
-    /// Nothing to do: every node that answered votes, and all have one epoch.
+    /// Nothing was needed: every node that replied votes, in the same epoch.
     NotNeeded,
-    /// These nodes vote again. Without a node: those that voted have one epoch again.
+    /// Nodes vote again. If `admitted` is empty, the voters were only moved to a common epoch.
     Joined {
-        /// Nodes that were empty.
+        /// The nodes that regained their vote.
         admitted: NodeSet,
         /// The new epoch.
         epoch: u64,
-        /// The number they start from.
+        /// The value at which their token counters start.
         floor: u64,
     },
-    /// No quorum voted, and all nodes have been started.
+    /// No quorum voted, so all nodes were bootstrapped.
     Started {
-        /// The number they start from.
+        /// The value at which their token counters start.
         floor: u64,
     },
-    /// Fewer than a quorum of nodes votes, and these do not answer. Nothing was changed: they may
-    /// have numbers that the others lack.
+    /// Fewer than a quorum of nodes votes, and some nodes do not respond. Nothing was changed, because those
+    /// may have higher token counters than the rest.
     Unanswered {
-        /// The nodes.
+        /// The unresponsive nodes.
         silent: NodeSet,
     },
-    /// These nodes did not answer, or went along with another run. Look again later.
+    /// The rejoin was interrupted, because nodes did not respond or followed another client's rejoin. Retry
+    /// later.
     Stopped {
         /// The nodes.
         at: NodeSet,
     },
-    /// Too few nodes know their numbers, and a first start was not allowed to guess them.
+    /// Too few nodes have kept their token counters, and this client may not bootstrap the rest.
     NumbersLost {
-        /// Nodes that know theirs.
+        /// The nodes that have kept theirs.
         known: NodeSet,
     },
-    /// These nodes belong to a cluster of another size: lists of nodes differ.
+    /// Some nodes belong to a cluster of a different size: clients have different node lists.
     OtherSize {
         /// The nodes.
         at: NodeSet,
     },
-    /// These nodes belong to another cluster than the rest.
+    /// Some nodes belong to a different cluster from the rest.
     OtherCluster {
         /// The nodes.
         at: NodeSet,
     },
-    /// The numbers are used up.
+    /// The token counters have reached their maximum.
     Exhausted,
     /// Fewer than a quorum of nodes votes, and these servers were replaced: the list of nodes is outdated.
     Replaced {
@@ -137,7 +138,7 @@ impl JoinOutcome {
         matches!(self, Self::NotNeeded | Self::Joined { .. } | Self::Started { .. })
     }
 
-    /// Whether somebody must change something before another run can help.
+    /// Whether retrying cannot help until the configuration or the nodes are changed.
     pub const fn is_permanent(self) -> bool {
         matches!(
             self,

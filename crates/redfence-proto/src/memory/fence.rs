@@ -74,17 +74,17 @@ impl fmt::Display for BackendId {
     }
 }
 
-/// What a holder shows to a store: its fencing token, and the back end that minted it.
+/// A fencing token and the back end that issued it, which a holder passes to a store.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Fence {
-    /// Whose token.
+    /// The back end that issued the token.
     pub backend: BackendId,
     /// The token.
     pub token: FencingToken,
 }
 
 impl Fence {
-    /// A token of a back end.
+    /// Pairs a token with the back end that issued it.
     pub const fn new(backend: BackendId, token: FencingToken) -> Self {
         Self { backend, token }
     }

@@ -37,14 +37,14 @@ pub struct Guarded<V> {
 pub enum Read<V> {
     /// The value, and its version.
     Value {
-        /// What it holds.
+        /// The stored value.
         value: V,
-        /// How often it has been written.
+        /// The number of writes and removals so far.
         version: u64,
     },
-    /// Nothing is there: never written (version 0), or removed.
+    /// The key has no value: it was never written (version 0), or was removed.
     Missing {
-        /// How often it has been written or removed.
+        /// The number of writes and removals so far.
         version: u64,
     },
     /// A larger token has been seen: the caller has lost its lease to another holder.
@@ -54,27 +54,27 @@ pub enum Read<V> {
     },
 }
 
-/// The outcome of a write. None of these is "unknown": a store that did not answer reports that.
+/// The known outcome of a write. A store that does not reply returns an error instead.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Written<V> {
-    /// It is done: now, or earlier under the same operation.
+    /// The write was applied, now or earlier under the same operation ID.
     Applied {
-        /// The version that it made.
+        /// The version that the write created.
         version: u64,
     },
-    /// Not done: somebody else has written since the version it was computed from.
+    /// Not applied: another client has written since the expected version.
     Conflict {
-        /// What is there now.
+        /// The current value.
         value: V,
         /// Its version.
         version: u64,
     },
-    /// Not done: it was computed from another version, and nothing is there now.
+    /// Not applied: the key does not have the expected version, and has no value.
     Missing {
-        /// How often it has been written or removed.
+        /// The number of writes and removals so far.
         version: u64,
     },
-    /// Not done, and never will be: a larger token has been seen.
+    /// Not applied, and final: the store has seen a larger token.
     Fenced {
         /// The largest token seen.
         seen: FencingToken,
@@ -160,7 +160,7 @@ impl<V: Clone> Guarded<V> {
         self.value.as_ref()
     }
 
-    /// How often it has been written or removed.
+    /// The number of writes and removals so far.
     pub const fn version(&self) -> u64 {
         self.version
     }

@@ -51,20 +51,20 @@ impl ExtendFailure {
     }
 }
 
-/// Why the lock may be another's.
+/// Why a lease is lost. Another client may hold the lock now.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum LostReason {
-    /// Validity ended.
+    /// The lease reached its deadline.
     Expired,
-    /// So many nodes say "not yours" that a quorum cannot be: proof.
+    /// Too many nodes no longer have this owner's key.
     QuorumGone,
-    /// The longest hold allowed is over.
+    /// Automatic extension reached the maximum hold.
     MaxHold,
-    /// The holder gave it back. Never said by a session: a lease that outlives its holder reads so.
+    /// The holder released the lock. Only a lease reports this; a session does not.
     Released,
-    /// The task that extends and releases the lock has ended, with its runtime for instance. Never
-    /// said by a session.
+    /// The task that extends and releases the lock has ended, for example with its runtime. Only a lease
+    /// reports this; a session does not.
     Unattended,
 }
 

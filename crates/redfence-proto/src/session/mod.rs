@@ -44,13 +44,14 @@ pub use releasing::ReleaseOutcome;
 use releasing::ReleasePhase;
 use renewing::RenewPhase;
 
-/// Which protocol a session speaks.
+/// The variant of the lock protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Mode {
     /// Redlock with fencing tokens.
     #[default]
     Fenced,
-    /// The Redis page as written: no token, and no guard against nodes that lost their data.
+    /// Redlock as the Redis documentation specifies it, without tokens or protection against nodes that lost
+    /// their data.
     Classic,
 }
 

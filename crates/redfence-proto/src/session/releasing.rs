@@ -25,15 +25,16 @@ use crate::time::Timestamp;
 /// grant: what an old connection still held has been read by then.
 const DOUBTS: u8 = 6;
 
-/// What became of a release.
+/// The outcome of a release.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum ReleaseOutcome {
-    /// A quorum of keys was ours and is gone.
+    /// A quorum of nodes deleted this owner's key.
     Released,
-    /// So many nodes say "not yours" that the lock was not held any more.
+    /// The lock was no longer held: too many nodes did not have this owner's key.
     NotHeld,
-    /// Too few nodes answered. What is left ends with the TTL; the release is still being sent.
+    /// Too few nodes replied. The release is repeated in the background, and any remaining key expires with
+    /// its TTL.
     Unknown,
 }
 

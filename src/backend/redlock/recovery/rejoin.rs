@@ -23,25 +23,25 @@ const MAX_STOPS: u32 = 5;
 /// Runs after which it ends although nodes keep losing their votes.
 const MAX_RUNS: u32 = 32;
 
-/// One step of a join, for people.
+/// One step of a rejoin, for progress reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum JoinStep {
-    /// It looks at all nodes.
+    /// Probes all nodes.
     Look,
-    /// It claims these empty nodes.
+    /// Claims these non-voting nodes for this rejoin.
     Claim(NodeSet),
-    /// It waits so long for a quarantine to end.
+    /// Waits this long for a quarantine to end.
     Wait(Duration),
-    /// These new nodes note that they have told no number: a first start.
+    /// Bootstraps these nodes, which have issued no token.
     Begin(NodeSet),
-    /// It brings these nodes into a new epoch.
+    /// Moves these nodes to a new epoch.
     Raise(NodeSet),
-    /// It admits these nodes.
+    /// Gives these nodes their vote.
     Admit(NodeSet),
-    /// It takes the epoch of these nodes, which are too few to vote.
+    /// Revokes the votes of these nodes, which are too few for a quorum.
     Forget(NodeSet),
-    /// It copies the locks that are still held to these nodes.
+    /// Copies the current leases to these nodes.
     Copy(NodeSet),
 }
 
