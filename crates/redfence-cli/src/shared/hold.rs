@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::stat::Mode;
+use redfence::lock::clock::{Clock, SystemClock};
 use rustix::fs::FlockOperation;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::UnixStream;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::error::Error;
 use super::files::{self, Announcement};
@@ -56,7 +57,8 @@ pub(super) struct Running {
 impl Hold {
     /// Becomes a client. `held` is the FIFO of an earlier hold, which must still be the directory's.
     pub(super) async fn take(place: Place, settings: Settings, held: Option<&str>) -> Result<Self, Error> {
-        let (path, until) = (place.file(files::CLIENTS), Instant::now() + STOP_TIMEOUT);
+        let clock = SystemClock::default();
+        let (path, until) = (place.file(files::CLIENTS), clock.now() + STOP_TIMEOUT);
         if held.is_some_and(|held| !is_fifo_of(&place, held)) {
             return Err(Error::Deleted(place.directory));
         }
@@ -69,7 +71,7 @@ impl Hold {
         while place.read(files::SETTINGS) != settings.identity()
             && !files::has_clients(&place.directory)
             && probe(&place).await?.is_some()
-            && Instant::now() < until
+            && clock.now() < until
         {
             sleep(POLL).await;
         }
@@ -80,7 +82,7 @@ impl Hold {
         while let Some((_, file)) = &guard
             && !files::claim_guard(file, &fifo).map_err(failed)?
         {
-            if Instant::now() > until {
+            if clock.now() > until {
                 return Err(Error::Deleted(place.directory.clone()));
             }
             sleep(POLL).await;
@@ -97,10 +99,11 @@ impl Hold {
     }
 
     async fn await_server(&self) -> Result<Running, Error> {
-        let (place, until) = (&self.place, Instant::now() + START_TIMEOUT);
+        let clock = SystemClock::default();
+        let (place, until) = (&self.place, clock.now() + START_TIMEOUT);
         let directory = || place.directory.clone();
         let (mut is_new, mut stopping) = (false, None);
-        while Instant::now() < until {
+        while clock.now() < until {
             if !is_fifo_of(place, &self.fifo) {
                 return Err(Error::Deleted(directory()));
             }

@@ -91,6 +91,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[expect(clippy::disallowed_methods, reason = "virtual time")]
     async fn extensions_move_the_end_up_to_the_ceiling() {
         for (extensions, minutes) in [(&[][..], 5), (&[5], 9), (&[5, 4], 12)] {
             let begun = Instant::now();

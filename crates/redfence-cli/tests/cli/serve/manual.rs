@@ -9,7 +9,7 @@ const MEMORY_PAGE: &str = include_str!("../../../../../docs/memory-api.md");
 
 /// Runs a session against a server that stands in for its first line, and returns what it printed.
 fn run(session: &str) -> (Daemon, String) {
-    let (start, calls) = session.split_once('\n').unwrap();
+    let (start, calls) = session.split_once('\n').expect("two lines or more");
     assert!(start.starts_with("redfence serve --embedded 3 &"), "{start}");
     let server = Daemon::start(&[]);
     let calls = calls.replace("localhost:7420", &server.url);

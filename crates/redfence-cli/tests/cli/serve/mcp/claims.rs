@@ -15,7 +15,7 @@ fn states(session: &Session<'_>) -> Vec<String> {
     let listed = session.tool("task_list", &json!({ "queue": "q" }));
     let state =
         |task: &Value| format!("{} {} {}", task["task"], task["state"], task["holder"]).replace('"', "");
-    listed["tasks"].as_array().unwrap().iter().map(state).collect()
+    listed["tasks"].as_array().expect("a list").iter().map(state).collect()
 }
 
 #[test]

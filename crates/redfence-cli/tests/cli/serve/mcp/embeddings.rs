@@ -15,18 +15,18 @@ const LIMIT: usize = 1_000;
 /// Starts a server whose service rejects more than [`LIMIT`] bytes. The input `wait X` is answered with 429
 /// and `Retry-After: X` for a second. Also returns the inputs that were accepted.
 fn start() -> (Daemon, Arc<Mutex<Vec<String>>>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
     let accepted = Arc::<Mutex<Vec<String>>>::default();
     let inputs = Arc::clone(&accepted);
     std::thread::spawn(move || {
         let (clock, mut limited) = (SystemClock::default(), None);
         for mut stream in listener.incoming().flatten() {
             let mut request = Vec::new();
-            BufReader::new(&stream).read_until(b'}', &mut request).unwrap();
-            let body = request.iter().position(|&byte| byte == b'{').unwrap();
-            let request: Value = serde_json::from_slice(&request[body..]).unwrap();
-            let input = request["input"][0].as_str().unwrap();
+            BufReader::new(&stream).read_until(b'}', &mut request).expect("a request");
+            let body = request.iter().position(|&byte| byte == b'{').expect("a body");
+            let request: Value = serde_json::from_slice(&request[body..]).expect("JSON");
+            let input = request["input"][0].as_str().expect("an input");
             let mut early =
                 || clock.now().since(*limited.get_or_insert(clock.now())) < Duration::from_secs(1);
             let (head, body) = match input.strip_prefix("wait ") {
@@ -37,12 +37,12 @@ fn start() -> (Daemon, Arc<Mutex<Vec<String>>>) {
                     ("400 -".to_owned(), json!("refused"))
                 }
                 _ => {
-                    inputs.lock().unwrap().push(input.to_owned());
+                    inputs.lock().expect("no panic").push(input.to_owned());
                     let embedding = [1, u8::from(input.contains("coffee"))];
                     ("200 -".to_owned(), json!({ "data": [{ "embedding": embedding }] }))
                 }
             };
-            write!(stream, "HTTP/1.1 {head}\r\nconnection: close\r\n\r\n{body}").unwrap();
+            write!(stream, "HTTP/1.1 {head}\r\nconnection: close\r\n\r\n{body}").expect("sent");
         }
     });
     let mut serve = crate::command(&["serve", "--embedded", "3"]);
