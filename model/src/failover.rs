@@ -225,6 +225,45 @@ impl FailoverModel {
     }
 }
 
+/// One step, in words.
+pub(crate) fn describe(before: &State, action: Action, after: &State) -> String {
+    let name = |client: usize| ["A", "B"][client];
+    let server = |client: usize| match after.clients[client].connection {
+        Some((NEW, _)) => "the new primary",
+        _ => "the old primary",
+    };
+    match action {
+        Action::Tick => "one tick passes".into(),
+        Action::Replicate => "the replica catches up".into(),
+        Action::Lag => "the replica stops receiving writes".into(),
+        Action::Failover => match after.phase {
+            Phase::Steady | Phase::Begun => "a failover begins".into(),
+            Phase::Promoted => "the replica is promoted".into(),
+            Phase::Announced => "the Sentinels name the new primary".into(),
+        },
+        Action::Connect(client) => format!("{} connects to {}", name(client), server(client)),
+        Action::Request(client) => {
+            let (who, old, new) = (name(client), before.clients[client], after.clients[client]);
+            match (old.lease, old.value, new.pending) {
+                (None, _, Some((Effect::Lease { token, .. }, _))) => {
+                    format!("{} grants {who} token {token}", server(client))
+                }
+                (None, ..) => format!("{} refuses {who}", server(client)),
+                (Some(_), None, _) => format!("{who} reads the value"),
+                (Some(_), Some(_), _) => format!("{who} writes"),
+            }
+        }
+        Action::Extend => format!("A asks {} to extend its lease", server(0)),
+        Action::Settle(client) => match after.clients[client] {
+            Client { pending: Some(_), .. } => format!("{}'s WAIT falls short", name(client)),
+            Client { done: true, .. } if after.written == before.written => {
+                format!("{} gives up", name(client))
+            }
+            _ => format!("{} counts its request as successful", name(client)),
+        },
+    }
+}
+
 fn owner(client: usize) -> Owner {
     Owner::from_bits(client as u128 + 1)
 }

@@ -26,6 +26,8 @@
 //! scenario   named worlds with what is expected of them
 //! trace      one run as data: messages, validities, keys; a shortest one, or one chosen step by step
 //! draw       a trace as a picture
+//! tour       lessons: pinned schedules with captions, each beside its repair
+//! registry   the scenarios of every model, behind one interface
 //! failover   one replicated Redis whose replica is promoted (the shipped rule for WAIT): a stateright model
 //! general    clients without any policy, around the same nodes
 //! queue      contenders in a queue of etcd or ZooKeeper (the shipped machine), and an abstract service
@@ -42,9 +44,11 @@ pub mod failover;
 pub mod general;
 pub mod model;
 pub mod queue;
+pub mod registry;
 pub mod report;
 pub mod scenario;
 pub mod semaphore;
+pub mod tour;
 pub mod trace;
 pub mod two_locks;
 pub mod updates;

@@ -154,6 +154,17 @@ impl<Y: System> Trace<Y> {
         }
         Self { start, steps }
     }
+
+    /// The position of each step among the actions that were enabled.
+    pub(crate) fn indices(&self, system: &Y) -> Vec<usize> {
+        let states = std::iter::once(&self.start).chain(self.steps.iter().map(|(_, state)| state));
+        let index = |(before, (action, _)): (&Y::State, &(Y::Action, Y::State))| {
+            let mut enabled = Vec::new();
+            system.enabled(before, &mut enabled);
+            enabled.iter().position(|possible| possible == action)
+        };
+        states.zip(&self.steps).filter_map(index).collect()
+    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,11 @@ const BARE_HEAD: i32 = 42;
 /// Below the last step: how bars go on.
 const TAIL: i32 = 46;
 const LINE: i32 = 15;
+/// The height of a line of the title, and the width of ten of its letters.
+pub(super) const TITLE_LINE: i32 = 18;
+const TITLE_LETTERS: i32 = 83;
+/// The width that the legend needs.
+const LEGEND: i32 = 830;
 
 /// A run of moments: from the step that begins it to the one that ends it, or to the end of the
 /// trace.
@@ -53,6 +58,10 @@ pub(super) struct Layout {
     pub(super) bare: bool,
     /// Where the lanes begin.
     left: i32,
+    /// Where they end.
+    right: i32,
+    /// The title, line by line.
+    pub(super) title: Vec<String>,
     /// Middle of each lane.
     lanes: Vec<(String, i32)>,
     clients: Vec<String>,
@@ -87,7 +96,11 @@ impl Layout {
             .iter()
             .map(|step| wrap(&step.sentence, if step.fault { BOLD } else { LETTERS }))
             .collect();
-        let head = if bare { BARE_HEAD } else { HEAD };
+        let width = if bare { x + 56 } else { LEGEND.max(x + 56) };
+        let letters = usize::try_from((width - 24) * 10 / TITLE_LETTERS).unwrap_or(0);
+        let title = wrap(&format!("{}: {}", trace.scenario, trace.shows), letters);
+        let more_lines = i32::try_from(title.len() - 1).unwrap_or(0);
+        let head = if bare { BARE_HEAD } else { HEAD + more_lines * TITLE_LINE };
         let mut y = head + 28;
         let mut rows = vec![(head, y)];
         for (step, text) in trace.steps.iter().zip(&texts) {
@@ -98,10 +111,12 @@ impl Layout {
             y += row;
         }
         let mut layout = Self {
-            width: x + 56,
+            width,
             height: y + TAIL + 24,
             bare,
             left,
+            right: x,
+            title,
             lanes,
             clients: of(LaneKind::Client).collect(),
             nodes: of(LaneKind::Node).collect(),
@@ -123,7 +138,7 @@ impl Layout {
 
     /// Where the lanes begin and end.
     pub(super) fn across(&self) -> (i32, i32) {
-        (self.left, self.width - 56)
+        (self.left, self.right)
     }
 
     /// Height of a step, 0 for the start.

@@ -41,7 +41,7 @@ pub fn picture(trace: &Trace, options: Options<'_>) -> Markup {
             desc id="rf-desc" { (described(trace)) }
             style { (PreEscaped(include_str!("style.css"))) }
             rect class="paper" width=(width) height=(height) {}
-            @if !options.bare { (parts::heading(trace)) }
+            @if !options.bare { (parts::heading(trace, &layout)) }
             (parts::names(trace, &layout))
             (parts::rows(trace, &layout, options))
             (parts::ticks(trace, &layout))
@@ -51,6 +51,7 @@ pub fn picture(trace: &Trace, options: Options<'_>) -> Markup {
             (parts::validities(&layout))
             (parts::messages(trace, &layout))
             (parts::marks(trace, &layout))
+            (parts::values(trace, &layout))
         }
     }
 }

@@ -3,14 +3,17 @@
 use maud::{Markup, html};
 
 use super::Options;
-use super::layout::{Layout, colour, newly};
-use crate::trace::{LaneKind, Mark, MarkKind, Message, Trace, Unit};
+use super::layout::{Layout, TITLE_LINE, colour, newly};
+use crate::trace::{LaneKind, Mark, MarkKind, Message, STORED_VALUE, Trace, Unit};
 
 /// Title and legend.
-pub(super) fn heading(trace: &Trace) -> Markup {
+pub(super) fn heading(trace: &Trace, layout: &Layout) -> Markup {
+    let offset = |line: usize| i32::try_from(line).unwrap_or(0) * TITLE_LINE;
     html! {
-        text class="title" x="12" y="22" { (trace.scenario) ": " (trace.shows) }
-        (legend(trace))
+        @for (index, line) in layout.title.iter().enumerate() {
+            text class="title" x="12" y=(22 + offset(index)) { (line) }
+        }
+        g transform=(format!("translate(0 {})", offset(layout.title.len() - 1))) { (legend(trace)) }
     }
 }
 
@@ -207,6 +210,8 @@ fn arrow(layout: &Layout, message: &Message) -> Markup {
                     line class=(late) x1=(from) y1=(top) x2=(to - way * 2) y2=(y) {}
                     (head(from, top, to, y))
                     @if to_resource(layout, message) {
+                        @let wide = width(&message.label) * 9 / 10;
+                        rect class="pill" x=(to - 16 - wide) y=(y - 15) width=(wide + 4) height="14" rx="3" {}
                         text class="faint" x=(to - 14) y=(y - 4) text-anchor="end" { (message.label) }
                     }
                 }
@@ -278,6 +283,19 @@ fn mark_at(layout: &Layout, mark: &Mark, y: i32) -> Markup {
             MarkKind::Violation => {
                 path class="harm-line" d=(format!("M {} {} l 14 14 m 0 -14 l -14 14", x - 7, y - 7)) {}
                 (said(x - 8 - width(&mark.text), y + 15, &mark.text, "mark harm-text"))
+            }
+        }
+    }
+}
+
+/// The stored value after each accepted write.
+pub(super) fn values(trace: &Trace, layout: &Layout) -> Markup {
+    html! {
+        @for step in &trace.steps {
+            @for change in step.changes.iter().filter(|change| change.field == STORED_VALUE) {
+                @if let Some(x) = layout.x(&change.lane) {
+                    (said(x + 12, layout.y(step.number), &format!("value {} \u{2192} {}", change.before, change.after), "mark"))
+                }
             }
         }
     }

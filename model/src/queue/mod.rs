@@ -34,7 +34,7 @@ use crate::check::System;
 
 pub use client::{Client, Renewal, Request, Told, Turn};
 pub use property::Property;
-pub use scenario::{Expect, Outcome, Scenario, Statistics, assumptions, check, check_with, everything};
+pub use scenario::{Expect, Scenario, assumptions, everything};
 pub use state::State;
 
 const TICK: Duration = Duration::from_secs(1);

@@ -1,9 +1,6 @@
 //! Named worlds of contenders, and what is expected of them: verdicts, exact numbers of states,
 //! exact lengths of shortest traces.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use redfence_proto::mutant::Mutants;
 use redfence_proto::queue::{Liveness, WaitMode};
 
@@ -12,10 +9,8 @@ use super::Property::{
     MutualExclusion, NothingLeft, PlaceLost, ProvenLoss, ServedAfterDeath, TakenOver, TurnSeen, Unavailable,
     UnknownRelease, ValidityExhausted, WatchFailed, Win,
 };
-use super::{Action, Contenders, Faults, Property, Settings};
-use crate::check::{Checker, Control, Search};
-use crate::scenario::{Verdict, now};
-use crate::world::Kind;
+use super::{Faults, Property, Settings};
+use crate::scenario::Verdict;
 
 /// A named world with what is expected of it.
 #[derive(Clone, Debug)]
@@ -41,107 +36,6 @@ pub struct Expect {
     pub verdict: Verdict,
     /// Length of the shortest trace, for `Violated` and `Reached`.
     pub steps: Option<usize>,
-}
-
-/// What was found about a scenario.
-#[derive(Clone, Debug)]
-pub struct Outcome {
-    /// Each property, as found.
-    pub found: Vec<Expect>,
-    /// States of the complete search, if one was made to the end.
-    pub states: Option<u64>,
-    /// A shortest trace to each violation.
-    pub traces: Vec<(Property, Vec<Action>)>,
-}
-
-impl Outcome {
-    /// Everything was found as expected, to the state and to the step.
-    pub fn is_as_expected(&self, scenario: &Scenario) -> bool {
-        self.found == scenario.expect && self.states == scenario.states
-    }
-}
-
-/// The cost of checking a scenario. The counts are those of its largest search.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Statistics {
-    /// Distinct states, up to symmetry.
-    pub states: u64,
-    /// States generated, including duplicates.
-    pub generated: u64,
-    /// Length of the longest path.
-    pub depth: u64,
-    /// Duration of the largest search.
-    pub search: Duration,
-    /// Duration of all searches.
-    pub took: Duration,
-}
-
-/// Checks every property of a scenario, on `threads` threads.
-///
-/// # Panics
-/// If there is no world of so many clients.
-pub fn check(scenario: &Scenario, threads: usize) -> Outcome {
-    check_with(Checker::Native, scenario, threads, &Control::default()).0
-}
-
-/// Like [`check`], with a choice of model checker and a way to stop it.
-pub fn check_with(
-    checker: Checker,
-    scenario: &Scenario,
-    threads: usize,
-    control: &Control,
-) -> (Outcome, Statistics) {
-    match scenario.settings.clients {
-        2 => check_in::<2>(checker, scenario, threads, control),
-        3 => check_in::<3>(checker, scenario, threads, control),
-        clients => panic!("no world of {clients} contenders"),
-    }
-}
-
-fn check_in<const C: usize>(
-    checker: Checker,
-    scenario: &Scenario,
-    threads: usize,
-    control: &Control,
-) -> (Outcome, Statistics) {
-    let world = Arc::new(Contenders::<C>::new(scenario.settings));
-    let mut statistics = Statistics::default();
-    let mut find = |how, targets: &[Property]| {
-        let began = now();
-        let (found, _) = checker.find(&world, how, control, targets, &[]);
-        let search = began.elapsed();
-        statistics.took += search;
-        if found.states > statistics.states {
-            let (states, generated, depth) = (found.states, found.generated, found.depth);
-            statistics = Statistics { states, generated, depth, search, ..statistics };
-        }
-        found
-    };
-    let everywhere: Vec<Property> =
-        scenario.expect.iter().filter(|e| e.verdict.needs_all_states()).map(|e| e.property).collect();
-    let mut outcome = Outcome { found: Vec::new(), states: None, traces: Vec::new() };
-    if !everywhere.is_empty() {
-        let found = find(Search::Verdict(threads), &everywhere);
-        outcome.states = (found.path.is_none() && !found.cut).then_some(found.states);
-    }
-    for &Expect { property, verdict, .. } in &scenario.expect {
-        let known = verdict.needs_all_states() && outcome.states.is_some();
-        let found = (!known).then(|| find(Search::Shortest, &[property]));
-        let (path, cut) = found.map_or((None, false), |found| (found.path, found.cut));
-        let steps = path.as_ref().map(|path| path.steps.len());
-        let verdict = match (property.kind(), steps) {
-            _ if cut => Verdict::Unknown,
-            (Kind::Always, None) => Verdict::Holds,
-            (Kind::Always, Some(_)) => Verdict::Violated,
-            (Kind::Sometimes, None) => Verdict::Unreached,
-            (Kind::Sometimes, Some(_)) => Verdict::Reached,
-        };
-        outcome.found.push(Expect { property, verdict, steps });
-        if let Some(path) = path.filter(|_| property.kind() == Kind::Always) {
-            outcome.traces.push((property, path.steps.into_iter().map(|(action, _)| action).collect()));
-        }
-    }
-    (outcome, statistics)
 }
 
 /// What is assumed, in words.

@@ -7,41 +7,25 @@ pub use reference::{rewrite, stale};
 use std::fmt::Write;
 use std::time::Duration;
 
-use crate::queue;
-use crate::scenario::{Expect, Outcome, Verdict};
+use crate::registry::{self, Finding};
+use crate::scenario::Outcome;
 use crate::trace::Trace;
-use crate::world::{Kind, Property};
+use crate::world::Kind;
 
 /// One scenario's outcome, on one line, with every surprise on a line of its own.
 pub fn line(outcome: &Outcome) -> String {
-    let found: Vec<String> =
-        outcome.properties.iter().map(|p| verdict(p.expect.property, p.found, p.steps)).collect();
-    let size = size(outcome.states, outcome.complete, outcome.depth, outcome.took);
-    let mut text = headline(outcome.is_ok(), outcome.scenario.name, &size, &found);
-    for property in outcome.properties.iter().filter(|property| !property.is_ok()) {
-        let Expect { property: asked, verdict: expected, steps } = property.expect;
-        let _ = write!(text, "\n      expected: {}", verdict(asked, expected, steps));
-    }
-    if let Some(states) = outcome.scenario.states.filter(|_| !outcome.states_are_right()) {
-        let _ = write!(text, "\n      expected: {states} states");
-    }
-    text
+    entry_line(&outcome.into())
 }
 
-/// Like [`line()`], for a queue scenario.
-pub fn queue_line(
-    scenario: &queue::Scenario,
-    outcome: &queue::Outcome,
-    statistics: &queue::Statistics,
-) -> String {
-    let verdict = |expect: &queue::Expect| found(expect.property.name(), expect.verdict, expect.steps);
-    let verdicts: Vec<String> = outcome.found.iter().map(verdict).collect();
-    let size = size(statistics.states, outcome.states.is_some(), statistics.depth, statistics.took);
-    let mut text = headline(outcome.is_as_expected(scenario), scenario.name, &size, &verdicts);
-    for expect in scenario.expect.iter().filter(|expect| !outcome.found.contains(expect)) {
-        let _ = write!(text, "\n      expected: {}", verdict(expect));
+/// Like [`line()`], for a scenario of any model.
+pub fn entry_line(outcome: &registry::Outcome) -> String {
+    let verdicts: Vec<String> = outcome.found.iter().map(found).collect();
+    let size = size(outcome.states, outcome.complete, outcome.depth, outcome.took);
+    let mut text = headline(outcome.is_ok(), outcome.entry.name, &size, &verdicts);
+    for expect in outcome.unmet() {
+        let _ = write!(text, "\n      expected: {}", found(expect));
     }
-    if let Some(states) = scenario.states.filter(|&states| outcome.states != Some(states)) {
+    if let Some(states) = outcome.entry.states.filter(|_| !outcome.states_are_right()) {
         let _ = write!(text, "\n      expected: {states} states");
     }
     text
@@ -57,14 +41,10 @@ fn size(states: u64, complete: bool, depth: u64, took: Duration) -> String {
     format!("{states:>10} states{all}, depth {depth}, {:.1}s", took.as_secs_f64())
 }
 
-fn verdict(property: Property, verdict: Verdict, steps: Option<usize>) -> String {
-    found(&property.name(), verdict, steps)
-}
-
-fn found(name: &str, verdict: Verdict, steps: Option<usize>) -> String {
+fn found(&Finding { property, verdict, steps, .. }: &Finding) -> String {
     match steps {
-        Some(steps) => format!("{name} {} in {steps}", verdict.name()),
-        None => format!("{name} {}", verdict.name()),
+        Some(steps) => format!("{property} {} in {steps}", verdict.name()),
+        None => format!("{property} {}", verdict.name()),
     }
 }
 
@@ -109,17 +89,17 @@ fn process_status(field: &str) -> Option<u64> {
 }
 
 /// What a search for this property looks for: "a state where ..".
-pub fn looked_for(property: Property) -> String {
-    match property.kind() {
-        Kind::Always => format!("violates `{}`", property.name()),
-        Kind::Sometimes => format!("shows `{}`", property.name()),
+pub fn looked_for(property: &str, kind: Kind) -> String {
+    match kind {
+        Kind::Always => format!("violates `{property}`"),
+        Kind::Sometimes => format!("shows `{property}`"),
     }
 }
 
 /// A trace as numbered sentences, with what each step changes.
-pub fn story(trace: &Trace, property: Property) -> String {
+pub fn story(trace: &Trace, Finding { property, kind, .. }: Finding) -> String {
     let steps = trace.steps.len();
-    sentences(trace, &format!("shortest path to a state that {}: {steps} steps", looked_for(property)))
+    sentences(trace, &format!("shortest path to a state that {}: {steps} steps", looked_for(property, kind)))
 }
 
 /// The same for a trace of which nobody says what it was looked for: from a file.

@@ -37,6 +37,8 @@ pub(super) struct Change<'a, const N: usize, const C: usize> {
     pub(super) action: Action,
     /// The state afterwards.
     pub(super) after: &'a State<N, C>,
+    /// The value that the step reads from the resource, or sends to it.
+    pub(super) value: Option<u64>,
 }
 
 impl<const N: usize, const C: usize> Post<N, C> {
@@ -100,7 +102,7 @@ impl<const N: usize, const C: usize> Post<N, C> {
     }
 
     fn line(&mut self, change: &Change<'_, N, C>, (index, client): (usize, u8), (at, node): (usize, u8)) {
-        let Change { number, before, action, after } = *change;
+        let Change { number, before, action, after, .. } = *change;
         let (old, new): (&Link, &Link) = (&before.links[index][at], &after.links[index][at]);
         let mut line = std::mem::take(&mut self.lines[index][at]);
         let current = line.current;
@@ -169,15 +171,17 @@ impl<const N: usize, const C: usize> Post<N, C> {
     }
 
     fn resource(&mut self, change: &Change<'_, N, C>) {
-        let Change { number, before, action, .. } = *change;
+        let Change { number, before, action, value, .. } = *change;
         let (Action::Read(id) | Action::Write(id) | Action::Delay(id) | Action::Arrive(id)) = action else {
             return;
         };
         let index = usize::from(id);
         let token = before.clients[index].token;
         let with = if token > 0 { format!(", token {token}") } else { String::new() };
-        let mut send =
-            |label: &str| self.send(client_lane(id), RESOURCE.into(), format!("{label}{with}"), number);
+        let value = value.map_or(String::new(), |value| format!(" {value}"));
+        let mut send = |label: &str| {
+            self.send(client_lane(id), RESOURCE.into(), format!("{label}{value}{with}"), number)
+        };
         match action {
             Action::Read(_) => {
                 let read = send("read");
@@ -196,7 +200,7 @@ impl<const N: usize, const C: usize> Post<N, C> {
     }
 
     fn joiners(&mut self, change: &Change<'_, N, C>) {
-        let Change { number, before, action, after } = *change;
+        let Change { number, before, action, after, .. } = *change;
         for (index, joiner) in (0..after.joiners.len()).zip(0u8..) {
             for at in 0..N {
                 let here = |who: u8, node: u8| (who, usize::from(node)) == (joiner, at);

@@ -6,6 +6,8 @@ mod messages;
 mod moment;
 mod path;
 mod record;
+mod value;
 
-pub use path::{Choice, Error, choices, follow, record, shortest};
+pub use path::{Choice, Error, choices, follow, perform, record, shortest};
 pub use redfence_trace::trace::*;
+pub use value::{STORED_VALUE, stored_value};

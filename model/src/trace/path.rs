@@ -1,13 +1,14 @@
 //! Paths by number: which of the possible actions was taken, again and again from the start.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::Trace;
 use super::record::{Recorder, fault};
 use crate::check::{Checker, Control, Search};
 use crate::scenario::{Scenario, with_world};
-use crate::world::{Action, Kind, Property, World};
+use crate::world::{Action, Kind, Move, Property, World};
 
 /// Why there is no trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,6 +21,11 @@ pub enum Error {
         action: usize,
         /// How many there are.
         choices: usize,
+    },
+    /// A step of a schedule is not possible.
+    Unscheduled {
+        /// Which step, counted from 1.
+        step: usize,
     },
     /// The search was ended before it found anything.
     Ended,
@@ -36,6 +42,7 @@ impl fmt::Display for Error {
                 "step {step} is not possible: action {action} of {choices} (the first is 0, the last {})",
                 choices - 1
             ),
+            Self::Unscheduled { step } => write!(f, "step {step} of the schedule is not possible"),
             Self::Ended => write!(f, "the search was interrupted before it found anything"),
         }
     }
@@ -59,6 +66,29 @@ pub struct Choice {
 /// Takes the path, and says what happened.
 pub fn record(scenario: &Scenario, path: &[usize]) -> Result<Trace, Error> {
     with_world!(scenario.settings, world => Ok(walk(scenario, &world, path)?.finish()))
+}
+
+/// Executes a schedule. Also returns the numbers of the steps that each of its parts took.
+pub fn perform(scenario: &Scenario, parts: &[&[Move]]) -> Result<(Trace, Vec<RangeInclusive<usize>>), Error> {
+    with_world!(scenario.settings, world => {
+        let mut recorder = Recorder::new(scenario, &world);
+        let mut numbers = Vec::new();
+        for moves in parts {
+            let first = recorder.steps() + 1;
+            for next in *moves {
+                while let Some(action) = next.next(&scenario.settings, &recorder.state) {
+                    let index = recorder.enabled().iter().position(|enabled| *enabled == action);
+                    let index = index.ok_or(Error::Unscheduled { step: recorder.steps() + 1 })?;
+                    recorder.take(index, action);
+                    if matches!(next, Move::Do(_)) {
+                        break;
+                    }
+                }
+            }
+            numbers.push(first..=recorder.steps());
+        }
+        Ok((recorder.finish(), numbers))
+    })
 }
 
 /// What can happen after the path.
@@ -93,18 +123,7 @@ pub fn shortest(
         match found.path {
             None if found.cut => Err(Error::Ended),
             None => Ok(None),
-            Some(trace) => {
-                let mut before = trace.start;
-                let mut path = Vec::new();
-                let mut enabled = Vec::new();
-                for (action, after) in trace.steps {
-                    enabled.clear();
-                    world.enabled(&before, &mut enabled);
-                    path.extend(enabled.iter().position(|possible| *possible == action));
-                    before = after;
-                }
-                Ok(Some(path))
-            }
+            Some(trace) => Ok(Some(trace.indices(&world))),
         }
     })
 }

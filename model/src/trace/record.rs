@@ -5,6 +5,7 @@ use redfence_proto::Session;
 use super::RESOURCE;
 use super::messages::{Change, Post};
 use super::moment::{client_lane, moment, node_lane};
+use super::value::Values;
 use super::{Assumption, Clock, Lane, LaneKind, Mark, MarkKind, Moment, SCHEMA, Step, Trace, Unit};
 use crate::scenario::{Scenario, assumptions, replayed};
 use crate::world::{
@@ -19,6 +20,7 @@ pub(super) struct Recorder<'a, const N: usize, const C: usize> {
     /// Where it is.
     pub(super) state: State<N, C>,
     post: Post<N, C>,
+    values: Values<C>,
     trace: Trace,
     reached: Vec<String>,
 }
@@ -48,7 +50,15 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
             steps: Vec::new(),
             messages: Vec::new(),
         };
-        Self { scenario, world, post: Post::new(&state), state, trace, reached: Vec::new() }
+        Self {
+            scenario,
+            world,
+            post: Post::new(&state),
+            values: Values::new(),
+            state,
+            trace,
+            reached: Vec::new(),
+        }
     }
 
     /// Steps taken.
@@ -66,14 +76,16 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
     /// What would come of this action, in words, and where.
     pub(super) fn preview(&self, action: Action) -> (String, State<N, C>) {
         let after = self.world.step(&self.state, action);
-        (sentence(&self.state, action, &after), after)
+        (self.values.describe(sentence(&self.state, action, &after), action, &after), after)
     }
 
     /// Takes a step.
     pub(super) fn take(&mut self, index: usize, action: Action) {
         let number = self.trace.steps.len() + 1;
         let (sentence, after) = self.preview(action);
-        let change = Change { number, before: &self.state, action, after: &after };
+        let value = self.values.of(action, &after);
+        let written = self.values.apply(action, &after);
+        let change = Change { number, before: &self.state, action, after: &after, value };
         self.post.note(&change);
         let before = self.trace.moment(number - 1);
         let at = before.at + u64::from(action == Action::Tick);
@@ -93,7 +105,7 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
             sentence,
             fault: fault(action).is_some(),
             marks: marks(&change, before, &now),
-            changes: before.changes(&now),
+            changes: before.changes(&now).into_iter().chain(written).collect(),
             reached,
             after: now,
         });

@@ -6,6 +6,7 @@
 //! expires. A subscription takes effect at once.
 
 mod client;
+mod describe;
 mod network;
 mod node;
 mod property;

@@ -14,6 +14,10 @@ pub fn name(client: u8) -> char {
     char::from(b'A' + client)
 }
 
+fn ticks(count: u8) -> String {
+    format!("{count} tick{}", if count == 1 { "" } else { "s" })
+}
+
 fn whose(signer: Signer) -> String {
     match signer.client() {
         None if signer == Signer::CONFLICT => "the conflict value".into(),
@@ -37,7 +41,8 @@ pub fn sentence<const N: usize, const C: usize>(
         Action::Begin { client, hint, slow } => {
             let attempt = after.clients[usize::from(client)].attempt;
             let hint = if hint > 0 { format!(", hint {hint}") } else { String::new() };
-            let slow = if slow > 0 { format!("; its clock will miss {slow} ticks") } else { String::new() };
+            let slow =
+                if slow > 0 { format!("; its clock will miss {}", ticks(slow)) } else { String::new() };
             let try_ = if attempt > 1 { format!("attempt {attempt}: ") } else { String::new() };
             format!("{} starts: {try_}asks every node for the lock{hint}{slow}", name(client))
         }
@@ -45,7 +50,7 @@ pub fn sentence<const N: usize, const C: usize>(
             let Slot::Asked(packet) = link(client, node).slot else { return String::new() };
             let early = match early {
                 0 => String::new(),
-                ticks => format!("; its clock is fast, so the key will expire {ticks} early"),
+                early => format!("; its clock is fast, so the key will expire {} early", ticks(early)),
             };
             format!("{}{early}", done_at(before, after, client, node, packet))
         }
@@ -140,7 +145,8 @@ pub fn sentence<const N: usize, const C: usize>(
                 Stateless::Release => "releases A's lease by its owner value".into(),
                 Stateless::Break => "BREAKS A's lease".into(),
             };
-            let slow = if slow > 0 { format!("; its clock will miss {slow} ticks") } else { String::new() };
+            let slow =
+                if slow > 0 { format!("; its clock will miss {}", ticks(slow)) } else { String::new() };
             format!("{} {asks}{slow}", name(client))
         }
     }

@@ -26,7 +26,7 @@ pub enum Move {
 
 impl Move {
     /// Its next step; `None` once it is complete.
-    fn next<const N: usize, const C: usize>(
+    pub(crate) fn next<const N: usize, const C: usize>(
         self,
         settings: &Settings,
         state: &State<N, C>,

@@ -119,6 +119,9 @@ fn a_lock_breaks_before_your_eyes(program: &str) {
     browser.until("document.querySelector('#progress').innerText.includes('ended early: cancelled')");
 
     browser.open(&page("/tour"));
-    browser.until("[...document.images].every(image => image.complete && image.naturalWidth > 0)");
+    browser.click(".lesson li a");
+    browser
+        .until("document.images.length === 2 && [...document.images].every(image => image.naturalWidth > 0)");
+    assert!(browser.text(".sides .violated").contains("B's is lost"));
     browser.picture("tour");
 }

@@ -129,10 +129,12 @@ fn a_stopped_checker_gives_no_verdict() {
         let scenario = scenario::find("fact7-classic").expect("a scenario");
         let lock = scenario::check_with(checker, &scenario, 2, &control);
         assert!(!lock.complete && lock.properties.iter().all(|p| p.found == Verdict::Unknown), "{lock:?}");
-        let (queue, _) = queue::check_with(checker, &queue::everything()[0], 2, &control);
+        let queue = redfence_model::registry::find(queue::everything()[0].name).expect("a scenario");
+        let queue = queue.check(checker, 2, &control);
         assert!(
-            queue.states.is_none() && queue.found.iter().all(|p| p.verdict == Verdict::Unknown),
-            "{queue:?}"
+            !queue.complete && queue.found.iter().all(|p| p.verdict == Verdict::Unknown),
+            "{:?}",
+            queue.found
         );
     }
 }

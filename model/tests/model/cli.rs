@@ -55,6 +55,58 @@ fn a_trace_tells_of_locks_step_by_step() {
 }
 
 #[test]
+fn a_trace_without_a_property_shows_the_violation_and_names_the_other_properties() {
+    let output = explore(&["trace", "s1-clock-jump"]);
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+    assert_eq!(output.stdout, explore(&["trace", "s1-clock-jump", "mutual-exclusion"]).stdout);
+    assert!(text(&output.stderr).contains("no-lost-update"), "{}", text(&output.stderr));
+    let safe = text(&explore(&["trace", "fact7-classic"]).stdout);
+    assert!(safe.contains("shows `all-win`"), "{safe}");
+}
+
+#[test]
+fn a_lost_update_shows_its_values() {
+    let story = text(&explore(&["trace", "s6-failover", "no-lost-update"]).stdout);
+    assert_eq!(story.matches("reads the guarded value: 0").count(), 2, "{story}");
+    assert_eq!(story.matches("write of 1 is accepted").count(), 2, "{story}");
+}
+
+#[test]
+fn every_model_is_listed_checked_and_traced() {
+    let json = |args: &[&str]| -> serde_json::Value {
+        let output = explore(args);
+        assert_eq!(output.status.code(), Some(0), "{args:?}: {}", text(&output.stderr));
+        serde_json::from_slice(&output.stdout).expect("one JSON document")
+    };
+    let list = json(&["list", "--json"]);
+    let listed = list["scenarios"].as_array().expect("a list");
+    let mut models: Vec<&str> = listed.iter().filter_map(|scenario| scenario["model"].as_str()).collect();
+    models.dedup();
+    let failures = [
+        "s6-failover",
+        "qm-leave-once",
+        "any-client-reset-above-tokens",
+        "wait-no-gate",
+        "semaphore-counting",
+        "failover-unseen",
+        "writers-eviction",
+        "two-locks-one-mark",
+        "update-trusts-refusal",
+    ];
+    assert_eq!(models.len(), failures.len(), "{models:?}");
+    for (model, name) in models.into_iter().zip(failures) {
+        let checked = &json(&["check", name, "--json"])["scenarios"][0];
+        assert_eq!(checked["model"], model);
+        let trace: redfence_model::trace::Trace =
+            serde_json::from_value(json(&["trace", name, "--json"])).expect("a trace");
+        assert_eq!(checked["properties"][0]["steps"], trace.steps.len(), "{name}");
+        assert!(!trace.moment(trace.steps.len()).violated.is_empty(), "{name}");
+    }
+    let drawn = explore(&["trace", "wait-no-gate", "--svg", "unused.svg"]);
+    assert!(drawn.status.code() == Some(2) && text(&drawn.stderr).contains("no diagram"));
+}
+
+#[test]
 fn what_holds_has_no_trace() {
     let output = explore(&["trace", "fact7-classic", "mutual-exclusion"]);
     assert_eq!(output.status.code(), Some(0));

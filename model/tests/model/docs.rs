@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use redfence_model::{queue, report, scenario};
+use redfence_model::{registry, report, scenario, tour};
 
 fn docs() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs")
@@ -30,12 +30,13 @@ fn the_reference_has_one_anchor_per_scenario_and_is_rewritten_when_stale() {
     let all = scenario::everything();
     assert!(report::rewrite(&folder.join("missing"), &all).is_err());
     std::fs::create_dir_all(&folder).expect("a folder");
-    assert_eq!(report::rewrite(&folder, &all[1..]).expect("written").len(), 1);
+    let lessons = tour::files().expect("every schedule is possible").len();
+    assert_eq!(report::rewrite(&folder, &all[1..]).expect("written").len(), lessons + 1);
     assert_eq!(report::stale(&folder, &all).expect("read").len(), 1);
     assert_eq!(report::rewrite(&folder, &all).expect("written").len(), 1);
     assert!(report::stale(&folder, &all).expect("read").is_empty());
     let page = std::fs::read_to_string(folder.join("reference/scenarios.md")).expect("the page");
-    for name in all.iter().map(|s| s.name).chain(queue::everything().iter().map(|s| s.name)) {
+    for name in registry::everything().iter().map(|entry| entry.name) {
         assert_eq!(page.matches(&format!("\n### {name}\n")).count(), 1, "{name}");
     }
     std::fs::remove_dir_all(folder).expect("removed");
@@ -48,11 +49,21 @@ fn the_generated_parts_are_up_to_date() {
 }
 
 #[test]
+fn the_tour_has_no_stray_file_and_the_analysis_links_to_every_lesson() {
+    let files = tour::files().expect("every schedule is possible");
+    for entry in std::fs::read_dir(docs().join("tour")).expect("the folder can be read") {
+        let present = entry.expect("an entry").file_name();
+        assert!(files.iter().any(|(name, _)| present == **name), "no lesson generates {present:?}");
+    }
+    let analysis = std::fs::read_to_string(docs().join("limitations.md")).expect("the page can be read");
+    for lesson in tour::lessons() {
+        assert!(analysis.contains(&format!("(tour/{}.md)", lesson.name)), "{}", lesson.name);
+    }
+}
+
+#[test]
 fn every_scenario_named_in_the_documents_exists() {
-    let all = scenario::everything();
-    let queue = queue::everything();
-    let names = all.iter().map(|scenario| scenario.name);
-    let known: BTreeSet<&str> = names.chain(queue.iter().map(|scenario| scenario.name)).collect();
+    let known: BTreeSet<&str> = registry::everything().iter().map(|entry| entry.name).collect();
     let is_name = |word: &&str| {
         let family = word.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default();
         word.contains('-') && ["fact", "s", "l", "f", "v", "j", "q"].contains(&family)

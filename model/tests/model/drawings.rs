@@ -35,11 +35,6 @@ fn drawings_are_as_committed() {
         ("f4-lost-counter", "token-order"),
         ("fact6-waiting-does-not-help", "token-order"),
         ("f6-claim-without-order", "lock-order"),
-        ("r1-early-copy", "mutual-exclusion"),
-        ("r2-longer-ttl", "mutual-exclusion"),
-        ("r3-old-dump", "mutual-exclusion"),
-        ("r4-late-deletion", "mutual-exclusion"),
-        ("r5-slow-heartbeat", "mutual-exclusion"),
     ] {
         let file = folder.join(format!("{name}-{property}.svg"));
         let fresh = svg(&shortest(name, property), Options::default());

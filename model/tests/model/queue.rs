@@ -3,22 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use redfence_model::check::{Control, Search, search};
-use redfence_model::queue::{Contenders, Faults, Property, Scenario, check, everything};
+use redfence_model::check::{Checker, Control, Search, search};
+use redfence_model::queue::{Contenders, Faults, Property, Scenario, everything};
+use redfence_model::registry::{Entry, QUEUE};
 use redfence_model::scenario::Verdict;
 use redfence_model::world::Kind;
 use redfence_proto::mutant::Mutant;
 
-fn are_as_expected(fits: impl Fn(&Scenario) -> bool) {
-    let mut wrong = Vec::new();
-    for scenario in everything().iter().filter(|scenario| fits(scenario)) {
-        let outcome = check(scenario, 2);
-        println!("{}: {:?} states, {:?}", scenario.name, outcome.states, outcome.found);
-        if !outcome.is_as_expected(scenario) {
-            wrong.push(format!("{}: {outcome:#?}", scenario.name));
-        }
-    }
-    assert!(wrong.is_empty(), "not as expected:\n{}", wrong.join("\n"));
+fn are_as_expected(fits: impl Fn(&Entry) -> bool) {
+    crate::registry::are_as_expected(Checker::Native, |entry| entry.model == QUEUE && fits(entry));
 }
 
 #[test]

@@ -8,9 +8,8 @@ use std::time::Duration;
 use crate::server::Server;
 
 impl Server {
-    /// Only the browser test prefetches: every server would repeat the same large searches.
     fn start() -> Self {
-        Self::with(&["--no-prefetch"])
+        Self::with(&[])
     }
 
     fn say(&self, head: &str, body: &str) -> Reply {
@@ -94,9 +93,6 @@ fn every_page_is_there_and_asks_nothing_of_other_hosts() {
             "id=\"fact5-fence-timed\"",
         ],
     );
-    server
-        .get("/tour")
-        .says(200, &["5. The largest of several counters", "/trace/s3-empty-restart/mutual-exclusion/svg"]);
     let trace = server.get_found("/trace/s3-empty-restart/mutual-exclusion");
     trace.says(
         200,
@@ -128,6 +124,43 @@ fn every_page_is_there_and_asks_nothing_of_other_hosts() {
             "{path}"
         );
     }
+}
+
+#[test]
+fn every_lesson_has_a_page_whose_links_replay_its_schedule() {
+    let server = Server::start();
+    for lesson in redfence_model::tour::lessons() {
+        let address = format!("/tour/{}", lesson.name);
+        server.get("/tour").says(200, &[&address]);
+        let page = server.get(&address);
+        page.says(200, &[lesson.sides[0].title, lesson.sides[1].title]);
+        let drawings = page.body.split("<img src=\"").skip(1).filter_map(|rest| rest.split('"').next());
+        let drawings: Vec<&str> = drawings.collect();
+        assert_eq!(drawings.len(), 2, "{address}");
+        server.get(drawings[0]).says(200, &[&format!("violates {}", lesson.property.name())]);
+        server.get(&drawings[1].replace("/svg", "")).says(200, &[&address]);
+    }
+    server.get("/tour/nothing").says(404, &["no lesson is named", "/tour/pause"]);
+}
+
+#[test]
+fn a_comparison_marks_no_step_where_only_a_counter_differs() {
+    let pair = Server::start().get("/compare?a=s1-clock-jump/0.0.0&b=s1-clock-jump-fenced");
+    pair.says(200, &["counter 1", "Both take the same steps"]);
+}
+
+#[test]
+fn every_scenario_of_the_registry_is_on_a_page() {
+    let server = Server::start();
+    let pages = server.get("/").body + &server.get("/models").body;
+    for entry in redfence_model::registry::everything() {
+        assert!(pages.contains(&format!("id=\"{}\"", entry.name)), "{}", entry.name);
+    }
+    let address = "/models/writers-tokens-on-writes/no-lost-update";
+    server.get("/models").says(200, &[address]);
+    server.get_found(address).says(200, &["A reads", "violates no-lost-update"]);
+    server.get("/models/writers-tokens/nothing").says(404, &["has no property named"]);
+    server.get("/models/nothing/no-lost-update").says(404, &["no scenario is named"]);
 }
 
 #[test]

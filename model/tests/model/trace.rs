@@ -90,7 +90,8 @@ fn messages_go_forward_and_a_grant_is_asked_before_it_is_told() {
             assert!(trace.messages.iter().any(asked), "nobody asked for {message:?}");
         }
     }
-    let writes = trace.messages.iter().filter(|message| message.to == "resource" && message.label == "write");
+    let writes =
+        trace.messages.iter().filter(|message| message.to == "resource" && message.label == "write 1");
     assert!(writes.count() >= 1);
 }
 

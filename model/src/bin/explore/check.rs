@@ -7,8 +7,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use redfence_model::check::{Checker, Control};
-use redfence_model::scenario::{self, Scenario, Size};
-use redfence_model::{queue, report};
+use redfence_model::registry::{self, Entry};
+use redfence_model::report;
+use redfence_model::scenario::Size;
 
 use crate::json::{self, CheckedScenario};
 use crate::progress::ProgressLine;
@@ -16,7 +17,7 @@ use crate::{USAGE, named, print_json, say};
 
 #[derive(clap::Args)]
 pub(crate) struct Check {
-    /// Scenarios to search; by default, the quick ones.
+    /// Scenarios to search, of any model; by default, the quick ones of the main model.
     scenarios: Vec<String>,
     /// Include the long scenarios.
     #[arg(long, conflicts_with = "scenarios")]
@@ -24,6 +25,9 @@ pub(crate) struct Check {
     /// Include the etcd and ZooKeeper queue scenarios.
     #[arg(long, conflicts_with = "scenarios")]
     queues: bool,
+    /// Include the scenarios of every model: queues, wait list, semaphore, failover and the rest.
+    #[arg(long, conflicts_with = "scenarios")]
+    models: bool,
     /// Print one JSON document.
     #[arg(long)]
     json: bool,
@@ -39,12 +43,13 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    /// The equivalent of `explore check --all --queues`.
+    /// The equivalent of `explore check --all --models`.
     pub(crate) fn everything() -> Self {
         Self {
             scenarios: Vec::new(),
             all: true,
             queues: true,
+            models: true,
             json: false,
             threads: threads(),
             checker: Checker::Native,
@@ -75,26 +80,26 @@ impl Check {
         if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
-    fn jobs(&self) -> Result<Vec<Job>, ExitCode> {
+    fn jobs(&self) -> Result<Vec<Entry>, ExitCode> {
         if !self.scenarios.is_empty() {
-            return self.scenarios.iter().map(|name| Job::named(name)).collect();
+            return self.scenarios.iter().map(|name| named(name)).collect();
         }
-        let locks = scenario::all().into_iter().filter(|scenario| self.all || scenario.size == Size::Quick);
-        let mut jobs: Vec<Job> = locks.map(Job::Lock).collect();
-        if self.queues {
-            jobs.extend(queue::everything().into_iter().map(Job::Queue));
-        }
+        let mut jobs = registry::everything();
+        jobs.retain(|job| job.size == Size::Quick || (self.all && job.size == Size::Full));
+        jobs.retain(|job| {
+            self.models || job.model == registry::LOCK || (self.queues && job.model == registry::QUEUE)
+        });
         if self.checker == Checker::Stateright {
             // The run is long. With the smallest first, an interrupted run has covered the most.
-            jobs.sort_by_key(Job::size);
+            jobs.sort_by_key(size);
         }
         Ok(jobs)
     }
 
-    fn search_all(&self, jobs: &[Job], control: &Control) -> Vec<CheckedScenario> {
+    fn search_all(&self, jobs: &[Entry], control: &Control) -> Vec<CheckedScenario> {
         let (count, mut results) = (jobs.len(), Vec::new());
         for (number, job) in (1..).zip(jobs) {
-            let title = format!("[{number}/{count}] {}", job.name());
+            let title = format!("[{number}/{count}] {}", job.name);
             let progress = std::io::stderr().is_terminal().then(|| ProgressLine::start(title, control));
             let (line, result) = match self.max_memory {
                 None => self.search(job, control),
@@ -114,7 +119,7 @@ impl Check {
     }
 
     /// Searches under a stop flag of its own, so that the memory limit ends this scenario only.
-    fn search_within(&self, mib: u64, job: &Job, control: &Control) -> (String, CheckedScenario) {
+    fn search_within(&self, mib: u64, job: &Entry, control: &Control) -> (String, CheckedScenario) {
         let limited = &Control { progress: control.progress.clone(), ..Control::default() };
         std::thread::scope(|scope| {
             let (_searching, finished) = mpsc::channel::<()>();
@@ -124,7 +129,7 @@ impl Check {
                         return;
                     }
                     if report::memory_kib().is_some_and(|kib| kib / 1024 >= mib) {
-                        eprintln!("explore: {}: abandoned at the memory limit of {mib} MiB", job.name());
+                        eprintln!("explore: {}: abandoned at the memory limit of {mib} MiB", job.name);
                         break;
                     }
                 }
@@ -134,53 +139,16 @@ impl Check {
         })
     }
 
-    fn search(&self, job: &Job, control: &Control) -> (String, CheckedScenario) {
-        let threads = self.threads.max(1);
-        match job {
-            Job::Lock(scenario) => {
-                let outcome = scenario::check_with(self.checker, scenario, threads, control);
-                (report::line(&outcome), json::outcome(&outcome))
-            }
-            Job::Queue(scenario) => {
-                let (outcome, statistics) = queue::check_with(self.checker, scenario, threads, control);
-                (
-                    report::queue_line(scenario, &outcome, &statistics),
-                    json::queue_outcome(scenario, &outcome, &statistics),
-                )
-            }
-        }
+    fn search(&self, job: &Entry, control: &Control) -> (String, CheckedScenario) {
+        let outcome = job.check(self.checker, self.threads.max(1), control);
+        (report::entry_line(&outcome), json::outcome(&outcome))
     }
 }
 
-enum Job {
-    Lock(Scenario),
-    Queue(queue::Scenario),
-}
-
-impl Job {
-    fn named(name: &str) -> Result<Self, ExitCode> {
-        match queue::everything().into_iter().find(|scenario| scenario.name == name) {
-            Some(scenario) => Ok(Self::Queue(scenario)),
-            None => named(name).map(Self::Lock),
-        }
-    }
-
-    fn name(&self) -> &'static str {
-        match self {
-            Self::Lock(scenario) => scenario.name,
-            Self::Queue(scenario) => scenario.name,
-        }
-    }
-
-    /// An estimate for ordering. A long scenario without a state count is a deep breadth-first
-    /// search, which needs the most memory.
-    fn size(&self) -> u64 {
-        match self {
-            Self::Lock(scenario) if scenario.size == Size::Quick => scenario.states.unwrap_or(0),
-            Self::Lock(scenario) => scenario.states.unwrap_or(u64::MAX),
-            Self::Queue(scenario) => scenario.states.unwrap_or(0),
-        }
-    }
+/// An estimate for ordering. A long scenario without a state count is a deep breadth-first
+/// search, which needs the most memory.
+fn size(job: &Entry) -> u64 {
+    job.states.unwrap_or(if job.size == Size::Quick { 0 } else { u64::MAX })
 }
 
 fn threads() -> usize {

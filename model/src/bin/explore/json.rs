@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use redfence_model::check::Checker;
-use redfence_model::queue;
-use redfence_model::scenario::{Outcome, Scenario, Size, assumptions, bounds};
+use redfence_model::registry::{Entry, Outcome};
+use redfence_model::scenario::Size;
 use redfence_model::world::Kind;
 use serde::Serialize;
 
@@ -17,6 +17,7 @@ pub(crate) struct List {
 #[derive(Serialize)]
 struct ListedScenario {
     name: &'static str,
+    model: &'static str,
     shows: &'static str,
     size: &'static str,
     mutant: Option<&'static str>,
@@ -37,6 +38,7 @@ pub(crate) struct CheckReport {
 #[derive(Serialize)]
 pub(crate) struct CheckedScenario {
     name: &'static str,
+    model: &'static str,
     assumptions: BTreeMap<&'static str, String>,
     bounds: BTreeMap<&'static str, String>,
     pub(crate) states: u64,
@@ -59,19 +61,20 @@ pub(crate) struct CheckedProperty {
     pub(crate) steps: Option<usize>,
 }
 
-pub(crate) fn list(scenarios: &[Scenario]) -> List {
-    let listed = |scenario: &Scenario| ListedScenario {
+pub(crate) fn list(scenarios: &[Entry]) -> List {
+    let listed = |scenario: &Entry| ListedScenario {
         name: scenario.name,
+        model: scenario.model.name,
         shows: scenario.shows,
         size: match scenario.size {
             Size::Quick => "quick",
             Size::Full => "long",
             Size::Open => "open",
         },
-        mutant: scenario.mutant(),
+        mutant: scenario.mutant,
         assumptions: assumed(scenario),
-        bounds: bounds(&scenario.settings).into_iter().collect(),
-        properties: scenario.expect.iter().map(|expect| expect.property.name()).collect(),
+        bounds: scenario.bounds.iter().cloned().collect(),
+        properties: scenario.expect.iter().map(|expect| expect.property.into()).collect(),
     };
     List { schema: "redfence-explore-list/1", scenarios: scenarios.iter().map(listed).collect() }
 }
@@ -87,55 +90,28 @@ pub(crate) fn report(checker: Checker, scenarios: Vec<CheckedScenario>, ok: bool
 }
 
 pub(crate) fn outcome(outcome: &Outcome) -> CheckedScenario {
-    let properties = outcome.properties.iter().map(|property| CheckedProperty {
-        name: property.expect.property.name(),
-        kind: kind(property.expect.property.kind()),
-        expected: property.expect.verdict.name(),
-        found: property.found.name(),
-        steps: property.steps,
-    });
-    CheckedScenario {
-        name: outcome.scenario.name,
-        assumptions: assumed(&outcome.scenario),
-        bounds: bounds(&outcome.scenario.settings).into_iter().collect(),
-        states: outcome.states,
-        expected_states: outcome.scenario.states,
-        complete: outcome.complete,
-        generated: outcome.generated,
-        depth: outcome.depth,
-        seconds: outcome.took.as_secs_f64(),
-        states_per_second: redfence_model::report::rate(outcome),
-        properties: properties.collect(),
-        ok: outcome.is_ok(),
-    }
-}
-
-pub(crate) fn queue_outcome(
-    scenario: &queue::Scenario,
-    outcome: &queue::Outcome,
-    statistics: &queue::Statistics,
-) -> CheckedScenario {
-    let properties = scenario.expect.iter().zip(&outcome.found).map(|(expect, found)| CheckedProperty {
-        name: expect.property.name().into(),
-        kind: kind(expect.property.kind()),
+    let entry = &outcome.entry;
+    let properties = entry.expect.iter().zip(&outcome.found).map(|(expect, found)| CheckedProperty {
+        name: expect.property.into(),
+        kind: kind(expect.kind),
         expected: expect.verdict.name(),
         found: found.verdict.name(),
         steps: found.steps,
     });
-    let settings = &scenario.settings;
     CheckedScenario {
-        name: scenario.name,
-        assumptions: [("queue", queue::assumptions(settings))].into(),
-        bounds: [("clients", settings.clients.to_string()), ("ticks", settings.horizon.to_string())].into(),
-        states: statistics.states,
-        expected_states: scenario.states,
-        complete: outcome.states.is_some(),
-        generated: statistics.generated,
-        depth: statistics.depth,
-        seconds: statistics.took.as_secs_f64(),
-        states_per_second: redfence_model::report::per_second(statistics.states, statistics.search),
+        name: entry.name,
+        model: entry.model.name,
+        assumptions: assumed(entry),
+        bounds: entry.bounds.iter().cloned().collect(),
+        states: outcome.states,
+        expected_states: entry.states,
+        complete: outcome.complete,
+        generated: outcome.generated,
+        depth: outcome.depth,
+        seconds: outcome.took.as_secs_f64(),
+        states_per_second: redfence_model::report::per_second(outcome.states, outcome.search),
         properties: properties.collect(),
-        ok: outcome.is_as_expected(scenario),
+        ok: outcome.is_ok(),
     }
 }
 
@@ -146,8 +122,8 @@ fn kind(kind: Kind) -> &'static str {
     }
 }
 
-fn assumed(scenario: &Scenario) -> BTreeMap<&'static str, String> {
-    let mut assumed: BTreeMap<_, _> = assumptions(&scenario.settings).into_iter().collect();
+fn assumed(scenario: &Entry) -> BTreeMap<&'static str, String> {
+    let mut assumed: BTreeMap<_, _> = scenario.assumptions.iter().cloned().collect();
     if let Some(joiners) = assumed.get("joiners").cloned() {
         // The field's name in release 0.1.0.
         assumed.insert("operators", joiners);

@@ -13,10 +13,10 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use redfence_model::check::Control;
 use redfence_model::draw;
+use redfence_model::registry::{self, Entry, Finding};
 use redfence_model::report;
-use redfence_model::scenario::{self, Scenario, Size, similar};
+use redfence_model::scenario::{self, Size, similar};
 use redfence_model::trace;
-use redfence_model::world::Property;
 
 /// Model-check the lock protocol, and show Redlock's failures as counterexample traces.
 #[derive(Parser)]
@@ -37,7 +37,7 @@ struct Serve {
     /// live run.
     #[arg(long = "trace", value_name = "FILE", num_args = 1..)]
     traces: Vec<PathBuf>,
-    /// Search for the tour's traces when they are requested, instead of at startup.
+    /// Deprecated, and without effect: nothing is searched at startup.
     #[arg(long)]
     no_prefetch: bool,
 }
@@ -46,7 +46,7 @@ struct Serve {
 enum Command {
     /// Serve the web explorer; runs when no command is given.
     Serve(Serve),
-    /// List all scenarios, with what each shows.
+    /// List the scenarios of every model, with what each shows.
     List {
         /// Print one JSON document.
         #[arg(long)]
@@ -58,8 +58,8 @@ enum Command {
     Trace {
         /// Name of the scenario.
         scenario: String,
-        /// Name of the property.
-        property: String,
+        /// Name of the property; by default, the first that is expected to be violated, or else reached.
+        property: Option<String>,
         /// Print one JSON document, as described in docs/reference/traces.md.
         #[arg(long)]
         json: bool,
@@ -77,7 +77,7 @@ enum Command {
     },
     /// Search two designs of a semaphore, and print the counterexample to counting on a majority.
     Semaphore,
-    /// Search everything and rewrite reference/scenarios.md in the manual.
+    /// Search everything and rewrite reference/scenarios.md and the tour in the manual.
     Report {
         /// Directory of the manual.
         #[arg(long, default_value = "docs")]
@@ -106,7 +106,7 @@ fn main() -> ExitCode {
         Command::List { json } => list(json),
         Command::Check(check) => check.run(&control),
         Command::Trace { scenario, property, json, svg } => {
-            print_trace(&scenario, &property, json, svg.as_deref(), &control)
+            print_trace(&scenario, property.as_deref(), json, svg.as_deref(), &control)
         }
         Command::Draw { file, svg } => draw_file(&file, svg.as_deref()),
         Command::Semaphore => semaphore::print(),
@@ -123,7 +123,7 @@ fn say(text: &str) {
 }
 
 fn list(json: bool) -> ExitCode {
-    let all = scenario::everything();
+    let all = registry::everything();
     if json {
         return print_json(&json::list(&all));
     }
@@ -150,8 +150,8 @@ fn print_json(document: &impl serde::Serialize) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn named(name: &str) -> Result<Scenario, ExitCode> {
-    scenario::find(name).map_err(|near| {
+fn named(name: &str) -> Result<Entry, ExitCode> {
+    registry::find(name).map_err(|near| {
         unknown("scenario", name, &near, "`explore list` shows all");
         ExitCode::from(USAGE)
     })
@@ -164,22 +164,45 @@ fn unknown(what: &str, name: &str, near: &[&str], otherwise: &str) {
     }
 }
 
-fn print_trace(name: &str, property: &str, json: bool, svg: Option<&Path>, control: &Control) -> ExitCode {
-    let scenario = match named(name) {
-        Ok(scenario) => scenario,
-        Err(code) => return code,
-    };
-    let names: Vec<(String, Property)> =
-        scenario.expect.iter().map(|expect| (expect.property.name(), expect.property)).collect();
-    let Some((_, asked)) = names.iter().find(|(name, _)| name == trace::current_name(property)) else {
-        let near = similar(property, names.iter().map(|(name, _)| name.as_str()));
-        let all: Vec<&str> = names.iter().map(|(name, _)| name.as_str()).collect();
+/// The property that the user named, or the scenario's main one.
+fn chosen(entry: &Entry, property: Option<&str>) -> Result<Finding, ExitCode> {
+    let (name, all): (_, Vec<&str>) =
+        (entry.name, entry.expect.iter().map(|expect| expect.property).collect());
+    let found = property.map_or_else(|| entry.main_property(), |property| entry.property(property));
+    let Some(found) = found else {
+        let property = property.unwrap_or_default();
+        let near = similar(property, all.iter().copied());
         unknown(&format!("property of {name}"), property, &near, &format!("it has {}", all.join(", ")));
-        return ExitCode::from(USAGE);
+        return Err(ExitCode::from(USAGE));
     };
-    match trace::shortest(&scenario, *asked, control) {
+    if property.is_none() && all.len() > 1 {
+        eprintln!("explore: tracing {}; {name} has {}", found.property, all.join(", "));
+    }
+    Ok(found)
+}
+
+fn print_trace(
+    name: &str,
+    property: Option<&str>,
+    json: bool,
+    svg: Option<&Path>,
+    control: &Control,
+) -> ExitCode {
+    let (entry, asked) =
+        match named(name).and_then(|entry| chosen(&entry, property).map(|asked| (entry, asked))) {
+            Ok(both) => both,
+            Err(code) => return code,
+        };
+    if svg.is_some() && entry.scenario().is_none() {
+        eprintln!(
+            "explore: {name} belongs to the model `{}`, which has no diagram; omit --svg",
+            entry.model.name
+        );
+        return ExitCode::from(USAGE);
+    }
+    match entry.shortest(asked.property, control) {
         Ok(Some(path)) => {
-            let trace = match trace::record(&scenario, &path) {
+            let trace = match entry.record(&path) {
                 Ok(trace) => trace,
                 Err(error) => return failed(&error),
             };
@@ -191,9 +214,12 @@ fn print_trace(name: &str, property: &str, json: bool, svg: Option<&Path>, contr
             if json {
                 return print_json(&trace);
             }
-            say(report::story(&trace, *asked).trim_end());
+            say(report::story(&trace, asked).trim_end());
         }
-        Ok(None) => say(&format!("{name}: no state {}: there is no trace", report::looked_for(*asked))),
+        Ok(None) => say(&format!(
+            "{name}: no state {}: there is no trace",
+            report::looked_for(asked.property, asked.kind)
+        )),
         Err(error) => return failed(&error),
     }
     ExitCode::SUCCESS
@@ -230,7 +256,7 @@ fn serve_page(serve: Serve, control: &Control) -> ExitCode {
         from_file(path).map(|trace| serve::File { name, trace })
     };
     match serve.traces.iter().map(read).collect() {
-        Ok(files) => serve::serve(serve.port, files, !serve.no_prefetch, &control.stop),
+        Ok(files) => serve::serve(serve.port, files, &control.stop),
         Err(code) => code,
     }
 }

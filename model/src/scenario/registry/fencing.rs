@@ -1,8 +1,8 @@
 //! F1 to F6: tokens and fences that do not fence.
 
-use super::{TOKENS, faults, guard, holds, reached, scenario, violated};
-use crate::scenario::Scenario;
-use crate::world::Property::{FenceRefuses, LockOrder, NoLostUpdate, TokenOrder};
+use super::{FENCED, TOKENS, expect, faults, guard, holds, long, numbers, reached, scenario, violated};
+use crate::scenario::{Scenario, Verdict};
+use crate::world::Property::{AllWin, FenceRefuses, LockOrder, NoLostUpdate, TokenOrder};
 use crate::world::{Faults, Guard, Hint, Reduction, Rejoin, Settings};
 
 const NONE: Faults = Faults::NONE;
@@ -23,6 +23,13 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             0,
             &[violated(TokenOrder, 7)],
         ),
+        long(scenario(
+            "f3-no-write-back-behind-repaired",
+            "from counters 3,0,0, the largest is written back to a quorum: token order holds",
+            Settings { hint: Hint::None, ..numbers(TOKENS, [3, 0, 0, 0, 0]) },
+            2_894_495,
+            &[holds(TokenOrder), reached(AllWin)],
+        )),
         scenario(
             "f4-lost-counter",
             "a node loses its counter on restart and keeps voting: tokens repeat",
@@ -44,6 +51,13 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             0,
             &[violated(NoLostUpdate, 16)],
         ),
+        long(scenario(
+            "f5-fence-on-writes-paused",
+            "a fence on writes only: a paused holder writes between the next holder's read and write",
+            guard(faults(FENCED, Faults { pause: 1, ..NONE }), Guard::Writes),
+            0,
+            &[expect(NoLostUpdate, Verdict::Violated, None)],
+        )),
         scenario(
             "f6-claim-without-order",
             "compare-and-set by a random value: no update is lost, but an older holder can come last",

@@ -362,7 +362,7 @@ fn tokens() -> Vec<Scenario> {
         order(
             "no-write-back",
             "f3-no-write-back-behind",
-            "the same from counters 3,0,0: tokens decrease",
+            "the largest of a quorum of grants, from counters 3,0,0: tokens decrease",
             numbers(no_hint, [3, 0, 0, 0, 0]),
             11,
         ),

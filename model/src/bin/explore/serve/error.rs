@@ -44,7 +44,9 @@ impl PageError {
 impl From<Error> for PageError {
     fn from(error: Error) -> Self {
         match error {
-            Error::Impossible { .. } => Self::new(StatusCode::NOT_FOUND, error.to_string()),
+            Error::Impossible { .. } | Error::Unscheduled { .. } => {
+                Self::new(StatusCode::NOT_FOUND, error.to_string())
+            }
             Error::Ended => Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
         }
     }

@@ -56,7 +56,7 @@ const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; scri
                       connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// Serves until told to stop.
-pub(crate) fn serve(port: u16, files: Vec<File>, prefetch: bool, stop: &Arc<AtomicBool>) -> ExitCode {
+pub(crate) fn serve(port: u16, files: Vec<File>, stop: &Arc<AtomicBool>) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return failed(&format!("no runtime: {error}")),
@@ -70,9 +70,6 @@ pub(crate) fn serve(port: u16, files: Vec<File>, prefetch: bool, stop: &Arc<Atom
             crate::say(&format!("http://{address}/file/{}   {}", index + 1, file.name));
         }
         let shared = Arc::new(AppState { paths: Paths::default(), runs: Runs::default(), files });
-        if prefetch {
-            pages::tour::prepare(&shared.paths);
-        }
         // Nothing is lost when an answer is cut off: told to stop, it stops.
         tokio::select! {
             served = async { axum::serve(listener, router(shared)).await } => served,
@@ -105,6 +102,9 @@ fn router(shared: Arc<AppState>) -> Router {
     Router::new()
         .route("/", get(matrix))
         .route("/tour", get(tour))
+        .route("/tour/{lesson}", get(lesson))
+        .route("/models", get(models))
+        .route("/models/{scenario}/{property}", get(model_trace))
         .route("/semaphore", get(semaphore))
         .route("/trace/{scenario}/{property}", get(trace))
         .route("/trace/{scenario}/{property}/{export}", get(trace_export))
@@ -179,6 +179,23 @@ async fn matrix(State(shared): State<Arc<AppState>>) -> Answer {
 
 async fn tour() -> Answer {
     page(pages::tour::page())
+}
+
+async fn lesson(place: Result<Path<String>, PathRejection>) -> Answer {
+    let Path(name) = place?;
+    work(move || page(pages::tour::lesson(&name)?)).await
+}
+
+async fn models() -> Answer {
+    page(pages::models::page())
+}
+
+async fn model_trace(
+    State(shared): State<Arc<AppState>>,
+    place: Result<Path<(String, String)>, PathRejection>,
+) -> Answer {
+    let Path((scenario, property)) = place?;
+    work(move || page(pages::models::trace(&shared.paths, &scenario, &property)?)).await
 }
 
 async fn semaphore() -> Answer {

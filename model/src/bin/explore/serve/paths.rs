@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use redfence_model::check::Control;
-use redfence_model::scenario::Scenario;
-use redfence_model::trace::{Error, shortest};
-use redfence_model::world::Property;
+use redfence_model::registry;
+use redfence_model::trace::Error;
 use tokio::time::Instant;
 
 use super::error::PageError;
@@ -46,7 +45,7 @@ pub(super) fn patiently<T>(ask: impl Fn() -> Result<T, PageError>) -> Result<T, 
     }
 }
 
-type Name = (&'static str, Property);
+type Name = (&'static str, &'static str);
 
 /// What is known, and what is being searched.
 #[derive(Clone, Default)]
@@ -91,8 +90,8 @@ impl Paths {
     /// long for it.
     pub(super) fn shortest(
         &self,
-        scenario: &Scenario,
-        property: Property,
+        scenario: &registry::Entry,
+        property: &'static str,
         node_timeout: Duration,
     ) -> Result<Option<Vec<usize>>, PageError> {
         let name = (scenario.name, property);
@@ -123,9 +122,8 @@ impl Paths {
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!(
                     "no state found in {states} states, which is as far as this page searches; \
-                     `explore trace {} {}` has no such bound",
-                    scenario.name,
-                    property.name()
+                     `explore trace {} {property}` has no such bound",
+                    scenario.name
                 ),
             )),
             Some(Entry::Searching { control, .. }) => {
@@ -143,7 +141,7 @@ impl Paths {
         }
     }
 
-    fn begin(&self, entries: &mut HashMap<Name, Entry>, scenario: &Scenario, property: Property) {
+    fn begin(&self, entries: &mut HashMap<Name, Entry>, scenario: &registry::Entry, property: &'static str) {
         let name = (scenario.name, property);
         if entries.get(&name).is_some_and(|entry| !entry.is_over()) {
             return;
@@ -160,12 +158,12 @@ fn under_way(entries: &HashMap<Name, Entry>) -> usize {
 }
 
 impl Cache {
-    fn search(self: Arc<Self>, scenario: &Scenario, property: Property, control: &Control) {
+    fn search(self: Arc<Self>, scenario: &registry::Entry, property: &'static str, control: &Control) {
         let name = (scenario.name, property);
         let cache = self.clone();
         let watched = control.clone();
         std::thread::spawn(move || cache.watch(name, &watched));
-        let search = || shortest(scenario, property, control);
+        let search = || scenario.shortest(property, control);
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(search));
         let states = control.progress.states.load(Ordering::Relaxed);
         let mut entries = self.entries();
@@ -208,18 +206,16 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
-    use redfence_model::scenario;
-
     use super::*;
 
     #[test]
     fn a_search_that_ran_out_of_time_is_tried_again_and_one_that_ran_out_of_states_is_not() {
-        let scenario = scenario::find("s3-empty-restart").expect("a scenario");
-        let name = (scenario.name, Property::MutualExclusion);
+        let scenario = registry::find("s3-empty-restart").expect("a scenario");
+        let name = (scenario.name, "mutual-exclusion");
         let asked = |until: Option<Instant>| {
             let paths = Paths::default();
             paths.cache.entries().insert(name, Entry::TooLong { states: 7, until });
-            paths.shortest(&scenario, Property::MutualExclusion, TO_THE_END)
+            paths.shortest(&scenario, "mutual-exclusion", TO_THE_END)
         };
         assert!(asked(Some(Instant::now() + TO_THE_END)).is_err());
         assert!(asked(None).is_err());

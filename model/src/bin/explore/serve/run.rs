@@ -151,7 +151,7 @@ impl Runs {
             most_states: run.most_states,
             most_seconds: run.max.as_secs(),
             ended: run.ended,
-            outcome: found.map(outcome),
+            outcome: found.map(|found| outcome(&found.into())),
             ..Look::nothing()
         }
     }

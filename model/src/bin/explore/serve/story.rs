@@ -65,12 +65,12 @@ impl Story {
     ) -> Result<Self, PageError> {
         let scenario = scenario(name)?;
         let property = self::property(&scenario, property)?;
-        let Some(path) = paths.shortest(&scenario, property, node_timeout)? else {
+        let Some(path) = paths.shortest(&scenario.clone().into(), property.as_str(), node_timeout)? else {
             return Err(PageError::new(
                 StatusCode::NOT_FOUND,
                 format!(
                     "{name}: no state {}: there is no trace",
-                    redfence_model::report::looked_for(property)
+                    redfence_model::report::looked_for(property.as_str(), property.kind())
                 ),
             )
             .near(vec![(format!("search {name} again"), format!("/run?scenario={name}"))]));

@@ -69,12 +69,14 @@ fn told(paths: &Paths, reference: &str) -> Result<Story, PageError> {
     Story::shortest(paths, name, what, TO_THE_END)
 }
 
-/// The first step that is not the same.
+/// The first step with another action or another outcome. Counters and tokens alone are no difference.
 fn difference(one: &Story, two: &Story) -> Option<usize> {
     let max = one.len().max(two.len());
-    let sentence =
-        |story: &Story, index: usize| story.trace.steps.get(index).map(|step| step.sentence.clone());
-    (0..max).find(|&index| sentence(one, index) != sentence(two, index)).map(|index| index + 1)
+    let essence = |story: &Story, index: usize| {
+        let step = story.trace.steps.get(index)?;
+        Some((step.does.clone(), step.marks.iter().map(|mark| mark.kind).collect::<Vec<_>>()))
+    };
+    (0..max).find(|&index| essence(one, index) != essence(two, index)).map(|index| index + 1)
 }
 
 fn verdict(one: &Story, two: &Story, first: Option<usize>, followed: bool) -> String {

@@ -42,7 +42,7 @@ pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup 
             h1 { "What Redlock can and cannot do" }
             p class="lead" {
                 "Each row is a scenario: the shipped state machine under the listed faults. Red cells open the "
-                "shortest counterexample, step by step. New here? " a href="/tour" { "Five failures everybody should have seen" } "."
+                "shortest counterexample, step by step. New here? " a href="/tour" { "Begin with the tour" } "."
             }
             nav class="parts" aria-label="Parts of this page" {
                 a href="#debate" { "The debate" }

@@ -4,6 +4,7 @@ pub(super) mod compare;
 pub(super) mod export;
 pub(super) mod file;
 pub(super) mod matrix;
+pub(super) mod models;
 pub(super) mod run;
 pub(super) mod semaphore;
 pub(super) mod story;
@@ -26,7 +27,13 @@ fn head(title: &str, assets: &Markup) -> Markup {
 
 /// What is around every page; `here` is the address of the part of the page it belongs to.
 pub(super) fn shell(title: &str, here: &str, main: &Markup) -> Markup {
-    let parts = [("/", "Verdicts"), ("/tour", "Tour"), ("/semaphore", "Semaphore"), ("/run", "Search")];
+    let parts = [
+        ("/", "Verdicts"),
+        ("/tour", "Tour"),
+        ("/models", "Other models"),
+        ("/semaphore", "Semaphore"),
+        ("/run", "Search"),
+    ];
     html! {
         (DOCTYPE)
         html lang="en" {

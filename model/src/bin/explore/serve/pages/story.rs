@@ -3,9 +3,9 @@
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use redfence_model::draw::{Options, picture};
-use redfence_model::scenario;
 use redfence_model::trace::{Change, Choice, Trace, choices};
 use redfence_model::world::{Kind, Property};
+use redfence_model::{scenario, tour};
 
 use super::super::error::PageError;
 use super::super::story::{Source, Story};
@@ -204,6 +204,9 @@ fn links(story: &Story) -> Markup {
         section {
             h2 { "Beside it" }
             ul class="links" {
+                @for lesson in tour::lessons().filter(|lesson| lesson.sides.iter().any(|side| side.scenario == name)) {
+                    li { "lesson: " (super::tour::link(lesson)) }
+                }
                 @for repair in all.iter().filter(|other| repairs(other.name, &all) == Some(name)) {
                     li { a href=(compare(repair.name)) { "the same steps in " (repair.name) } }
                 }

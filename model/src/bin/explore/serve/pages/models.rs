@@ -1,0 +1,92 @@
+//! The scenarios of the smaller models, and their traces as lists of steps.
+
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use redfence_model::registry::{self, Entry, Finding};
+use redfence_model::report;
+use redfence_model::scenario::{Size, Verdict};
+
+use super::super::error::PageError;
+use super::super::paths::{A_MOMENT, Paths};
+use super::shell;
+
+/// Every scenario outside the main model, with its expected verdicts.
+pub(in super::super) fn page() -> Markup {
+    let mut all = registry::everything();
+    all.retain(|entry| entry.model != registry::LOCK);
+    let models = || all.chunk_by(|one, other| one.model == other.model);
+    let body = html! {
+        h1 { "Other models" }
+        p class="lead" {
+            "Each of these smaller models covers one more part of redfence. Underlined verdicts open the shortest "
+            "trace, and " code { "explore check NAME" } " repeats a search."
+        }
+        nav class="parts" aria-label="Models" { @for entries in models() {
+            a href=(format!("#model-{}", entries[0].model.name)) { (entries[0].model.title) }
+        } }
+        @for entries in models() {
+            @let model = entries[0].model;
+            section {
+                h2 id=(format!("model-{}", model.name)) { (model.title) }
+                p { (model.about) }
+                div class="wide" { table class="matrix" {
+                    thead { tr { @for title in ["scenario", "properties", "states"] { th scope="col" { (title) } } } }
+                    tbody { @for entry in entries { (row(entry)) } }
+                } }
+            }
+        }
+    };
+    shell("Other models", "/models", &body)
+}
+
+fn row(entry: &Entry) -> Markup {
+    html! {
+        tr id=(entry.name) {
+            th scope="row" {
+                strong { (entry.name) } @if entry.size == Size::Full { small { " long" } }
+                span class="shows" { (entry.shows) }
+            }
+            td { @for Finding { property, verdict, .. } in &entry.expect {
+                @let class = format!("verdict {}", verdict.name());
+                span class="other" { (property) " " @if matches!(verdict, Verdict::Violated | Verdict::Reached) {
+                    a class=(class) href=(format!("/models/{}/{property}", entry.name)) { (verdict.name()) }
+                } @else {
+                    span class=(class) { (verdict.name()) }
+                } }
+            } }
+            td class="number" { @if let Some(states) = entry.states { (states) } }
+        }
+    }
+}
+
+/// The shortest trace to a violation or an instance of a property.
+pub(in super::super) fn trace(paths: &Paths, name: &str, property: &str) -> Result<Markup, PageError> {
+    let missing = |text: String| PageError::new(StatusCode::NOT_FOUND, text);
+    let entry = registry::find(name).map_err(|near| {
+        let near = near.into_iter().map(|name| (name.to_owned(), format!("/models#{name}")));
+        missing(format!("no scenario is named `{name}`")).near(near.collect())
+    })?;
+    let expect = entry.property(property).ok_or_else(|| {
+        let link =
+            |expect: &Finding| (expect.property.to_owned(), format!("/models/{name}/{}", expect.property));
+        missing(format!("{name} has no property named `{property}`"))
+            .near(entry.expect.iter().map(link).collect())
+    })?;
+    let goal = report::looked_for(expect.property, expect.kind);
+    let path = paths.shortest(&entry, expect.property, A_MOMENT)?;
+    let trace =
+        entry.record(&path.ok_or_else(|| missing(format!("{name}: no state {goal}: there is no trace")))?)?;
+    let body = html! {
+        h1 class="small" { (name) ": shortest trace to " em { (expect.property) } }
+        p class="lead" { (entry.model.about) " Here, " (entry.shows) "." }
+        dl { @for assumption in &trace.assumptions { dt { (assumption.name) } dd { (assumption.value) } } }
+        ol { @for step in &trace.steps {
+            li {
+                (step.sentence)
+                @for name in &step.after.violated { " " span class="verdict violated" { "violates " (name) } }
+                @for name in &step.reached { " " span class="verdict reached" { "reached: " (name) } }
+            }
+        } }
+    };
+    Ok(shell(name, "/models", &body))
+}

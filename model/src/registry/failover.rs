@@ -1,0 +1,128 @@
+//! Scenarios of one replicated endpoint that fails over (R19).
+
+use redfence_proto::replication::Wait;
+
+use super::search::adapt;
+use super::{Entry, Finding, Model};
+use crate::failover::{FailoverModel, Sight, describe};
+use crate::scenario::Verdict;
+
+const FAILOVER: Model = Model {
+    name: "failover",
+    title: "Failover",
+    about: "One Redis primary goes on accepting writes after its replica is promoted.",
+};
+
+const EXCLUSION: &str = "mutual-exclusion";
+const ORDER: &str = "token-order";
+const UPDATE: &str = "no-lost-update";
+
+const NO_WAIT: FailoverModel = FailoverModel {
+    wait: Wait::Replicas(0),
+    shared_store: false,
+    replica_can_lag: false,
+    sight: Sight::Incarnation,
+    skips_confirmation: false,
+};
+
+const ALL: FailoverModel = FailoverModel { wait: Wait::All, ..NO_WAIT };
+const LAGGING: FailoverModel = FailoverModel { replica_can_lag: true, ..ALL };
+const ONE: FailoverModel = FailoverModel { wait: Wait::Replicas(1), ..LAGGING };
+
+const fn shared(model: FailoverModel) -> FailoverModel {
+    FailoverModel { shared_store: true, ..model }
+}
+
+pub(super) fn entries() -> Vec<Entry> {
+    vec![
+        entry(
+            (
+                "failover-no-wait",
+                "without WAIT there are two holders, but a separate store keeps every update",
+            ),
+            NO_WAIT,
+            &[EXCLUSION, ORDER],
+        )
+        .with_states(10_450),
+        entry(
+            ("failover-no-wait-shared", "the same with the value in the failing servers: an update is lost"),
+            shared(NO_WAIT),
+            &[EXCLUSION, ORDER, UPDATE],
+        )
+        .with_states(30_433),
+        entry(("failover-wait-all", "waiting for all replicas is safe while they keep up"), ALL, &[])
+            .with_states(7_999),
+        entry(
+            ("failover-wait-all-shared", "the same with the value in the failing servers"),
+            shared(ALL),
+            &[],
+        )
+        .with_states(23_289),
+        entry(
+            ("failover-left-behind", "a replica that was left behind is promoted: two holders"),
+            LAGGING,
+            &[EXCLUSION, ORDER],
+        )
+        .with_states(30_015),
+        entry(
+            (
+                "failover-left-behind-shared",
+                "the same with the value in the failing servers: an update is lost",
+            ),
+            shared(LAGGING),
+            &[EXCLUSION, ORDER, UPDATE],
+        )
+        .with_states(92_331),
+        entry(
+            (
+                "failover-wait-one",
+                "waiting for one replica is safe; the new primary has none, and grants nothing",
+            ),
+            ONE,
+            &[],
+        )
+        .with_states(10_600),
+        entry(
+            ("failover-wait-one-shared", "the same with the value in the failing servers"),
+            shared(ONE),
+            &[],
+        )
+        .with_states(25_904),
+        entry(
+            ("failover-unconfirmed", "a missing acknowledgement is accepted without asking the Sentinels"),
+            FailoverModel { skips_confirmation: true, ..shared(ALL) },
+            &[EXCLUSION, ORDER, UPDATE],
+        )
+        .with_states(41_391),
+        entry(
+            ("failover-unseen", "clients cannot tell the new primary from the old one: a token repeats"),
+            FailoverModel { sight: Sight::Nothing, ..NO_WAIT },
+            &[EXCLUSION, "unique-tokens", ORDER, UPDATE],
+        ),
+        entry(
+            ("failover-unseen-clock", "the same with tokens above the server's clock: they stay in order"),
+            FailoverModel { sight: Sight::ClockBound, ..NO_WAIT },
+            &[EXCLUSION],
+        )
+        .with_states(13_991),
+    ]
+}
+
+fn entry(title: (&'static str, &'static str), model: FailoverModel, violated: &[&str]) -> Entry {
+    let system = adapt(model, |before, action, after| describe(before, *action, after));
+    let verdict = |expect: Finding| match expect.verdict {
+        Verdict::Holds if violated.contains(&expect.property) => Finding::violated(expect.property, None),
+        Verdict::Reached if model.wait == Wait::Replicas(1) => {
+            Finding { verdict: Verdict::Unreached, ..expect }
+        }
+        _ => expect,
+    };
+    let expect = system.satisfied().into_iter().map(verdict).collect();
+    let wait = match model.wait {
+        Wait::Replicas(count) => count.to_string(),
+        _ => "all".into(),
+    };
+    let store = if model.shared_store { "the value is in the same servers" } else { "a separate store" };
+    let lag = if model.replica_can_lag { "; the replica can be left behind" } else { "" };
+    Entry::new(FAILOVER, title, format!("2 clients; replicas awaited: {wait}; {store}{lag}"), system, expect)
+}

@@ -1,0 +1,196 @@
+//! Scenarios of the queue, of arbitrary clients and of the semaphore.
+
+use super::search::{Described, adapt};
+use super::{Entry, Finding, Model, QUEUE};
+use crate::check::Specification;
+use crate::general::{self, Clock, General, Rejoin, Rule, Settings, Twice};
+use crate::queue::{self, Contenders, Slot};
+use crate::semaphore::{AT_MOST_K, Design};
+use crate::world::{JoinTask, JoinerAction, Kind, name};
+
+const ANY_CLIENT: Model = Model {
+    name: "any-client",
+    title: "Arbitrary clients",
+    about: "Clients that send any request at any time, and win every counter that a quorum has returned.",
+};
+
+const SEMAPHORE: Model =
+    Model { name: "semaphore", title: "Semaphore", about: "Three clients share two permits on three nodes." };
+
+pub(super) fn queues() -> Vec<Entry> {
+    fn entry<const C: usize>(scenario: &queue::Scenario) -> Entry {
+        let queue::Scenario { name, shows, settings, states, .. } = *scenario;
+        let properties = queue::Property::ALL.to_vec();
+        let system =
+            Described::new(Contenders::<C>::new(settings), properties, |_, step, _| queue_step(*step));
+        let finding = |&queue::Expect { property, verdict, steps }: &queue::Expect| Finding {
+            property: property.name(),
+            kind: property.kind(),
+            verdict,
+            steps,
+        };
+        let expect = scenario.expect.iter().map(finding).collect();
+        Entry {
+            mutant: settings.mutants.name(),
+            bounds: vec![("clients", settings.clients.to_string()), ("ticks", settings.horizon.to_string())],
+            states,
+            ..Entry::new(QUEUE, (name, shows), queue::assumptions(&settings), system, expect)
+        }
+    }
+    let sized = |scenario: &queue::Scenario| match scenario.settings.clients {
+        2 => entry::<2>(scenario),
+        _ => entry::<3>(scenario),
+    };
+    queue::everything().iter().map(sized).collect()
+}
+
+fn queue_step(action: queue::Action) -> String {
+    use queue::Action;
+    let request = |slot| match slot {
+        Slot::Enter => "request to enter the queue",
+        Slot::Turn => "query of the queue",
+        Slot::Renewal => "renewal",
+        Slot::Leave => "request to leave",
+    };
+    match action {
+        Action::Tick { missed_by: None } => "one tick passes".into(),
+        Action::Tick { missed_by: Some(who) } => {
+            format!("one tick passes, which {}'s clock misses", name(who))
+        }
+        Action::Gain(who) => format!("{}'s clock gains a tick", name(who)),
+        Action::Begin(who) => format!("{} begins to acquire the lock", name(who)),
+        Action::Serve(who, slot) => format!("the service executes {}'s {}", name(who), request(slot)),
+        Action::Hear(who, slot) => format!("{} receives the reply to its {}", name(who), request(slot)),
+        Action::GiveUpOn(who, slot) => format!("{} gives up on its {}", name(who), request(slot)),
+        Action::LeaveUnheard(who) => format!("the service removes {}'s entry; the reply is lost", name(who)),
+        Action::ArriveLate(who) => format!("{}'s abandoned request to enter the queue arrives", name(who)),
+        Action::WatchFires(who) => format!("{}'s watch on the preceding entry fires", name(who)),
+        Action::WatchMissed(who) => format!("{}'s watch on the preceding entry fails", name(who)),
+        Action::Poll(who) => format!("{} polls the queue", name(who)),
+        Action::SeeGone(who) => format!("{} learns that its entry is gone", name(who)),
+        Action::Wake(who) => format!("{}'s timer fires", name(who)),
+        Action::Release(who) => format!("{} releases or gives up", name(who)),
+        Action::Expire(who) => format!("{}'s entry expires", name(who)),
+        Action::Remove(who) => format!("another process removes {}'s entry", name(who)),
+        Action::Ping(who) => format!("{}'s library keeps its session alive", name(who)),
+        Action::Die(who) => format!("{} crashes", name(who)),
+    }
+}
+
+/// The smallest searches on three nodes. `tests/model/general.rs` has larger ones, and the mutants.
+pub(super) fn any_client() -> Vec<Entry> {
+    use general::Property::{TakeoverOrder, TokenOrder, Win};
+    const JOINER: &[JoinTask] = &[JoinTask::new(2)];
+    let entry = |title, settings: Settings, violated_in: Option<usize>| {
+        let properties = vec![TokenOrder, TakeoverOrder, Win];
+        let system =
+            Described::new(General::<3, 2>::new(settings), properties, |_, step, _| general_step(*step));
+        let expect = match violated_in {
+            None => system.satisfied(),
+            steps => vec![Finding::violated("token-order", steps)],
+        };
+        let Settings { max, wipes, .. } = settings;
+        let assumes = format!("3 nodes, 2 attempts, counters up to {max}; wipes: {wipes}");
+        Entry::new(ANY_CLIENT, title, assumes, system, expect)
+    };
+    let rejoin = Rejoin::Joined { tasks: JOINER, snapshots: false, twice: Twice::Never };
+    let reset = |clock| Settings { max: 3, wipes: 1, rejoin: Rejoin::Clock(clock), ..Settings::BASIC };
+    vec![
+        entry(("any-client", "tokens are in order, whatever clients send"), Settings::BASIC, None)
+            .with_states(88_802),
+        entry(
+            ("any-client-rejoin", "the same among any number of other clients, while a wiped node rejoins"),
+            Settings { max: 2, wipes: 2, rejoin, others: true, ..Settings::BASIC },
+            None,
+        )
+        .with_states(82_239),
+        entry(
+            ("any-client-epoch-ignored", "a quorum of mixed epochs wins across a rejoin: tokens repeat"),
+            Settings { max: 3, wipes: 1, rejoin, rule: Rule::EpochIgnored, ..Settings::BASIC },
+            Some(8),
+        ),
+        entry(
+            ("any-client-reset-above-counters", "a wiped node resumes above every earlier counter"),
+            reset(Clock::EveryNumber),
+            None,
+        )
+        .with_states(34_425),
+        entry(
+            (
+                "any-client-reset-above-tokens",
+                "a wiped node resumes above every issued token only: tokens repeat",
+            ),
+            reset(Clock::EveryToken),
+            Some(6),
+        ),
+    ]
+}
+
+fn general_step(action: general::Action) -> String {
+    use general::Action;
+    match action {
+        Action::Grant { attempt, node, hint } => format!("node {node} grants {}, hint {hint}", name(attempt)),
+        Action::Confirm { attempt, node, number } => {
+            format!("node {node} confirms {} at counter {number}", name(attempt))
+        }
+        Action::Other { node, hint } => format!("node {node} grants another client, hint {hint}"),
+        Action::End(node) => format!("the key expires at node {node}"),
+        Action::Wipe(node) => format!("node {node} loses its data"),
+        Action::Return(node) => format!("node {node} votes again, with a counter from its clock"),
+        Action::Restart(node) => format!("node {node} restarts with its data"),
+        Action::Joiner(id, JoinerAction::Begin) => format!("joiner {id} begins"),
+        Action::Joiner(id, JoinerAction::Ask(node)) => {
+            format!("joiner {id}'s next request reaches node {node}")
+        }
+        Action::Joiner(id, step) => format!("joiner {id}: {step:?}"),
+    }
+}
+
+impl<const N: usize, const A: usize> Specification for General<N, A> {
+    type Property = general::Property;
+
+    fn name(property: general::Property) -> &'static str {
+        match property {
+            general::Property::TokenOrder => "token-order",
+            general::Property::TakeoverOrder => "takeover-order",
+            general::Property::Win => "win",
+            general::Property::AllWin => "all-win",
+            general::Property::JoinedNodeCounts => "joined-node-counts",
+        }
+    }
+
+    fn kind(property: general::Property) -> Kind {
+        match property {
+            general::Property::TokenOrder | general::Property::TakeoverOrder => Kind::Always,
+            _ => Kind::Sometimes,
+        }
+    }
+
+    fn satisfies(&self, property: general::Property, state: &Self::State) -> bool {
+        self.is_true(property, state)
+    }
+}
+
+pub(super) fn semaphores() -> Vec<Entry> {
+    let system = |design: Design| adapt(design, |_, action, _| action.to_string());
+    let assumes = || "3 nodes, 3 clients, 2 permits; no faults".to_owned();
+    let locks = system(Design::Locks);
+    let satisfied = locks.satisfied();
+    vec![
+        Entry::new(
+            SEMAPHORE,
+            ("semaphore-counting", "each node counts its holders: three clients have a majority each"),
+            assumes(),
+            system(Design::Counting),
+            vec![Finding::violated(AT_MOST_K, Some(6))],
+        ),
+        Entry::new(
+            SEMAPHORE,
+            ("semaphore-locks", "each permit is a lock: at most two holders"),
+            assumes(),
+            locks,
+            satisfied,
+        )
+        .with_states(7_887),
+    ]
+}

@@ -1,0 +1,269 @@
+//! Scenarios of the store's side: late writers, one mark per lock (R9), and the update machine.
+
+use redfence_proto::memory::update::Bounds;
+
+use super::search::{Described, Named, adapt};
+use super::{Entry, Finding, Model, client, wrong_rule};
+use crate::check::Specification;
+use crate::two_locks::{self, TwoLocksModel};
+use crate::updates::{self, UpdateModel};
+use crate::world::Kind;
+use crate::writers::{self, Settings, Shown, Writers};
+
+const WRITERS: Model = Model {
+    name: "writers",
+    title: "Late writers",
+    about: "Three writers that nothing keeps apart update one fenced value.",
+};
+
+const TWO_LOCKS: Model = Model {
+    name: "two-locks",
+    title: "Two locks",
+    about: "Holders of two different locks write the same key.",
+};
+
+const UPDATES: Model = Model {
+    name: "updates",
+    title: "Updates",
+    about: "One update of shared memory, under lost replies, late writes and an expiring lease.",
+};
+
+const LOST: &str = "no-lost-update";
+
+impl Specification for Writers {
+    type Property = Named<Self, writers::State>;
+
+    fn name((name, ..): Self::Property) -> &'static str {
+        name
+    }
+
+    fn kind((_, kind, _): Self::Property) -> Kind {
+        kind
+    }
+
+    fn satisfies(&self, (.., condition): Self::Property, state: &writers::State) -> bool {
+        condition(self, state)
+    }
+}
+
+pub(super) fn writers() -> Vec<Entry> {
+    const FENCED: Shown = Shown { reads: true, writes: true, version: false };
+    const ON_WRITES: Shown = Shown { reads: false, ..FENCED };
+    const BOTH: Shown = Shown { version: true, ..FENCED };
+    const OPTIMISTIC: Shown = Shown { reads: false, writes: false, version: true };
+    const BASIC: Settings =
+        Settings { shown: &[FENCED; 3], tokens: &[1, 2, 3], updates: 2, lost: 2, given_up: 0, forgets: 0 };
+    let safe = |title, settings, states| writers_entry(title, settings, None).with_states(states);
+    let loses = |title, settings, steps| writers_entry(title, settings, Some(steps));
+    vec![
+        safe(("writers-tokens", "unique tokens on reads and writes lose no update"), BASIC, 1_223),
+        safe(
+            ("writers-versions", "expected versions alone lose no update"),
+            Settings { shown: &[OPTIMISTIC; 3], given_up: 1, ..BASIC },
+            94_532,
+        ),
+        safe(
+            ("writers-mixed", "writers with and without a token lose no update if all send versions"),
+            Settings { shown: &[BOTH, OPTIMISTIC, BOTH], given_up: 1, ..BASIC },
+            34_948,
+        ),
+        loses(
+            ("writers-tokens-on-writes", "reads carry no token"),
+            Settings { shown: &[ON_WRITES; 3], ..BASIC },
+            4,
+        ),
+        loses(
+            ("writers-repeated-token", "a token is issued twice"),
+            Settings { tokens: &[1, 1, 2], ..BASIC },
+            4,
+        ),
+        loses(
+            ("writers-without-token", "B has no token, and the others send no version"),
+            Settings { shown: &[FENCED, OPTIMISTIC, FENCED], ..BASIC },
+            4,
+        ),
+        loses(
+            ("writers-abandoned-write", "a holder without versions does not wait for its write"),
+            Settings { given_up: 1, ..BASIC },
+            5,
+        ),
+        loses(("writers-eviction", "the store evicts the value"), Settings { forgets: 1, ..BASIC }, 5),
+    ]
+}
+
+fn writers_entry(title: (&'static str, &'static str), settings: Settings, loses_in: Option<usize>) -> Entry {
+    use writers::Action;
+    let all: [Named<Writers, writers::State>; 4] = [
+        (LOST, Kind::Always, |_, state| !state.update_lost),
+        ("at-most-once", Kind::Always, |_, state| !state.done_twice),
+        ("all-applied", Kind::Sometimes, |model, state| {
+            state.updates() == model.0.tokens.len() * usize::from(model.0.updates)
+        }),
+        ("fence-refuses", Kind::Sometimes, |_, state| state.fences()),
+    ];
+    let has_fence = settings.shown.iter().any(|shown| shown.reads);
+    let properties = all.into_iter().filter(|(name, ..)| has_fence || *name != "fence-refuses").collect();
+    let system = Described::new(Writers(settings), properties, |_, action, _| match *action {
+        Action::Read(who) => format!("{} reads the value", client(who)),
+        Action::Write(who) => format!("{} writes", client(who)),
+        Action::Unheard(who) => format!("{} writes, and the reply is lost", client(who)),
+        Action::GiveUp(who) => format!("{} abandons its write, which may still arrive", client(who)),
+        Action::Late(who) => format!("{}'s abandoned write arrives", client(who)),
+        Action::Forget => "the store evicts the value".into(),
+    });
+    let expect =
+        if loses_in.is_some() { vec![Finding::violated(LOST, loses_in)] } else { system.satisfied() };
+    let Settings { tokens, updates, lost, given_up, .. } = settings;
+    let assumes = format!(
+        "tokens {tokens:?}, {updates} updates each; lost replies: {lost}, abandoned writes: {given_up}"
+    );
+    Entry::new(WRITERS, title, assumes, system, expect)
+}
+
+pub(super) fn two_locks() -> Vec<Entry> {
+    use two_locks::Mutant;
+    // The locks have token 2 in common.
+    const NAMED: TwoLocksModel =
+        TwoLocksModel { holders: &[("a", 1), ("a", 2), ("b", 2), ("b", 4)], writes: 4, mutant: None };
+    const MIXED: TwoLocksModel = TwoLocksModel {
+        holders: &[("a", 1), ("b", 1), ("", 2), ("a", 3), ("b", 4)],
+        writes: 5,
+        mutant: None,
+    };
+    let wrong = |title, mutant, violated: &[&'static str]| {
+        two_locks_entry(title, TwoLocksModel { mutant: Some(mutant), ..NAMED }, violated)
+    };
+    vec![
+        two_locks_entry(("two-locks", "with one mark per lock, no update is lost"), NAMED, &[])
+            .with_states(9_733),
+        two_locks_entry(
+            ("two-locks-unnamed", "a token without a lock name is ordered with both locks"),
+            MIXED,
+            &[],
+        )
+        .with_states(74_571),
+        two_locks_entry(
+            ("two-locks-unnamed-equal", "a token without a lock name equals that of another holder"),
+            TwoLocksModel { holders: &[("a", 1), ("", 1)], ..NAMED },
+            &[LOST],
+        ),
+        two_locks_entry(
+            ("two-locks-unnamed-apart", "tokens without a lock name count as those of a third lock"),
+            TwoLocksModel { mutant: Some(Mutant::UnnamedIsALock), ..MIXED },
+            &["late-holder-refused"],
+        ),
+        wrong(
+            ("two-locks-no-stale-flag", "a write leaves the other lock's mark current"),
+            Mutant::NoStaleFlag,
+            &[LOST],
+        ),
+        wrong(
+            ("two-locks-check-is-read", "a check makes a stale mark current"),
+            Mutant::CheckIsRead,
+            &[LOST],
+        ),
+        wrong(
+            ("two-locks-renewal-is-read", "a renewal makes a stale mark current"),
+            Mutant::RenewalIsRead,
+            &[LOST],
+        ),
+        wrong(
+            ("two-locks-refusal-keeps-mark", "refusing a stale write does not raise the mark"),
+            Mutant::RefusalKeepsMark,
+            &["refusal-is-final"],
+        ),
+        wrong(
+            ("two-locks-read-keeps-stale", "a mark stays stale after a read"),
+            Mutant::ReadKeepsStale,
+            &["no-needless-refusal"],
+        ),
+        wrong(("two-locks-read-leaves-no-mark", "a read changes no mark"), Mutant::ReadLeavesNoMark, &[LOST]),
+        wrong(
+            ("two-locks-one-mark", "all locks share one mark"),
+            Mutant::OneMark,
+            &[LOST, "no-needless-refusal"],
+        ),
+    ]
+}
+
+fn two_locks_entry(
+    title: (&'static str, &'static str),
+    model: TwoLocksModel,
+    violated: &[&'static str],
+) -> Entry {
+    use two_locks::Action;
+    let system = adapt(model, |_, action, _| match *action {
+        Action::Read(who) => format!("{} reads the value", client(who)),
+        Action::Check(who) => format!("{} checks its token", client(who)),
+        Action::Renew(who) => format!("{} renews its reservation", client(who)),
+        Action::Write(who) => format!("{} writes with its token", client(who)),
+        Action::VersionedWrite(who) => format!("{} writes with its token and a version", client(who)),
+        Action::Late(who) => format!("a copy of {}'s refused write arrives", client(who)),
+    });
+    let expect = only(violated).unwrap_or_else(|| system.satisfied());
+    let holder = |(who, &(lock, token)): (usize, &(&str, u64))| match lock {
+        "" => format!("{}: unnamed token {token}", client(who)),
+        lock => format!("{}: token {token} of lock {lock}", client(who)),
+    };
+    let holders: Vec<String> = model.holders.iter().enumerate().map(holder).collect();
+    let assumes = format!("{}; {} writes{}", holders.join(", "), model.writes, wrong_rule(model.mutant));
+    Entry::new(TWO_LOCKS, title, assumes, system, expect)
+}
+
+/// `tests/model/updates.rs` pins the state counts, and tries the wrong rules with each strategy.
+pub(super) fn updates() -> Vec<Entry> {
+    use updates::Mutant;
+    let entry = |title, lock_after: Option<u32>, mutant: Option<Mutant>, violated: &[&'static str]| {
+        let bounds = Bounds { attempts: 2, resends: 1, lock_after, window: 2 };
+        let model = UpdateModel { bounds, writes: 3, faults: 2, mutant };
+        let system = adapt(model, |_, action, _| update_step(*action));
+        let expect = only(violated).unwrap_or_else(|| system.satisfied());
+        let assumes = "2 attempts, 1 resend, 2 remembered operations; 3 writes by others, 2 failed requests";
+        Entry::new(UPDATES, title, format!("{assumes}{}", wrong_rule(mutant)), system, expect)
+    };
+    vec![
+        entry(
+            ("update-optimistic", "an update by version is applied at most once, and reports the truth"),
+            None,
+            None,
+            &[],
+        ),
+        entry(("update-locked", "the same under a lock"), Some(0), None, &[]),
+        entry(("update-adaptive", "the same when it takes the lock after a conflict"), Some(1), None, &[]),
+        entry(
+            ("update-trusts-refusal", "a refused resend counts as proof that the write was not applied"),
+            None,
+            Some(Mutant::TrustRefusal),
+            &["at-most-once"],
+        ),
+        entry(
+            ("update-drops-write", "a write in flight is forgotten when the lease ends"),
+            Some(0),
+            Some(Mutant::DropWrite),
+            &["true-outcome"],
+        ),
+    ]
+}
+
+fn update_step(action: updates::Action) -> String {
+    use updates::Action;
+    [
+        (Action::Perform, "the client's next step succeeds"),
+        (Action::OtherWrite, "another client writes"),
+        (Action::EndLease, "the lease ends, and another client acquires the lock"),
+        (Action::ShowToken, "the new holder shows its token to the store"),
+    ]
+    .into_iter()
+    .find_map(|(known, sentence)| (known == action).then(|| sentence.to_owned()))
+    .unwrap_or_else(|| match action {
+        Action::Fault(event) => format!("the client's next step ends with {event:?}"),
+        Action::Arrive(_) => "an unanswered write reaches the store".into(),
+        other => format!("{other:?}"),
+    })
+}
+
+/// Expects these violations and nothing else, if there are any.
+fn only(violated: &[&'static str]) -> Option<Vec<Finding>> {
+    (!violated.is_empty())
+        .then(|| violated.iter().map(|&property| Finding::violated(property, None)).collect())
+}

@@ -1,0 +1,185 @@
+//! One way to search and replay a model, whatever its types.
+
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::sync::Arc;
+
+use stateright::Expectation;
+
+use super::Finding;
+use crate::check::{Checker, Control, Search, Specification, System};
+use crate::trace::Error;
+use crate::world::Kind;
+
+/// A model whose properties are known by name, and whose actions by index.
+pub(super) trait Searchable: Send + Sync {
+    /// As [`Checker::find`].
+    fn find(
+        &self,
+        checker: Checker,
+        how: Search,
+        control: &Control,
+        targets: &[&'static str],
+        observed: &[&'static str],
+    ) -> Found;
+
+    /// How to visit every state.
+    fn exhaustive(&self, threads: usize) -> Search;
+
+    /// For each step of a path, its sentence and the properties that have a discovery after it.
+    fn replay(&self, path: &[usize]) -> Result<Vec<(String, Vec<&'static str>)>, Error>;
+}
+
+/// The result of one search.
+pub(super) struct Found {
+    pub(super) path: Option<Vec<usize>>,
+    /// The observed properties that had a discovery.
+    pub(super) met: Vec<&'static str>,
+    pub(super) states: u64,
+    pub(super) generated: u64,
+    pub(super) depth: u64,
+    pub(super) cut: bool,
+}
+
+/// Describes a step, given the states before and after it.
+pub(super) type Words<Y> = fn(&<Y as System>::State, &<Y as System>::Action, &<Y as System>::State) -> String;
+
+/// A property that carries its condition.
+pub(super) type Named<M, S> = (&'static str, Kind, fn(&M, &S) -> bool);
+
+/// A system with its properties and its sentences.
+pub(super) struct Described<Y: Specification> {
+    system: Arc<Y>,
+    properties: Vec<Y::Property>,
+    words: Words<Y>,
+    exhaustive: fn(usize) -> Search,
+}
+
+impl<Y: Specification> Described<Y> {
+    pub(super) fn new(system: Y, properties: Vec<Y::Property>, words: Words<Y>) -> Self {
+        Self { system: Arc::new(system), properties, words, exhaustive: Search::Verdict }
+    }
+
+    /// Expects every invariant to hold, and every goal to be reached.
+    pub(super) fn satisfied(&self) -> Vec<Finding> {
+        self.properties
+            .iter()
+            .map(|&property| Finding::satisfied(Y::name(property), Y::kind(property)))
+            .collect()
+    }
+
+    fn named(&self, names: &[&'static str]) -> Vec<Y::Property> {
+        let property = |name: &&str| {
+            let found = self.properties.iter().find(|&&property| Y::name(property) == *name);
+            *found.expect("an entry expects only properties of its model")
+        };
+        names.iter().map(property).collect()
+    }
+}
+
+impl<Y: Specification> Searchable for Described<Y> {
+    fn find(
+        &self,
+        checker: Checker,
+        how: Search,
+        control: &Control,
+        targets: &[&'static str],
+        observed: &[&'static str],
+    ) -> Found {
+        let (found, met) =
+            checker.find(&self.system, how, control, &self.named(targets), &self.named(observed));
+        Found {
+            path: found.path.map(|path| path.indices(&self.system)),
+            met: met.into_iter().map(Y::name).collect(),
+            states: found.states,
+            generated: found.generated,
+            depth: found.depth,
+            cut: found.cut,
+        }
+    }
+
+    fn exhaustive(&self, threads: usize) -> Search {
+        (self.exhaustive)(threads)
+    }
+
+    fn replay(&self, path: &[usize]) -> Result<Vec<(String, Vec<&'static str>)>, Error> {
+        let (mut state, mut steps) = (self.system.start(), Vec::new());
+        for (step, &index) in (1..).zip(path) {
+            let mut enabled = Vec::new();
+            self.system.enabled(&state, &mut enabled);
+            let action = enabled.get(index).ok_or(Error::Impossible {
+                step,
+                action: index,
+                choices: enabled.len(),
+            })?;
+            let after = self.system.step(&state, action.clone());
+            let discovered =
+                self.properties.iter().copied().filter(|&it| self.system.is_discovery(it, &after));
+            steps.push(((self.words)(&state, action, &after), discovered.map(Y::name).collect()));
+            state = after;
+        }
+        Ok(steps)
+    }
+}
+
+/// A stateright model with one initial state, as a [`System`]. An ignored action leaves the state as it is.
+pub(super) struct Adapter<M>(M);
+
+/// Prepares a stateright model for the registry.
+pub(super) fn adapt<M>(model: M, words: Words<Adapter<M>>) -> Described<Adapter<M>>
+where
+    M: stateright::Model + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync + Debug + 'static,
+    M::Action: Clone + PartialEq + Send + Sync + Debug + 'static,
+{
+    let named = |property: stateright::Property<M>| {
+        let is_goal = matches!(property.expectation, Expectation::Sometimes);
+        (property.name, if is_goal { Kind::Sometimes } else { Kind::Always }, property.condition)
+    };
+    let properties = model.properties().into_iter().map(named).collect();
+    // These models have cycles, so depth-first paths would be very long.
+    Described { exhaustive: Search::Length, ..Described::new(Adapter(model), properties, words) }
+}
+
+impl<M> System for Adapter<M>
+where
+    M: stateright::Model + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync + Debug + 'static,
+    M::Action: Clone + PartialEq + Send + Sync + Debug + 'static,
+{
+    type State = M::State;
+    type Action = M::Action;
+
+    fn start(&self) -> M::State {
+        self.0.init_states().swap_remove(0)
+    }
+
+    fn enabled(&self, state: &M::State, actions: &mut Vec<M::Action>) {
+        self.0.actions(state, actions);
+    }
+
+    fn step(&self, state: &M::State, action: M::Action) -> M::State {
+        self.0.next_state(state, action).unwrap_or_else(|| state.clone())
+    }
+}
+
+impl<M> Specification for Adapter<M>
+where
+    M: stateright::Model + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync + Debug + 'static,
+    M::Action: Clone + PartialEq + Send + Sync + Debug + 'static,
+{
+    type Property = Named<M, M::State>;
+
+    fn name((name, ..): Self::Property) -> &'static str {
+        name
+    }
+
+    fn kind((_, kind, _): Self::Property) -> Kind {
+        kind
+    }
+
+    fn satisfies(&self, (.., condition): Self::Property, state: &M::State) -> bool {
+        condition(&self.0, state)
+    }
+}

@@ -1,0 +1,223 @@
+//! The tour: each lesson runs one pinned schedule through a design that fails and through its repair.
+//!
+//! Nothing is searched. A [`Scene`] is a few steps with a caption, and with the facts that the caption
+//! states, which `tests/model/tour.rs` checks against the trace.
+
+mod markdown;
+mod redlock;
+mod rejoin;
+
+use std::ops::RangeInclusive;
+
+pub use markdown::files;
+
+use crate::scenario;
+use crate::trace::{self, Error, Fence, Moment, RESOURCE, Trace, Unit};
+use crate::world::{Action, Move, Property};
+
+/// The tour's title.
+pub const TITLE: &str = "A tour of Redlock's failures";
+
+/// What a reader needs to know before the first lesson. Code is between backticks.
+pub const INTRODUCTION: [&str; 3] = [
+    "A Redlock client holds a lock when a majority of the Redis nodes, here two of three, have stored a key \
+     for it. The keys expire after a time to live (TTL). The client relies on the lock for the TTL minus a \
+     margin for clock drift; this is its lease.",
+    "Each lesson runs one schedule twice: through a design that fails, and through its repair. The runs are \
+     executions of redfence's protocol code in a model, where time passes in ticks. Clients that use the \
+     stored value read it, add 1 and write it back.",
+    "In short: a lease cannot protect data by itself, so the resource must check a fencing token on reads and \
+     writes. redfence's tokens need no clocks. They assume that a majority of the nodes keeps its data, that \
+     restarts are detected, and that clients share one list of nodes. Leases also never overlap if, in addition, \
+     no key is evicted or removed by force, no clock jumps, and each clock stays within about 0.5% of the true rate.",
+];
+
+/// How to read a drawing.
+pub const LEGEND: &str = "Time runs downward, and arrows are messages. A bar on a node is a key. A bar on a \
+                          client is its lease, which is repeated as a dashed frame around its keys.";
+
+/// The lessons, in order.
+pub fn lessons() -> impl Iterator<Item = &'static Lesson> {
+    redlock::LESSONS.iter().chain(rejoin::LESSONS)
+}
+
+/// A failure and its repair.
+#[derive(Debug)]
+pub struct Lesson {
+    /// Its name in addresses and file names.
+    pub name: &'static str,
+    /// Its heading.
+    pub title: &'static str,
+    /// The situation. Code is between backticks.
+    pub setting: &'static str,
+    /// The property that the failure violates, and the repair keeps.
+    pub property: Property,
+    /// The scenes with which both sides begin.
+    pub opening: &'static [Scene],
+    /// The failure, then the repair.
+    pub sides: [Side; 2],
+    /// What to conclude. Code is between backticks.
+    pub conclusion: &'static str,
+}
+
+/// One of the two designs in a lesson.
+#[derive(Debug)]
+pub struct Side {
+    /// Its heading.
+    pub title: &'static str,
+    /// The scenario in which it runs.
+    pub scenario: &'static str,
+    /// The scenes after the opening.
+    pub ending: &'static [Scene],
+}
+
+/// A caption, its steps, and what it states about them.
+#[derive(Debug)]
+pub struct Scene(pub &'static str, pub &'static [Move], pub &'static [Claim]);
+
+/// A fact that a caption states. Unless noted, it is about the state after the scene.
+#[derive(Clone, Copy, Debug)]
+pub enum Claim {
+    /// The sentence of one of the scene's steps contains this.
+    Step(&'static str),
+    /// Exactly these clients have a valid lease, as in `"AB"`.
+    Holders(&'static str),
+    /// The owner of each node's key, as in `"AA-"`.
+    Keys(&'static str),
+    /// The ticks that each node's key has left.
+    Lives([u64; 3]),
+    /// Each node's counter.
+    Counters([u64; 3]),
+    /// Each node's epoch, or 0 if it does not vote.
+    Epochs([u64; 3]),
+    /// This client has this token.
+    Token(u8, u64),
+    /// This client is paused.
+    Paused(u8),
+    /// The stored value.
+    Value(u64),
+    /// The largest token that the resource has recorded.
+    Mark(u64),
+}
+
+/// One side of a lesson, executed.
+#[derive(Debug)]
+pub struct Run {
+    /// Every step.
+    pub trace: Trace,
+    /// Each scene, with the numbers of its steps.
+    pub scenes: Vec<(&'static Scene, RangeInclusive<usize>)>,
+}
+
+/// A column of a run's table: its heading, and the text after a number of steps.
+pub type Column = (&'static str, fn(&Trace, usize) -> String);
+
+impl Lesson {
+    /// Executes the failure and the repair.
+    ///
+    /// # Panics
+    /// If a side names a scenario that does not exist.
+    pub fn runs(&self) -> Result<[Run; 2], Error> {
+        let run = |side: &Side| {
+            let scenario = scenario::find(side.scenario).expect("the scenario of a lesson");
+            let scenes = || self.opening.iter().chain(side.ending);
+            let parts: Vec<&[Move]> = scenes().map(|Scene(_, moves, _)| *moves).collect();
+            let (trace, steps) = trace::perform(&scenario, &parts)?;
+            Ok::<_, Error>(Run { trace, scenes: scenes().zip(steps).collect() })
+        };
+        Ok([run(&self.sides[0])?, run(&self.sides[1])?])
+    }
+}
+
+impl Run {
+    /// The parts of the state that matter in this run.
+    pub fn columns(&self) -> Vec<Column> {
+        let trace = &self.trace;
+        let is_timed = trace.clock.unit != Unit::None;
+        let has_value = trace.messages.iter().any(|message| message.to == RESOURCE);
+        let is_fenced = trace.settings.as_ref().is_some_and(|settings| settings.fence != Fence::None);
+        let mut claims = self.scenes.iter().flat_map(|(Scene(.., claims), _)| *claims);
+        let has_lives = claims.any(|claim| matches!(claim, Claim::Lives(_)));
+        let all: [(bool, Column); 8] = [
+            (true, ("Keys", |trace, at| each_node(trace.moment(at), key))),
+            (has_lives, ("TTLs", |trace, at| each_node(trace.moment(at), life))),
+            (
+                !is_timed,
+                ("Counters", |trace, at| each_node(trace.moment(at), |node| node.number.to_string())),
+            ),
+            (!trace.start.operators.is_empty(), ("Epochs", |trace, at| each_node(trace.moment(at), epoch))),
+            (is_timed, ("Holders", |trace, at| holders(trace.moment(at)))),
+            (!is_timed, ("Tokens", |trace, at| tokens(trace.moment(at)))),
+            (has_value, ("Value", |trace, at| trace::stored_value(trace, at).into())),
+            (has_value && is_fenced, ("Fence", |trace, at| fence(trace.moment(at)))),
+        ];
+        all.into_iter().filter_map(|(matters, column)| matters.then_some(column)).collect()
+    }
+}
+
+/// Explains the columns of a lesson's tables.
+pub fn explanation(runs: &[Run; 2]) -> String {
+    let has = |name: &str| runs.iter().flat_map(Run::columns).any(|(heading, _)| heading == name);
+    let parts = [
+        ("Keys", " Keys shows whose key nodes 0, 1 and 2 have."),
+        ("TTLs", " TTLs are the ticks that those keys have left."),
+        ("Epochs", " A node without an epoch does not vote."),
+        ("Holders", " Holders are the clients whose lease is considered valid."),
+        ("Fence", " Fence is the largest token that the resource has recorded."),
+    ];
+    let parts: String = parts.into_iter().filter(|(name, _)| has(name)).map(|(_, text)| text).collect();
+    format!("Each row ends with the state after its steps.{parts}")
+}
+
+/// Formats the numbers of a scene's steps.
+pub fn numbers(steps: &RangeInclusive<usize>) -> String {
+    match (steps.start(), steps.end()) {
+        (first, last) if first == last => first.to_string(),
+        (first, last) => format!("{first}\u{2013}{last}"),
+    }
+}
+
+/// A minus sign; browsers break lines after a dash.
+const NONE: &str = "\u{2212}";
+
+fn each_node(moment: &Moment, text: fn(&trace::Node) -> String) -> String {
+    moment.nodes.iter().map(text).collect::<Vec<_>>().join("\u{a0}")
+}
+
+fn key(node: &trace::Node) -> String {
+    node.key.as_ref().map_or(NONE.into(), |key| key.client.clone())
+}
+
+fn life(node: &trace::Node) -> String {
+    node.key.as_ref().and_then(|key| key.left).map_or(NONE.into(), |left| left.to_string())
+}
+
+fn epoch(node: &trace::Node) -> String {
+    node.epoch.map_or(NONE.into(), |epoch| epoch.to_string())
+}
+
+fn fence(moment: &Moment) -> String {
+    moment.resource.filter(|resource| resource.mark > 0).map_or(NONE.into(), |it| it.mark.to_string())
+}
+
+fn holders(moment: &Moment) -> String {
+    listed(moment.clients.iter().filter(|client| client.in_validity).map(|client| client.lane.clone()))
+}
+
+fn tokens(moment: &Moment) -> String {
+    listed(
+        moment.clients.iter().filter_map(|client| Some(format!("{}:\u{a0}{}", client.lane, client.token?))),
+    )
+}
+
+fn listed(items: impl Iterator<Item = String>) -> String {
+    let items: Vec<String> = items.collect();
+    if items.is_empty() { NONE.into() } else { items.join(",\u{a0}") }
+}
+
+const A: u8 = 0;
+const B: u8 = 1;
+const ALL: &[u8] = &[0, 1, 2];
+const TICK: Move = Move::Do(Action::Tick);
+const A_BEGINS: Move = Move::Do(Action::Begin { client: A, hint: 0, slow: 0 });
+const B_BEGINS: Move = Move::Do(Action::Begin { client: B, hint: 0, slow: 0 });

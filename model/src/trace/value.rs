@@ -1,0 +1,72 @@
+//! The stored value, which each holder reads and writes back increased by one.
+//!
+//! The searched state only records whether a read is outdated. The value follows from the path, so it adds
+//! no states.
+
+use super::{Change, RESOURCE, Trace};
+use crate::world::{Action, App, State};
+
+/// The field of the [`Change`] that each accepted write records, even if the value stays the same.
+pub const STORED_VALUE: &str = "stored value";
+
+/// The stored value after this many steps of a trace of the model.
+pub fn stored_value(trace: &Trace, steps: usize) -> &str {
+    let changes = trace.steps.iter().take(steps).flat_map(|step| &step.changes);
+    changes.rev().find(|change| change.field == STORED_VALUE).map_or("0", |change| &change.after)
+}
+
+/// The stored value, and the value that each client last read.
+pub(super) struct Values<const C: usize> {
+    stored: u64,
+    read: [u64; C],
+}
+
+impl<const C: usize> Values<C> {
+    pub(super) fn new() -> Self {
+        Self { stored: 0, read: [0; C] }
+    }
+
+    /// The value that this step reads or sends. A rejected read has none.
+    pub(super) fn of<const N: usize>(&self, action: Action, after: &State<N, C>) -> Option<u64> {
+        match action {
+            Action::Read(client) => is_accepted(client, after).then_some(self.stored),
+            Action::Write(client) | Action::Delay(client) | Action::Arrive(client) => {
+                Some(self.read[usize::from(client)] + 1)
+            }
+            _ => None,
+        }
+    }
+
+    /// Adds that value to the step's sentence.
+    pub(super) fn describe<const N: usize>(
+        &self,
+        sentence: String,
+        action: Action,
+        after: &State<N, C>,
+    ) -> String {
+        match (action, self.of(action, after)) {
+            (_, None) => sentence,
+            (Action::Read(_), Some(value)) => sentence.replacen("value", &format!("value: {value}"), 1),
+            (_, Some(value)) => sentence.replacen("write", &format!("write of {value}"), 1),
+        }
+    }
+
+    /// Applies a step. Returns the change if it is an accepted write.
+    pub(super) fn apply<const N: usize>(&mut self, action: Action, after: &State<N, C>) -> Option<Change> {
+        let value = self.of(action, after)?;
+        match action {
+            Action::Read(client) => self.read[usize::from(client)] = value,
+            Action::Write(client) | Action::Arrive(client) if is_accepted(client, after) => {
+                let before = std::mem::replace(&mut self.stored, value).to_string();
+                let (lane, field) = (RESOURCE.into(), STORED_VALUE.into());
+                return Some(Change { lane, field, before, after: value.to_string() });
+            }
+            _ => {}
+        }
+        None
+    }
+}
+
+fn is_accepted<const N: usize, const C: usize>(client: u8, after: &State<N, C>) -> bool {
+    after.clients[usize::from(client)].app != App::Fenced
+}

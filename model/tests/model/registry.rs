@@ -1,0 +1,87 @@
+//! The scenarios of the smaller models are found as the registry expects.
+
+use std::collections::BTreeSet;
+
+use redfence_model::check::{Checker, Control};
+use redfence_model::registry::{self, Entry};
+use redfence_model::report;
+use redfence_model::scenario::{Size, Verdict};
+
+pub(crate) fn are_as_expected(checker: Checker, fits: impl Fn(&Entry) -> bool) {
+    let entries: Vec<Entry> = registry::everything().into_iter().filter(fits).collect();
+    assert!(!entries.is_empty(), "there are such scenarios");
+    let mut wrong = Vec::new();
+    for entry in entries {
+        let outcome = entry.check(checker, 2, &Control::default());
+        println!("{}", report::entry_line(&outcome));
+        wrong.extend((!outcome.is_ok()).then(|| report::entry_line(&outcome)));
+    }
+    assert!(wrong.is_empty(), "not as expected:\n{}", wrong.join("\n"));
+}
+
+fn stateright_decides(model: &str, size: Size) {
+    are_as_expected(Checker::Stateright, |entry| entry.model.name == model && entry.size == size);
+}
+
+#[test]
+fn wait_list() {
+    stateright_decides("wait-list", Size::Quick);
+}
+
+#[test]
+#[ignore = "long"]
+fn wait_list_with_larger_bounds() {
+    stateright_decides("wait-list", Size::Full);
+}
+
+/// R19.
+#[test]
+fn failover() {
+    stateright_decides("failover", Size::Quick);
+}
+
+/// R9.
+#[test]
+fn two_locks() {
+    stateright_decides("two-locks", Size::Quick);
+}
+
+/// The main model and the queue have tests of their own.
+#[test]
+fn every_other_model() {
+    let elsewhere = ["lock", "queue", "wait-list", "failover", "two-locks"];
+    are_as_expected(Checker::Native, |entry| !elsewhere.contains(&entry.model.name));
+}
+
+#[test]
+fn both_checkers_contradict_a_wrong_expectation() {
+    for checker in [Checker::Native, Checker::Stateright] {
+        let is_ok = |name: &str, change: fn(&mut Entry)| {
+            let mut entry = registry::find(name).expect("a scenario");
+            change(&mut entry);
+            entry.check(checker, 2, &Control::default()).is_ok()
+        };
+        assert!(is_ok("semaphore-counting", |_| ()) && is_ok("writers-tokens", |_| ()));
+        assert!(!is_ok("semaphore-counting", |entry| entry.expect[0].verdict = Verdict::Holds));
+        assert!(!is_ok("semaphore-counting", |entry| entry.expect[0].steps = Some(5)));
+        assert!(!is_ok("writers-tokens", |entry| entry.expect[0].verdict = Verdict::Violated));
+        assert!(!is_ok("writers-tokens", |entry| entry.states = Some(1)));
+    }
+}
+
+#[test]
+fn names_are_unique_and_every_model_in_the_source_is_registered() {
+    let all = registry::everything();
+    assert_eq!(all.iter().map(|entry| entry.name).collect::<BTreeSet<_>>().len(), all.len());
+    let source = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let is_model = |path: &std::path::PathBuf| {
+        let file = if path.is_dir() { path.join("mod.rs") } else { path.clone() };
+        let text = std::fs::read_to_string(file).unwrap_or_default();
+        ["\nimpl Model for ", "System for "].iter().any(|mark| text.contains(mark))
+            && !path.ends_with("check")
+    };
+    let paths = std::fs::read_dir(source).expect("src").map(|entry| entry.expect("an entry").path());
+    let models: Vec<_> = paths.filter(is_model).collect();
+    let registered: BTreeSet<&str> = all.iter().map(|entry| entry.model.name).collect();
+    assert_eq!(models.len(), registered.len(), "{models:?} against {registered:?}");
+}
