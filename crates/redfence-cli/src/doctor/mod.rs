@@ -170,7 +170,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     if are_new {
         findings.retain(|finding| finding.check != "empty");
         notes.push(
-            "the nodes are new, so no test lock was acquired; the first client or redfence init starts them"
+            "the nodes are new, so no test lock was acquired; the first client or redfence join starts them"
                 .to_owned(),
         );
     }
