@@ -270,7 +270,7 @@ const EMPTY_RESTART: Lesson = Lesson {
             title: "A restarted node does not vote",
             scenario: "s3-empty-restart-fenced",
             ending: &[Scene(
-                "Node 0 has no vote, and node 1 has A's key. Only node 2 grants B, so B fails.",
+                "Node 0 may not grant after its restart, and node 1 has A's key. Only node 2 grants B, so B fails.",
                 &[B_BEGINS, Serve(B, &[0, 2, 1])],
                 &[Epochs([0, 1, 1]), Step("node 2 grants B"), Step("B fails"), Keys("-A-"), Holders("A")],
             )],

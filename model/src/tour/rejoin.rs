@@ -111,7 +111,7 @@ const EARLY_COPY: Lesson = Lesson {
             ],
         },
     ],
-    conclusion: "A rejoin changes the epoch before it reads. A grant made before the change is found and \
+    conclusion: "A rejoin changes the epoch before it reads. A key set before the change on a surviving node is \
                  copied, and one made after it cannot complete an old majority. Neither case depends on a \
                  clock.",
 };
