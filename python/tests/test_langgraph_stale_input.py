@@ -190,3 +190,65 @@ def test_graphs_without_checkpoints_are_not_read(rf: redfence.Client, key: str) 
     g = exclusive(parent.compile(InMemorySaver(), interrupt_before=["work"]), rf)
     g.invoke(turn(), thread(key))
     assert g.invoke(None, thread(key)) == turn()
+
+
+def two_questions(state: State) -> Any:
+    return turn(interrupt("Pay?"), interrupt("Delete?"))
+
+
+def answer(g: Any, key: str, **answers: str) -> Any:
+    return g.invoke(Command(resume=answers), thread(key))
+
+
+@pytest.mark.parametrize("shape", ["node", "subgraph", "hidden subgraph"])
+def test_a_late_copy_of_an_answer_by_id_is_refused(rf: redfence.Client, key: str, shape: str) -> None:
+    inner = {"graph": graph(None, two_questions)}
+    nodes = {"node": two_questions, "subgraph": inner["graph"], "hidden subgraph": lambda s: inner["graph"].invoke(s)}
+    g = exclusive(graph(InMemorySaver(), nodes[shape]), rf)
+    pay = {g.invoke(turn(), thread(key))["__interrupt__"][0].id: "yes"}
+    [delete] = answer(g, key, **pay)["__interrupt__"]
+    if delete.id in pay:
+        pytest.skip("this LangGraph gives all questions of a node one ID")
+    with pytest.raises(CheckpointConflict, match="is not open"):
+        answer(g, key, **pay)
+    with pytest.raises(CheckpointConflict, match="is not open"):
+        asyncio.run(g.ainvoke(Command(resume=pay), g.get_state(thread(key)).config))
+    assert answer(g, key, **pay, **{delete.id: "no"}) == turn("yes", "no")
+    assert answer(g, key, **pay) == turn("yes", "no")
+
+
+@pytest.mark.parametrize("nested", [False, True])
+def test_a_late_copy_that_can_answer_nothing_is_ignored(rf: redfence.Client, key: str, nested: bool) -> None:
+    steps = StateGraph(State).add_sequence([("first", ask("Draft?")), ("second", two_questions)])
+    steps.add_edge(START, "first")
+    g = exclusive(graph(InMemorySaver(), steps.compile()) if nested else steps.compile(InMemorySaver()), rf)
+    draft = {g.invoke(turn(), thread(key))["__interrupt__"][0].id: "draft"}
+    answer(g, key, **draft)
+    for question in ("Pay?", "Delete?"):
+        [still_open] = answer(g, key, **draft)["__interrupt__"]
+        assert still_open.value == question
+        result = answer(g, key, **{still_open.id: question})
+    assert result == turn("draft", "Pay?", "Delete?")
+
+
+def test_answers_to_parallel_questions_may_accumulate(rf: redfence.Client, key: str) -> None:
+    builder = StateGraph(State).add_node("a", ask("a?")).add_node("b", ask("b?"))
+    g = exclusive(builder.add_edge(START, "a").add_edge(START, "b").compile(InMemorySaver()), rf)
+    a, b = ({each.id: each.value} for each in g.invoke(turn(), thread(key))["__interrupt__"])
+    for _ in range(2):
+        assert [each.id for each in answer(g, key, **a)["__interrupt__"]] == list(b)
+    assert answer(g, key, **a, **b) == turn("a?", "b?")
+
+
+def test_an_old_answer_does_not_reach_a_question_after_a_subgraph(rf: redfence.Client, key: str) -> None:
+    inner = graph(None, ask("Inner?"))
+
+    def node(state: State) -> Any:
+        return turn(interrupt("Pay?"), inner.invoke(turn()), interrupt("Delete?"))
+
+    g = exclusive(graph(InMemorySaver(), node), rf)
+    pay = {g.invoke(turn(), thread(key))["__interrupt__"][0].id: "yes"}
+    second = {answer(g, key, **pay)["__interrupt__"][0].id: "ok"}
+    with pytest.raises(CheckpointConflict, match="is not open"):
+        answer(g, key, **pay, **second)
+    assert answer(g, key, **second)["__interrupt__"][0].value == "Delete?"

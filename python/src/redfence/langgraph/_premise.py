@@ -16,6 +16,7 @@ from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import BaseCheckpointSaver
 from langgraph.types import Command, StateSnapshot
 
+from ._answers import misdirected
 from ._backlog import without_waiting
 from ._writer import from_node
 from .saver import CheckpointConflict
@@ -34,6 +35,8 @@ class Premise:
     input: Any
     thread: str
     config: RunnableConfig
+    checkpoint: object = None
+    """The checkpoint of the outermost graph that the input names."""
 
     @classmethod
     def of(cls, graph: Any, input: Any, thread: str, config: RunnableConfig) -> Premise | None:
@@ -46,7 +49,8 @@ class Premise:
         if own is False or not isinstance(values.get("__pregel_checkpointer", own), BaseCheckpointSaver):
             return None
         latest = {name: value for name, value in values.items() if name not in _COORDINATES}
-        return cls(graph, input, thread, {"configurable": {"thread_id": thread, **latest}})
+        named = None if values.get("checkpoint_ns") else values.get("checkpoint_id")
+        return cls(graph, input, thread, {"configurable": {"thread_id": thread, **latest}}, named)
 
     def read(self) -> StateSnapshot:
         """The state as it is saved now. Waiting for a run's queued writes would show a later one."""
@@ -61,15 +65,23 @@ class Premise:
         return state
 
     def check(self, before: StateSnapshot, after: StateSnapshot) -> None:
-        """Raises `CheckpointConflict` unless the input means the same in both states."""
+        """Raises `CheckpointConflict` unless the input means the same in both states and to LangGraph."""
+        if not self._means_the_same(before, after):
+            raise CheckpointConflict(
+                f"thread {self.thread!r} moved on while this input waited for its lock, so the input was not applied; "
+                "it may be a duplicate: read the latest state before you send it again"
+            )
+        is_branch = self.checkpoint and self.checkpoint != _checkpoint_id(after)
+        if not is_branch and (closed := misdirected(self.input, after)):
+            raise CheckpointConflict(
+                f"interrupt {closed[0]} of thread {self.thread!r} is not open and could answer another question, "
+                "so the input was not applied; it may be a duplicate: read the latest state and answer its interrupts"
+            )
+
+    def _means_the_same(self, before: StateSnapshot, after: StateSnapshot) -> bool:
         if _position(before) == _position(after) or _is_answer_by_id(self.input, before, after):
-            return
-        if self.input is UPDATE and _is_update_still_valid(before, after):
-            return
-        raise CheckpointConflict(
-            f"thread {self.thread!r} moved on while this input waited for its lock, so the input was not applied; "
-            "it may be a duplicate: read the latest state before you send it again"
-        )
+            return True
+        return self.input is UPDATE and _is_update_still_valid(before, after)
 
     def _has_readable_subgraphs(self) -> bool:
         """LangGraph fails to read a wrapped subgraph without checkpoints, and would call a remote one."""

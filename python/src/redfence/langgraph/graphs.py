@@ -37,8 +37,8 @@ def exclusive(
     A stream that is not read for `idle` seconds is closed, and raises `LeaseLost` if read again; `None` sets no limit.
 
     A `Command` or `None` refers to the thread's state, so it raises `CheckpointConflict` if the thread moved on while it
-    waited. An answer by interrupt ID is accepted while that interrupt is open. A state update is refused only if a run
-    has paused the thread meanwhile.
+    waited. An answer by interrupt ID is accepted while that interrupt is open, and refused later if it could answer
+    another question. A state update is refused only if a run has paused the thread meanwhile.
 
     An exclusive subgraph shares the lock of its parent. Otherwise the lock is not reentrant.
     """
