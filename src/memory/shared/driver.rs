@@ -237,15 +237,20 @@ impl<'a> Driver<'a> {
         let (fence, ttl) = (self.fence.clone(), self.reservation());
         let options =
             fence.as_ref().map_or_else(Fetch::default, |fence| Fetch::default().under(fence).reserving(ttl));
-        let event = self.fetch(options).await?;
-        self.reserved = fence.is_some() && self.memory.store.capabilities().transactions;
+        let read = self.fetch(options).await;
+        match &read {
+            Ok(_) => self.reserved = fence.is_some() && self.memory.store.capabilities().transactions,
+            // The update may have been applied before the claim ended.
+            Err(UpdateError::Store(StoreError::StaleClaim { .. })) => {}
+            Err(_) => return read,
+        }
         // After the read, so that the work never sees a value that already includes this update.
         if let Some(idempotency) = self.idempotency
             && let Some(earlier) = idempotency.recall(&*self.memory.store, self.key).await?
         {
             return self.answered(earlier);
         }
-        Ok(event)
+        read
     }
 
     async fn fetch(&mut self, options: Fetch<'_>) -> Result<Event, UpdateError> {
