@@ -5,8 +5,30 @@ use serde::{Deserialize, Serialize};
 
 /// The stored value does not have the recipe's format, so the key is used for something else.
 #[derive(Debug, thiserror::Error)]
-#[error("the value at this key is not in this recipe's format")]
-pub struct FormError(#[from] serde_json::Error);
+pub struct FormError {
+    source: serde_json::Error,
+    /// The key, if it is that of a budget.
+    budget: Option<String>,
+}
+
+impl std::fmt::Display for FormError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.budget {
+            None => f.write_str("the value at this key is not in this recipe's format"),
+            Some(key) => write!(
+                f,
+                "the value at key {key:?} is not a budget that this release can read; if the key was written as \
+                 an ordinary value, give the budget another name, or delete the value and open the budget again"
+            ),
+        }
+    }
+}
+
+impl From<serde_json::Error> for FormError {
+    fn from(source: serde_json::Error) -> Self {
+        Self { source, budget: None }
+    }
+}
 
 pub(super) fn parsed<T: DeserializeOwned>(value: &[u8]) -> Result<T, FormError> {
     Ok(serde_json::from_slice(value)?)
@@ -29,11 +51,15 @@ pub(super) fn unframed<T: DeserializeOwned>(value: &[u8]) -> Result<(T, Vec<u8>)
 
 impl FormError {
     pub(super) fn new(problem: impl std::fmt::Display) -> Self {
-        Self(serde::de::Error::custom(problem))
+        Self { source: serde::de::Error::custom(problem), budget: None }
     }
 
     pub(super) fn duplicate(&self) -> Self {
-        Self::new(&self.0)
+        Self { budget: self.budget.clone(), ..Self::new(&self.source) }
+    }
+
+    pub(super) fn of_budget(self, key: &str) -> Self {
+        Self { budget: Some(key.to_owned()), ..self }
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::json::Format;
+use super::super::json::{FormError, Format, parsed};
 
 /// The state of a budget: its limit, its spending and its open reservations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -27,6 +27,11 @@ struct Held {
 }
 
 impl Account {
+    /// Parses the value at `key`.
+    pub(super) fn parse(key: &str, value: Option<&[u8]>) -> Result<Option<Self>, FormError> {
+        value.map(parsed).transpose().map_err(|error| error.of_budget(key))
+    }
+
     /// The sum of the open reservations.
     pub fn reserved(&self) -> u64 {
         self.reserved.values().map(|held| held.amount).fold(0, u64::saturating_add)

@@ -11,10 +11,10 @@ use futures_util::future::{BoxFuture, Either, Shared, WeakShared, select};
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
-use super::super::json::{parsed, written};
+use super::super::json::written;
 use super::super::receipt::Receipt;
 use super::super::transaction::{self, Write};
-use super::account::{Call, Outcome};
+use super::account::{Account, Call, Outcome};
 use super::{Budget, BudgetError};
 use crate::memory::fault::in_full;
 use crate::memory::{StoreError, UpdateError};
@@ -157,7 +157,7 @@ async fn commit(Budget { memory, key, .. }: &Budget, batch: &mut Vec<Waiter>) ->
     let mut conflicts = 0;
     while !batch.is_empty() {
         let (value, version) = transaction::read(memory, key).await.map_err(BudgetError::memory)?;
-        let mut account = value.as_deref().map(parsed).transpose()?;
+        let mut account = Account::parse(key, value.as_deref())?;
         let outcomes: Vec<_> = batch.iter().map(|waiter| waiter.call.apply(&mut account)).collect();
         let mut writes = Vec::new();
         for (waiter, outcome) in batch.iter().zip(&outcomes) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use super::json::{FormError, parsed, written};
+use super::json::{FormError, written};
 use super::receipt::Receipt;
 use super::transaction;
 use crate::memory::{Edit, SharedMemory, StoreError, Strategy, UpdateError, checked_key, is_reserved};
@@ -100,7 +100,8 @@ pub enum BudgetError {
     /// More was spent than was reserved. Reserve the most that a call can cost, or use
     /// [`Budget::settle_in_full`].
     #[error(
-        "{actual} spent, but only {reserved} reserved: it counts as {reserved}; settle in full to record an overrun"
+        "{actual} spent, but only {reserved} reserved: the reservation is now settled at {reserved}; to record the \
+         rest, reserve 0 and settle the difference in full"
     )]
     AboveReservation {
         /// The amount actually spent.
@@ -108,8 +109,8 @@ pub enum BudgetError {
         /// The reserved amount, which now counts as spent.
         reserved: u64,
     },
-    /// The reservation has already been settled, by its holder or as abandoned.
-    #[error("the reservation is already settled")]
+    /// The reservation has already been settled, by its holder or as abandoned, or this budget never had it.
+    #[error("the reservation is already settled, or was not made on this budget")]
     Settled,
     /// The budget has not been [opened](Budget::open).
     #[error("there is no budget at this key: open it first")]
@@ -230,7 +231,7 @@ impl Budget {
     pub async fn account(&self) -> Result<Account, BudgetError> {
         self.check_key().map_err(BudgetError::memory)?;
         let (value, _) = transaction::read(&self.memory, &self.key).await.map_err(BudgetError::memory)?;
-        Ok(parsed(&value.ok_or(BudgetError::NotOpen)?)?)
+        Account::parse(&self.key, value.as_deref())?.ok_or(BudgetError::NotOpen)
     }
 
     fn check_key(&self) -> Result<(), StoreError> {
@@ -272,7 +273,7 @@ impl Budget {
     async fn update(&self, call: &Call) -> Result<Outcome, BudgetError> {
         let mut outcome = Outcome::NotOpen;
         let mut edit = |value: Option<Vec<u8>>| -> Result<Edit, BudgetError> {
-            let mut account = value.as_deref().map(parsed).transpose()?;
+            let mut account = Account::parse(&self.key, value.as_deref())?;
             outcome = call.apply(&mut account);
             Ok(if outcome.is_change() { Edit::Set(written(&account)?) } else { Edit::Keep })
         };

@@ -26,6 +26,10 @@ impl TaskQueue {
     /// or completed, every write and every read of a single key fails with [`StoreError::StaleClaim`]. A
     /// write is checked in the same transaction that applies it.
     ///
+    /// This holds until the task is [purged](Self::purge). If its name is then added again, claim numbers
+    /// restart at 1, and an old claim passes as the new claim of the same number. Purge a task only after its
+    /// workers have stopped, or never reuse a name.
+    ///
     /// A claim excludes only other claims of its task. Workers on different tasks that share a key must
     /// [update](SharedMemory::update) it, under any strategy. Writes that were accepted stay, so a
     /// successor must expect part of the work to be done.

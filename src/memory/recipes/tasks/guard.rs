@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::record::Step;
 use super::renewal::Renewal;
 use super::{Claim, TaskError, TaskQueue};
 use crate::lease::Lease;
@@ -15,7 +16,7 @@ use crate::proto::session::LostReason;
 use crate::proto::{Drift, Timestamp, Ttl};
 
 /// A claim that is renewed until the task is completed or given back. Dropping the guard gives the task
-/// back in the background, unless the claim is lost.
+/// back in the background, unless the claim is lost or a later guard [holds](TaskQueue::hold) it.
 ///
 /// The guard dereferences to a [`Lease`], which reports the loss of the claim. The reason is
 /// [`QuorumGone`](LostReason::QuorumGone) if the store says that the claim is no longer the latest. The lease's
@@ -42,6 +43,8 @@ pub struct ClaimGuard {
     claim: Claim,
     memory: SharedMemory,
     lease: Lease,
+    /// Identifies a guard that resumed its claim.
+    id: Option<u64>,
     /// `None` once the renewal was told to stop.
     renewal: Option<oneshot::Sender<()>>,
 }
@@ -68,27 +71,35 @@ impl TaskQueue {
         match self.idempotency_key {
             // The claim may be the recorded result of a much earlier call.
             Some(_) => self.hold(claim, ttl.as_duration()).await.map(Some),
-            None => self.without_key().guard(claim, ttl, asked).await.map(Some),
+            None => self.without_key().guard(claim, None, ttl, asked).await.map(Some),
         }
     }
 
-    /// Extends an existing claim to `ttl`, and renews it as [`acquire`](Self::acquire) does.
+    /// Extends an existing claim to `ttl`, and renews it as [`acquire`](Self::acquire) does. Dropping an
+    /// earlier guard of the claim, in any process, then no longer gives the task back.
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire).
     pub async fn hold(&self, claim: Claim, ttl: Duration) -> Result<ClaimGuard, TaskError> {
         let (queue, ttl, asked) = (self.without_key(), checked_ttl(ttl)?, self.memory.clock.now());
-        queue.extend(&claim, ttl.as_duration()).await?;
-        queue.guard(claim, ttl, asked).await
+        let id = self.memory.new_operation().0 as u64;
+        queue.under(&claim, Step::Resume { lease: ttl.as_duration(), guard: id }).await?;
+        queue.guard(claim, Some(id), ttl, asked).await
     }
 
     fn without_key(&self) -> Self {
         Self { idempotency_key: None, ..self.clone() }
     }
 
-    async fn guard(self, claim: Claim, ttl: Ttl, asked: Timestamp) -> Result<ClaimGuard, TaskError> {
-        let (lease, renewal) = Renewal::start(self.clone(), &claim, ttl, asked).await?;
-        Ok(ClaimGuard { memory: self.fenced(&claim), queue: self, claim, lease, renewal: Some(renewal) })
+    async fn guard(
+        self,
+        claim: Claim,
+        id: Option<u64>,
+        ttl: Ttl,
+        asked: Timestamp,
+    ) -> Result<ClaimGuard, TaskError> {
+        let (lease, renewal) = Renewal::start(self.clone(), &claim, id, ttl, asked).await?;
+        Ok(ClaimGuard { memory: self.fenced(&claim), queue: self, claim, lease, id, renewal: Some(renewal) })
     }
 }
 
@@ -153,6 +164,17 @@ impl ClaimGuard {
     pub async fn give_back_after(mut self, delay: Duration) -> Result<(), TaskError> {
         self.stop();
         self.queue.give_back_after(&self.claim, delay).await
+    }
+
+    /// Gives the task back unless a later guard [holds](TaskQueue::hold) the claim, as dropping the guard does,
+    /// and waits for the result.
+    ///
+    /// # Errors
+    /// [`TaskError::Stale`] if the claim has ended or a later guard holds it. Otherwise as
+    /// [`complete`](Self::complete).
+    pub async fn abandon(mut self) -> Result<(), TaskError> {
+        self.stop();
+        self.queue.under(&self.claim, Step::Abandon { guard: self.id }).await
     }
 
     /// Stops the renewal and returns the claim, which lasts until its TTL ends. The lease counts as released.

@@ -29,6 +29,15 @@ pub(super) enum Step {
     GiveBack,
     GiveBackAfter(Duration),
     Extend(Duration),
+    /// Extends the claim for a new guard, which takes it over from any earlier one.
+    Resume {
+        lease: Duration,
+        guard: u64,
+    },
+    /// Gives the task back unless another guard has taken the claim over.
+    Abandon {
+        guard: Option<u64>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -40,6 +49,10 @@ pub(super) struct Record {
     pub(super) claims: u32,
     max_attempts: Option<NonZeroU32>,
     pub(super) holder: Option<String>,
+    /// The guard that last resumed the latest claim. If a client of 0.3.0 drops it, that guard's claim
+    /// expires instead of being given back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    resumed_by: Option<u64>,
     /// The ID of the task's current index entry. Empty until the record is saved.
     pub(super) entry: String,
     #[serde(skip)]
@@ -59,6 +72,7 @@ impl Record {
             claims: 0,
             max_attempts,
             holder: None,
+            resumed_by: None,
             entry,
             payload,
             delayed,
@@ -79,6 +93,7 @@ impl Record {
 
     pub(super) fn claim(&mut self, holder: &str, lease: Duration, now: u64) {
         self.claims = self.claims.saturating_add(1);
+        self.resumed_by = None;
         self.holder = Some(holder.chars().take(MAX_HOLDER_CHARS).collect());
         self.time = now.saturating_add(micros(lease));
         // Claim numbers keep rising after a retry.
@@ -87,14 +102,19 @@ impl Record {
         }
     }
 
-    /// Returns false if claim `number` is stale.
+    /// Returns false if claim `number` is stale, or the step is not its guard's to take.
     pub(super) fn step(&mut self, number: u32, step: Step, now: u64) -> bool {
         if !self.is_claimed_by(number) {
             return false;
         }
         match step {
             Step::Extend(lease) => self.time = self.time.max(now.saturating_add(micros(lease))),
-            Step::GiveBack => self.release(self.index, now),
+            Step::Resume { lease, guard } => {
+                self.resumed_by = Some(guard);
+                return self.step(number, Step::Extend(lease), now);
+            }
+            Step::Abandon { guard } if guard != self.resumed_by => return false,
+            Step::GiveBack | Step::Abandon { .. } => self.release(self.index, now),
             Step::GiveBackAfter(delay) => {
                 self.release(self.index, now);
                 self.delay(delay);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
+use super::record::Step;
 use super::{Claim, TaskError, TaskQueue};
 use crate::lease::clock::until;
 use crate::lease::{Attended, Lease};
@@ -34,12 +35,13 @@ pub(super) struct Renewal {
 }
 
 impl Renewal {
-    /// Renews `claim` until the returned sender is used. Dropping it gives the task back.
+    /// Renews `claim` until the returned sender is used. Dropping it abandons the claim for `guard`.
     ///
     /// The claim must last for `ttl` from `asked`.
     pub(super) async fn start(
         queue: TaskQueue,
         claim: &Claim,
+        guard: Option<u64>,
         ttl: Ttl,
         asked: Timestamp,
     ) -> Result<(Lease, oneshot::Sender<()>), TaskError> {
@@ -77,11 +79,11 @@ impl Renewal {
         let owner = Owner::from_bits(queue.memory.new_operation().0);
         let lease = Lease::new(resource, owner, Some(token), valid_until, cap, clock);
         let (stop, stopped) = oneshot::channel();
-        tokio::spawn(renewal.run(Attended::new(lease.clone()), stopped));
+        tokio::spawn(renewal.run(Attended::new(lease.clone()), guard, stopped));
         Ok((lease, stop))
     }
 
-    async fn run(mut self, lease: Attended, mut stopped: oneshot::Receiver<()>) {
+    async fn run(mut self, lease: Attended, guard: Option<u64>, mut stopped: oneshot::Receiver<()>) {
         let dropped = loop {
             let event = tokio::select! {
                 biased;
@@ -106,7 +108,10 @@ impl Renewal {
         };
         lease.leave();
         self.request = None;
-        if dropped && let Err(TaskError::Memory(error)) = self.queue.give_back(&self.claim).await {
+        if dropped
+            && let Err(TaskError::Memory(error)) =
+                self.queue.under(&self.claim, Step::Abandon { guard }).await
+        {
             let (queue, task, error) = (&self.queue.name, &self.claim.task, in_full(&*error));
             tracing::warn!(queue, task, error, "the task was not given back; its claim is left to expire");
         }

@@ -219,3 +219,34 @@ async fn a_delayed_task_is_open_but_not_free() {
         assert_eq!(queue.counts().await.unwrap().dead, 1, "the last attempt ends without a delay");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_update_returns_its_first_result_after_its_claim_has_ended() {
+    let (_, memory, queue) = stage().await;
+    let claim = queue.claim("w", TTL).await.unwrap().unwrap();
+    let fenced = queue.fenced(&claim);
+    let update = |name: &str, value: &'static str| {
+        let work = move |_| ready(Ok::<_, Infallible>(value.as_bytes().to_vec()));
+        fenced.update_once("index", Strategy::Optimistic, Idempotency::new(name, "request"), work)
+    };
+    let first = update("a", "first").await.unwrap();
+    queue.give_back(&claim).await.unwrap();
+    assert_eq!(update("a", "again").await.unwrap().version, first.version);
+    assert!(is_stale(update("b", "late").await));
+    assert_eq!(memory.get("index").await.unwrap().unwrap(), b"first");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_latest_guard_of_a_claim_gives_it_back_by_ending() {
+    let (_, _, queue) = stage().await;
+    let first = queue.acquire("w", TTL).await.unwrap().unwrap();
+    let second = queue.hold(first.claim().clone(), TTL).await.unwrap();
+    let third = queue.hold(first.claim().clone(), TTL).await.unwrap();
+    drop(first);
+    assert!(matches!(second.abandon().await, Err(TaskError::Stale { .. })));
+    sleep(TTL * 2).await;
+    assert!(third.is_held() && queue.claim("other", TTL).await.unwrap().is_none());
+    third.abandon().await.unwrap();
+    queue.acquire("other", TTL).await.unwrap().unwrap().abandon().await.unwrap();
+    assert_eq!(queue.claim("last", TTL).await.unwrap().unwrap().number, 3);
+}
