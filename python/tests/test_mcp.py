@@ -349,3 +349,74 @@ async def test_the_next_one_is_in_when_a_server_is_killed(nodes: str, rf: redfen
     server.communicate()
     with rf.lock(key, wait=LIMIT):
         assert now() - asked > 1.9, "the lock was freed before its TTL"
+
+
+async def test_a_broken_lock_is_lost_at_once(start: Start, nodes: str, rf: redfence.Client, key: str) -> None:
+    async with start("--ttl", "5m") as client:
+
+        async def broken() -> str:
+            held = await call(client, "lock_acquire", resource=key, purpose="edit")
+            subprocess.run([binary(), "break", key, "--nodes", nodes, "--yes", "--reason=test"], check=True, timeout=LIMIT)
+            return str(held["lock_id"])
+
+        for named in (True, False):
+            lock_id = await broken()
+            with rf.lock(key, wait=LIMIT):
+                status = await call(client, "lock_status", resource=key, lock_id=lock_id if named else None)
+                assert not status["yours"] and status["locks_held"][0]["lost"]
+        for tool, more in {
+            "lock_extend": {},
+            "memory_read": {"key": key},
+            "memory_update": {"key": key, "value": "stale", "expected_version": 0},
+        }.items():
+            assert (await refused(client, tool, lock_id=await broken(), **more))["code"] == "lock_lost"
+        assert (await call(client, "memory_read", key=key))["version"] == 0
+
+
+async def test_a_session_leaves_a_claim_that_another_has_resumed(start: Start) -> None:
+    own = {"queue": "q", "task": "t", "number": 1}
+    async with start("--tools", "tasks") as new:
+        async with start("--tools", "tasks") as old:
+            await call(old, "task_add", queue="q", task="t")
+            await call(old, "task_claim", queue="q")
+            await call(new, "task_extend", **own)
+        await call(new, "task_complete", **own)
+
+
+async def test_wrong_arguments_are_named(either: Start, key: str) -> None:
+    write = {"key": key, "value": "1", "expected_version": 0}
+    async with either("--tools", "tasks,budget") as client:
+        for tool, name, problem, arguments in [
+            ("task_add", "delay", "delay_s", {"queue": "q", "task": "t", "delay": 60}),
+            ("task_give_back", "delay", "delay_s", {"queue": "q", "task": "t", "number": 1, "delay": 60}),
+            ("lock_list", "prefx", "prefix", {"prefx": "a"}),
+            *(("memory_update", name, "claim_id", {**write, name: "x"}) for name in ("claimId", "claim", "cliam_id")),
+            *(("memory_update", name, "lock_id", {**write, name: "x"}) for name in ("lock-id", "lok_id", "lease")),
+            ("task_add", "payload", "a string", {"queue": "q", "task": "t", "payload": {"a": 1}}),
+            ("task_add", "max_attempts", "from 1", {"queue": "q", "task": "t", "max_attempts": 0}),
+            ("task_complete", "number", "whole number", {"queue": "q", "task": "t", "number": "1"}),
+            ("budget_reserve", "amount", "whole number", {"budget": "b", "amount": 1.5, "idempotency_key": None}),
+            ("memory_update", "embedding", "number", {**write, "embedding": ["a"]}),
+            ("lock_acquire", "purpose", "required", {"resource": key}),
+        ]:
+            refusal = await refused(client, tool, **arguments)
+            assert (refusal["code"], refusal["argument"]) == ("rejected", name) and problem in refusal["hint"], refusal
+        claimed = await call(client, "task_claim", queue="q", lease=60, agent="a")
+        assert (claimed["task"], claimed["ignored_arguments"]) == (None, ["lease"])
+        assert (await call(client, "lock_acquire", resource=key, purpose="p", wait=5))["ignored_arguments"] == ["wait"]
+        assert (await refused(client, "budget_reserve", budget="b", amount=1, unit="t"))["ignored_arguments"] == ["unit"]
+        assert (await call(client, "memory_update", **write, user_id=1))["version"] == 1
+
+
+async def test_the_hints_for_a_mistyped_name_and_an_overrun_work(start: Start, beside: redfence.Client) -> None:
+    beside.budget("b").open(100)
+    async with start("--tools", "tasks,budget") as client:
+        assert "correct it" in (await refused(client, "task_complete", queue="q", task="typo", number=1))["hint"]
+        settle = {"budget": "b", "amount": 100, "spent": 400}
+        reserved = await call(client, "budget_reserve", budget="b", amount=100)
+        assert "correct it" in (await refused(client, "budget_settle", reservation="typo", **settle))["hint"]
+        overrun = await refused(client, "budget_settle", reservation=reserved["reservation"], **settle)
+        assert "amount 0" in overrun["hint"] and "spent 300" in overrun["hint"]
+        rest = await call(client, "budget_reserve", budget="b", amount=0)
+        await call(client, "budget_settle", budget="b", reservation=rest["reservation"], amount=0, spent=300, in_full=True)
+    assert beside.budget("b").account().spent == 400

@@ -28,8 +28,10 @@ impl Refusal {
     }
 
     pub(super) fn stale() -> Self {
-        let hint = "Your claim on this task has ended: another worker claimed it, or it was completed or given \
-                    back. This call did nothing. Do not use your result; claim another task.";
+        let hint = "No such claim is in force, and this call did nothing. If an argument differs from what you gave \
+                    to task_claim or got from it, correct it and call again. Otherwise your claim has ended: another \
+                    worker claimed the task, or it was completed or given back. Then do not use your result; claim \
+                    another task.";
         Self::new("stale", hint)
     }
 
@@ -83,7 +85,12 @@ impl From<UpdateError> for Refusal {
 }
 
 /// What was done, or why not, with the locks that the model holds: it forgets them otherwise.
-pub(super) fn told(done: Result<Value, Refusal>, locks: Value, lost_claims: Vec<Value>) -> CallToolResult {
+pub(super) fn told(
+    done: Result<Value, Refusal>,
+    locks: Value,
+    lost_claims: Vec<Value>,
+    ignored: &[String],
+) -> CallToolResult {
     let (mut document, failed) = match done {
         Ok(document) => (document, false),
         Err(refusal) => (serde_json::to_value(refusal).unwrap_or_default(), true),
@@ -92,6 +99,9 @@ pub(super) fn told(done: Result<Value, Refusal>, locks: Value, lost_claims: Vec<
         document.insert("locks_held".to_owned(), locks);
         if !lost_claims.is_empty() {
             document.insert("claims_lost".to_owned(), lost_claims.into());
+        }
+        if !ignored.is_empty() {
+            document.insert("ignored_arguments".to_owned(), ignored.into());
         }
     }
     match failed {

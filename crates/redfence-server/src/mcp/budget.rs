@@ -91,6 +91,24 @@ fn refused(error: BudgetError) -> Refusal {
             Refusal::new("exceeded", hint).with(json!({ "available": available }))
         }
         BudgetError::Memory(error) => failed(*error),
+        BudgetError::Settled => {
+            let hint = "This budget has no such open reservation, and this call did nothing. If an argument differs \
+                        from what you gave to budget_reserve or got from it, correct it and call again. Otherwise \
+                        the reservation is already settled.";
+            Refusal::new("rejected", hint)
+        }
+        BudgetError::NotOpen => {
+            let hint = "There is no budget of this name. Check the name; only a program can open a budget.";
+            Refusal::new("rejected", hint)
+        }
+        BudgetError::AboveReservation { actual, reserved } => {
+            let hint = format!(
+                "The reservation is now settled, but only {reserved} of {actual} was recorded. To record the rest, \
+                 call budget_reserve with amount 0, then settle that reservation with spent {} and in_full true.",
+                actual - reserved
+            );
+            Refusal::new("rejected", hint)
+        }
         BudgetError::KeyReused => key_reused(),
         error => Refusal::new("rejected", format!("{error}.")),
     }

@@ -30,6 +30,8 @@ pub(super) struct Caller {
     /// Empty if the call gave no name.
     pub(super) agent: String,
     pub(super) lock_id: Option<String>,
+    /// The arguments that the tool does not know.
+    pub(super) ignored: Vec<String>,
 }
 
 impl Caller {
@@ -51,7 +53,8 @@ impl Caller {
                 return Err(Refusal::new("rejected", hint));
             }
         };
-        Ok(Self { agent, lock_id: arguments.get("lock_id").and_then(Value::as_str).map(str::to_owned) })
+        let lock_id = arguments.get("lock_id").and_then(Value::as_str).map(str::to_owned);
+        Ok(Self { agent, lock_id, ignored: Vec::new() })
     }
 }
 

@@ -46,7 +46,8 @@ impl Slot {
     }
 }
 
-/// A claim that is renewed until its hold is over. Dropping it gives the task back.
+/// A claim that is renewed until its hold is over. Dropping it gives the task back, unless another session has
+/// resumed the claim.
 pub(super) struct Renewed {
     guard: Slot,
     lease: Lease,
@@ -78,10 +79,10 @@ impl Renewed {
         self.guard.stop();
     }
 
-    /// If the store fails, the claim expires.
+    /// Leaves a claim that another session has resumed. If the store fails, the claim expires.
     pub(super) async fn give_back(self) {
         if let Some(guard) = self.guard.take().filter(|guard| guard.is_held()) {
-            let _ = guard.give_back().await;
+            let _ = guard.abandon().await;
         }
     }
 

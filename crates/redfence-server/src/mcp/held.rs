@@ -32,6 +32,8 @@ pub(super) struct Handle {
     pub(super) held: Arc<Held>,
     pub(super) hold: Arc<Hold>,
     request: Arc<Request>,
+    /// A loss that the nodes have reported before the renewal noticed it.
+    lost: Option<LostReason>,
     _timer: AbortOnDropHandle<()>,
 }
 
@@ -39,11 +41,11 @@ impl Handle {
     pub(super) fn new(leases: Arc<Leases>, held: Arc<Held>, hold: Arc<Hold>, request: Arc<Request>) -> Self {
         let (all, one) = (Arc::clone(&leases), Arc::clone(&held));
         let _timer = hold.then(async move { all.abandon(&one) });
-        Self { leases, held, hold, request, _timer }
+        Self { leases, held, hold, request, lost: None, _timer }
     }
 
     fn lost_reason(&self) -> Option<LostReason> {
-        self.hold.lost_reason(&self.held.lease)
+        self.hold.lost_reason(&self.held.lease).or(self.lost)
     }
 
     /// Whether the caller may be told that this lock is its own.
@@ -119,6 +121,17 @@ impl HeldLocks {
 
     pub(super) fn remove(&mut self, id: &str) -> Option<Handle> {
         self.handles.remove(id).filter(|handle| handle.lost_reason().is_none())
+    }
+
+    pub(super) fn lose(&mut self, id: &str, reason: LostReason) {
+        if let Some(handle) = self.handles.get_mut(id) {
+            handle.lost = Some(reason);
+        }
+    }
+
+    /// The `lock_id` under which this session holds the resource.
+    pub(super) fn id_of(&self, resource: &str) -> Option<String> {
+        self.live().find(|(_, handle)| handle.request.resource == resource).map(|(id, _)| id.clone())
     }
 
     /// Releases what this call acquired.

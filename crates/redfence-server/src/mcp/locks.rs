@@ -101,6 +101,7 @@ impl Session {
     /// working.
     #[tool(annotations(read_only_hint = false, destructive_hint = false, idempotent_hint = true))]
     async fn lock_extend(&self, Parameters(Own { lock_id }): Parameters<Own>) -> CallToolResult {
+        self.verify(Some(&lock_id)).await;
         let left = self.held().get(&lock_id).and_then(|handle| handle.hold.extend()).ok_or_else(not_held);
         self.answer(left.map(|left| json!({ "released_by_itself_after_s": left.as_secs() })))
     }
@@ -128,6 +129,7 @@ impl Session {
     ) -> Result<Value, Refusal> {
         let Acquire { resource, purpose, wait_s } = wanted;
         let lock = self.service.resource(&self.client, resource)?;
+        self.verify_resource(resource).await;
         let request = self.held().request(context.id.clone(), &self.caller, resource);
         let identical = || self.held().identical(&self.caller, resource, purpose);
         let earlier = identical();
@@ -156,6 +158,7 @@ impl Session {
     async fn status(&self, Status { resource, lock_id }: &Status) -> Result<Value, Refusal> {
         let seen = self.service.resource(&self.client, resource)?.inspect().await;
         let (seen, _) = seen.map_err(|error| Refusal::new("rejected", error.to_string()))?;
+        self.verify_resource(resource).await;
         let holder = seen.label.map(|label| label.text);
         let mut status = json!({ "resource": resource, "state": seen.state.to_string(), "holder": holder });
         let held = self.held();
@@ -171,6 +174,11 @@ impl Session {
         }
         .into();
         Ok(status)
+    }
+
+    async fn verify_resource(&self, resource: &str) {
+        let id = self.held().id_of(resource);
+        self.verify(id.as_deref()).await;
     }
 
     async fn list(&self, List { prefix, after }: &List) -> Result<Value, Refusal> {

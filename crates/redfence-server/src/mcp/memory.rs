@@ -36,9 +36,6 @@ struct ReadValue {
     /// With `lock_id`: makes writers without the lock wait until you update the value or release.
     #[serde(default)]
     reserve: bool,
-    #[serde(flatten)]
-    #[schemars(skip)]
-    unknown: Map<String, Value>,
 }
 
 /// A new value.
@@ -71,9 +68,6 @@ struct Update {
     /// Repeating the call with it within 10 minutes writes only once.
     #[serde(default)]
     idempotency_key: Option<String>,
-    #[serde(flatten)]
-    #[schemars(skip)]
-    unknown: Map<String, Value>,
 }
 
 /// The search criteria.
@@ -98,9 +92,6 @@ struct Find {
     /// The number of matches to skip, to continue after `more`.
     #[serde(default)]
     offset: u32,
-    #[serde(flatten)]
-    #[schemars(skip)]
-    unknown: Map<String, Value>,
 }
 
 #[tool_router(router = memory_tools, vis = "pub(super)")]
@@ -109,22 +100,21 @@ impl Session {
     #[tool(annotations(read_only_hint = true))]
     async fn memory_read(&self, Parameters(wanted): Parameters<ReadValue>) -> CallToolResult {
         let read = self.read(&wanted).await;
-        self.answer(naming(&wanted.unknown, read))
+        self.answer(read)
     }
 
     /// Replace a shared value, unless it has changed since you read it. No lock is needed.
     #[tool(annotations(read_only_hint = false, idempotent_hint = true))]
     async fn memory_update(&self, Parameters(update): Parameters<Update>) -> CallToolResult {
         let written = self.write(&update).await;
-        self.answer(naming(&update.unknown, written))
+        self.answer(written)
     }
 
     /// Search shared values by text, by meaning, or by their JSON fields.
     #[tool(annotations(read_only_hint = true))]
     async fn memory_search(&self, Parameters(find): Parameters<Find>) -> CallToolResult {
-        let unknown = find.unknown.clone();
         let found = self.search(find).await;
-        self.answer(naming(&unknown, found))
+        self.answer(found)
     }
 }
 
@@ -132,6 +122,7 @@ impl Session {
     async fn read(&self, wanted: &ReadValue) -> Result<Value, Refusal> {
         let reader = self.service.reader(&self.client, &wanted.key)?;
         let claimed = self.claimed(wanted.claim_id.as_deref())?;
+        self.verify(wanted.lock_id.as_deref()).await;
         let fence = self.fence(wanted.lock_id.as_deref())?;
         let mut options = Fetch::default();
         options.fence = fence.as_ref();
@@ -201,6 +192,7 @@ impl Session {
         let failed = |error| write_failed(error, &name);
         let computed = self.embed(update).await;
         let covered = computed.as_ref().ok().and_then(Option::as_ref).map(|embedded| embedded.bytes);
+        self.verify(lock).await;
         // An earlier call with this name may have been applied, whatever stops this one.
         let outcome = match (self.fence(lock), computed) {
             (Err(refusal), _) | (_, Err(refusal)) if update.idempotency_key.is_none() => return Err(refusal),
@@ -304,15 +296,6 @@ fn not_done(error: StoreError) -> Refusal {
         error => error,
     };
     Refusal::from(error).with(cause)
-}
-
-/// Points out misspelt arguments. They are accepted because released clients may send extra ones.
-fn naming(unknown: &Map<String, Value>, done: Result<Value, Refusal>) -> Result<Value, Refusal> {
-    let mut done = done?;
-    if !unknown.is_empty() {
-        done["ignored_arguments"] = unknown.keys().cloned().collect();
-    }
-    Ok(done)
 }
 
 fn described(entry: &Entry) -> Value {

@@ -6,6 +6,7 @@
 //! once, under `/mcp` of `redfence serve`.
 
 mod answer;
+mod arguments;
 mod budget;
 mod caller;
 mod claims;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redfence::ReleaseOutcome;
+use redfence::lock::error::ExtendError;
 use redfence::memory::Fence;
 use rmcp::handler::server::router::tool::ToolRouter;
 use rmcp::handler::server::tool::ToolCallContext;
@@ -20,6 +21,7 @@ use tokio::task::JoinSet;
 
 use super::Tools;
 use super::answer::{Refusal, told};
+use super::arguments;
 use super::caller::{Answered, Caller};
 use super::claims::{HeldClaims, Renewed};
 use super::held::HeldLocks;
@@ -142,8 +144,21 @@ impl Session {
         let locks = self.held().list(&caller);
         let lost_claims = self.claims().losses(&caller.agent);
         match &self.retention {
-            Some(retention) => told(retention.admit(done), locks, lost_claims),
-            None => told(done, locks, lost_claims),
+            Some(retention) => told(retention.admit(done), locks, lost_claims, &caller.ignored),
+            None => told(done, locks, lost_claims, &caller.ignored),
+        }
+    }
+
+    /// Asks the nodes whether a lock is still held, since its renewal notices a `break` only later. If they
+    /// cannot say, its known validity decides.
+    pub(super) async fn verify(&self, lock_id: Option<&str>) {
+        // A ZooKeeper lease cannot be resumed, so only its own session reports a loss.
+        let lock_id = lock_id.filter(|_| self.service.locks.capabilities().extend_by_owner);
+        let Some((id, lease)) = lock_id.and_then(|id| Some((id, self.lease(id).ok()?))) else { return };
+        let is_ours = |owner| owner == lease.owner();
+        let found = self.service.locks.resume(lease.resource(), self.terms.ttl, lease.token(), is_ours);
+        if let Err(ExtendError::Lost(reason)) = Box::pin(found).await {
+            self.held().lose(id, reason);
         }
     }
 
@@ -200,13 +215,32 @@ impl ServerHandler for Session {
         mut request: CallToolRequestParams,
         context: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
-        let session = match Caller::take(&mut request) {
+        let mut session = match Caller::take(&mut request) {
             Ok(caller) => Self { caller, ..self.clone() },
             Err(refusal) => return Ok(self.answer(Err(refusal)).into()),
         };
+        let mut mismatch = None;
+        if let (Some(route), Some(given)) = (self.tools.map.get(&*request.name), &request.arguments) {
+            match arguments::unknown(&route.attr, given) {
+                Ok(ignored) => session.caller.ignored = ignored,
+                Err(refusal) => return Ok(session.answer(Err(refusal)).into()),
+            }
+            mismatch = arguments::mismatch(&route.attr, given);
+        }
         let digest = Answered::digest(&session.caller, &request);
         let uses_store = !request.name.starts_with("lock_");
-        let call = async move { session.tools.call(ToolCallContext::new(&session, request, context)).await };
+        let call = async move {
+            let response = session.tools.call(ToolCallContext::new(&session, request, context)).await?;
+            Ok::<CallToolResponse, ErrorData>(match (response, mismatch) {
+                // Only the parser of the arguments answers without a structure.
+                (CallToolResponse::Complete(result), Some(refusal))
+                    if result.structured_content.is_none() =>
+                {
+                    session.answer(Err(refusal)).into()
+                }
+                (response, _) => response,
+            })
+        };
         if !uses_store {
             return call.await;
         }

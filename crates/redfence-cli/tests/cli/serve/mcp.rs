@@ -89,11 +89,16 @@ impl<'a> Session<'a> {
             "budget": key, "amount": 1, "reservation": "a", "spent": 1,
         });
         let listed = self.request("tools/list", &json!({}));
-        let names =
-            listed["tools"].as_array().expect("a list").iter().filter_map(|tool| tool["name"].as_str());
+        let tools = listed["tools"].as_array().expect("a list").iter();
         // They take no name, only a lock of this session.
-        let names = names.filter(|name| !["lock_release", "lock_extend"].contains(name));
-        let answers: Vec<_> = names.map(|name| (name.to_owned(), self.tool(name, &arguments))).collect();
+        let tools = tools.filter(|tool| tool["name"] != "lock_release" && tool["name"] != "lock_extend");
+        let call = |tool: &Value| {
+            let name = tool["name"].as_str().expect("a name");
+            let mut own = arguments.as_object().expect("an object").clone();
+            own.retain(|argument, _| tool["inputSchema"]["properties"].get(argument).is_some());
+            (name.to_owned(), self.tool(name, &own.into()))
+        };
+        let answers: Vec<_> = tools.map(call).collect();
         assert_eq!(answers.len(), 14);
         answers
     }

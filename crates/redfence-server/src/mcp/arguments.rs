@@ -1,0 +1,116 @@
+//! Compares the arguments of a call with its tool's schema, and explains what does not fit.
+
+use rmcp::model::{JsonObject, Tool};
+use serde_json::{Value, json};
+
+use super::answer::Refusal;
+
+/// The tools of 0.3.0. They accept unknown arguments, which their clients may send.
+const LENIENT: [&str; 10] = [
+    "budget_reserve",
+    "budget_settle",
+    "lock_acquire",
+    "lock_release",
+    "lock_status",
+    "memory_read",
+    "memory_search",
+    "memory_update",
+    "task_claim",
+    "task_complete",
+];
+
+/// The arguments that fence a write, each with the names that it is mistaken for.
+const FENCES: [(&str, &[&str]); 2] =
+    [("claim_id", &["claim", "claimnumber"]), ("lock_id", &["lock", "lease", "leaseid"])];
+
+/// The names of the arguments that the tool will ignore, or a refusal if it must not ignore them.
+pub(super) fn unknown(tool: &Tool, arguments: &JsonObject) -> Result<Vec<String>, Refusal> {
+    let known = properties(tool);
+    let unknown: Vec<_> = arguments.keys().filter(|name| known.get(*name).is_none()).cloned().collect();
+    if let Some(name) = unknown.first().filter(|_| !LENIENT.contains(&&*tool.name)) {
+        let names: Vec<_> = known.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+        return Err(rejected(name, &format!("is unknown; {} takes {}", tool.name, names.join(", "))));
+    }
+    for (fence, synonyms) in FENCES {
+        let is_unfenced = tool.name == "memory_update" && arguments.get(fence).is_none_or(Value::is_null);
+        let is_misspelt = |name: &&String| {
+            let name = folded(name);
+            synonyms.contains(&name.as_str()) || is_near(name.as_bytes(), folded(fence).as_bytes())
+        };
+        if let Some(name) = unknown.iter().find(is_misspelt).filter(|_| is_unfenced) {
+            return Err(rejected(name, &format!("is unknown; pass {fence} to protect this write")));
+        }
+    }
+    Ok(unknown)
+}
+
+/// The first argument that is missing or has the wrong type. This only explains a failure: the tool's
+/// parser decides what is accepted.
+pub(super) fn mismatch(tool: &Tool, arguments: &JsonObject) -> Option<Refusal> {
+    let required = tool.input_schema.get("required").and_then(Value::as_array).into_iter().flatten();
+    if let Some(name) = required.filter_map(Value::as_str).find(|name| !arguments.contains_key(*name)) {
+        return Some(rejected(name, "is required"));
+    }
+    arguments.iter().find_map(|(name, value)| {
+        let schema = properties(tool).get(name).filter(|schema| !fits(value, schema))?;
+        Some(rejected(name, &format!("must be {}", expected(schema))))
+    })
+}
+
+fn rejected(name: &str, problem: &str) -> Refusal {
+    let hint = format!("The argument {name:?} {problem}. This call did nothing. Correct it and call again.");
+    Refusal::new("rejected", hint).with(json!({ "argument": name }))
+}
+
+fn properties(tool: &Tool) -> &Value {
+    tool.input_schema.get("properties").unwrap_or(&Value::Null)
+}
+
+fn types(schema: &Value) -> impl Iterator<Item = &str> {
+    let types = &schema["type"];
+    types.as_array().map_or(std::slice::from_ref(types), Vec::as_slice).iter().filter_map(Value::as_str)
+}
+
+fn range(schema: &Value) -> std::ops::RangeInclusive<u64> {
+    let max = if schema["format"] == "uint32" { u32::MAX.into() } else { u64::MAX };
+    schema["minimum"].as_u64().unwrap_or(0)..=max
+}
+
+fn fits(value: &Value, schema: &Value) -> bool {
+    types(schema).any(|kind| match (kind, value) {
+        ("integer", _) => value.as_u64().is_some_and(|number| range(schema).contains(&number)),
+        ("array", Value::Array(items)) => items.iter().all(|item| fits(item, &schema["items"])),
+        ("string", Value::String(_))
+        | ("number", Value::Number(_))
+        | ("boolean", Value::Bool(_))
+        | ("object", Value::Object(_))
+        | ("null", Value::Null) => true,
+        _ => false,
+    })
+}
+
+fn expected(schema: &Value) -> String {
+    match types(schema).find(|&kind| kind != "null").unwrap_or_default() {
+        "integer" => match range(schema).into_inner() {
+            (min, u64::MAX) => format!("a whole number of at least {min}"),
+            (min, max) => format!("a whole number from {min} to {max}"),
+        },
+        "string" => "a string (encode other values as JSON text)".to_owned(),
+        "boolean" => "true or false".to_owned(),
+        "array" => format!("an array, each item {}", expected(&schema["items"])),
+        kind => format!("a JSON {kind}"),
+    }
+}
+
+fn folded(name: &str) -> String {
+    name.to_lowercase().replace(['_', '-', ' '], "")
+}
+
+/// Whether two names differ by at most one letter, or one swap of neighbours.
+fn is_near(one: &[u8], other: &[u8]) -> bool {
+    match (one, other) {
+        ([a, one @ ..], [b, other @ ..]) | ([one @ .., a], [other @ .., b]) if a == b => is_near(one, other),
+        ([a, b], [c, d]) => (a, b) == (d, c),
+        _ => one.len() <= 1 && other.len() <= 1,
+    }
+}
