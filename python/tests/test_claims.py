@@ -89,7 +89,46 @@ def test_an_exception_gives_the_task_back_and_a_decision_stands(tasks):
 def test_a_failed_attempt_to_give_back_does_not_complete_the_task(tasks):
     with tasks.claim("w", HOUR) as claim, pytest.raises(redfence.Rejected):
         claim.give_back(delay=-1)
-    assert tasks.open_tasks() == 1
+    with pytest.raises(redfence.Rejected), tasks.claim("w", HOUR) as claim:
+        claim.give_back(delay=-1)
+    with pytest.raises(redfence.Rejected), tasks.claim("w", HOUR) as claim:
+        claim.give_back(idempotency_key="k" * 1000)
+    assert tasks.claim("w").number == 4
+
+
+def test_a_repeated_claim_is_extended_or_known_to_have_ended(tasks):
+    first = tasks.claim("w", HOUR, idempotency_key="call")
+    before = until(tasks)
+    eventually(lambda: tasks.claim("w", HOUR, idempotency_key="call").held and until(tasks) > before)
+    first.complete(idempotency_key="done")
+    repeated = tasks.claim("w", HOUR, idempotency_key="call")
+    assert (repeated.number, repeated.held, repeated.lost_reason) == (1, False, "stale")
+    repeated.complete(idempotency_key="done")
+
+
+def test_arguments_of_the_wrong_type_are_explained(rf, tasks, key):
+    with pytest.raises(TypeError, match="payload must be str or bytes, not dict"):
+        tasks.add("u", {"a": 1})
+    claim = tasks.claim("w", HOUR)
+    for lease in (claim.id, (claim, claim.id)):
+        with pytest.raises(TypeError, match="not its ID"):
+            rf.memory.write(key, 1, lease=lease)
+        with pytest.raises(TypeError, match="not its ID"):
+            rf.memory.update(key, lambda _: 1, lease=lease)
+
+
+def test_the_advice_of_budget_errors_works(rf, key):
+    budget = rf.budget(key)
+    budget.open(100)
+    with pytest.raises(redfence.AboveReservation, match="reserve 0 and settle the difference in full"):
+        budget.reserve(100).settle(400)
+    assert budget.reserve(0).settle(300, in_full=True).spent == 400
+    rf.memory.write(key, ["a"])
+    for call in (budget.account, lambda: budget.open(1)):
+        with pytest.raises(redfence.RedfenceError, match=f"{re.escape(key)}.*delete the value"):
+            call()
+    rf.memory.remove(key)
+    assert budget.open(5).available == 5
 
 
 def test_a_loss_is_signalled_and_completes_nothing(tasks):

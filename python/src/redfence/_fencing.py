@@ -13,7 +13,14 @@ Leases = Grant | tuple[Grant, ...]
 
 def each(leases: Leases | None) -> tuple[Grant, ...]:
     """The argument `lease` as a tuple."""
-    return () if leases is None else leases if isinstance(leases, tuple) else (leases,)
+    given = () if leases is None else leases if isinstance(leases, tuple) else (leases,)
+    for lease in given:
+        if not hasattr(lease, "_header"):
+            raise TypeError(
+                f"lease must be a lease, a claim or a tuple of them, not {type(lease).__name__}; "
+                "pass the object itself, not its ID"
+            )
+    return given
 
 
 def has_lock(leases: Leases | None) -> bool:

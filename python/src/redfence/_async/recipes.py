@@ -167,6 +167,8 @@ class AsyncTasks:
         After `max_attempts` claims that expired or were given back, it moves to `dead`. It can first be claimed after
         `delay` seconds.
         """
+        if not isinstance(payload, (str, bytes, bytearray)):
+            raise TypeError(f"payload must be str or bytes, not {type(payload).__name__}; encode it, as with json.dumps")
         payload = payload.encode() if isinstance(payload, str) else payload
         body = {"task": task, "payload": to_blob(payload), "delay_ms": milliseconds("delay", delay)}
         if max_attempts is not None:
@@ -220,7 +222,8 @@ class AsyncTasks:
     ) -> AsyncClaim | None:
         """Takes a task for `lease` seconds. Returns `None` if none becomes free in `wait` seconds; `None` has no limit.
 
-        In an `async with` block the claim is renewed, for at most `max_hold` seconds.
+        In an `async with` block the claim is renewed, for at most `max_hold` seconds. A call that is repeated with
+        its `idempotency_key` extends the first claim; if that has ended, its `held` is false.
         """
         ms = milliseconds("lease", lease)
         until, pause = math.inf if wait is None else now() + milliseconds("wait", wait) / 1000, 0.02
@@ -233,7 +236,12 @@ class AsyncTasks:
             sent = now()
             answer = await _mutate(self.transport, path("tasks", self.name, "claim"), body, idempotency_key)
             if answer.status_code != 204:
-                return AsyncClaim(self, answer.json(), sent, ms, max_hold, keyed=idempotency_key is not None)
+                claim = AsyncClaim(self, answer.json(), sent, ms, max_hold)
+                # The result of a call with the caller's idempotency key can be minutes old.
+                if idempotency_key is not None:
+                    with suppress(StaleClaim):
+                        await claim.extend(lease)
+                return claim
             if now() >= until:
                 return None
             pause = min(2 * pause, POLL)
@@ -277,17 +285,15 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
     the block has done either itself. If the claim was lost, the end raises `ClaimLost` instead.
     """
 
-    def __init__(
-        self, tasks: AsyncTasks, claimed: dict[str, Any], sent: float, ms: int, max_hold: float, keyed: bool
-    ) -> None:
+    def __init__(self, tasks: AsyncTasks, claimed: dict[str, Any], sent: float, ms: int, max_hold: float) -> None:
         super().__init__(tasks.transport.heartbeats.get(), tasks.name, sent, ms, claimed)
         self._tasks = tasks
         self._ms = ms
         self._max_hold = max_hold
-        # The result of a call with the caller's idempotency key can be minutes old.
-        self._keyed = keyed
         self._block: AsyncBlock | None = None
         self._decided = False
+        # After a rejected `complete` or `give_back`, the end of the block gives the task back.
+        self._tried_to_decide = False
         self._completed_by_block = False
 
     async def complete(self, *, idempotency_key: str | None = None) -> None:
@@ -297,8 +303,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
 
     async def give_back(self, *, delay: float = 0, idempotency_key: str | None = None) -> None:
         """Lets others claim the task, after `delay` seconds."""
-        # Also if `delay` is invalid, the end of the block must not complete the task.
-        self._decided = True
+        self._tried_to_decide = True
         await self._finish("give-back", idempotency_key, delay_ms=milliseconds("delay", delay))
 
     async def extend(self, lease: float, *, idempotency_key: str | None = None) -> None:
@@ -309,7 +314,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         self._require_lease()
         if self._block is not None or self._inherited:
             raise Rejected("a claim can be in one block at a time, and only in the process that made it")
-        if self._keyed or self.remaining * 1000 < self._ms * 0.75:
+        if self.remaining * 1000 < self._ms * 0.75:
             with suppress(StaleClaim):
                 await self._extend(self._ms, None)
         self.check()
@@ -327,7 +332,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
             failed = cast(AsyncBlock, self._block).leave(kind)
             # After a loss the work may have stopped early, so the claim is left to expire.
             if self.held and not self._decided:
-                if kind is None:
+                if kind is None and not self._tried_to_decide:
                     await self._finish("complete", None)
                     self._completed_by_block = True
                 else:
@@ -351,10 +356,14 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
             self._extended(sent, ms, revive=self._block is None)
 
     async def _finish(self, what: str, key: str | None, **more: int) -> None:
-        self._decided = True
+        was_decided, self._decided, self._tried_to_decide = self._decided, True, True
         # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
         with self._writing():
-            await self._say(what, key, **more)
+            try:
+                await self._say(what, key, **more)
+            except Rejected:
+                self._decided = was_decided
+                raise
             self._tenure.reason = "released"
             self._end("released")
 

@@ -167,6 +167,8 @@ class Tasks:
         After `max_attempts` claims that expired or were given back, it moves to `dead`. It can first be claimed after
         `delay` seconds.
         """
+        if not isinstance(payload, (str, bytes, bytearray)):
+            raise TypeError(f"payload must be str or bytes, not {type(payload).__name__}; encode it, as with json.dumps")
         payload = payload.encode() if isinstance(payload, str) else payload
         body = {"task": task, "payload": to_blob(payload), "delay_ms": milliseconds("delay", delay)}
         if max_attempts is not None:
@@ -217,7 +219,8 @@ class Tasks:
     ) -> Claim | None:
         """Takes a task for `lease` seconds. Returns `None` if none becomes free in `wait` seconds; `None` has no limit.
 
-        In a `with` block the claim is renewed, for at most `max_hold` seconds.
+        In a `with` block the claim is renewed, for at most `max_hold` seconds. A call that is repeated with
+        its `idempotency_key` extends the first claim; if that has ended, its `held` is false.
         """
         ms = milliseconds("lease", lease)
         until, pause = math.inf if wait is None else now() + milliseconds("wait", wait) / 1000, 0.02
@@ -230,7 +233,12 @@ class Tasks:
             sent = now()
             answer = _mutate(self.transport, path("tasks", self.name, "claim"), body, idempotency_key)
             if answer.status_code != 204:
-                return Claim(self, answer.json(), sent, ms, max_hold, keyed=idempotency_key is not None)
+                claim = Claim(self, answer.json(), sent, ms, max_hold)
+                # The result of a call with the caller's idempotency key can be minutes old.
+                if idempotency_key is not None:
+                    with suppress(StaleClaim):
+                        claim.extend(lease)
+                return claim
             if now() >= until:
                 return None
             pause = min(2 * pause, POLL)
@@ -274,17 +282,15 @@ class Claim(ClaimGrant, Waitable):
     the block has done either itself. If the claim was lost, the end raises `ClaimLost` instead.
     """
 
-    def __init__(
-        self, tasks: Tasks, claimed: dict[str, Any], sent: float, ms: int, max_hold: float, keyed: bool
-    ) -> None:
+    def __init__(self, tasks: Tasks, claimed: dict[str, Any], sent: float, ms: int, max_hold: float) -> None:
         super().__init__(tasks.transport.heartbeats.get(), tasks.name, sent, ms, claimed)
         self._tasks = tasks
         self._ms = ms
         self._max_hold = max_hold
-        # The result of a call with the caller's idempotency key can be minutes old.
-        self._keyed = keyed
         self._block: Block | None = None
         self._decided = False
+        # After a rejected `complete` or `give_back`, the end of the block gives the task back.
+        self._tried_to_decide = False
         self._completed_by_block = False
 
     def complete(self, *, idempotency_key: str | None = None) -> None:
@@ -294,8 +300,7 @@ class Claim(ClaimGrant, Waitable):
 
     def give_back(self, *, delay: float = 0, idempotency_key: str | None = None) -> None:
         """Lets others claim the task, after `delay` seconds."""
-        # Also if `delay` is invalid, the end of the block must not complete the task.
-        self._decided = True
+        self._tried_to_decide = True
         self._finish("give-back", idempotency_key, delay_ms=milliseconds("delay", delay))
 
     def extend(self, lease: float, *, idempotency_key: str | None = None) -> None:
@@ -306,7 +311,7 @@ class Claim(ClaimGrant, Waitable):
         self._require_lease()
         if self._block is not None or self._inherited:
             raise Rejected("a claim can be in one block at a time, and only in the process that made it")
-        if self._keyed or self.remaining * 1000 < self._ms * 0.75:
+        if self.remaining * 1000 < self._ms * 0.75:
             with suppress(StaleClaim):
                 self._extend(self._ms, None)
         self.check()
@@ -324,7 +329,7 @@ class Claim(ClaimGrant, Waitable):
             failed = cast(Block, self._block).leave(kind)
             # After a loss the work may have stopped early, so the claim is left to expire.
             if self.held and not self._decided:
-                if kind is None:
+                if kind is None and not self._tried_to_decide:
                     self._finish("complete", None)
                     self._completed_by_block = True
                 else:
@@ -348,10 +353,14 @@ class Claim(ClaimGrant, Waitable):
             self._extended(sent, ms, revive=self._block is None)
 
     def _finish(self, what: str, key: str | None, **more: int) -> None:
-        self._decided = True
+        was_decided, self._decided, self._tried_to_decide = self._decided, True, True
         # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
         with self._writing():
-            self._say(what, key, **more)
+            try:
+                self._say(what, key, **more)
+            except Rejected:
+                self._decided = was_decided
+                raise
             self._tenure.reason = "released"
             self._end("released")
 
