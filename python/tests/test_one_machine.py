@@ -249,3 +249,9 @@ def test_an_agent_restarts_a_killed_server_and_keeps_its_lock(tmp_path: Path) ->
         eventually(lambda: "lock_id" in first.call("lock_acquire", resource="b", purpose="edit"))
         with redfence.shared(directory=tmp_path) as rf:
             assert rf.locked("a") and rf.locked("b")
+
+
+def test_doctor_finds_nothing_wrong_with_the_built_in_node(home: Path) -> None:
+    command("run", "a", "--shared=app", "--", "true")
+    report = json.loads(command("doctor", "--shared=app", "--watch=100ms", "--json"))
+    assert report["findings"] == [] and "deployment" not in report and "built-in" in report["notes"][0]

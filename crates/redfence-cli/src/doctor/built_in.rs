@@ -1,0 +1,18 @@
+//! The lock node inside the server of `--shared`. It speaks the Redis protocol, but has no settings.
+
+use super::facts::Facts;
+use super::rules::Finding;
+use crate::global::Global;
+
+pub(super) const NOTE: &str = "this is the built-in node of --shared: it evicts nothing, and syncs each grant to \
+    disk (see docs/one-machine.md)";
+
+/// With `REDFENCE_NODES` or `REDFENCE_BACKEND`, `--shared` uses those instead.
+pub(super) fn is_used(global: &Global, nodes: &[Facts]) -> bool {
+    global.shared.is_some() && matches!(nodes, [node] if node.address.ends_with("/node.socket"))
+}
+
+/// False for findings about a Redis configuration or another machine's clock.
+pub(super) fn applies(finding: &Finding) -> bool {
+    !matches!(finding.check, "settings" | "clock-rate")
+}
