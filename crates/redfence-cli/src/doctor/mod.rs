@@ -4,6 +4,7 @@
 //! both for etcd and ZooKeeper, `postgres` for PostgreSQL, `failover` for Sentinel and Cluster,
 //! `store` for shared memory.
 
+mod built_in;
 mod deployment;
 mod facts;
 mod failover;
@@ -174,11 +175,16 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
                 .to_owned(),
         );
     }
+    let is_built_in = built_in::is_used(global, &facts);
+    if is_built_in {
+        findings.retain(built_in::applies);
+        notes.push(built_in::NOTE.to_owned());
+    }
     findings.extend(store_findings);
     let lines = facts.iter().map(NodeLine::of).filter(|_| members.is_empty());
     let diagnosis = Diagnosis {
         schema: SCHEMA,
-        deployment: Deployment::of(locks.backend_name(), &facts),
+        deployment: Deployment::of(locks.backend_name(), &facts).filter(|_| !is_built_in),
         store,
         nodes: lines.chain(members.iter().map(NodeLine::of_member)).collect(),
         trial_ms: trial.took.map(millis),
