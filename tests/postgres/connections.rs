@@ -1,18 +1,25 @@
 //! When connections open, how many there are, and when they close.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use redfence::memory::{PostgresStore, Store};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 
 use crate::postgres::database::{
-    ENTRIES, NAME, SOON, Session, acquire, builder, locks, needing_servers, release, url, wait_for,
+    ENTRIES, NAME, SOON, Session, TTL, acquire, builder, locks, needing_servers, release, url, wait_for,
 };
-use crate::postgres::support::{Live, PostgresServer, Proxy, Stopwatch, live_tests};
+use crate::postgres::support::{Live, Port, PostgresServer, Proxy, Stopwatch, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![
         multi_thread:
             connecting_does_not_count_towards_the_node_timeout,
+            a_slow_login_is_shared_and_the_holder_extends,
+            attempts_to_connect_pause_after_a_failure,
             a_waiter_uses_one_connection_and_idle_ones_close;
     ])
 }
@@ -67,4 +74,61 @@ async fn a_waiter_uses_one_connection_and_idle_ones_close() {
     admin.until(&open("waiter"), "0").await;
     store.ready().await.expect("it connects again");
     release(acquire(&waiter).await).await;
+}
+
+/// An address that leads to `target`, and the number of connections that it has accepted.
+async fn counted(target: SocketAddr) -> (SocketAddr, Arc<AtomicU32>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (address, count) = (listener.local_addr().expect("an address"), Arc::new(AtomicU32::new(0)));
+    let accepted = Arc::clone(&count);
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            accepted.fetch_add(1, Ordering::Relaxed);
+            tokio::spawn(async move {
+                tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(target).await?).await
+            });
+        }
+    });
+    (address, count)
+}
+
+async fn a_slow_login_is_shared_and_the_holder_extends() {
+    let server = PostgresServer::start();
+    let (admin, (address, opened)) = (Session::open(&url(server.addr())).await, counted(server.addr()).await);
+    let holder = builder(&url(address)).node_timeout(Duration::from_millis(500)).build().expect("a lock");
+    let guard = acquire(&holder).await;
+    admin.run("ALTER SYSTEM SET pre_auth_delay = 1").await;
+    admin.run("SELECT pg_reload_conf()").await;
+    admin.until("SHOW pre_auth_delay", "1s").await;
+    opened.store(0, Ordering::Relaxed);
+    admin
+        .run("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'redfence'")
+        .await;
+    admin.until("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'redfence'", "0").await;
+
+    let mut readers = JoinSet::new();
+    for reader in vec![holder.clone(); 6] {
+        readers.spawn(async move { reader.inspect(NAME).await.is_ok() });
+    }
+    let watch = Stopwatch::start();
+    while let Err(error) = guard.extend(TTL).await {
+        assert!(guard.is_held() && watch.elapsed() < SOON, "{error}");
+    }
+    assert_eq!(readers.join_all().await, [true; 6]);
+    // One suffices. A slow reply can add a second one, and a probe for a failover.
+    let opened = opened.load(Ordering::Relaxed);
+    assert!(opened <= 3, "{opened} connections");
+}
+
+async fn attempts_to_connect_pause_after_a_failure() {
+    const LEAST_PAUSE: Duration = Duration::from_millis(20);
+    let down = Port::reserve();
+    let (address, attempts) = counted(down.addr()).await;
+    let (locks, watch) = (locks(&url(address)), Stopwatch::start());
+    for _ in 0..10 {
+        let nodes = locks.inspect(NAME).await.expect("a report");
+        assert!(nodes.iter().all(|node| node.answer.is_err()), "{nodes:?}");
+    }
+    let (attempts, elapsed) = (attempts.load(Ordering::Relaxed), watch.elapsed());
+    assert!(attempts >= 10 && LEAST_PAUSE * (attempts - 1) <= elapsed, "{attempts} attempts in {elapsed:?}");
 }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use deadpool::managed::{Object, PoolError};
+use deadpool::managed::Object;
 use futures_util::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 
-use super::client::{Connector, InUse, Pool, is_rollback};
+use super::client::{Connector, InUse, Pool, checkout, is_rollback};
 use super::request::{Row, rows, transaction};
 use super::{errors, schema};
 use crate::lease::report::NodeError;
@@ -138,7 +138,7 @@ impl Link {
     ) -> Result<Vec<Row>, NodeError> {
         let connecting = if terms.may_connect { self.setup_timeout() } else { Duration::ZERO };
         let limit = terms.limit.min(self.timeout + connecting);
-        let late = |_| NodeError::NoAnswer(format!("timed out after {limit:.1?}"));
+        let late = |_| NodeError::NoAnswer(self.connector().explain(format!("timed out after {limit:.1?}")));
         timeout(limit, request).await.map_err(late)?
     }
 
@@ -185,10 +185,7 @@ impl Link {
     }
 
     async fn primary(&self) -> Result<Object<Connector>, NodeError> {
-        let session = self.pool.get().await.map_err(|error| match error {
-            PoolError::Backend(error) => errors::of_connection(&error),
-            other => NodeError::Unreachable(other.to_string()),
-        })?;
+        let session = checkout(&self.pool).await.map_err(|error| errors::of_connection(&error))?;
         if session.primary_id.is_some() { Ok(session) } else { Err(errors::read_only()) }
     }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use deadpool::managed::{Object, PoolError};
+use deadpool::managed::Object;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
@@ -164,16 +164,18 @@ impl Link {
             for gate in self.gates(keys) {
                 permits.extend(gate.acquire_owned().await);
             }
-            match Box::pin(self.pool.get()).await {
+            match client::checkout(&self.pool).await {
                 Ok(session) => match &session.misdirected {
                     None => Ok((session, permits)),
                     Some(instead) => Err(misdirected(self.store(), instead)),
                 },
-                Err(PoolError::Backend(error)) => Err(error.verdict.told(self.store(), error.source)),
-                Err(error) => Err(Verdict::Later.told(self.store(), error)),
+                Err(error) => Err(error.verdict.told(self.store(), error.source)),
             }
         };
-        let late = |_| Verdict::Later.told(self.store(), format!("no connection within {:?}", self.timeout));
+        let late = |_| {
+            let problem = format!("no connection within {:?}", self.timeout);
+            Verdict::Later.told(self.store(), self.pool.manager().explain(problem))
+        };
         tokio::time::timeout(self.timeout, waiting).await.map_err(late)?
     }
 

@@ -1,7 +1,7 @@
 //! Chooses among the hosts of a URL.
 //!
 //! The client library tries them in turn and limits only the TCP handshake, so a frozen server would
-//! hide the hosts after it. Here the attempts overlap.
+//! hide the hosts after it. Here the attempts overlap, with at most one for each host.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -17,6 +17,9 @@ use crate::lease::clock::random_bits;
 
 /// How long a host may take before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(250);
+
+/// While one host is silent, the others are tried again after this pause, since one may have been promoted.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) struct Hosts {
     /// One configuration per host. Never empty.
@@ -59,10 +62,19 @@ impl Hosts {
             _ => self.preferred.load(Ordering::Relaxed),
         };
         let (mut untried, mut attempts) = (first..first + count, FuturesUnordered::new());
+        let mut has_failed = vec![false; count];
+        let attempt = |index: usize, is_retry: bool| {
+            let dialing = dial(self.configs[index].clone());
+            async move {
+                if is_retry {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                (index, dialing.await)
+            }
+        };
         loop {
             if let Some(turn) = untried.next() {
-                let attempt = dial(self.configs[turn % count].clone());
-                attempts.push(async move { (turn % count, attempt.await) });
+                attempts.push(attempt(turn % count, false));
             }
             let Ok(Some((index, result))) = tokio::time::timeout(HEAD_START, attempts.next()).await else {
                 continue;
@@ -72,8 +84,14 @@ impl Hosts {
                     self.preferred.store(index, Ordering::Relaxed);
                     return Ok(connection);
                 }
-                Err(error) if untried.is_empty() && attempts.is_empty() => return Err(error),
                 Err(error) => {
+                    has_failed[index] = true;
+                    if !has_failed.contains(&false) {
+                        return Err(error);
+                    }
+                    if error.verdict == Verdict::Later {
+                        attempts.push(attempt(index, true));
+                    }
                     let (host, cause) = (address(&self.configs[index]), in_full(&*error.source));
                     match error.verdict == Verdict::Later {
                         true => tracing::debug!(host, cause, "skipping a PostgreSQL host"),
@@ -99,4 +117,25 @@ pub(super) fn host_and_port(config: &Config) -> (String, u16) {
         None => String::new(),
     };
     (host, config.get_ports().first().copied().unwrap_or(5432))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_promotion_is_noticed_while_the_old_primary_is_silent() {
+        let hosts = Hosts::new(["host=a port=1", "host=b port=2"].map(|text| text.parse().unwrap()).to_vec());
+        let refusals = &AtomicUsize::new(0);
+        let connecting = hosts.connect(|config| async move {
+            match host_and_port(&config).1 {
+                1 => std::future::pending().await,
+                _ if refusals.fetch_add(1, Ordering::Relaxed) < 2 => {
+                    Err(ConnectError::transient("a standby"))
+                }
+                port => Ok(port),
+            }
+        });
+        assert_eq!(tokio::time::timeout(RETRY_PAUSE * 4, connecting).await.unwrap().unwrap(), 2);
+    }
 }

@@ -7,10 +7,11 @@ mod environment;
 mod fault;
 mod hosts;
 mod login;
+mod opening;
 mod options;
 mod parameters;
 mod passfile;
 mod pool;
 
 pub(crate) use fault::{ConnectError, classify, is_rollback};
-pub(crate) use pool::{Connector, InUse, Pool, Session, pool};
+pub(crate) use pool::{Connector, InUse, Pool, Session, checkout, pool};

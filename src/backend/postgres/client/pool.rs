@@ -1,15 +1,18 @@
 //! How the pool opens connections, and which ones it reuses.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use deadpool::managed::{Manager, Metrics, Object, QueueMode, RecycleError, RecycleResult, WeakPool};
+use deadpool::managed::{
+    Manager, Metrics, Object, PoolError, QueueMode, RecycleError, RecycleResult, WeakPool,
+};
 use deadpool_postgres::ClientWrapper;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Config, Error, NoTls, Notification};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -17,8 +20,9 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use super::address::Address;
 use super::hosts::Hosts;
 use super::login::{Login, Opened};
+use super::opening::{Opening, Turn};
 use super::{ConnectError, environment, options};
-use crate::backend::failover::{self, Primary};
+use crate::backend::failover::Primary;
 use crate::backend::fault::in_full;
 use crate::backend::tls::Tls;
 use crate::credentials::CredentialsProvider;
@@ -29,6 +33,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to a standby is reused only briefly, since the address may move to the primary.
 const STANDBY_LIFETIME: Duration = Duration::from_millis(500);
+
+/// While a caller waits to open a connection, the pause between its looks for an idle one doubles from the first
+/// to the second of these. The pool does not announce a returned connection.
+const LOOK_AGAIN: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
 /// Reads the settings that the client relies on. `$1` and `$2` are the search path and the role that
 /// `options` asks for. The search path is set for this statement only, to see whether that changes anything.
@@ -69,6 +77,8 @@ pub(crate) fn pool(
         hosts,
         login: Login { encryption, credentials, passfile, other_user, needs_other_user: false.into() },
         idle_timeout: pool_idle_timeout.unwrap_or(IDLE_TIMEOUT),
+        opening: Opening::default(),
+        has_warned: Arc::default(),
         pool: Arc::default(),
         application,
         schema,
@@ -78,6 +88,27 @@ pub(crate) fn pool(
     let pool = pool.build().map_err(|error| error.to_string())?;
     pool.manager().pool.get_or_init(|| pool.weak());
     Ok(pool)
+}
+
+/// An idle connection, or else a new one. The caller bounds the wait.
+pub(crate) async fn checkout(pool: &Pool) -> Result<Object<Connector>, ConnectError> {
+    loop {
+        match Box::pin(pool.get()).await {
+            Ok(session) => return Ok(session),
+            Err(PoolError::Backend(NotOpened::Unneeded)) => {}
+            Err(PoolError::Backend(NotOpened::Failed(error))) => return Err(error),
+            Err(other) => return Err(ConnectError::transient(other.to_string())),
+        }
+    }
+}
+
+/// Why the pool got no new connection.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotOpened {
+    #[error("another connection has become idle")]
+    Unneeded,
+    #[error(transparent)]
+    Failed(#[from] ConnectError),
 }
 
 /// Closes a connection on drop, because a statement may still be running on it.
@@ -94,6 +125,9 @@ impl Drop for InUse {
 pub(crate) struct Connector {
     hosts: Hosts,
     login: Login,
+    opening: Opening,
+    /// The end of a connection has been logged, and none has been opened since.
+    has_warned: Arc<AtomicBool>,
     idle_timeout: Duration,
     pool: Arc<OnceLock<WeakPool<Connector>>>,
     /// Describes the database, without credentials.
@@ -126,7 +160,26 @@ impl Connector {
 
     /// Opens a connection outside the pool. The caller bounds the wait.
     pub(crate) async fn dial(&self, inbox: Option<&Inbox>) -> Result<Session, ConnectError> {
-        let session = self.hosts.connect(|config| self.dial_host(config, inbox)).await?;
+        self.open(self.opening.turn().await?, inbox).await
+    }
+
+    /// Completes the message of a timeout with the latest failure to connect, if the last attempt failed.
+    pub(crate) fn explain(&self, timeout: String) -> String {
+        match self.opening.failure() {
+            Some(cause) => format!("{timeout} (cannot connect: {cause})"),
+            None => timeout,
+        }
+    }
+
+    fn has_idle(&self) -> bool {
+        let pool = self.pool.get().and_then(WeakPool::upgrade);
+        pool.is_some_and(|pool| pool.retain(|_, _| true).retained > 0)
+    }
+
+    async fn open(&self, turn: Turn<'_>, inbox: Option<&Inbox>) -> Result<Session, ConnectError> {
+        let dial = || Box::pin(self.hosts.connect(move |config| self.dial_host(config, inbox)));
+        let session = turn.open(&self.name, dial).await?;
+        self.has_warned.store(false, Ordering::Relaxed);
         if let Some(id) = &session.primary_id {
             self.primary.observe(id);
         }
@@ -142,22 +195,27 @@ impl Connector {
         let asked = |name| options::setting(config.get_options()?, name).filter(|_| self.schema.is_none());
         let (search_path, role) = (asked("search_path"), asked("role"));
         let Opened { client, messages, tls } = Box::pin(self.login.open(config)).await?;
-        let client = ClientWrapper::new(client, self.drive(messages, inbox.cloned()));
+        let is_open = Arc::new(AtomicBool::new(false));
+        let client = ClientWrapper::new(client, self.drive(messages, inbox.cloned(), Arc::clone(&is_open)));
         let row = client.query_typed_one(ABOUT, &[(&search_path, Type::TEXT), (&role, Type::TEXT)]).await?;
         if !row.try_get::<_, bool>(2)? {
             return Err(ConnectError::lasting("client_encoding is not UTF8; a pooler may have dropped it"));
         }
         let (primary_id, read_committed, misdirected) = (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
+        is_open.store(true, Ordering::Relaxed);
         Ok(Session { client, primary_id, read_committed, misdirected, notifications: None, tls })
     }
 
     /// Runs a connection. Meanwhile it closes the pool's idle ones, so an empty pool needs no task.
+    /// Until `is_open` is set, its end is a failure to connect, and is reported as one.
     fn drive(
         &self,
         mut messages: BoxStream<'static, Result<AsyncMessage, Error>>,
         inbox: Option<Inbox>,
+        is_open: Arc<AtomicBool>,
     ) -> JoinHandle<()> {
         let (server, pool, idle_timeout) = (self.name.clone(), Arc::clone(&self.pool), self.idle_timeout);
+        let has_warned = Arc::clone(&self.has_warned);
         tokio::spawn(async move {
             let mut checks = interval(idle_timeout / 4);
             checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -180,7 +238,13 @@ impl Connector {
                     (Ok(AsyncMessage::Notice(notice)), _) => tracing::debug!(server, %notice, "notice"),
                     (Ok(_), _) => {}
                     (Err(error), _) => {
-                        tracing::warn!(server, error = in_full(&error), "a connection to PostgreSQL ended");
+                        if is_open.load(Ordering::Relaxed) && !has_warned.swap(true, Ordering::Relaxed) {
+                            tracing::warn!(
+                                server,
+                                error = in_full(&error),
+                                "a connection to PostgreSQL ended"
+                            );
+                        }
                         return;
                     }
                 }
@@ -202,15 +266,30 @@ impl Connector {
 
 impl Manager for Connector {
     type Type = Session;
-    type Error = ConnectError;
+    type Error = NotOpened;
 
-    async fn create(&self) -> Result<Session, ConnectError> {
+    async fn create(&self) -> Result<Session, NotOpened> {
+        let idle = async {
+            let mut pause = LOOK_AGAIN.0;
+            while !self.has_idle() {
+                sleep(pause).await;
+                pause = (pause * 2).min(LOOK_AGAIN.1);
+            }
+        };
+        let turn = tokio::select! {
+            biased;
+            () = idle => return Err(NotOpened::Unneeded),
+            turn = self.opening.turn() => turn?,
+        };
+        if self.has_idle() {
+            return Err(NotOpened::Unneeded);
+        }
         let (inbox, notifications) = unbounded_channel();
-        let session = failover::connect(&|| Box::pin(self.dial(Some(&inbox)))).await?;
+        let session = self.open(turn, Some(&inbox)).await?;
         Ok(Session { notifications: Some(notifications), ..session })
     }
 
-    async fn recycle(&self, session: &mut Session, metrics: &Metrics) -> RecycleResult<ConnectError> {
+    async fn recycle(&self, session: &mut Session, metrics: &Metrics) -> RecycleResult<NotOpened> {
         let current = match &session.primary_id {
             Some(id) => self.primary.is(id),
             None => metrics.age() < STANDBY_LIFETIME,

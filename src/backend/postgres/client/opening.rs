@@ -1,0 +1,157 @@
+//! Lets a client open one connection at a time, with a pause after each attempt.
+//!
+//! A login occupies one of the server's `max_connections` from its start, so clients that overlap their
+//! attempts can fill a server that is slow after a restart.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::ConnectError;
+use crate::backend::fault::{Verdict, in_full};
+use crate::lease::clock::{Clock, SystemClock};
+use crate::proto::Timestamp;
+
+/// The pause after a failure is a quarter of the outage so far, within these bounds. A short outage therefore
+/// costs a holder little more of its TTL than the outage itself.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+/// After a success the pause is as long as the login took, up to this. Meanwhile the new connection may
+/// become free, and make another one unnecessary.
+const MAX_SETTLING: Duration = Duration::from_millis(250);
+
+/// A silent attempt is replaced after this time, since the address may have moved. Each replacement has twice as long.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub(super) struct Opening {
+    clock: SystemClock,
+    turn: tokio::sync::Mutex<()>,
+    history: Mutex<History>,
+}
+
+#[derive(Default)]
+struct History {
+    has_connected: bool,
+    /// The number of all failed attempts.
+    failures: u64,
+    /// `None` unless the latest attempt failed.
+    outage: Option<Outage>,
+    not_before: Option<Timestamp>,
+}
+
+struct Outage {
+    since: Timestamp,
+    verdict: Verdict,
+    cause: String,
+}
+
+/// The right to open a connection.
+pub(super) struct Turn<'a> {
+    opening: &'a Opening,
+    _guard: tokio::sync::MutexGuard<'a, ()>,
+}
+
+impl Opening {
+    /// Waits for earlier attempts and for the pause. If one of them fails, its error is returned.
+    pub(super) async fn turn(&self) -> Result<Turn<'_>, ConnectError> {
+        let failures = self.history().failures;
+        let guard = self.turn.lock().await;
+        let not_before = {
+            let history = self.history();
+            if let Some(outage) = history.outage.as_ref().filter(|_| history.failures != failures) {
+                return Err(ConnectError { verdict: outage.verdict, source: outage.cause.clone().into() });
+            }
+            history.not_before
+        };
+        let now = self.clock.now();
+        if let Some(at) = not_before.filter(|at| *at > now) {
+            sleep(at.since(now)).await;
+        }
+        Ok(Turn { opening: self, _guard: guard })
+    }
+
+    /// Why the latest attempt failed, if it did.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.history().outage.as_ref().map(|outage| outage.cause.clone())
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Turn<'_> {
+    /// The caller bounds the wait. `server` is for the log.
+    pub(super) async fn open<T, F>(self, server: &str, dial: impl Fn() -> F) -> Result<T, ConnectError>
+    where
+        F: Future<Output = Result<T, ConnectError>>,
+    {
+        let (started, mut patience) = (self.opening.clock.now(), PATIENCE);
+        let result = loop {
+            match timeout(patience, dial()).await {
+                Ok(result) => break result,
+                Err(_) => patience *= 2,
+            }
+        };
+        let (now, mut history) = (self.opening.clock.now(), self.opening.history());
+        let earlier = history.outage.take();
+        let pause = match &result {
+            Ok(_) => {
+                history.has_connected = true;
+                now.since(started).min(MAX_SETTLING)
+            }
+            Err(error) => {
+                let cause = in_full(&*error.source);
+                // A client that has never connected reports the error to its caller.
+                if history.has_connected && earlier.is_none() {
+                    tracing::warn!(server, cause, "cannot connect to PostgreSQL");
+                }
+                let since = earlier.map_or(now, |outage| outage.since);
+                history.failures += 1;
+                history.outage = Some(Outage { since, verdict: error.verdict, cause });
+                (now.since(since) / 4).clamp(MIN_PAUSE, MAX_PAUSE)
+            }
+        };
+        history.not_before = Some(now + pause);
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_that_waited_share_a_failure() {
+        let (opening, attempts) = (Opening::default(), AtomicU32::new(0));
+        let dial = || async {
+            attempts.fetch_add(1, Ordering::Relaxed);
+            sleep(PATIENCE / 2).await;
+            Err::<(), _>(ConnectError::lasting("refused"))
+        };
+        let caller = || async { opening.turn().await?.open("server", dial).await };
+        for round in 1..=2 {
+            for result in futures_util::future::join_all([caller(), caller(), caller()]).await {
+                let error = result.unwrap_err();
+                assert_eq!((error.verdict, error.source.to_string().as_str()), (Verdict::Never, "refused"));
+            }
+            assert_eq!(attempts.load(Ordering::Relaxed), round);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_attempt_is_replaced_by_a_more_patient_one() {
+        let (opening, attempts) = (Opening::default(), AtomicU32::new(0));
+        let dial = || async {
+            let attempt = attempts.fetch_add(1, Ordering::Relaxed) + 1;
+            sleep(PATIENCE * 3).await;
+            Ok::<_, ConnectError>(attempt)
+        };
+        assert_eq!(opening.turn().await.unwrap().open("server", dial).await.unwrap(), 3);
+    }
+}
