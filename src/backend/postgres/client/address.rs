@@ -232,6 +232,19 @@ mod tests {
     }
 
     #[test]
+    fn the_variable_require_verifies_except_for_a_url_that_names_this_machine() {
+        for (text, expected) in [
+            ("host=localhost", Verify::Host),
+            ("postgres:///x", Verify::Host),
+            ("postgres://db.example/x", Verify::Host),
+            ("postgres://localhost/x", Verify::Nothing),
+        ] {
+            let variables = [("PGSSLMODE", "require"), ("PGHOST", "localhost")];
+            assert_eq!(verification(text, &variables), Some(expected), "{text}");
+        }
+    }
+
+    #[test]
     fn each_host_has_all_other_settings() {
         let hosts = |text: &str| read(text, &[]).map(|address| address.hosts).unwrap();
         let rest = "user=u password=p dbname=d keepalives_count=5 tcp_user_timeout=1500 sslmode=disable";

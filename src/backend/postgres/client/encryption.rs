@@ -45,7 +45,8 @@ impl Encryption {
             "verify-ca" => Verify::Chain,
             "no-verify" => Verify::Nothing,
             "allow" | "prefer" | "require" if is_asked || !is_local => Verify::Host,
-            "require" if written.has("sslmode") || all.has("sslrootcert") => Verify::Host,
+            "require" if !*is_pinned || written.has("sslmode") || all.has("sslrootcert") => Verify::Host,
+            // 0.3.0 ignored the variable and reached this local server, whatever its certificate.
             "require" => Verify::Nothing,
             "allow" | "prefer" if all.get("channel_binding") == Some("require") => Verify::Nothing,
             "allow" | "prefer" => {
