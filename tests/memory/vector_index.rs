@@ -52,6 +52,43 @@ async fn assert_index_used(server: &PostgresServer, url: &str, query: Query) {
     eventually(Duration::from_secs(60), || server.sql(scans) == "t").await;
 }
 
+/// Starts and ends with an index that has the default settings.
+async fn rebuilds_keep_the_working_index(server: &PostgresServer, store: &dyn Store) {
+    let indexes = || {
+        server.sql(
+            "SELECT string_agg(relname || reloptions::text, ' ' ORDER BY relname) FROM pg_class WHERE relname ~ 'hnsw'",
+        )
+    };
+    let reported = async || {
+        let findings = store.check().await.expect("findings");
+        let ours = findings.into_iter().filter(|finding| finding.code == "store-vector-index");
+        ours.map(|finding| finding.message).collect::<String>()
+    };
+    let (working, other) = (indexes(), Some(VectorIndex::default().m(8)));
+    server.sql(
+        "CREATE FUNCTION fail() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no room'; END $$;
+         CREATE EVENT TRIGGER fail ON ddl_command_end WHEN TAG IN ('CREATE INDEX') EXECUTE FUNCTION fail()",
+    );
+    store.set_vector_index(other).await.expect_err("the build fails");
+    assert_eq!((indexes(), reported().await), (working.clone(), String::new()));
+    server.sql("DROP EVENT TRIGGER fail");
+    store.set_vector_index(other).await.expect("replaced");
+    assert_eq!(indexes(), "redfence_embedding_hnsw{m=8,ef_construction=64}");
+
+    // What an interruption leaves just before the last step.
+    server.sql("ALTER INDEX app.redfence_embedding_hnsw RENAME TO redfence_embedding_hnsw_new");
+    assert!(reported().await.contains("interrupted"));
+    store.set_vector_index(Some(VectorIndex::default())).await.expect("replaced");
+    assert_eq!(indexes(), working);
+
+    server.sql(
+        "UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'app.redfence_embedding_hnsw'::regclass",
+    );
+    assert!(reported().await.contains("is invalid"));
+    store.set_vector_index(Some(VectorIndex::default())).await.expect("repaired");
+    assert_eq!((indexes(), reported().await), (working, String::new()));
+}
+
 async fn vector_index() {
     let server = PostgresServer::start_with_pgvector();
     // A scan of a table this small would be cheaper than the index.
@@ -77,6 +114,8 @@ async fn vector_index() {
     let built = identity();
     store.set_vector_index(index).await.expect("kept");
     assert_eq!(identity(), built);
+
+    rebuilds_keep_the_working_index(&server, store).await;
 
     let near = |prefix| Query::prefix(prefix).near(vector(1000, 4)).limit(10);
     assert_index_used(&server, &url, near("")).await;

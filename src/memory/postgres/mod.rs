@@ -331,7 +331,11 @@ impl Store for PostgresStore {
 
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {
         self.ready().await?;
-        self.findings().await
+        let mut findings = self.findings().await?;
+        if self.vectors.is_ok() {
+            findings.extend(hnsw::findings(&self.link).await?);
+        }
+        Ok(findings)
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {

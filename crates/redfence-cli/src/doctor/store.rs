@@ -7,6 +7,8 @@ use super::rules::{Finding, Severity};
 use crate::failure::Failure;
 use crate::global::Global;
 
+const CHECK_STORE: &str = "check --store, and that its server is running and is the primary";
+
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
     pub(super) name: String,
@@ -34,6 +36,10 @@ pub(super) async fn check_default(global: &Global) -> Result<(Option<Summary>, V
     for finding in &mut findings {
         finding.why = "this database is the default store of serve and mcp, which need it to start; if you use \
                        only locks, pass --store in-process";
+        if finding.next == CHECK_STORE {
+            finding.next =
+                "check the database and the schema that --backend names, and that its server is the primary";
+        }
     }
     Ok((summary, findings))
 }
@@ -58,6 +64,14 @@ async fn examine(url: &StoreUrl, prefix: &str, options: StoreOptions) -> (Option
     let mut findings = Vec::new();
     for found in checked {
         match found.severity {
+            _ if found.code == "store-vector-index" => findings.push(Finding {
+                severity: Severity::Warning,
+                check: found.code,
+                nodes: vec![summary.name.clone()],
+                what: found.message,
+                why: "an index that is left over takes space and can slow writes, and no search uses an invalid one",
+                next: "run redfence memory vector-index with the settings that you want, or with --drop",
+            }),
             memory::Severity::Info => summary.notes.push(found.message),
             _ => findings.push(Finding {
                 severity: Severity::Warning,
@@ -96,7 +110,7 @@ fn unusable(error: &StoreError) -> Finding {
         StoreError::NotMigrated { .. } => {
             ("store-schema", "stop the clients of the earlier release, then run redfence memory upgrade")
         }
-        _ => ("store-unusable", "check --store, and that its server is running and is the primary"),
+        _ => ("store-unusable", CHECK_STORE),
     };
     let why = "values, budgets and tasks need a writable store";
     Finding { severity: Severity::Problem, check, nodes: Vec::new(), what: error.with_causes(), why, next }
