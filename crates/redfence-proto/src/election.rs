@@ -28,7 +28,8 @@ pub enum Purpose {
 ///
 /// Two descriptions are of the same server if they have the same ID, or if they have the same address, or if
 /// other descriptions link them in these ways. The address counts because a Sentinel learns an ID late: it has
-/// none just after a failover, and an outdated one just after a restart.
+/// none just after a failover, and an outdated one just after a restart. A cluster's IDs are never late, so
+/// there two different IDs are two servers, even at one address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Server<A> {
     /// Where it is reached.
@@ -43,7 +44,7 @@ impl<A: PartialEq> Server<A> {
         Self { address, id: String::new() }
     }
 
-    /// Whether these two descriptions alone show that they are of the same server.
+    /// Whether they have the same address or the same ID. [`Election::are_one`] decides whether they are one server.
     pub fn is(&self, other: &Self) -> bool {
         self.address == other.address || (!self.id.is_empty() && self.id == other.id)
     }
@@ -173,6 +174,9 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
 
     /// Whether both describe the same server, given the answers so far.
     pub fn are_one(&self, one: &Server<A>, other: &Server<A>) -> bool {
+        if self.electorate == Electorate::Cluster && !one.id.is_empty() && !other.id.is_empty() {
+            return one.id == other.id;
+        }
         let mut rest: Vec<_> =
             self.views.iter().map(|(_, View::Primary(server, _) | View::Replacing(server))| server).collect();
         let mut linked = vec![one];
@@ -243,6 +247,20 @@ mod tests {
         assert_eq!(outcome(&cluster), Ok((&8, &2, true)));
         let is_elected = |known| cluster.are_one(&server(known), cluster.result().unwrap().primary);
         assert_eq!([7, 16, 9, 26, 6].map(is_elected), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn r19_in_a_cluster_two_ids_at_one_address_are_two_servers() {
+        for (views, expected) in [
+            (&[(1, 17), (2, 27)][..], Err(Undecided::Rivals(&7, &7))),
+            (&[(1, 17), (2, 27), (4, 27)], Ok((&7, &4, false))),
+            (&[(1, 17), (2, 27), (3, 28)], Ok((&8, &3, true))),
+        ] {
+            assert_eq!(outcome(&after(Cluster, Purpose::Confirmation, views)), expected, "{views:?}");
+        }
+        // The address of the old primary has passed to the new one.
+        let cluster = after(Cluster, Purpose::Confirmation, &[(1, 27), (2, 28), (3, 28)]);
+        assert!(!cluster.are_one(&server(17), cluster.result().unwrap().primary));
     }
 
     #[test]
