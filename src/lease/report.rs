@@ -1,11 +1,15 @@
 //! The replies of individual nodes, as included in errors, logs and the command line's output.
 
+pub(crate) mod advice;
+
 use std::fmt;
 use std::time::Duration;
 
 use crate::proto::join::JoinOutcome;
 use crate::proto::rejoin::Availability;
 use crate::proto::{NodeId, Quorum};
+
+const GIVE_CA: &str = "give the CA that signed its certificate, and a client certificate if it asks for one";
 
 /// Why a request failed at one node.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -21,13 +25,10 @@ pub enum NodeError {
     #[error("a command is denied: {0}; grant it to this user")]
     Denied(String),
     /// The user name or the password is wrong, or missing.
-    #[error("authentication failed: {0}; give user and password in the URL, as user:password@host:port")]
+    #[error("authentication failed: {0}; {next}", next = advice::for_login(.0))]
     Authentication(String),
     /// The TLS handshake failed: a certificate is not trusted, or one side does not use TLS.
-    #[error(
-        "TLS failed: {0}; give the CA that signed its certificate, and a client certificate if it \
-         asks for one"
-    )]
+    #[error("TLS failed: {0}; {next}", next = advice::for_tls(.0).unwrap_or(GIVE_CA))]
     Tls(String),
     /// The node is a shard of a Redis Cluster, but its URL is not a `redis+cluster://` URL.
     #[error("a cluster shard: {0}; write redis+cluster://HOST:PORT, which counts as one node")]

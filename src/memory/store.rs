@@ -296,11 +296,7 @@ pub enum StoreError {
     },
     /// The server does not support TLS, or its certificate is not trusted. The request was not applied,
     /// and retrying cannot help.
-    #[error(
-        "{store}: no TLS connection, nothing was done; trust the CA that signed the certificate \
-         (--node-ca, SSL_CERT_FILE, or sslrootcert of a PostgreSQL URL), or disable TLS (redis://, \
-         sslmode=disable)"
-    )]
+    #[error("{store}: no TLS connection, nothing was done; {}", tls_advice(.source.as_ref()))]
     Tls {
         /// The store's name, without credentials.
         store: String,
@@ -439,6 +435,14 @@ impl StoreError {
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Unknown { .. } | Self::Unavailable { .. })
     }
+}
+
+fn tls_advice(cause: &(dyn Error + Send + Sync + 'static)) -> &'static str {
+    crate::lease::report::advice::for_tls(&super::fault::in_full(cause)).unwrap_or(
+        "trust the CA that signed the certificate (--node-ca, SSL_CERT_FILE, or sslrootcert of a PostgreSQL URL), \
+         give a client certificate if the server asks for one (--node-certificate, or sslcert), or disable TLS \
+         (redis://, sslmode=disable)",
+    )
 }
 
 fn access_settings(store: &str) -> &'static str {

@@ -38,10 +38,12 @@ impl Failure {
     /// Prints the failure to stderr, each of its causes on a line.
     pub(crate) fn print(&self) {
         note!("error: {}", self.what);
-        let mut source = self.what.source();
-        while let Some(error) = source {
-            note!("  because: {error}");
-            source = error.source();
+        let causes = std::iter::successors(self.what.source(), |&error| error.source());
+        let mut causes: Vec<_> = causes.map(ToString::to_string).collect();
+        // Some errors include their cause in their own message.
+        causes.dedup_by(|cause, outer| outer.ends_with(cause.as_str()));
+        for cause in causes {
+            note!("  because: {cause}");
         }
         for line in &self.notes {
             note!("  note: {line}");

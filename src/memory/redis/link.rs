@@ -327,7 +327,8 @@ impl Link {
     fn refusal(&self, error: NodeError) -> StoreError {
         let verdict = match error {
             NodeError::Authentication(_) | NodeError::Denied(_) => Verdict::Denied,
-            NodeError::Tls(_) => Verdict::Tls,
+            // The store's error has its own advice.
+            NodeError::Tls(cause) => return Verdict::Tls.told(&self.store, cause),
             _ if error.is_permanent() => Verdict::Never,
             _ => Verdict::Later,
         };

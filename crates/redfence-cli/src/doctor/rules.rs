@@ -106,6 +106,11 @@ pub(super) fn judge(
             rules.iter().filter_map(|rule| rule(node)).for_each(|finding| findings.add(Some(node), finding));
         }
     }
+    if !wanted.quorum.is_reached_by(facts.iter().filter(|node| node.seen.is_ok()).count()) {
+        for finding in findings.0.iter_mut().filter(|it| matches!(it.check, "unusable" | "unreachable")) {
+            finding.why = "too few nodes can be used, so no lock can be acquired";
+        }
+    }
     let together = [epochs(facts), clocks(facts), size(wanted.quorum)];
     together.into_iter().flatten().for_each(|finding| findings.add(None, finding));
     // New nodes start together: those that can wait for those that cannot.

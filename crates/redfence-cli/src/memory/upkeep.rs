@@ -43,9 +43,14 @@ pub(super) async fn purge(global: &Global, store: &dyn Store) -> Result<(), Fail
 
 pub(super) async fn vector_index(global: &Global, store: &dyn Store, args: IndexArgs) -> Result<(), Failure> {
     let index = (!args.drop).then(|| VectorIndex::default().m(args.m).ef_construction(args.ef_construction));
-    output::patiently("changing the vector index", store.set_vector_index(index))
-        .await
-        .map_err(repeatable)?;
+    let least = 2 * u32::from(args.m);
+    let failed = |error: StoreError| match error {
+        StoreError::Invalid { .. } if args.m <= 100 && u32::from(args.ef_construction) < least => {
+            Failure::from(error).next(format!("with --m {}, pass --ef-construction {least} or more", args.m))
+        }
+        _ => repeatable(error),
+    };
+    output::patiently("changing the vector index", store.set_vector_index(index)).await.map_err(failed)?;
     let sentence = match index {
         Some(_) => "the store has a vector index; vector searches are approximate",
         None => "the store has no vector index; vector searches are exact",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Options, Proxy, RedisServer, Restart, live_required, require_redis};
+use crate::support::{Options, Port, Proxy, RedisServer, Restart, live_required, require_redis};
 use crate::{CommandOutput, command, finish};
 
 /// Three nodes, and the list that the user has given.
@@ -168,4 +168,12 @@ fn three_nodes_become_five() {
     // Who still has the old list is told so.
     case.urls = three;
     case.advised("acquire r --timeout 30s", "give every client the same list");
+}
+
+#[test]
+fn the_only_node_is_down() {
+    let down = Port::reserve();
+    let case = Case { nodes: Vec::new(), urls: vec![format!("redis://{}", down.addr())] };
+    let report = case.redfence("doctor --allow-weak-quorum --watch 100ms").expect(2).stdout;
+    assert!(report.contains("no lock can be acquired") && !report.contains("fewer further"), "{report}");
 }

@@ -55,18 +55,24 @@ const REFUSED: &[(Case, &str)] = &[
     (("postgres://locked:{encoded}@{addr}/app?pgbouncer=true", ""), "`pgbouncer`"),
     (("host=127.0.0.1 port={port} user=locked password=a hunter2=b", ""), "after the password"),
     (("postgres://locked@{addr}/app", "PGPASSWORD=hunter2"), "authentication failed"),
+    (("postgres://locked:hunter2@{addr}/app", ""), "check the user and its password"),
     (("postgres://locked@{addr}/app", "PGPASSFILE={files}/readable"), "mode 0600"),
     (("postgres://tester@{addr}/app?sslmode=verify-full&sslrootcert={ca}", ""), "sslmode=verify-ca"),
+    (
+        ("postgres://tester@{addr}/app?sslmode=verify-full&sslrootcert={ca}", ""),
+        "a name that the certificate lists",
+    ),
     (
         ("postgres://tester@{addr}/app?sslmode=verify-ca&sslrootcert={files}/stranger/authority.pem", ""),
         "certificate",
     ),
-    (("postgres://encrypted@{addr}/app?sslmode=disable", ""), "pg_hba.conf"),
+    (("postgres://encrypted@{addr}/app?sslmode=disable", ""), "in the server's pg_hba.conf"),
 ];
 
 /// psql connects without verifying the certificate or its name. redfence says how to ask for that.
 const STRICTER: &[(Case, &str)] = &[
     (("postgres://tester@{addr}/app?sslmode=require", ""), "sslmode=no-verify"),
+    (("host=127.0.0.1 port={port} user=tester dbname=app", "PGSSLMODE=require"), "sslmode=no-verify"),
     (("postgres://tester@{addr}/app?sslmode=require&sslrootcert={ca}", ""), "sslmode=verify-ca"),
 ];
 
@@ -77,7 +83,8 @@ struct Setup {
 
 impl Setup {
     fn start() -> Self {
-        let setup = Self { server: PostgresServer::start_with_tls(), files: tempfile::tempdir().unwrap() };
+        let setup =
+            Self { server: PostgresServer::start_with_tls(), files: tempfile::tempdir().expect("a folder") };
         setup.server.sql("CREATE DATABASE app");
         for role in ["locked", "encrypted", "localhost", "\"me@example\""] {
             let password = PASSWORD.replace('\'', "''");
@@ -85,13 +92,13 @@ impl Setup {
         }
         let (files, authority) = (setup.files.path(), Issued::authority("authority", &[]));
         let certificates = |folder: &str, authority: &Issued| {
-            fs::create_dir(files.join(folder)).unwrap();
+            fs::create_dir(files.join(folder)).expect("a folder");
             Certificates::write(&files.join(folder), authority, &authority.sign("localhost", &["localhost"]))
         };
         certificates("stranger", &Issued::authority("stranger", &[]));
         let Certificates { authority: root, certificate, key } = certificates(".postgresql", &authority);
         for (file, name) in [(root, "root.crt"), (certificate, "postgresql.crt"), (key, "postgresql.key")] {
-            write(&file.with_file_name(name), &fs::read_to_string(&file).unwrap(), 0o600);
+            write(&file.with_file_name(name), &fs::read_to_string(&file).expect("a PEM file"), 0o600);
         }
         let passwords = setup.filled("*:1:*:*:wrong\n127.0.0.1:{port}:app:locked:hunter2 \\:'\\\\@\n");
         write(&files.join(".pgpass"), &passwords, 0o600);
@@ -165,8 +172,8 @@ fn session(condition: &str) -> String {
 }
 
 fn write(file: &Path, text: &str, mode: u32) {
-    fs::write(file, text).unwrap();
-    fs::set_permissions(file, fs::Permissions::from_mode(mode)).unwrap();
+    fs::write(file, text).expect("written");
+    fs::set_permissions(file, fs::Permissions::from_mode(mode)).expect("the mode is set");
 }
 
 #[test]
@@ -210,4 +217,7 @@ fn connection_strings_mean_what_they_mean_to_psql() {
     setup.present(&self_signed, &self_signed);
     assert_eq!(both(ENCRYPTED[0]).1, "app|tester|t\n");
     setup.memory(ENCRYPTED[0], &["get", "k"]).expect(0);
+    let stranger = "postgres://tester@localhost:{port}/app?sslrootcert={files}/stranger/authority.pem";
+    setup.redfence((stranger, "")).expect(78).reports("self-signed");
+    setup.memory((stranger, ""), &["get", "k"]).expect(78).reports("self-signed");
 }

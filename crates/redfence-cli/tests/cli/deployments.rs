@@ -87,6 +87,9 @@ fn the_certificates_of_the_nodes_reach_a_store_and_the_doctor() {
 
     let put = ["memory", "--store", &url, "put", "k", "v"];
     redfence(&put).expect(78);
+    let anonymous = redfence(&[&["--node-ca", ca][..], &put].concat()).expect(78);
+    assert_eq!(anonymous.stderr.matches("CertificateRequired").count(), 1, "{anonymous:?}");
+    anonymous.reports("--node-certificate");
     redfence(&[&tls[..], &put].concat()).expect(0);
     let report = doctor(&url, &[&tls[..], &["--store", &url]].concat()).expect(0).json();
     assert!(report["nodes"][0]["server"].is_string(), "{report}");

@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use crate::memory::available;
 use crate::support::{
-    LOCKED_USER, PgBouncer, Port, PostgresServer, require_pgbouncer, require_postgres, wait_until,
+    LOCKED_USER, PgBouncer, Port, PostgresServer, require_pgbouncer, require_pgvector, require_postgres,
+    wait_until,
 };
 use crate::{CommandOutput, command, finish};
 
@@ -167,4 +168,61 @@ fn a_missing_synchronous_standby_is_named_and_leaves_no_holder() {
     wait_until(Duration::from_secs(60), || primary.sql("SELECT count(*) FROM pg_stat_replication") == "0");
     run("ready").expect(69).reports("synchronous standby");
     assert_eq!(run("list").expect(69).stdout, "");
+}
+
+#[test]
+fn a_waiter_behind_a_pooler_reports_an_outage_once() {
+    if !available(require_pgbouncer()) {
+        return;
+    }
+    let server = PostgresServer::start();
+    let pooler = PgBouncer::start_with(server.addr(), "transaction", 4, "server_login_retry=15");
+    let url = PostgresServer::url_at(pooler.addr(), "postgres");
+    on(&url, "acquire a --ttl 5m").expect(0);
+    let waited = std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| on(&url, "run a --timeout 8s -- true"));
+        wait_until(Duration::from_secs(60), || server.sql("SELECT count(*) FROM redfence_lock.entry") == "2");
+        server.shutdown();
+        waiter.join().unwrap()
+    });
+    let count = |words| waited.stderr.matches(words).count();
+    assert!(count("a connection to PostgreSQL ended") <= 1, "{waited:?}");
+    assert_eq!(count("cannot connect to PostgreSQL"), 1, "{waited:?}");
+    assert!(count("server login has been failing") > 0, "{waited:?}");
+}
+
+#[test]
+fn advice_about_a_store_names_the_flag_to_change() {
+    if !available(require_pgvector()) {
+        return;
+    }
+    let server = PostgresServer::start_with_pgvector();
+    let url = PostgresServer::url_at(server.addr(), "postgres");
+    let report = on(&format!("{url}?schema=typo"), "doctor").expect(2).stdout;
+    assert!(report.contains("--backend names") && !report.contains("check --store"), "{report}");
+
+    on(&url, "memory put k v").expect(0);
+    on(&url, "memory vector-index --m 64").expect(2).reports("--ef-construction 128");
+    server.sql(
+        "CREATE INDEX redfence_embedding_hnsw ON redfence_embedding USING hnsw ((embedding::vector(2)) vector_cosine_ops);
+         UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'redfence_embedding_hnsw'::regclass",
+    );
+    let report = on(&url, &format!("doctor --store {url}")).stdout;
+    assert!(report.contains("is invalid") && report.contains("memory vector-index"), "{report}");
+}
+
+#[test]
+fn a_wait_for_an_outage_names_its_own_limit() {
+    let down = Port::reserve();
+    let url = PostgresServer::url_at(down.addr(), "postgres");
+    let folder = tempfile::tempdir().unwrap();
+    let log = folder.path().join("log");
+    let mut run =
+        command(&["--backend", &url, "run", "a", "--nowait", "--outage-timeout", "1m", "--", "true"]);
+    let mut run = run.stderr(std::fs::File::create(&log).unwrap()).spawn().unwrap();
+    let printed = || std::fs::read_to_string(&log).unwrap();
+    wait_until(Duration::from_secs(60), || printed().contains("limits the wait"));
+    run.kill().unwrap();
+    run.wait().unwrap();
+    assert!(printed().contains("; --outage-timeout limits the wait"), "{}", printed());
 }

@@ -7,6 +7,7 @@ use tokio_postgres::error::{Severity, SqlState};
 
 use super::encryption;
 use crate::backend::fault::{Verdict, in_full};
+use crate::lease::report::advice;
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +33,14 @@ impl From<Error> for ConnectError {
     fn from(error: Error) -> Self {
         let (verdict, text) = (classify(&error).unwrap_or(Verdict::Later), in_full(&error));
         if verdict == Verdict::Tls {
-            return Self { verdict, source: format!("{text} ({})", encryption::ADVICE).into() };
+            let text = match advice::for_tls(&text) {
+                None => format!("{text} ({})", encryption::ADVICE),
+                Some(_) if advice::is_wrong_name(&text) => {
+                    format!("{text} (sslmode=verify-ca skips the host name)")
+                }
+                Some(_) => text,
+            };
+            return Self { verdict, source: text.into() };
         }
         // PgBouncer's words.
         if text.contains("unsupported startup parameter") {
