@@ -33,8 +33,13 @@ pub(super) async fn explain(locks: &DistributedLock, args: &RunArgs) -> Infallib
         let too_few = reachable < quorum.needed();
         if too_few && suspected {
             let nodes = quorum.nodes();
+            let limit = match (args.outage_timeout, args.nowait) {
+                (Some(_), _) => "; --outage-timeout limits the wait",
+                (None, true) => "",
+                (None, false) => "; --timeout limits the wait",
+            };
             note!(
-                "waiting for a quorum to lock {resource:?}: {reachable} of {nodes} nodes are reachable; --timeout limits the wait"
+                "waiting for a quorum to lock {resource:?}: {reachable} of {nodes} nodes are reachable{limit}"
             );
             break;
         }
