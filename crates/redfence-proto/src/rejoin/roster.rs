@@ -5,8 +5,9 @@
 //! no later run raises or admits it, so lists that differ in one address cannot both have a quorum.
 //!
 //! Each seat also records a digest of its server's address. It tells a node that is back with old data from
-//! one that was replaced, and keeps the seats of silent nodes free. A wrong guess costs a copy. Only the
-//! servers of a cluster that is older than its roster are trusted by their address.
+//! one that was replaced, and keeps the seats of silent nodes free. A client that spells the addresses
+//! differently goes by the position in its list. A wrong guess costs the silent node its vote until it has
+//! rejoined. Only the servers of a cluster that is older than its roster are trusted by their address.
 
 use core::fmt;
 use core::str::FromStr;
@@ -59,7 +60,10 @@ impl Roster {
         let latest = known.reduce(|one, other| one.into_iter().zip(other).map(|(a, b)| a.max(b)).collect());
         let seats = latest.unwrap_or_else(|| {
             let mut seats: Vec<_> = places.iter().map(|&place| Seat { generation: 0, place }).collect();
-            seats.sort_unstable();
+            // The voters of an older cluster have no seats yet, so rival runs must agree on an order.
+            if !probes.iter().flatten().all(is_new) {
+                seats.sort_unstable();
+            }
             seats
         });
         let mut roster = Self { taken: vec![None; seats.len()], seats, ..Self::default() };
@@ -86,12 +90,13 @@ impl Roster {
         let has_changed = roster.seats.iter().any(|seat| seat.generation > 0);
         seatless.sort_by_key(|(node, ..)| at(&roster, node.index()).is_none());
         for (node, probe, own) in seatless {
-            let is_new = probe.record.epoch.is_none() && probe.record.high.unwrap_or(0) == 0;
+            let is_new = is_new(probe);
             let is_founder = !is_new && own.is_none_or(|(seat, generation)| generation == 0 && held[seat]);
             // If its successor is in this list too, it was not replaced: that node took the wrong seat.
             let may_move = is_new || own.is_some_and(|(seat, _)| held[seat]);
             let seat = at(&roster, node.index())
                 .or_else(|| roster.find(|seat| is_founder && seat.generation == 0))
+                .or_else(|| Some(node.index()).filter(|seat| may_move && roster.is_free(*seat)))
                 .or_else(|| roster.find(|_| may_move));
             let Some(seat) = seat else {
                 roster.replaced.insert(node);
@@ -124,6 +129,10 @@ impl Roster {
     fn find(&self, test: impl Fn(&Seat) -> bool) -> Option<usize> {
         (0..self.seats.len()).find(|seat| self.is_free(*seat) && test(&self.seats[*seat]))
     }
+}
+
+fn is_new(probe: &Probe) -> bool {
+    probe.record.epoch.is_none() && probe.record.high.unwrap_or(0) == 0
 }
 
 impl fmt::Display for Seating {

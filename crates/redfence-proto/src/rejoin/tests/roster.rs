@@ -130,8 +130,30 @@ fn a_new_server_leaves_the_seat_of_a_silent_node_alone() {
 }
 
 #[test]
-fn a_silent_node_whose_seat_was_taken_under_another_spelling_rejoins() {
+fn other_spellings_in_the_same_order_leave_the_seat_of_a_silent_node_alone() {
+    for (wiped, silent) in (0..5).flat_map(|one| (0..5).map(move |other| (one, other))) {
+        if wiped == silent {
+            continue;
+        }
+        let mut cluster = Cluster::empty(5);
+        cluster.settings.places = vec![30, 10, 50, 20, 40];
+        cluster.settle();
+        cluster.settings.places = (1_000..).take(5).collect();
+        cluster.wipe(wiped);
+        cluster.down = set(&[silent]);
+        assert_admitted(cluster.run(), &[wiped]);
+        // The silent node returns, and is needed for a quorum.
+        cluster.down =
+            set(&(0..5).filter(|node| ![wiped, silent].contains(node)).take(2).collect::<Vec<_>>());
+        assert_admitted(cluster.run(), &[]);
+        assert_eq!(cluster.survey().availability(), Availability::Ready);
+    }
+}
+
+#[test]
+fn a_silent_node_whose_seat_was_taken_under_another_spelling_and_order_rejoins() {
     let mut cluster = Cluster::voting(5);
+    cluster.nodes.swap(0, 4);
     cluster.settings.places = (1_000..).take(5).collect();
     cluster.wipe(4);
     cluster.down = set(&[0]);
