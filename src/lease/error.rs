@@ -216,6 +216,23 @@ pub enum ConfigError {
         /// The maximum.
         max: u32,
     },
+    /// A candidate's value cannot be published unchanged.
+    #[error(
+        "invalid leader value ({bytes} bytes): use at most {max} bytes, without control characters or \
+         surrounding spaces"
+    )]
+    LeaderValue {
+        /// Its length in bytes.
+        bytes: usize,
+        /// The maximum.
+        max: usize,
+    },
+    /// The scheme of a URL names no back end. The URL is omitted, because it could reveal a password.
+    #[error(
+        "the URL names no back end: begin it with redis://, rediss://, unix://, redis+sentinel://, \
+         redis+cluster://, postgres://, etcd://, etcds:// or zookeeper://"
+    )]
+    UnknownScheme,
     /// The call was made outside a Tokio runtime.
     #[error("no tokio runtime: locks are acquired inside one")]
     NoRuntime,

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::proto::FencingToken;
+
 /// The longest text, in bytes.
 pub(crate) const MAX_BYTES: usize = 200;
 
@@ -16,6 +18,8 @@ pub struct Label {
     pub text: String,
     /// When it was written, by the writer's wall clock.
     pub since: SystemTime,
+    /// The holder's token, on Redis nodes, whose lock keys do not have it.
+    pub(crate) token: Option<FencingToken>,
 }
 
 impl Label {
@@ -23,19 +27,26 @@ impl Label {
     pub(crate) fn new(text: &str, unix_micros: u64) -> Self {
         // What is kept counts milliseconds.
         let since = Duration::from_millis(unix_micros / 1_000);
-        Self { text: one_line(text), since: UNIX_EPOCH + since }
+        Self { text: one_line(text), since: UNIX_EPOCH + since, token: None }
     }
 
-    /// As it is kept: milliseconds since 1970, a space, the text.
+    pub(crate) fn with_token(self, token: Option<FencingToken>) -> Self {
+        Self { token, ..self }
+    }
+
+    /// As it is kept: milliseconds since 1970, a space, the text, and any token on a second line.
     pub(crate) fn written(&self) -> String {
         let since = self.since.duration_since(UNIX_EPOCH).unwrap_or_default();
-        format!("{} {}", since.as_millis(), self.text)
+        let token = self.token.map(|token| format!("\n{token}")).unwrap_or_default();
+        format!("{} {}{token}", since.as_millis(), self.text)
     }
 
     /// `None` if somebody else wrote it.
     pub(crate) fn read(written: &str) -> Option<Self> {
         let (since, text) = written.split_once(' ')?;
-        Some(Self::new(text, since.parse::<u64>().ok()?.checked_mul(1_000)?))
+        let signed = text.split_once('\n').and_then(|(text, token)| Some((text, token.parse().ok()?)));
+        let (text, token) = signed.map_or((text, None), |(text, token)| (text, Some(token)));
+        Some(Self::new(text, since.parse::<u64>().ok()?.checked_mul(1_000)?).with_token(token))
     }
 }
 
@@ -57,6 +68,10 @@ mod tests {
         let label = Label::new("ops@db-7: backup --full", 1_700_000_000_123_456);
         assert_eq!(Label::read(&label.written()), Some(label.clone()));
         assert_eq!(label.since, UNIX_EPOCH + Duration::from_millis(1_700_000_000_123));
+        for text in ["", "7", "a b"] {
+            let signed = Label::new(text, 0).with_token(Some(FencingToken::from_wire(9)));
+            assert_eq!(Label::read(&signed.written()), Some(signed));
+        }
         for other in ["", "text", "x y", "99999999999999999999 y"] {
             assert_eq!(Label::read(other), None, "{other:?}");
         }

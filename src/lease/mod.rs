@@ -22,7 +22,7 @@ pub mod report;
 pub use capabilities::Capabilities;
 pub use inspection::{Incarnation, Inspection, Server, Topology, Waiter};
 pub use label::Label;
-pub(crate) use label::one_line;
+pub(crate) use label::{MAX_BYTES as MAX_LABEL_BYTES, one_line};
 pub(crate) use lease::{Attended, Command, Commands, LeaseHandle};
 pub use lease::{Lease, ReleaseReport};
 pub(crate) use leaving::{Leaving, Releases};

@@ -102,7 +102,12 @@ impl LockRequest {
 
     /// Overrides [`LockBuilder::max_hold`](super::LockBuilder::max_hold).
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
-        self.defaults.max_hold = max_hold;
+        self.defaults.max_hold = Some(max_hold);
+        self
+    }
+
+    pub(crate) fn without_max_hold(mut self) -> Self {
+        self.defaults.max_hold = None;
         self
     }
 

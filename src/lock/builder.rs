@@ -339,14 +339,15 @@ impl LockBuilder {
         let defaults = Defaults {
             ttl: self.ttl,
             backoff: self.backoff,
-            max_hold: self.max_hold,
+            max_hold: Some(self.max_hold),
             extend_interval: self.extend_interval,
         };
         defaults.check()?;
         let clock = self.clock.unwrap_or_else(|| Arc::new(SystemClock::default()));
         let entropy = self.entropy.unwrap_or_else(|| Arc::new(SystemEntropy::default()));
+        let mode = self.backend.mode;
         let backend = Backend::new(self.backend, clock, entropy)?;
         let id = self.backend_id.unwrap_or_else(|| backend.default_id());
-        Ok(DistributedLock::new(backend, defaults, id, self.label))
+        Ok(DistributedLock::new(backend, defaults, id, self.label, mode))
     }
 }

@@ -17,12 +17,16 @@ pub const MAX_RESOURCE_BYTES: usize = 1024;
 pub(super) struct Defaults {
     pub(super) ttl: Duration,
     pub(super) backoff: Backoff,
-    pub(super) max_hold: Duration,
+    /// `None` is no limit.
+    pub(super) max_hold: Option<Duration>,
     pub(super) extend_interval: Option<Duration>,
 }
 
 /// The longest node timeout.
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
+
+/// A thousand years, which still fits a timestamp.
+const ENDLESS: Duration = Duration::from_hours(24 * 365 * 1000);
 
 /// A time of at least a millisecond, and not for ever.
 pub(super) fn in_range(what: &'static str, given: Duration, max: Duration) -> Result<(), ConfigError> {
@@ -38,7 +42,7 @@ impl Defaults {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         in_range("the initial retry delay", self.backoff.initial, HOUR * 24)?;
         in_range("the maximum retry delay", self.backoff.max, HOUR * 24)?;
-        in_range("the maximum hold time", self.max_hold, HOUR * 24 * 365)?;
+        self.max_hold.map_or(Ok(()), |given| in_range("the maximum hold time", given, HOUR * 24 * 365))?;
         self.extend_interval.map_or(Ok(()), |given| in_range("the extension interval", given, HOUR * 24))
     }
 }
@@ -61,7 +65,7 @@ pub(super) fn checked_extend(defaults: &Defaults, ttl: Ttl, drift: Drift) -> Res
     if interval > max || interval.is_zero() {
         return Err(ConfigError::ExtendTooRare { interval, validity, max });
     }
-    Ok(AutoExtend { interval, max_hold: defaults.max_hold })
+    Ok(AutoExtend { interval, max_hold: defaults.max_hold.unwrap_or(ENDLESS) })
 }
 
 pub(super) fn checked_resource(prefix: &str, resource: &str) -> Result<String, ConfigError> {

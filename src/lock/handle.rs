@@ -5,8 +5,10 @@ use std::sync::Arc;
 use super::check::{self, Defaults};
 use super::turns::Turns;
 use crate::backend::Backend;
+use crate::lease::clock::Clock;
 use crate::lease::error::ConfigError;
 use crate::proto::memory::BackendId;
+use crate::proto::session::Mode;
 
 /// A client for distributed locks on a quorum of independent Redis nodes, etcd, ZooKeeper or PostgreSQL.
 ///
@@ -45,14 +47,29 @@ pub(super) struct Inner {
     pub(super) id: BackendId,
     pub(super) label: Option<Arc<str>>,
     pub(super) turns: Turns,
+    mode: Mode,
 }
 
 impl DistributedLock {
-    pub(super) fn new(backend: Backend, defaults: Defaults, id: BackendId, label: Option<Arc<str>>) -> Self {
-        Self { inner: Arc::new(Inner { backend, defaults, id, label, turns: Turns::default() }) }
+    pub(super) fn new(
+        backend: Backend,
+        defaults: Defaults,
+        id: BackendId,
+        label: Option<Arc<str>>,
+        mode: Mode,
+    ) -> Self {
+        Self { inner: Arc::new(Inner { backend, defaults, id, label, turns: Turns::default(), mode }) }
     }
 
-    pub(super) fn checked(&self, resource: &str) -> Result<String, ConfigError> {
+    pub(crate) fn clock(&self) -> &dyn Clock {
+        self.inner.backend.clock()
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        self.inner.mode
+    }
+
+    pub(crate) fn checked(&self, resource: &str) -> Result<String, ConfigError> {
         check::checked_resource(self.inner.backend.prefix(), resource)
     }
 }

@@ -90,7 +90,7 @@ impl PortableLease {
             token: lease.token(),
             ttl,
             valid_until: AtomicU64::new(lease.valid_until().as_micros()),
-            label: label.map(|text| Label::new(text, clock.unix_micros())),
+            label: label.map(|text| Label::new(text, clock.unix_micros()).with_token(lease.token())),
             #[cfg(feature = "metrics")]
             hold: Some(crate::metrics::Hold::new(
                 locks.backend_name(),

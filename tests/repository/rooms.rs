@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::imports::{Graph, cycles, graph};
 
 /// From the ground floor up. A room may import those before it.
-const FLOORS: [&str; 4] = ["lease", "backend", "lock", "memory"];
+const FLOORS: [&str; 5] = ["lease", "backend", "lock", "primitives", "memory"];
 
 /// Stands beside the others: it imports none of them, and none of them imports it.
 const BESIDE: &str = "node";
@@ -30,7 +30,7 @@ fn no_room_imports_one_above_it() {
             wrong.extend(climbs.map(|other| format!("{} imports {other}", file.display())));
         }
     }
-    assert_eq!(wrong, Vec::<String>::new(), "lease < backend < lock < memory, and node beside");
+    assert_eq!(wrong, Vec::<String>::new(), "lease < backend < lock < primitives < memory, and node beside");
 }
 
 #[test]

@@ -93,6 +93,15 @@ impl fmt::Display for FencingToken {
     }
 }
 
+/// Parses the decimal number that `Display` writes.
+impl FromStr for FencingToken {
+    type Err = core::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self)
+    }
+}
+
 /// The largest number a node keeps: Lua computes in doubles, which are exact up to here.
 pub const MAX_NUMBER: u64 = (1 << 53) - 1;
 

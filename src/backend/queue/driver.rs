@@ -160,7 +160,9 @@ pub(super) struct Driver<C> {
     work: Work,
     /// When its turn came, if it had to wait for it.
     turn: Option<Timestamp>,
+    label: Option<Label>,
     signing: Option<JoinHandle<()>>,
+    renewals: u32,
 }
 
 impl<C: Contender> Driver<C> {
@@ -193,7 +195,9 @@ impl<C: Contender> Driver<C> {
             released: None,
             work,
             turn: None,
+            label: None,
             signing: None,
+            renewals: 0,
         };
         (driver, Running { commands, verdict, news: heard })
     }
@@ -291,8 +295,8 @@ impl<C: Contender> Driver<C> {
     /// Writes down who holds the lock. Nobody waits for it.
     fn sign(&mut self) {
         let Some(text) = &self.params.label else { return };
-        let (label, contender) =
-            (Label::new(text, self.params.clock.unix_micros()), Arc::clone(&self.contender));
+        let label = self.label.get_or_insert_with(|| Label::new(text, self.params.clock.unix_micros()));
+        let (label, contender) = (label.clone(), Arc::clone(&self.contender));
         self.signing = Some(tokio::spawn(async move { contender.sign(&label).await }));
     }
 
@@ -481,6 +485,11 @@ impl<C: Contender> Driver<C> {
                     lease.prolong(valid_until);
                 }
                 self.serve_extensions(asked, |_| Ok(()));
+                // The write of a label can fail or be lost in a crash, and an election's observers need it.
+                self.renewals = self.renewals.saturating_add(1);
+                if self.renewals.is_power_of_two() {
+                    self.sign();
+                }
             }
             Event::NotExtended { asked, reason } => {
                 if reason == ExtendFailure::Unavailable {

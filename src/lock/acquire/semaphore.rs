@@ -9,7 +9,6 @@ use super::LockRequest;
 use crate::backend::{Backend, News, Terms, Wait, Waiting, Wanted};
 use crate::lease::clock::until;
 use crate::lease::error::{AcquireError, ConfigError};
-use crate::lock::check::HOUR;
 use crate::lock::guard::LockGuard;
 use crate::lock::handle::DistributedLock;
 use crate::proto::Timestamp;
@@ -192,7 +191,7 @@ impl Claim<'_> {
 
     /// The request for the lock that orders the waiters.
     fn queue(&self, name: &str) -> LockRequest {
-        let mut queue = self.request.clone().auto_extend(true).max_hold(HOUR * 24 * 365);
+        let mut queue = self.request.clone().auto_extend(true).without_max_hold();
         (queue.resource, queue.permits, queue.size, queue.portable) =
             (name.into(), None, Some(self.size), false);
         queue.defaults.extend_interval = None;

@@ -348,9 +348,8 @@ impl Holder {
                 self.watched = Some(self.attempt.leases.watch.add());
                 self.work.end("acquired");
                 self.decide(Ok(lease), outbox);
-                let text = self.attempt.label.as_deref();
-                self.label =
-                    text.map(|text| Box::new(Label::new(text, self.exchange.cluster.clock.unix_micros())));
+                let label = |text| Label::new(text, self.exchange.cluster.clock.unix_micros());
+                self.label = self.attempt.label.as_deref().map(|text| label(text).with_token(token).into());
                 self.sign(valid_until);
                 self.leave_lists();
             }

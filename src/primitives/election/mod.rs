@@ -1,0 +1,131 @@
+//! Leader election (`R23`). This module hosts the machines of `redfence_proto::leadership`.
+
+mod candidate;
+mod observer;
+
+use std::time::Duration;
+
+pub use candidate::{Candidate, Term};
+pub use observer::{Leader, LeaderWatch};
+
+use crate::lease::error::{AcquireError, ConfigError};
+use crate::lease::{MAX_LABEL_BYTES, one_line};
+use crate::lock::{DistributedLock, LockRequest, Mode};
+
+/// An election in which at most one candidate leads at a time. [`DistributedLock::election`] returns it.
+///
+/// The leader holds the ordinary lock of the same name, with the same guarantees. Candidates lead in order of
+/// arrival. Each term has a larger fencing token than all earlier terms, and has no maximum length.
+///
+/// ```no_run
+/// # async fn schedule(token: redfence::FencingToken) {}
+/// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::AcquireError> {
+/// locks.election("scheduler").lead("10.0.0.5:8080", |term| schedule(term.token())).await
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens before lead, candidate, leader or watch"]
+pub struct Election {
+    locks: DistributedLock,
+    name: String,
+    request: LockRequest,
+    poll_interval: Duration,
+}
+
+impl DistributedLock {
+    /// Prepares to take part in, or to observe, the election of this name. Sends no request.
+    pub fn election(&self, name: &str) -> Election {
+        let request = self.lock(name).auto_extend(true).without_max_hold();
+        Election {
+            locks: self.clone(),
+            name: name.to_owned(),
+            request,
+            poll_interval: Duration::from_millis(250),
+        }
+    }
+}
+
+impl Election {
+    /// Overrides [`LockBuilder::ttl`](crate::LockBuilder::ttl), which is how long a crashed leader delays
+    /// its successor.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { request: self.request.ttl(ttl), ..self }
+    }
+
+    /// Limits each wait for the leadership. Zero tries once. Default: no limit.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { request: self.request.timeout(timeout), ..self }
+    }
+
+    /// The pause between the reads of a [`watch`](Self::watch); at least 1 ms is used. Default: 250 ms.
+    pub fn poll_interval(self, interval: Duration) -> Self {
+        Self { poll_interval: interval.max(Duration::from_millis(1)), ..self }
+    }
+
+    /// Runs `work` in every term that this process wins, and publishes `value` meanwhile.
+    ///
+    /// If the leadership is lost, the work's future is dropped. The call then waits for the term's
+    /// [tasks](Term::tasks), campaigns again, and calls `work` for the next term. If the work returns while
+    /// its term lasts, the call resigns and returns the result.
+    ///
+    /// Dropping the future releases the lock in the background, without waiting for the term's tasks.
+    ///
+    /// # Errors
+    /// As [`candidate`](Self::candidate) and [`Candidate::campaign`].
+    pub async fn lead<T, F>(&self, value: &str, mut work: impl FnMut(Term) -> F) -> Result<T, AcquireError>
+    where
+        F: Future<Output = T>,
+    {
+        let mut candidate = self.candidate(value)?;
+        loop {
+            let term = candidate.campaign().await?;
+            if let Ok(done) = term.lease().protect(work(term.clone())).await {
+                candidate.resign().await;
+                return Ok(done);
+            }
+        }
+    }
+
+    /// Creates a candidate that publishes `value`, such as its address, whenever it leads.
+    ///
+    /// # Errors
+    /// As [`request`](Self::request).
+    pub fn candidate(&self, value: &str) -> Result<Candidate, ConfigError> {
+        self.request(value).map(Candidate::new)
+    }
+
+    /// Returns the request for a single term, for services that hold a
+    /// [`PortableLease`](crate::lock::PortableLease) on behalf of a candidate. Its holder is the leader.
+    ///
+    /// # Errors
+    /// [`ConfigError::LeaderValue`] unless `value` is one line of at most 200 bytes without surrounding
+    /// spaces. Also if the name is invalid, and in classic mode, which has no tokens.
+    pub fn request(&self, value: &str) -> Result<LockRequest, ConfigError> {
+        self.check()?;
+        if one_line(value) != value {
+            return Err(ConfigError::LeaderValue { bytes: value.len(), max: MAX_LABEL_BYTES });
+        }
+        Ok(self.request.clone().label(value))
+    }
+
+    /// Reads who leads now. The leader can have changed by the time this returns.
+    ///
+    /// # Errors
+    /// [`AcquireError::NoQuorum`] if too few nodes answer, and the errors of [`LeaderWatch::changed`].
+    pub async fn leader(&self) -> Result<Option<Leader>, AcquireError> {
+        Ok(observer::read(self).await?.map(|(leader, _)| leader))
+    }
+
+    /// Observes the leader without being a candidate.
+    pub fn watch(&self) -> LeaderWatch {
+        LeaderWatch::new(self.clone())
+    }
+
+    fn check(&self) -> Result<(), ConfigError> {
+        self.locks.checked(&self.name)?;
+        match self.locks.mode() {
+            Mode::Classic => Err(candidate::NO_TOKENS),
+            Mode::Fenced => Ok(()),
+        }
+    }
+}

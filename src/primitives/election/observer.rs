@@ -1,0 +1,116 @@
+//! Reads and watches the leader of an election.
+
+use std::time::SystemTime;
+
+use super::Election;
+use crate::lease::error::AcquireError;
+use crate::lease::report::{NodeAnswer, NodeReport, Report};
+use crate::lock::{LockState, Overview};
+use crate::proto::leadership::{Change, Observer, Reading};
+use crate::proto::{FencingToken, Timestamp};
+
+/// The leader of an election, as an observer has read it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Leader {
+    /// The fencing token of its term.
+    pub token: FencingToken,
+    /// The value that it publishes.
+    pub value: String,
+    /// When its term began, by its own wall clock.
+    pub since: SystemTime,
+}
+
+/// Reports the changes of an election's leader. [`Election::watch`] returns it.
+///
+/// It polls, so it can miss a term that is shorter than the [interval](Election::poll_interval).
+///
+/// ```no_run
+/// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::AcquireError> {
+/// let mut watch = locks.election("scheduler").watch();
+/// loop {
+///     match watch.changed().await? {
+///         Some(leader) => println!("send requests to {}", leader.value),
+///         None => println!("no leader"),
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+#[must_use = "nothing happens before changed"]
+pub struct LeaderWatch {
+    election: Election,
+    machine: Observer,
+    next_read: Option<Timestamp>,
+}
+
+impl LeaderWatch {
+    pub(super) fn new(election: Election) -> Self {
+        Self { election, machine: Observer::default(), next_read: None }
+    }
+
+    /// Ignores the terms before the one with this token, to continue an earlier watch.
+    pub fn not_before(mut self, token: FencingToken) -> Self {
+        self.machine.not_before(token);
+        self
+    }
+
+    /// Returns the current leader on the first call, and afterwards waits for a change. It never returns a
+    /// term after a newer one. Cancel-safe.
+    ///
+    /// `None` means that no leader is known. While the nodes cannot be read, the first call waits, and a later
+    /// call returns `None` once the last leader's lock would have expired.
+    ///
+    /// # Errors
+    /// Only those that are not [retryable](AcquireError::is_retryable), such as a wrong password.
+    pub async fn changed(&mut self) -> Result<Option<Leader>, AcquireError> {
+        let clock = self.election.locks.clock();
+        loop {
+            if let Some(at) = self.next_read {
+                clock.sleep(at.since(clock.now())).await;
+            }
+            let read = read(&self.election).await;
+            self.next_read = Some(clock.now() + self.election.poll_interval);
+            let (reading, leader) = match read {
+                Ok(Some((leader, until))) => (Reading::Leader { token: leader.token, until }, Some(leader)),
+                Ok(None) => (Reading::Vacant, None),
+                Err(error) if error.is_retryable() => (Reading::Failed, None),
+                Err(error) => return Err(error),
+            };
+            match self.machine.handle(clock.now(), reading) {
+                Some(Change::Leader(_)) => return Ok(leader),
+                Some(Change::NoLeader) => return Ok(None),
+                None => {}
+            }
+        }
+    }
+}
+
+/// The leader, and when its lock expires. A holder writes its label only after it has learned of its grant,
+/// so neither a failed attempt nor a dead candidate at the head of a queue counts.
+pub(super) async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, AcquireError> {
+    election.check()?;
+    let Election { locks, name, .. } = election;
+    let (start, quorum) = (locks.clock().now(), locks.quorum());
+    let seen = locks.inspect(name).await?;
+    let lock = Overview::of(&seen, quorum);
+    if matches!(lock.state, LockState::Held | LockState::Free) {
+        let native = seen.iter().find_map(|node| node.answer.as_ref().ok()?.number);
+        let native = native.filter(|_| locks.capabilities().native_token).map(FencingToken::from_wire);
+        let leader = lock.label.and_then(|label| {
+            Some(Leader { token: native.or(label.token)?, value: label.text, since: label.since })
+        });
+        return Ok(leader.map(|leader| (leader, start + lock.remaining.unwrap_or_default())));
+    }
+    let refusals = seen.count(|answer| answer.as_ref().is_err_and(|error| error.is_permanent()));
+    let failures = seen.into_iter().filter_map(|NodeReport { node, address, answer }| {
+        Some(NodeReport { node, address, answer: NodeAnswer::Failed(answer.err()?) })
+    });
+    let (resource, report) = (name.clone(), Report::from_iter(failures));
+    let (needed, nodes, waited) = (quorum.needed(), quorum.nodes(), locks.clock().now().since(start));
+    Err(match lock.state {
+        LockState::NotALock => AcquireError::NotALock { resource, report },
+        _ if quorum.is_blocked_by(refusals) => AcquireError::Unusable { resource, needed, nodes, report },
+        _ => AcquireError::NoQuorum { resource, needed, nodes, waited, attempts: 1, report },
+    })
+}
