@@ -1,4 +1,4 @@
-//! Names of release 0.1.0 that forward to their replacements; see `docs/upgrading.md`.
+//! Names of earlier releases that forward to their replacements; see `docs/upgrading.md`.
 //!
 //! Each submodule is re-exported by the module that had these names.
 
@@ -27,8 +27,9 @@ pub(crate) mod clock {
 pub(crate) mod lock {
     use std::time::Duration;
 
-    use crate::lock::{ConnectFuture, JoinOutcome, Nodes};
-    use crate::{DistributedLock, LockBuilder, LockRequest, ReleaseReport};
+    use crate::lock::report::NodeError;
+    use crate::lock::{Broken, ConnectFuture, FirstStart, Inspection, JoinOutcome, JoinStep, Joined, Nodes};
+    use crate::{ConfigError, DistributedLock, LockBuilder, LockRequest, ReleaseReport, Report};
 
     #[doc(hidden)]
     pub use crate::lock::recorder as record;
@@ -46,13 +47,57 @@ pub(crate) mod lock {
     pub type Connecting<'a> = ConnectFuture<'a>;
 
     #[doc(hidden)]
-    #[deprecated(note = "use `DistributedLock::join` and `JoinOutcome`")]
+    #[deprecated(note = "use `Admin::join` and `JoinOutcome`")]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
     pub enum Readmitted {
         NotNeeded,
         Done { admitted: Nodes, epoch: u64, floor: u64 },
         TooFew { intact: Nodes },
         Stopped { at: Nodes },
+    }
+
+    /// The methods that are now behind [`DistributedLock::admin`]. Calling them causes no warning.
+    #[doc(hidden)]
+    impl DistributedLock {
+        pub async fn break_lock(&self, resource: &str, reason: &str) -> Result<Broken, ConfigError> {
+            self.admin().break_lock(resource, reason).await
+        }
+
+        pub async fn init(&self, first: FirstStart) -> Result<Joined, ConfigError> {
+            self.admin().init(first).await
+        }
+
+        pub async fn init_without(
+            &self,
+            first: FirstStart,
+            lost: Nodes,
+            step: impl FnMut(JoinStep),
+        ) -> Result<Joined, ConfigError> {
+            self.admin().init_without(first, lost, step).await
+        }
+
+        pub async fn amend(&self, first: FirstStart) -> Result<Report, ConfigError> {
+            self.admin().amend(first).await
+        }
+
+        pub async fn join(&self, step: impl FnMut(JoinStep)) -> Result<Joined, ConfigError> {
+            self.admin().join(step).await
+        }
+
+        pub async fn readiness(&self) -> Report<Result<Inspection, NodeError>> {
+            self.admin().readiness().await
+        }
+
+        pub async fn finish_rejoin(&self) {
+            self.admin().finish_rejoin().await;
+        }
+
+        #[cfg(feature = "postgres")]
+        pub async fn postgres_deployment(
+            &self,
+        ) -> Option<Result<crate::lock::PostgresDeployment, NodeError>> {
+            self.admin().postgres_deployment().await
+        }
     }
 
     #[doc(hidden)]
@@ -62,7 +107,7 @@ pub(crate) mod lock {
             self.lock(resource)
         }
 
-        #[deprecated(note = "use `join`")]
+        #[deprecated(note = "use `admin().join`")]
         pub async fn readmit(&self) -> Readmitted {
             // The only error is a back end that has no nodes to admit.
             let Ok(joined) = self.join(|_| {}).await else { return Readmitted::NotNeeded };

@@ -19,6 +19,8 @@ use crate::proto::{Drift, Ttl};
 #[derive(Clone, Debug)]
 pub(crate) struct BackendConfig {
     pub(crate) nodes: Vec<Endpoint>,
+    /// The alternative to `nodes`.
+    pub(crate) node_infos: Vec<Endpoint<redis::ConnectionInfo>>,
     pub(crate) etcd: Vec<Endpoint>,
     pub(crate) zookeeper: Option<Endpoint>,
     pub(crate) postgres: Option<Endpoint>,
@@ -46,6 +48,7 @@ impl Default for BackendConfig {
     fn default() -> Self {
         Self {
             nodes: Vec::new(),
+            node_infos: Vec::new(),
             etcd: Vec::new(),
             zookeeper: None,
             postgres: None,
@@ -69,10 +72,14 @@ impl Default for BackendConfig {
 }
 
 impl BackendConfig {
+    pub(super) fn has_nodes(&self) -> bool {
+        !self.nodes.is_empty() || !self.node_infos.is_empty()
+    }
+
     /// Exactly one kind of back end.
     pub(super) fn kind(&self) -> Result<Kind, ConfigError> {
         let given = [
-            (!self.nodes.is_empty(), Kind::Redis),
+            (self.has_nodes(), Kind::Redis),
             (!self.etcd.is_empty(), Kind::Etcd),
             (self.zookeeper.is_some(), Kind::ZooKeeper),
             (self.postgres.is_some(), Kind::Postgres),
@@ -177,9 +184,9 @@ impl fmt::Debug for Tls {
 
 /// An address, which may hold a password: not shown.
 #[derive(Clone)]
-pub(crate) struct Endpoint(pub(crate) String);
+pub(crate) struct Endpoint<T = String>(pub(crate) T);
 
-impl fmt::Debug for Endpoint {
+impl<T> fmt::Debug for Endpoint<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("***")
     }

@@ -167,7 +167,7 @@ impl Backend {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, ConfigError> {
-        if config.nodes.is_empty() {
+        if !config.has_nodes() {
             config.prefix.insert_str(0, &config.namespace);
         }
         match config.kind()? {

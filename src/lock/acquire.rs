@@ -6,6 +6,8 @@ mod semaphore;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::check::{Defaults, checked_extend, checked_ttl};
 use super::guard::LockGuard;
 use super::handle::DistributedLock;
@@ -26,11 +28,11 @@ use crate::proto::semaphore::Size;
 /// use std::time::Duration;
 ///
 /// let request = locks.lock("reports/2026-12").ttl(Duration::from_secs(60)).auto_extend(true);
-/// let guard = request.timeout(Duration::from_secs(5)).acquire().await?;
+/// let guard = request.timeout(Duration::from_secs(5)).await?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing happens before acquire, try_acquire or run"]
+#[must_use = "nothing happens before await, acquire, try_acquire or run"]
 pub struct LockRequest {
     locks: DistributedLock,
     resource: Arc<str>,
@@ -45,6 +47,16 @@ pub struct LockRequest {
     permits: Option<u32>,
     /// The resource is the queue of a semaphore of this size.
     size: Option<Size>,
+}
+
+/// The same as [`LockRequest::acquire`].
+impl IntoFuture for LockRequest {
+    type Output = Result<LockGuard, AcquireError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
+    }
 }
 
 impl LockRequest {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::check::{Defaults, HOUR, checked_ttl, in_range};
 use super::handle::DistributedLock;
+use super::url;
 use crate::backend::{Backend, BackendConfig, Connector, Endpoint};
 use crate::credentials::CredentialsProvider;
 use crate::lease::clock::{Clock, Entropy, SystemClock, SystemEntropy};
@@ -24,6 +25,7 @@ use crate::proto::{Drift, Ttl};
 #[must_use]
 pub struct LockBuilder {
     backend: BackendConfig,
+    bad_url: Option<ConfigError>,
     backend_id: Option<BackendId>,
     ttl: Duration,
     backoff: Backoff,
@@ -39,6 +41,7 @@ impl Default for LockBuilder {
     fn default() -> Self {
         Self {
             backend: BackendConfig::default(),
+            bad_url: None,
             backend_id: None,
             ttl: Duration::from_secs(10),
             backoff: Backoff { initial: Duration::from_millis(4), max: Duration::from_millis(250) },
@@ -53,6 +56,26 @@ impl Default for LockBuilder {
 }
 
 impl LockBuilder {
+    /// The back end, as one string from a configuration. It replaces any back end that was set before.
+    ///
+    /// | URL | Same as |
+    /// |---|---|
+    /// | Redis URLs, separated by commas | [`nodes`](Self::nodes) |
+    /// | `postgres://..`, `postgresql://..` | [`postgres`](Self::postgres) |
+    /// | `etcd://host:port,host:port`, or `etcds://..` for TLS | [`etcd`](Self::etcd) |
+    /// | `zookeeper://host:port,host:port[/chroot]` | [`zookeeper`](Self::zookeeper) |
+    ///
+    /// Write a comma in a password as `%2C`. [`build`](Self::build) reports an invalid URL.
+    ///
+    /// ```
+    /// let locks = redfence::DistributedLock::builder().url("redis://a,redis://b,redis://c").build()?;
+    /// # Ok::<(), redfence::ConfigError>(())
+    /// ```
+    pub fn url(mut self, url: impl AsRef<str>) -> Self {
+        self.bad_url = url::apply(url.as_ref(), &mut self.backend).err();
+        self
+    }
+
     /// The Redis nodes, as URLs: `redis://[user:password@]host:port[/db]`, `rediss://..` for TLS,
     /// `unix:///path`, `redis+sentinel://host:port,host:port/name` or `redis+cluster://host:port,host:port`.
     ///
@@ -64,6 +87,19 @@ impl LockBuilder {
         I::Item: Into<String>,
     {
         self.backend.nodes = urls.into_iter().map(|url| Endpoint(url.into())).collect();
+        self.backend.node_infos.clear();
+        self
+    }
+
+    /// Like [`nodes`](Self::nodes), from the settings of the `redis` crate, such as those that
+    /// [`redis::Client::get_connection_info`] returns. Each is a single server.
+    ///
+    /// The address, database and credentials are used. The lock always speaks RESP3, and chooses its own TCP
+    /// settings. Certificates in the settings are an error; pass them to [`tls_authority`](Self::tls_authority)
+    /// and [`tls_identity`](Self::tls_identity).
+    pub fn node_infos(mut self, infos: impl IntoIterator<Item = redis::ConnectionInfo>) -> Self {
+        self.backend.node_infos = infos.into_iter().map(Endpoint).collect();
+        self.backend.nodes.clear();
         self
     }
 
@@ -330,6 +366,7 @@ impl LockBuilder {
     /// # Errors
     /// A [`ConfigError`] if a setting is invalid.
     pub fn build(mut self) -> Result<DistributedLock, ConfigError> {
+        self.bad_url.take().map_or(Ok(()), Err)?;
         in_range("the node timeout", self.backend.node_timeout, HOUR)?;
         let (given, min, max) = (self.max_rejoin_wait, Duration::from_millis(100), HOUR * 24);
         let cap = Ttl::from_millis(given.as_millis() as u64).filter(|_| (min..=max).contains(&given));

@@ -3,13 +3,14 @@
 //! `handle` is the client itself, `builder` collects the settings, `check` rejects arguments that cannot
 //! work, `acquire` makes attempts until one succeeds, `turns` orders the waiters of one process,
 //! `guard` is the handle of the holder, `run` runs work under a lock,
-//! `overview` sums up what the nodes say of a lock, `recovery` bootstraps and rejoins nodes,
+//! `overview` sums up what the nodes say of a lock, `admin` has the operator's methods,
 //! `portable` lets other processes continue a lease.
 //! Some modules come from the ground floor, because back ends use them too: [`clock`] is the only
 //! place that reads a clock, [`recorder`] records attempts for a later replay, [`report`] and
 //! [`error`] say what each node answered.
 
 mod acquire;
+mod admin;
 mod builder;
 mod check;
 mod diagnosis;
@@ -22,13 +23,14 @@ mod postgres;
 mod recovery;
 mod run;
 mod turns;
+mod url;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tracing::Instrument;
 
 pub use acquire::LockRequest;
+pub use admin::Admin;
 pub use builder::LockBuilder;
 pub use check::MAX_RESOURCE_BYTES;
 pub use guard::LockGuard;
@@ -56,7 +58,7 @@ pub use crate::proto::session::{LostReason, Mode, ReleaseOutcome};
 use crate::proto::{Owner, Quorum};
 use crate::spans;
 use error::{AcquireError, ConfigError};
-use report::{NodeAnswer, NodeError, Report};
+use report::{NodeError, Report};
 
 impl DistributedLock {
     /// Returns a builder with the default settings.
@@ -104,7 +106,8 @@ impl DistributedLock {
         self.lock(resource).timeout(timeout).acquire().await
     }
 
-    /// Prepares one acquisition with its own TTL, timeout, number of attempts or extension.
+    /// Prepares one acquisition with its own TTL, timeout, number of attempts or extension. Awaiting the
+    /// request is the same as [`acquire`](LockRequest::acquire).
     pub fn lock(&self, resource: &str) -> LockRequest {
         LockRequest::new(self.clone(), resource)
     }
@@ -201,56 +204,6 @@ impl DistributedLock {
         Listing::of(told, without_vote, self.quorum())
     }
 
-    /// Frees a lock whose holder is stuck.
-    ///
-    /// The old holder is not stopped. It detects the loss at its next extension, and can write until then.
-    /// [`Broken::token`] is larger than its token: once the store has seen that token, or the next holder's,
-    /// it rejects the old holder.
-    ///
-    /// Redis nodes keep `reason` for a week, and [`inspect`](Self::inspect) shows it.
-    ///
-    /// # Errors
-    /// If the lock name is invalid.
-    pub async fn break_lock(&self, resource: &str, reason: &str) -> Result<Broken, ConfigError> {
-        let seen = self.inspect(resource).await?;
-        let former = Overview::of(&seen, self.quorum());
-        let mut owners: BTreeSet<_> =
-            seen.iter().filter_map(|node| node.answer.as_ref().ok()?.holder.clone()).collect();
-        // A value that redfence did not write is another client's lock only if a quorum has it.
-        let held_by = former.holder.as_ref().filter(|_| former.state == LockState::Held);
-        owners.retain(|owner| owner.parse::<Owner>().is_ok() || Some(owner) == held_by);
-        if owners.is_empty() {
-            return Ok(Broken { former, token: None, next: None });
-        }
-        let owners: Vec<_> = owners.into_iter().collect();
-        let holder = former.label.as_ref().map(|label| label.text.as_str());
-        tracing::warn!(resource, reason, holder, "breaking the lock");
-        let remaining = seen.iter().filter_map(|node| node.answer.as_ref().ok()?.remaining).max();
-        let start = self.inner.backend.clock().now();
-        if let Err(report) =
-            self.inner.backend.evict(resource, &owners, remaining.unwrap_or_default(), reason).await
-        {
-            let (resource, quorum) = (resource.to_owned(), self.quorum());
-            let (needed, nodes, waited) =
-                (quorum.needed(), quorum.nodes(), self.inner.backend.clock().now().since(start));
-            let refuses = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(e) if e.is_permanent());
-            let error = match quorum.is_blocked_by(report.count(refuses)) {
-                true => AcquireError::Unusable { resource, needed, nodes, report },
-                false => AcquireError::NoQuorum { resource, needed, nodes, waited, attempts: 1, report },
-            };
-            return Ok(Broken { former, token: None, next: Some(error) });
-        }
-        // Every grant raises the number, and so this token is above the old one.
-        match self.try_acquire(resource).await {
-            Ok(guard) => {
-                let token = guard.token();
-                guard.release().await;
-                Ok(Broken { former, token, next: None })
-            }
-            Err(error) => Ok(Broken { former, token: None, next: Some(error) }),
-        }
-    }
-
     /// Releases a lock by its owner value: for scripts, and after a crash. Prefer
     /// [`LockGuard::release`].
     ///
@@ -282,6 +235,13 @@ impl DistributedLock {
         extended.instrument(spans::extend(&resource, owner)).await
     }
 
+    /// Probes the Redis nodes twice a second, so that they rejoin even while no lock is requested.
+    /// Spawn it in a program that can be idle for long; it runs until it is dropped. On other back
+    /// ends it returns at once.
+    pub async fn monitor(&self) {
+        self.inner.backend.monitor().await;
+    }
+
     /// Waits for background work, such as releases. Returns whether it finished within `timeout`.
     ///
     /// False means that a node which may have a key has not confirmed its release, because it is unreachable
@@ -294,7 +254,7 @@ impl DistributedLock {
         let draining = async {
             backend.drain().await;
             drained = true;
-            self.finish_rejoin().await;
+            backend.finish_rejoin().await;
         };
         let _ = tokio::time::timeout(timeout, draining).await;
         drained

@@ -1,6 +1,6 @@
 //! What an operator or a server does about the nodes themselves: bootstrap, rejoin, readiness.
 
-use super::handle::DistributedLock;
+use super::admin::Admin;
 use crate::backend::{JoinStep, Wish};
 use crate::lease::Inspection;
 use crate::lease::error::ConfigError;
@@ -34,7 +34,7 @@ pub struct Joined {
 /// A set of nodes, identified by their positions in the configured list, as in a [`JoinOutcome`].
 pub type Nodes = NodeSet;
 
-impl DistributedLock {
+impl Admin<'_> {
     /// Bootstraps the nodes, also after a majority has lost its token counters. Clients bootstrap new
     /// nodes by themselves; an operator adds what they cannot know.
     ///
@@ -44,7 +44,7 @@ impl DistributedLock {
     /// # Errors
     /// [`ConfigError::Floor`] if the floor leaves no numbers: tokens end at 2^53 - 1.
     /// [`ConfigError::Unsupported`] if the back end is not Redlock.
-    pub async fn init(&self, first: FirstStart) -> Result<Joined, ConfigError> {
+    pub async fn init(self, first: FirstStart) -> Result<Joined, ConfigError> {
         self.init_without(first, Nodes::EMPTY, |_| {}).await
     }
 
@@ -57,14 +57,14 @@ impl DistributedLock {
     /// # Errors
     /// As [`init`](Self::init), and [`ConfigError::TooManyLost`] if the rest is not a quorum.
     pub async fn init_without(
-        &self,
+        self,
         first: FirstStart,
         lost: Nodes,
         step: impl FnMut(JoinStep),
     ) -> Result<Joined, ConfigError> {
         let FirstStart { floor, trust_restarts } = checked(first)?;
-        if self.quorum().is_blocked_by(lost.len()) {
-            return Err(ConfigError::TooManyLost { lost: lost.len(), spare: self.quorum().spare() });
+        if self.locks.quorum().is_blocked_by(lost.len()) {
+            return Err(ConfigError::TooManyLost { lost: lost.len(), spare: self.locks.quorum().spare() });
         }
         let wish = Wish { floor: Some(floor), start: Start::Always, trust_restarts, without: lost };
         self.joined(Some(wish), step).await
@@ -78,9 +78,9 @@ impl DistributedLock {
     ///
     /// # Errors
     /// As [`init`](Self::init).
-    pub async fn amend(&self, first: FirstStart) -> Result<Report, ConfigError> {
+    pub async fn amend(self, first: FirstStart) -> Result<Report, ConfigError> {
         let FirstStart { floor, trust_restarts } = checked(first)?;
-        self.inner.backend.amend(floor, trust_restarts).await
+        self.locks.inner.backend.amend(floor, trust_restarts).await
     }
 
     /// Restores the vote of nodes that are new, restarted or lost their data (`R10`). `step` is called
@@ -94,33 +94,26 @@ impl DistributedLock {
     /// # Errors
     /// [`ConfigError::Unsupported`] if the back end is not Redlock: others bring their own members
     /// back.
-    pub async fn join(&self, step: impl FnMut(JoinStep)) -> Result<Joined, ConfigError> {
+    pub async fn join(self, step: impl FnMut(JoinStep)) -> Result<Joined, ConfigError> {
         self.joined(None, step).await
     }
 
-    async fn joined(&self, wish: Option<Wish>, step: impl FnMut(JoinStep)) -> Result<Joined, ConfigError> {
-        let (outcome, report) = self.inner.backend.join(wish, step).await?;
+    async fn joined(self, wish: Option<Wish>, step: impl FnMut(JoinStep)) -> Result<Joined, ConfigError> {
+        let (outcome, report) = self.locks.inner.backend.join(wish, step).await?;
         Ok(Joined { outcome, report })
-    }
-
-    /// Probes the Redis nodes twice a second, so that they rejoin even while no lock is requested.
-    /// Spawn it in a program that can be idle for long; it runs until it is dropped. On other back
-    /// ends it returns at once.
-    pub async fn monitor(&self) {
-        self.inner.backend.monitor().await;
     }
 
     /// Probes every node for a readiness check; see [`Report::is_ready`]. Unless
     /// [`auto_join`](super::LockBuilder::auto_join) is off, it first restores a missing quorum, as an
     /// acquisition would. It never converts the nodes of an older release.
-    pub async fn readiness(&self) -> Report<Result<Inspection, NodeError>> {
-        self.inner.backend.readiness().await
+    pub async fn readiness(self) -> Report<Result<Inspection, NodeError>> {
+        self.locks.inner.backend.readiness().await
     }
 
     /// Waits for a background rejoin, which takes longer on distant nodes, and for the conversion of an older
     /// release's leases, but not for a quarantine. Returns at once if there is neither. Cancel-safe.
-    pub async fn finish_rejoin(&self) {
-        self.inner.backend.finish_rejoin().await;
+    pub async fn finish_rejoin(self) {
+        self.locks.inner.backend.finish_rejoin().await;
     }
 }
 

@@ -102,6 +102,21 @@ impl FromStr for FencingToken {
     }
 }
 
+/// Serializes the token as its number.
+#[cfg(feature = "serde")]
+impl serde_core::Serialize for FencingToken {
+    fn serialize<S: serde_core::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(self.0)
+    }
+}
+
+#[cfg(feature = "serde")]
+impl<'de> serde_core::Deserialize<'de> for FencingToken {
+    fn deserialize<D: serde_core::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        <u64 as serde_core::Deserialize>::deserialize(deserializer).map(Self)
+    }
+}
+
 /// The largest number a node keeps: Lua computes in doubles, which are exact up to here.
 pub const MAX_NUMBER: u64 = (1 << 53) - 1;
 

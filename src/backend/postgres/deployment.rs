@@ -26,7 +26,7 @@ const OLDEST_TRANSACTION: &str = "SELECT pid, usename, application_name,
     AND coalesce(backend_xmin, backend_xid) IS NOT NULL ORDER BY age DESC LIMIT 1";
 
 /// The PostgreSQL server behind a lock:
-/// [`DistributedLock::postgres_deployment`](crate::DistributedLock::postgres_deployment).
+/// [`Admin::postgres_deployment`](crate::lock::Admin::postgres_deployment).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct PostgresDeployment {

@@ -31,7 +31,7 @@ impl Leases {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Arc<Self>, ConfigError> {
-        let targets = parse(&config.nodes)?;
+        let targets = parse(&config.nodes, &config.node_infos)?;
         let infos: Vec<_> = targets.iter().map(|target| target.first().clone()).collect();
         check_tls(&infos, &config.tls)?;
         let is_one_group = matches!(&targets[..], [only] if only.topology != Topology::Standalone);
@@ -93,19 +93,23 @@ impl Leases {
     }
 }
 
-fn parse(entries: &[Endpoint]) -> Result<Vec<Target>, ConfigError> {
+fn parse(entries: &[Endpoint], infos: &[Endpoint<ConnectionInfo>]) -> Result<Vec<Target>, ConfigError> {
     let urls = regroup_urls(entries.iter().map(|Endpoint(entry)| entry.as_str()));
-    if urls.len() > MAX_NODES {
-        return Err(ConfigError::TooManyNodes { given: urls.len(), max: MAX_NODES });
+    let given = urls.len() + infos.len();
+    if given > MAX_NODES {
+        return Err(ConfigError::TooManyNodes { given, max: MAX_NODES });
     }
     let mut seen = HashMap::new();
-    let mut targets = Vec::with_capacity(urls.len());
-    for (index, url) in urls.iter().enumerate() {
-        let place = index + 1;
-        if cfg!(not(feature = "tls")) && is_tls(url) {
+    let mut targets = Vec::with_capacity(given);
+    let urls = urls.iter().map(|url| (is_tls(url), Target::parse(url)));
+    let infos = infos
+        .iter()
+        .map(|Endpoint(info)| (matches!(info.addr(), ConnectionAddr::TcpTls { .. }), Target::of(info)));
+    for (place, (encrypts, target)) in (1..).zip(urls.chain(infos)) {
+        if cfg!(not(feature = "tls")) && encrypts {
             return Err(ConfigError::TlsNotCompiled { place });
         }
-        let target = Target::parse(url).map_err(|reason| ConfigError::BadNode { place, reason })?;
+        let target = target.map_err(|reason| ConfigError::BadNode { place, reason })?;
         let address = target.address();
         if let Some(first) = seen.insert(address.clone(), place) {
             return Err(ConfigError::DuplicateNode { address, first, second: place });
@@ -185,7 +189,7 @@ mod tests {
     #[test]
     #[cfg(not(feature = "tls"))]
     fn a_build_without_tls_names_the_feature_that_is_missing() {
-        let error = parse(&[Endpoint("rediss://u:secret@host:1".to_owned())]).err().unwrap();
+        let error = parse(&[Endpoint("rediss://u:secret@host:1".to_owned())], &[]).err().unwrap();
         assert!(matches!(error, ConfigError::TlsNotCompiled { .. }), "{error}");
         let text = error.to_string();
         assert!(text.contains("\"tls\"") && !text.contains("secret"), "{text}");

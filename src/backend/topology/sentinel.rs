@@ -18,7 +18,7 @@ type Entry = HashMap<String, String>;
 #[derive(Default)]
 pub(super) struct Connections(Mutex<HashMap<String, (Connected, String)>>);
 
-/// One Sentinel of a node: [`DistributedLock::sentinels`](crate::DistributedLock::sentinels).
+/// One Sentinel of a node: [`Admin::sentinels`](crate::lock::Admin::sentinels).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct SentinelReport {

@@ -67,20 +67,26 @@ impl Target {
     }
 
     fn standalone(url: &str) -> Result<Self, String> {
-        let seeds = vec![redis_url(url)?];
+        let target = Self::of(&redis_url(url)?)?;
         let query = url.split('#').next().and_then(|url| url.split_once('?')).map_or("", |(_, query)| query);
         match options(query).get("wait").map_or(Ok(Wait::Replicas(0)), |text| wait(text))? {
             Wait::All => {
                 Err("wait=all needs a Sentinel or Cluster URL; give a number of replicas".to_owned())
             }
-            wait => Ok(Self {
-                topology: Topology::Standalone,
-                seeds,
-                service: String::new(),
-                sentinel_login: None,
-                wait,
-            }),
+            wait => Ok(Self { wait, ..target }),
         }
+    }
+
+    /// A single server.
+    pub(crate) fn of(info: &ConnectionInfo) -> Result<Self, String> {
+        // The `redis` crate does not expose these settings, and ignoring them would change what is trusted.
+        if matches!(info.addr(), redis::ConnectionAddr::TcpTls { tls_params: Some(_), .. }) {
+            return Err(
+                "its TLS settings cannot be used: pass certificates to tls_authority and tls_identity".into(),
+            );
+        }
+        let (seeds, wait) = (vec![info.clone()], Wait::Replicas(0));
+        Ok(Self { topology: Topology::Standalone, seeds, service: String::new(), sentinel_login: None, wait })
     }
 
     /// The first address, with the settings for the primary.
