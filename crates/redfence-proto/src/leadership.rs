@@ -1,4 +1,4 @@
-//! Leader election on one ordinary lock (`R23`).
+//! Leader election on one ordinary lock (`R25`).
 //!
 //! The holder of the lock is the leader, and the lock's token identifies its term. The lock excludes other
 //! leaders. [`Candidacy`] decides when one candidate starts and ends its terms, and [`Observer`] decides

@@ -1,0 +1,192 @@
+//! Two candidates and an observer run the shipped machines of leader election (`R25`) on an abstract lock.
+//!
+//! The lock is exclusive and its tokens increase, which the other models check. A lease can end at any time,
+//! also before its candidate learns of the grant. A term's work ends at any time after it is cancelled. A
+//! reading can fail, or show any earlier term.
+
+use redfence_proto::leadership::{Candidacy, Change, Input, Observer, Reading, Step};
+use redfence_proto::{FencingToken, Timestamp};
+use stateright::{Model, Property};
+
+/// When a reported leader's lock expires. A reading is applied either before that or then.
+const EXPIRY: Timestamp = Timestamp::from_millis(1);
+
+/// The model's bounds.
+#[derive(Clone, Copy, Debug)]
+pub struct LeadershipModel {
+    /// The number of grants.
+    pub grants: u64,
+    /// A wrong variant, if any.
+    pub mutant: Option<Mutant>,
+}
+
+/// A mistake in hosting the machines.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mutant {
+    /// A grant is not checked against the clock.
+    TrustsGrant,
+    /// Cancelled work is not waited for.
+    SkipsWait,
+    /// A loss ends the candidacy.
+    GivesUp,
+    /// The observer starts afresh whenever there is no leader.
+    ForgetsTerms,
+}
+
+/// The lock, the candidates and the observer.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct State {
+    /// The candidate with the valid lease, whose token is `granted`.
+    holder: Option<usize>,
+    granted: u64,
+    candidates: [Candidate; 2],
+    observer: Observer,
+    newest_reported: u64,
+    /// The property that the last step broke.
+    broken: Option<&'static str>,
+    led_again: bool,
+    told_of_vacancy: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+struct Candidate {
+    machine: Candidacy,
+    /// The application has not resigned since it last campaigned.
+    wants: bool,
+    /// The lock was granted, and the machine does not know yet.
+    has_mail: bool,
+    works: bool,
+    has_lost: bool,
+}
+
+/// One step. The index is that of a candidate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// The lock is granted.
+    Grant(usize),
+    /// The holder's lease ends.
+    Expire,
+    /// The work of a term ends.
+    Finish(usize),
+    /// A candidate's machine gets an input.
+    Handle(usize, Input),
+    /// The observer gets a reading at this time.
+    Read(Timestamp, Reading),
+}
+
+impl LeadershipModel {
+    fn has(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
+    }
+
+    fn handle(&self, state: &mut State, index: usize, input: Input) {
+        let (candidate, valid) = (&mut state.candidates[index], state.holder == Some(index));
+        let led = candidate.machine.step() == Step::Lead;
+        candidate.machine.handle(input);
+        match input {
+            Input::Campaign | Input::Resign => candidate.wants = input == Input::Campaign,
+            Input::Granted { .. } => candidate.has_mail = false,
+            Input::Lost if self.has(Mutant::GivesUp) => candidate.machine.handle(Input::Resign),
+            Input::Lost => candidate.has_lost = true,
+            Input::Released if valid => {
+                state.holder = None;
+                state.broken = candidate.works.then_some("work-ends-before-release");
+            }
+            Input::WorkEnded | Input::Released => {}
+        }
+        if !led && candidate.machine.step() == Step::Lead {
+            let overlaps = candidate.works.then_some("work-ends-before-next-term");
+            state.broken = overlaps.or((!valid).then_some("term-starts-valid"));
+            state.led_again |= candidate.has_lost;
+            candidate.works = true;
+        }
+    }
+
+    fn read(&self, state: &mut State, now: Timestamp, reading: Reading) {
+        match state.observer.handle(now, reading) {
+            Some(Change::Leader(token)) => {
+                state.broken = (token.get() < state.newest_reported).then_some("terms-reported-in-order");
+                state.newest_reported = token.get();
+            }
+            Some(Change::NoLeader) if self.has(Mutant::ForgetsTerms) => state.observer = Observer::default(),
+            Some(Change::NoLeader) => state.told_of_vacancy |= state.newest_reported > 0,
+            None => {}
+        }
+    }
+}
+
+impl Model for LeadershipModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State::default()]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        actions.extend(state.holder.map(|_| Action::Expire));
+        for (index, candidate) in state.candidates.iter().enumerate() {
+            let (valid, step) = (state.holder == Some(index), candidate.machine.step());
+            let is_free = state.holder.is_none() && state.granted < self.grants;
+            let handle = |input| Action::Handle(index, input);
+            actions.push(handle(if candidate.wants { Input::Resign } else { Input::Campaign }));
+            actions.extend((candidate.works && step != Step::Lead).then_some(Action::Finish(index)));
+            actions.extend(match step {
+                _ if candidate.has_mail => {
+                    Some(handle(Input::Granted { valid: valid || self.has(Mutant::TrustsGrant) }))
+                }
+                Step::Acquire if is_free => Some(Action::Grant(index)),
+                Step::Lead if !valid => Some(handle(Input::Lost)),
+                Step::StopWork if !candidate.works || self.has(Mutant::SkipsWait) => {
+                    Some(handle(Input::WorkEnded))
+                }
+                Step::Release => Some(handle(Input::Released)),
+                _ => None,
+            });
+        }
+        let term = |token| Reading::Leader { token: FencingToken::from_wire(token), until: EXPIRY };
+        for reading in (1..=state.granted).map(term).chain([Reading::Vacant, Reading::Failed]) {
+            actions.extend([Timestamp::ORIGIN, EXPIRY].map(|now| Action::Read(now, reading)));
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let mut next = State { broken: None, ..state.clone() };
+        match action {
+            Action::Grant(index) => {
+                (next.holder, next.granted) = (Some(index), state.granted + 1);
+                next.candidates[index].has_mail = true;
+            }
+            Action::Expire => next.holder = None,
+            Action::Finish(index) => next.candidates[index].works = false,
+            Action::Handle(index, input) => self.handle(&mut next, index, input),
+            Action::Read(now, reading) => self.read(&mut next, now, reading),
+        }
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        macro_rules! unbroken {
+            ($name:literal) => {
+                Property::always($name, |_, state: &State| state.broken != Some($name))
+            };
+        }
+        vec![
+            unbroken!("term-starts-valid"),
+            unbroken!("work-ends-before-release"),
+            unbroken!("work-ends-before-next-term"),
+            unbroken!("terms-reported-in-order"),
+            Property::always("keeps-campaigning", |_, state: &State| {
+                state.candidates.iter().all(|one| !one.wants || one.machine.step() != Step::Idle)
+            }),
+            Property::always("idle-holds-nothing", |_, state: &State| {
+                let holder = state.holder.map(|index| state.candidates[index]);
+                holder.is_none_or(|one| {
+                    one.has_mail || !matches!(one.machine.step(), Step::Idle | Step::Acquire)
+                })
+            }),
+            Property::sometimes("leads-again-after-a-loss", |_, state: &State| state.led_again),
+            Property::sometimes("no-leader-is-reported", |_, state: &State| state.told_of_vacancy),
+        ]
+    }
+}
