@@ -43,7 +43,7 @@
 //! ```
 //!
 //! `SharedMemory::update` in [`memory`] does the same with retries. [`DistributedLock::run`] runs any
-//! future under a lock, and cancels it if the lock is lost.
+//! future under a lock, and cancels it if the lock is lost. [`primitives`] has leader election.
 //!
 //! # Guarantees
 //!
@@ -70,6 +70,7 @@
 //! |---|---|
 //! | `redis` (default) | the lock on Redis nodes: [`DistributedLock`], [`mod@lock`] |
 //! | `tls` (default) | `rediss://` nodes |
+//! | `serde` | `Serialize` and `Deserialize` for [`FencingToken`]; `memory` enables it |
 //! | `memory` | [`memory`]: shared values, with in-process and Redis stores |
 //! | `sqlite` | the SQLite store, with vector search |
 //! | `postgres` | the PostgreSQL store, and locks in PostgreSQL: [`LockBuilder::postgres`] |
@@ -97,6 +98,10 @@ struct LocksGuide;
 #[doc = include_str!("../docs/waiting.md")]
 struct WaitingGuide;
 
+#[cfg(all(doctest, feature = "embedded", feature = "redis"))]
+#[doc = include_str!("../docs/leader-election.md")]
+struct ElectionGuide;
+
 /// Tells `metrics` what has happened. Without that feature it is nothing at all.
 #[cfg(feature = "redis")]
 macro_rules! metered {
@@ -122,6 +127,8 @@ pub mod memory;
 pub mod metrics;
 #[cfg(feature = "embedded")]
 pub mod node;
+#[cfg(feature = "redis")]
+pub mod primitives;
 #[cfg(feature = "redis")]
 mod spans;
 #[doc(hidden)]

@@ -42,6 +42,7 @@ pub mod check;
 pub mod draw;
 pub mod failover;
 pub mod general;
+pub mod leadership;
 pub mod model;
 pub mod queue;
 pub mod registry;

@@ -6,6 +6,7 @@ mod access;
 mod child;
 mod config;
 mod connections;
+mod election;
 mod exclusion;
 mod failover;
 mod foreign;
@@ -29,6 +30,7 @@ pub(crate) fn tests() -> Vec<support::Live> {
         config::tests(),
         access::tests(),
         passwords::tests(),
+        election::tests(),
         exclusion::tests(),
         queue::tests(),
         holding::tests(),

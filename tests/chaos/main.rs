@@ -15,6 +15,7 @@ use redfence_testing as support;
 mod bridge;
 mod cables;
 mod contrast;
+mod election;
 mod faults;
 mod limits;
 mod links;
@@ -39,6 +40,7 @@ fn main() {
         faults::tests(),
         cables::tests(),
         contrast::tests(),
+        election::tests(),
         limits::tests(),
         bridge::tests(),
     ];

@@ -9,6 +9,7 @@
 
 mod counterexamples;
 mod deadlines;
+mod election;
 mod judge;
 mod mutants;
 mod recovery;

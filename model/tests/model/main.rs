@@ -14,6 +14,7 @@ mod counterexamples;
 mod docs;
 mod drawings;
 mod general;
+mod leadership;
 mod marks;
 mod queue;
 mod registry;

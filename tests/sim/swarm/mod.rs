@@ -2,6 +2,7 @@
 //! healed, and all must finish.
 
 pub(crate) mod draw;
+mod election;
 mod faults;
 mod keepers;
 mod others;

@@ -143,7 +143,7 @@ pub(super) async fn collect(
             config: None,
             clock: None,
             denied: Vec::new(),
-            sentinels: locks.sentinels(node, timeout).await,
+            sentinels: locks.admin().sentinels(node, timeout).await,
             round_trips: Vec::new(),
         };
         if let Ok(Some((mut connection, _driver))) =
@@ -164,7 +164,7 @@ async fn connect(
     node: NodeId,
     timeout: Duration,
 ) -> Option<(MultiplexedConnection, AbortOnDropHandle<()>)> {
-    let stream = locks.connect_to(node).await.ok()?;
+    let stream = locks.admin().connect_to(node).await.ok()?;
     let (logged_in, config) =
         (RedisConnectionInfo::default().set_skip_set_lib_name(), AsyncConnectionConfig::new());
     let opening = MultiplexedConnection::new_with_config(

@@ -1,0 +1,214 @@
+//! Five candidates never have two valid leaders, and always regain one (`R25`).
+//!
+//! On Redis they share the nodes and links of a run, and so meet its faults. Each candidate has a thread, a
+//! runtime and a client of its own, so that it can also be paused or crash alone.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use fastrand::Rng;
+use redfence::primitives::Term;
+use redfence::{DistributedLock, FencingToken, Lease, LockBuilder, Timestamp};
+use tokio_util::sync::CancellationToken;
+
+use crate::faults::{FAULTS, Fault, Needs};
+use crate::process::now;
+use crate::run::{Run, TTL, ms};
+use crate::strategy::Strategy;
+use crate::support::{Cluster, Live, Options, PostgresServer, Proxy, require_own_clock, require_postgres};
+use crate::support::{soak, wait_until};
+
+const NAME: &str = "chaos/leader";
+const CANDIDATES: usize = 5;
+const LIMIT: Duration = ms(60_000);
+
+/// The faults that run without `REDFENCE_SOAK`.
+const QUICK: [&str; 1] = ["a_majority_cut_off"];
+
+pub(crate) fn tests() -> Vec<Live> {
+    let faults = FAULTS.iter().filter(|fault| soak(QUICK.contains(&fault.name), true));
+    let on_redis = faults.map(|fault| {
+        let live = Live::sync(fault.name, move || under(fault));
+        if fault.needs == Needs::Clocks { live.needing(require_own_clock) } else { live }
+    });
+    let others = [
+        Live::sync("postgres_restarted", postgres_restarted).needing(require_postgres),
+        Live::sync("a_plain_lock_has_two_leaders", control),
+    ];
+    on_redis.chain(others).map(|live| live.in_suite("election")).collect()
+}
+
+/// What the candidates share with the test.
+#[derive(Default)]
+struct Board {
+    /// For each finished term: from when to when its candidate could act as the leader.
+    terms: Mutex<Vec<(Timestamp, Timestamp, Option<FencingToken>)>>,
+    /// Orders for the next leader.
+    pause: AtomicBool,
+    crash: AtomicBool,
+    stop: CancellationToken,
+}
+
+/// Records a term when its work ends or is dropped.
+struct Tenure<'a> {
+    board: &'a Board,
+    start: Timestamp,
+    /// `None` if the leader does not look at its lease.
+    lease: Option<Lease>,
+}
+
+impl Drop for Tenure<'_> {
+    fn drop(&mut self) {
+        let end = self.lease.as_ref().map_or(now(), |lease| lease.valid_until().min(now()));
+        let token = self.lease.as_ref().and_then(Lease::token);
+        self.board.terms.lock().expect("no panic").push((self.start, end, token));
+    }
+}
+
+impl Board {
+    /// The work of one term. Some terms last long enough for an extension.
+    async fn work(&self, lease: Option<Lease>, crashed: &CancellationToken, length: Duration) {
+        let _tenure = Tenure { board: self, start: now(), lease };
+        if self.pause.swap(false, Ordering::AcqRel) {
+            std::thread::sleep(TTL * 2);
+        } else if self.crash.swap(false, Ordering::AcqRel) {
+            crashed.cancel();
+            std::future::pending::<()>().await;
+        }
+        tokio::time::sleep(length).await;
+    }
+
+    /// Runs a candidate. After a crash, which releases nothing, it starts again with a new client.
+    fn campaign(&self, builder: &LockBuilder, mut dice: Rng) {
+        while !self.stop.is_cancelled() {
+            let (locks, ended) = (builder.clone().build().expect("a lock"), self.stop.child_token());
+            let mut work = |term: Term| {
+                let length = if dice.u8(..8) == 0 { TTL / 2 } else { ms(dice.u64(..40)) };
+                self.work(Some(term.lease().clone()), &ended, length)
+            };
+            block_on(ended.run_until_cancelled(async {
+                while locks.election(NAME).lead("", &mut work).await.is_ok() {}
+                panic!("the campaign has ended");
+            }));
+        }
+    }
+
+    fn overlaps(&self) -> usize {
+        let mut terms = self.terms.lock().expect("no panic").clone();
+        terms.retain(|(start, end, _)| start < end);
+        terms.sort_unstable();
+        terms.windows(2).filter(|pair| pair[1].0 < pair[0].1 || pair[1].2 < pair[0].2).count()
+    }
+
+    fn has_led_since(&self, since: Timestamp) -> bool {
+        self.terms.lock().expect("no panic").iter().any(|(start, end, _)| *start > since && start < end)
+    }
+
+    #[track_caller]
+    fn expect_leader(&self) {
+        let since = now();
+        wait_until(LIMIT, || self.has_led_since(since));
+    }
+
+    fn pause_and_crash_leaders(&self) {
+        for order in [&self.pause, &self.crash] {
+            order.store(true, Ordering::Release);
+            wait_until(LIMIT, || !order.load(Ordering::Acquire));
+            self.expect_leader();
+        }
+    }
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(work)
+}
+
+/// The running candidates. Dropping it stops them.
+struct Candidates {
+    board: Arc<Board>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Candidates {
+    fn start(builder: impl Fn(usize) -> LockBuilder) -> Self {
+        let board = Arc::<Board>::default();
+        let spawn = |index| {
+            let (board, builder) = (Arc::clone(&board), builder(index).ttl(TTL).node_timeout(ms(250)));
+            std::thread::spawn(move || board.campaign(&builder, Rng::with_seed(index as u64)))
+        };
+        let threads = (0..CANDIDATES).map(spawn).collect();
+        let candidates = Self { board, threads };
+        candidates.board.expect_leader();
+        candidates
+    }
+
+    /// Returns the number of terms that overlap the next one, or have a larger token.
+    fn finish(mut self, name: &str) -> usize {
+        self.board.pause_and_crash_leaders();
+        self.board.stop.cancel();
+        self.threads.drain(..).for_each(|thread| thread.join().expect("no candidate fails"));
+        let (overlaps, terms) = (self.board.overlaps(), self.board.terms.lock().expect("no panic").len());
+        eprintln!("election, {name}: {terms} terms, {overlaps} overlaps");
+        overlaps
+    }
+}
+
+impl Drop for Candidates {
+    fn drop(&mut self) {
+        self.board.stop.cancel();
+    }
+}
+
+fn under(fault: &Fault) {
+    let mut plan = fault.plan(Strategy::Fenced);
+    // The workers only time the strikes.
+    (plan.operations, plan.pace) = (150, ms(10));
+    let (run, mut dice) = (Run::start(plan), Rng::with_seed(7));
+    (0..plan.workers).for_each(|worker| run.worker(worker).reserve_work(true));
+    let candidates = Candidates::start(|index| {
+        let links = run.links[index % plan.workers].iter().map(Proxy::url);
+        let nodes = links.chain(run.nodes.urls().into_iter().skip(plan.links));
+        DistributedLock::builder().nodes(nodes).restart_after_total_loss(true)
+    });
+    for _ in 0..fault.strikes {
+        (fault.strike)(&run, &mut dice);
+        candidates.board.expect_leader();
+    }
+    let overlaps = candidates.finish(fault.name);
+    // No lock excludes under those faults.
+    assert!(overlaps == 0 || matches!(fault.needs, Needs::Clocks | Needs::TotalLoss), "{overlaps} overlaps");
+}
+
+fn postgres_restarted() {
+    let server = PostgresServer::start();
+    let url = PostgresServer::url_at(server.addr(), "postgres");
+    let candidates = Candidates::start(|_| DistributedLock::builder().url(&url));
+    for outage in [Duration::ZERO, TTL * 2].repeat(soak(1, 10)) {
+        server.stop();
+        std::thread::sleep(outage);
+        server.crash_and_restart();
+        candidates.board.expect_leader();
+    }
+    assert_eq!(candidates.finish("postgres_restarted"), 0);
+}
+
+/// Each candidate acquires an ordinary lock once, and then acts as the leader without looking at its lease.
+fn control() {
+    let (nodes, board) = (Cluster::with(3, &Options::new().in_memory()), Board::default());
+    let builder = DistributedLock::builder().nodes(nodes.urls()).ttl(TTL);
+    board.pause.store(true, Ordering::Release);
+    std::thread::scope(|scope| {
+        for _ in 0..CANDIDATES {
+            scope.spawn(|| {
+                block_on(async {
+                    let guard = builder.clone().build().expect("a lock").lock(NAME).await.expect("its turn");
+                    board.work(None, &board.stop, ms(10)).await;
+                    guard.release().await;
+                });
+            });
+        }
+    });
+    assert!(board.overlaps() > 0);
+}
