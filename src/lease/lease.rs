@@ -75,6 +75,18 @@ impl Lease {
         Self { state: Arc::new(state) }
     }
 
+    /// A lease with the same name, owner value and clock, but no token, which the caller keeps up to date.
+    pub(crate) fn follower(&self, valid_until: Timestamp) -> Self {
+        Self::new(
+            self.resource().to_owned(),
+            self.owner(),
+            None,
+            valid_until,
+            None,
+            Arc::clone(&self.state.clock),
+        )
+    }
+
     /// The lock name.
     pub fn resource(&self) -> &str {
         &self.state.resource

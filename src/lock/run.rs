@@ -64,7 +64,7 @@ impl LockRequest {
         F: Future<Output = T>,
     {
         let guard = self.auto_extend(true).acquire().await?;
-        run(guard, work).await
+        guard.run_under(work).await
     }
 
     /// Runs work that can fail under the lock; see [`DistributedLock::try_run`].
@@ -84,16 +84,18 @@ fn told(report: &Report) -> String {
     if report.is_empty() { String::new() } else { format!(" [{report}]") }
 }
 
-/// Runs the work while the guard holds. A panic in the work drops the guard, which releases.
-async fn run<T, F>(guard: LockGuard, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
-where
-    F: Future<Output = T>,
-{
-    let ended = guard.protect(work(guard.lease().clone())).await;
-    let done = ended.map_err(|reason| {
-        let (resource, report) = (guard.resource().to_owned(), guard.refusals().unwrap_or_default());
-        RunError::Lost { resource, reason, report }
-    })?;
-    guard.release().await;
-    Ok(done)
+impl LockGuard {
+    /// Runs the work while the guard holds. A panic in the work drops the guard, which releases.
+    pub(crate) async fn run_under<T, F>(self, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
+    where
+        F: Future<Output = T>,
+    {
+        let ended = self.protect(work(self.lease().clone())).await;
+        let done = ended.map_err(|reason| {
+            let (resource, report) = (self.resource().to_owned(), self.refusals().unwrap_or_default());
+            RunError::Lost { resource, reason, report }
+        })?;
+        self.release().await;
+        Ok(done)
+    }
 }

@@ -1,0 +1,38 @@
+//! What the primitives that combine several locks need from the client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::check::checked_ttl;
+use super::guard::LockGuard;
+use super::handle::DistributedLock;
+use super::portable::PortableLease;
+use crate::lease::error::ConfigError;
+
+impl DistributedLock {
+    pub(crate) fn default_ttl(&self) -> Duration {
+        self.inner.defaults.ttl
+    }
+
+    /// The longest useful TTL for a lock that is held only in passing.
+    pub(crate) fn passing_ttl(&self) -> Duration {
+        self.inner.backend.semaphore_queue_ttl()
+    }
+
+    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.inner, &other.inner)
+    }
+
+    /// Returns what makes a guard with this TTL and label portable. It must not be extended automatically.
+    pub(crate) fn porter(
+        &self,
+        ttl: Duration,
+        label: Option<&str>,
+    ) -> Result<impl Fn(LockGuard) -> PortableLease, ConfigError> {
+        if !self.capabilities().extend_by_owner {
+            return Err(ConfigError::Unsupported { what: "a portable lease", backend: self.backend_name() });
+        }
+        let ttl = checked_ttl(ttl, self.inner.backend.drift())?;
+        Ok(move |guard| PortableLease::new(self.clone(), guard, ttl, label.or(self.inner.label.as_deref())))
+    }
+}

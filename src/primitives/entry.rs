@@ -1,0 +1,160 @@
+//! Becomes a reader or a writer (`R24`): hosts an [`Entry`].
+
+use futures_util::future::{BoxFuture, select_all};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+use super::held::{Held, lost};
+use super::request::{Deadline, Settings};
+use crate::lease::error::AcquireError;
+use crate::lock::LockGuard;
+use crate::proto::memory::Fence;
+use crate::proto::rwlock::{Access, Entry, GRACE, Input, MAX_READERS, Step, Valid, reader_name};
+
+/// The caller's lease, and the fence that it had or has at the gate.
+type Entered = Result<(LockGuard, Option<Fence>), AcquireError>;
+
+/// Acquires a read or write lock. `writer` is the gate, for a downgrade.
+pub(super) fn enter<'a>(
+    settings: &'a Settings,
+    name: &'a str,
+    access: Access,
+    mut writer: Option<LockGuard>,
+) -> BoxFuture<'a, Entered> {
+    Box::pin(async move {
+        settings.locks.checked(name)?;
+        settings.locks.checked(&reader_name(name, MAX_READERS - 1))?;
+        let host =
+            Host { settings, passing: settings.passing(), name, access, deadline: settings.deadline() };
+        // Queuing again would admit other writers between the write and the read.
+        let is_downgrade = writer.is_some();
+        loop {
+            let (mut gate, mut slot) = (Held::default(), None);
+            let error = match host.attempt(&mut gate, &mut slot, writer.take()).await {
+                Ok(entered) => return Ok(entered),
+                Err(error) => error,
+            };
+            drop(slot);
+            gate.release().await;
+            let is_lost = matches!(error, AcquireError::LostWhileWaiting { .. });
+            if !is_lost || is_downgrade || host.deadline.is_over() {
+                return Err(host.explain(error));
+            }
+        }
+    })
+}
+
+struct Host<'a> {
+    settings: &'a Settings,
+    passing: Settings,
+    name: &'a str,
+    access: Access,
+    deadline: Deadline<'a>,
+}
+
+impl Host<'_> {
+    async fn attempt(
+        &self,
+        gate: &mut Held,
+        slot: &mut Option<LockGuard>,
+        mut writer: Option<LockGuard>,
+    ) -> Entered {
+        let (mut entry, mut fence, mut clearing) = (Entry::new(self.access), None, FuturesUnordered::new());
+        loop {
+            let input = match entry.step() {
+                Step::AcquireGate => {
+                    let settings = if self.access == Access::Read { &self.passing } else { self.settings };
+                    let guard = match writer.take() {
+                        Some(guard) => guard,
+                        None => self.acquire_gate(settings).await?,
+                    };
+                    let random = guard.owner().to_bits() as u32;
+                    fence = guard.fence();
+                    gate.push(guard, settings);
+                    Input::Gate(random)
+                }
+                Step::TrySlot(index) => match gate.during(self.try_slot(index)).await.transpose() {
+                    Ok(guard) => {
+                        *slot = guard;
+                        Input::Done
+                    }
+                    Err(AcquireError::Contended { .. }) => Input::Refused,
+                    Err(error) if error.is_retryable() && !self.deadline.is_over() => Input::Refused,
+                    Err(error) => return Err(error),
+                },
+                Step::AwaitSlot => {
+                    let any = select_all((0..MAX_READERS).map(|index| self.slot(self.settings, index)));
+                    *slot = gate.during(async { any.await.0 }).await.transpose()?;
+                    Input::Done
+                }
+                Step::ReleaseGate => {
+                    std::mem::take(gate).release().await;
+                    Input::Done
+                }
+                Step::ClearSlots => {
+                    if clearing.is_empty() {
+                        clearing.extend(entry.uncleared().map(|index| self.clear(index)));
+                    }
+                    match gate.during(clearing.next()).await.flatten() {
+                        Some(Ok(index)) => Input::Cleared(index),
+                        Some(Err(error)) => {
+                            // All have the same deadline. The caller's next attempt must not meet their keys.
+                            while error.is_retryable() && clearing.next().await.is_some() {}
+                            return Err(error);
+                        }
+                        None => Input::Done,
+                    }
+                }
+                Step::Refresh => {
+                    gate.refresh().await;
+                    Input::Done
+                }
+                Step::Grant => {
+                    let guard = slot.take().or_else(|| std::mem::take(gate).into_guards().pop());
+                    return Ok((guard.ok_or_else(|| lost(self.name, None))?, fence));
+                }
+                Step::Abandon => {
+                    let ended = gate.get(0).filter(|guard| !guard.is_held()).or(slot.as_ref());
+                    return Err(lost(self.name, ended));
+                }
+            };
+            let is_held = |guard: Option<&LockGuard>| guard.is_some_and(|guard| guard.is_held());
+            entry.advance(input, Valid { gate: is_held(gate.get(0)), slot: is_held(slot.as_ref()) });
+        }
+    }
+
+    async fn acquire_gate(&self, settings: &Settings) -> Result<LockGuard, AcquireError> {
+        match Box::pin(self.deadline.limit(settings.lock(self.name)).acquire()).await {
+            Err(held @ AcquireError::Contended { .. })
+                if self.access == Access::Read && !self.deadline.waits() =>
+            {
+                Box::pin(settings.lock(self.name).timeout(GRACE).acquire()).await.map_err(|_| held)
+            }
+            acquired => acquired,
+        }
+    }
+
+    fn try_slot(&self, index: u32) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
+        let request = self.settings.lock(&reader_name(self.name, index)).max_attempts(1);
+        Box::pin(self.deadline.limit(request).acquire())
+    }
+
+    fn slot(&self, settings: &Settings, index: u32) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
+        Box::pin(self.deadline.limit(settings.lock(&reader_name(self.name, index))).acquire())
+    }
+
+    async fn clear(&self, index: u32) -> Result<u32, AcquireError> {
+        self.slot(&self.passing, index).await?.release().await;
+        Ok(index)
+    }
+
+    /// The error in terms of the read-write lock, and not of one of its slots.
+    fn explain(&self, mut error: AcquireError) -> AcquireError {
+        if let AcquireError::Contended { resource, waited, .. }
+        | AcquireError::NoQuorum { resource, waited, .. }
+        | AcquireError::PlaceLost { resource, waited } = &mut error
+        {
+            (*resource, *waited) = (self.name.to_owned(), self.deadline.elapsed());
+        }
+        error
+    }
+}

@@ -1,0 +1,92 @@
+//! The locks that an acquisition holds while it waits for others.
+
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+use super::request::Settings;
+use crate::lease::error::{AcquireError, ConfigError, ExtendError};
+use crate::lock::{DistributedLock, LockGuard};
+use crate::proto::several::Renewal;
+
+/// Dropping it releases the locks and ends their renewal.
+#[derive(Default)]
+pub(super) struct Held {
+    /// One for each lease. It renews the lease if necessary, and ends with it.
+    keepers: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// A lease without a renewal is extended automatically.
+    guards: Vec<(Arc<LockGuard>, Option<Renewal>)>,
+}
+
+impl Held {
+    /// Adds a lock that was acquired with these settings.
+    pub(super) fn push(&mut self, guard: LockGuard, settings: &Settings) {
+        let renewal = (!settings.auto_extend).then_some(Renewal { ttl: settings.ttl });
+        let guard = Arc::new(guard);
+        self.keepers.push(Box::pin(keep(Arc::clone(&guard), renewal, settings.locks.clone())));
+        self.guards.push((guard, renewal));
+    }
+
+    /// Runs `step` and renews the leases meanwhile. Returns `None` as soon as one has ended.
+    pub(super) async fn during<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            Some(()) = self.keepers.next() => None,
+            done = step => Some(done),
+        }
+    }
+
+    /// Extends the leases that have aged.
+    pub(super) async fn refresh(&mut self) {
+        let aged = self.guards.iter().filter_map(|(guard, renewal)| {
+            renewal.filter(|renewal| renewal.has_aged(guard.remaining())).map(|renewal| renew(guard, renewal))
+        });
+        join_all(aged).await;
+    }
+
+    pub(super) fn get(&self, position: usize) -> Option<&LockGuard> {
+        self.guards.get(position).map(|(guard, _)| &**guard)
+    }
+
+    /// The position of a lease that has ended.
+    pub(super) fn ended(&self) -> Option<usize> {
+        self.guards.iter().position(|(guard, _)| !guard.is_held())
+    }
+
+    pub(super) fn into_guards(self) -> Vec<LockGuard> {
+        // They have the only other references.
+        drop(self.keepers);
+        self.guards.into_iter().filter_map(|(guard, _)| Arc::into_inner(guard)).collect()
+    }
+
+    /// Releases the locks, so that the caller's next attempt does not meet them.
+    pub(super) async fn release(self) {
+        join_all(self.into_guards().into_iter().map(LockGuard::release)).await;
+    }
+}
+
+/// The error for a lease that has ended during an acquisition.
+pub(super) fn lost(resource: &str, guard: Option<&LockGuard>) -> AcquireError {
+    let reason = guard.and_then(|guard| guard.lost_reason()).unwrap_or(crate::lock::LostReason::Expired);
+    AcquireError::LostWhileWaiting { resource: resource.to_owned(), reason }
+}
+
+async fn keep(guard: Arc<LockGuard>, renewal: Option<Renewal>, locks: DistributedLock) {
+    let renewing = async {
+        let Some(renewal) = renewal else { return std::future::pending().await };
+        while guard.is_held() {
+            locks.clock().sleep(renewal.pause(guard.remaining())).await;
+            renew(&guard, renewal).await;
+        }
+    };
+    let _ = guard.protect(renewing).await;
+}
+
+/// After a failure the previous deadline applies.
+async fn renew(guard: &LockGuard, renewal: Renewal) {
+    // ZooKeeper may have granted less than the TTL.
+    if let Err(ExtendError::Config(ConfigError::TtlFixed { granted, .. })) = guard.extend(renewal.ttl).await {
+        let _ = guard.extend(granted).await;
+    }
+}

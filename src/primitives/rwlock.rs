@@ -1,0 +1,261 @@
+//! The requests and guards of a read-write lock.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::entry::enter;
+use super::request::{Request, Settings};
+use crate::lease::error::{AcquireError, ConfigError};
+use crate::lock::{DistributedLock, Lease, LockGuard, ReleaseReport, RunError};
+use crate::proto::memory::Fence;
+use crate::proto::rwlock::Access;
+
+/// The most readers that hold one read-write lock at once. Further readers wait.
+pub const MAX_READERS: u32 = crate::proto::rwlock::MAX_READERS;
+
+/// The name of a [`ReadRequest`].
+#[derive(Clone, Debug)]
+pub struct Read(String);
+
+/// The name of a [`WriteRequest`].
+#[derive(Clone, Debug)]
+pub struct Write(String);
+
+/// What [`DistributedLock::read`] returns.
+pub type ReadRequest = Request<Read>;
+
+/// What [`DistributedLock::write`] returns.
+pub type WriteRequest = Request<Write>;
+
+tokio::task_local! {
+    /// The read-write locks whose `run` encloses the current future.
+    static ENCLOSING: Vec<(DistributedLock, String, Access)>;
+}
+
+impl DistributedLock {
+    /// Prepares the acquisition of a read lock. Up to [`MAX_READERS`] readers hold it at once, and no
+    /// [writer](Self::write) beside them. Readers and writers are served in order of arrival.
+    ///
+    /// Each reader has an ordinary lock of its own, named `NAME/reader-INDEX`. A plain
+    /// [`lock`](Self::lock) of the same name does not wait for readers.
+    ///
+    /// ```no_run
+    /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::RunError> {
+    /// locks.read("index").run(|_| async { println!("searching") }).await?;
+    /// locks.write("index").run(|lease| async move { println!("rebuilding with {:?}", lease.token()) }).await
+    /// # }
+    /// ```
+    pub fn read(&self, name: &str) -> ReadRequest {
+        Request::new(self, Read(name.to_owned()))
+    }
+
+    /// Prepares the acquisition of a write lock, which excludes all other writers and
+    /// [readers](Self::read). Its lease is that of the ordinary lock `name`, so writers' tokens increase.
+    ///
+    /// A read lock cannot be upgraded: release it first, or this waits for it.
+    pub fn write(&self, name: &str) -> WriteRequest {
+        Request::new(self, Write(name.to_owned()))
+    }
+}
+
+impl Request<Read> {
+    /// Waits for earlier writers, and for a free place among the readers. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`DistributedLock::acquire`]. [`ConfigError::Nested`] within a writer's
+    /// [`run`](WriteRequest::run).
+    pub async fn acquire(self) -> Result<ReadGuard, AcquireError> {
+        refuse_nesting(&self.settings, &self.kind.0, Access::Read)?;
+        let (guard, barrier) = enter(&self.settings, &self.kind.0, Access::Read, None).await?;
+        Ok(ReadGuard { guard, barrier })
+    }
+
+    /// Fails if a writer holds or awaits the lock, or if it has [`MAX_READERS`] readers. Readers enter one
+    /// at a time, so it queues for up to half a second before it reports a writer.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(self) -> Result<ReadGuard, AcquireError> {
+        self.timeout(Duration::ZERO).acquire().await
+    }
+
+    /// Like [`WriteGuard::downgrade`], with this request's settings, for the result of
+    /// [`WriteGuard::into_inner`].
+    ///
+    /// # Errors
+    /// As [`WriteGuard::downgrade`]. [`ConfigError::OtherLock`] if `writer` has another name.
+    pub async fn downgrade(self, writer: LockGuard) -> Result<ReadGuard, AcquireError> {
+        if writer.resource() != self.kind.0 {
+            return Err(
+                ConfigError::OtherLock { expected: self.kind.0, given: writer.resource().into() }.into()
+            );
+        }
+        let (guard, barrier) = enter(&self.settings, &self.kind.0, Access::Read, Some(writer)).await?;
+        Ok(ReadGuard { guard, barrier })
+    }
+
+    /// Runs work under the read lock; see [`DistributedLock::run`].
+    ///
+    /// # Errors
+    /// As [`DistributedLock::run`].
+    pub async fn run<T, F>(self, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
+    where
+        F: Future<Output = T>,
+    {
+        let lock = (self.settings.locks.clone(), self.kind.0.clone(), Access::Read);
+        run(lock, self.auto_extend(true).acquire().await?.guard, work).await
+    }
+}
+
+impl Request<Write> {
+    /// Waits for earlier writers and readers. Later ones wait meanwhile. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`DistributedLock::acquire`]. [`ConfigError::Nested`] within a reader's or writer's `run`.
+    pub async fn acquire(self) -> Result<WriteGuard, AcquireError> {
+        refuse_nesting(&self.settings, &self.kind.0, Access::Write)?;
+        let (guard, _) = enter(&self.settings, &self.kind.0, Access::Write, None).await?;
+        Ok(WriteGuard { guard, settings: self.settings })
+    }
+
+    /// Tries once, and does not wait for a reader or another writer.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(self) -> Result<WriteGuard, AcquireError> {
+        self.timeout(Duration::ZERO).acquire().await
+    }
+
+    /// Runs work under the write lock; see [`DistributedLock::run`].
+    ///
+    /// # Errors
+    /// As [`DistributedLock::run`].
+    pub async fn run<T, F>(self, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
+    where
+        F: Future<Output = T>,
+    {
+        let lock = (self.settings.locks.clone(), self.kind.0.clone(), Access::Write);
+        run(lock, self.auto_extend(true).acquire().await?.guard, work).await
+    }
+}
+
+impl IntoFuture for Request<Read> {
+    type Output = Result<ReadGuard, AcquireError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
+    }
+}
+
+impl IntoFuture for Request<Write> {
+    type Output = Result<WriteGuard, AcquireError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
+    }
+}
+
+async fn run<T, F>(
+    lock: (DistributedLock, String, Access),
+    guard: LockGuard,
+    work: impl FnOnce(Lease) -> F,
+) -> Result<T, RunError>
+where
+    F: Future<Output = T>,
+{
+    let mut enclosing = ENCLOSING.try_with(Clone::clone).unwrap_or_default();
+    enclosing.push(lock);
+    ENCLOSING.scope(enclosing, guard.run_under(work)).await
+}
+
+/// Refuses an acquisition that would wait for the `run` that encloses it.
+fn refuse_nesting(settings: &Settings, name: &str, access: Access) -> Result<(), ConfigError> {
+    let conflicts = |(locks, held, how): &(DistributedLock, String, Access)| {
+        locks.is_clone_of(&settings.locks) && held == name && [access, *how].contains(&Access::Write)
+    };
+    match ENCLOSING.try_with(|enclosing| enclosing.iter().any(conflicts)) {
+        Ok(true) => Err(ConfigError::Nested { resource: name.to_owned() }),
+        _ => Ok(()),
+    }
+}
+
+/// A held read lock. It dereferences to the [`LockGuard`] of the reader's own lock, and so to its [`Lease`].
+///
+/// A store keeps each reader's [`fence`](Lease::fence) apart, so readers do not fence each other out.
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct ReadGuard {
+    guard: LockGuard,
+    barrier: Option<Fence>,
+}
+
+impl ReadGuard {
+    /// A fence that is newer than those of earlier writers, and older than those of later ones.
+    ///
+    /// After a read with it, the store rejects a paused writer's late write to that key. Ignore the read's
+    /// result: if it is fenced, a later reader has already had the same effect. `None` in classic mode.
+    pub fn barrier(&self) -> Option<&Fence> {
+        self.barrier.as_ref()
+    }
+
+    /// Releases this reader's lock only; see [`LockGuard::release`].
+    pub async fn release(self) -> ReleaseReport {
+        self.guard.release().await
+    }
+
+    /// The guard of the reader's own lock, which keeps writers out for as long as it is held.
+    pub fn into_inner(self) -> LockGuard {
+        self.guard
+    }
+}
+
+/// A held write lock. It dereferences to a [`LockGuard`], and so to its [`Lease`].
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct WriteGuard {
+    guard: LockGuard,
+    settings: Settings,
+}
+
+impl WriteGuard {
+    /// Exchanges the write lock for a read lock with the same settings. No other writer comes in between.
+    ///
+    /// # Errors
+    /// [`AcquireError::LostWhileWaiting`] if the write lock was lost first, or as [`ReadRequest::acquire`].
+    /// The write lock is released in every case.
+    pub async fn downgrade(self) -> Result<ReadGuard, AcquireError> {
+        Request { kind: Read(self.guard.resource().to_owned()), settings: self.settings }
+            .downgrade(self.guard)
+            .await
+    }
+
+    /// Releases the lock; see [`LockGuard::release`].
+    pub async fn release(self) -> ReleaseReport {
+        self.guard.release().await
+    }
+
+    /// The ordinary guard, which keeps readers and writers out for as long as it is held.
+    pub fn into_inner(self) -> LockGuard {
+        self.guard
+    }
+}
+
+impl Deref for ReadGuard {
+    type Target = LockGuard;
+
+    fn deref(&self) -> &LockGuard {
+        &self.guard
+    }
+}
+
+impl Deref for WriteGuard {
+    type Target = LockGuard;
+
+    fn deref(&self) -> &LockGuard {
+        &self.guard
+    }
+}

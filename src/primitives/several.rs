@@ -1,0 +1,267 @@
+//! Several locks at once (`R23`): hosts a [`Chain`].
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all, select_all};
+
+use super::held::{Held, lost};
+use super::request::Request;
+use crate::lease::Attended;
+use crate::lease::error::{AcquireError, ConfigError, ExtendError};
+use crate::lock::{DistributedLock, Lease, LockGuard, LostReason, PortableLease, ReleaseReport, RunError};
+use crate::proto::FencingToken;
+use crate::proto::memory::Fence;
+use crate::proto::several::{Chain, Step, order};
+
+/// The names of a [`LockAllRequest`].
+#[derive(Clone, Debug)]
+pub struct All(Vec<String>);
+
+/// What [`DistributedLock::lock_all`] returns.
+pub type LockAllRequest = Request<All>;
+
+impl DistributedLock {
+    /// Prepares the acquisition of all these locks, or none. Each is an ordinary lock with its own token.
+    ///
+    /// They are acquired one at a time in the order of their names, so callers that give the names in
+    /// different orders do not deadlock. A repeated name counts once.
+    ///
+    /// ```no_run
+    /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::AcquireError> {
+    /// let guard = locks.lock_all(["accounts/7", "accounts/3"]).await?;
+    /// println!("{:?} and {:?}", guard.fence("accounts/7"), guard.fence("accounts/3"));
+    /// guard.release().await;
+    /// # Ok(()) }
+    /// ```
+    pub fn lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> LockAllRequest {
+        Request::new(self, All(order(names.into_iter().map(|name| name.as_ref().to_owned()).collect())))
+    }
+}
+
+impl Request<All> {
+    /// Waits for all locks. Earlier ones are held and extended during the wait for later ones.
+    ///
+    /// Cancel-safe: dropping the future releases every lock.
+    ///
+    /// # Errors
+    /// As [`DistributedLock::acquire`], for the lock that was not acquired, or
+    /// [`AcquireError::LostWhileWaiting`] for an earlier one. No lock is held after an error.
+    pub async fn acquire(self) -> Result<MultiGuard, AcquireError> {
+        let (All(names), settings) = (&self.kind, &self.settings);
+        let mut chain = Chain::new(names.len()).ok_or(ConfigError::NoResources)?;
+        names.iter().try_for_each(|name| settings.locks.checked(name).map(drop))?;
+        let (deadline, mut held) = (settings.deadline(), Held::default());
+        let error = loop {
+            match chain.step() {
+                Step::Acquire(position) => {
+                    let request = deadline.limit(settings.lock(&names[position]));
+                    match held.during(Box::pin(request.acquire())).await {
+                        Some(Ok(guard)) => held.push(guard, settings),
+                        Some(Err(error)) => break error,
+                        None => {}
+                    }
+                }
+                Step::Refresh => held.refresh().await,
+                Step::Grant => return Ok(MultiGuard::new(held.into_guards())),
+                Step::Fail(position) => break lost(&names[position], held.get(position)),
+            }
+            chain.advance(held.ended());
+        };
+        held.release().await;
+        Err(error)
+    }
+
+    /// Tries each lock once, and does not wait for another holder.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(self) -> Result<MultiGuard, AcquireError> {
+        self.timeout(Duration::ZERO).acquire().await
+    }
+
+    /// Like [`acquire`](Self::acquire), for leases that other processes can continue. They are in the
+    /// order of their names, and are no longer extended automatically.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire), and [`ConfigError::Unsupported`] on ZooKeeper.
+    pub async fn acquire_portable(self) -> Result<Vec<PortableLease>, AcquireError> {
+        let settings = self.settings.clone();
+        let portable = settings.locks.porter(settings.ttl, settings.label.as_deref())?;
+        let guards = self.auto_extend(false).acquire().await?.into_guards();
+        Ok(guards.into_iter().map(portable).collect())
+    }
+
+    /// Runs work under all locks, and stops it if one is lost; see [`DistributedLock::run`].
+    ///
+    /// # Errors
+    /// As [`DistributedLock::run`].
+    pub async fn run<T, F>(self, work: impl FnOnce(LeaseSet) -> F) -> Result<T, RunError>
+    where
+        F: Future<Output = T>,
+    {
+        let guard = self.auto_extend(true).acquire().await?;
+        let ended = tokio::select! {
+            biased;
+            lost = guard.lost() => Err(lost),
+            // Work that blocks its thread can outlast a lease within a single poll.
+            done = work(guard.set.clone()) => guard.lost_reason().map_or(Ok(done), Err),
+        };
+        let done = ended.map_err(|(lease, reason)| RunError::Lost {
+            resource: lease.resource().to_owned(),
+            reason,
+            report: lease.refusals().unwrap_or_default(),
+        })?;
+        guard.release().await;
+        Ok(done)
+    }
+}
+
+impl IntoFuture for Request<All> {
+    type Output = Result<MultiGuard, AcquireError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
+    }
+}
+
+/// A read-only, cloneable view of several held locks. It is lost when any of them is.
+#[derive(Clone, Debug)]
+pub struct LeaseSet {
+    /// Never empty.
+    leases: Arc<[Lease]>,
+}
+
+impl LeaseSet {
+    /// The leases, in the order of their names.
+    pub fn leases(&self) -> &[Lease] {
+        &self.leases
+    }
+
+    /// The lease of this lock, if it is in the set.
+    pub fn get(&self, name: &str) -> Option<&Lease> {
+        self.leases.binary_search_by(|lease| lease.resource().cmp(name)).ok().map(|at| &self.leases[at])
+    }
+
+    /// The [token](Lease::token) of this lock. `None` for another name, and in classic mode.
+    pub fn token(&self, name: &str) -> Option<FencingToken> {
+        self.get(name)?.token()
+    }
+
+    /// The [fence](Lease::fence) of this lock. `None` for another name, and in classic mode.
+    pub fn fence(&self, name: &str) -> Option<Fence> {
+        self.get(name)?.fence()
+    }
+
+    /// Whether all leases are still valid.
+    pub fn is_held(&self) -> bool {
+        self.lost_reason().is_none()
+    }
+
+    /// The time until the first lease ends.
+    pub fn remaining(&self) -> Duration {
+        self.leases.iter().map(Lease::remaining).min().unwrap_or_default()
+    }
+
+    /// A lease that is lost and the reason, or `None` while all are held.
+    pub fn lost_reason(&self) -> Option<(&Lease, LostReason)> {
+        self.leases.iter().find_map(|lease| Some((lease, lease.lost_reason()?)))
+    }
+
+    /// Waits until a lease is lost; see [`Lease::lost`].
+    pub async fn lost(&self) -> (&Lease, LostReason) {
+        select_all(self.leases.iter().map(|lease| Box::pin(async move { (lease, lease.lost().await) })))
+            .await
+            .0
+    }
+
+    /// One lease that follows the set, for code that supervises a single lock or needs a
+    /// [cancellation token](Lease::cancellation_token). It has the first lock's name and owner value,
+    /// the earliest deadline, and no token.
+    ///
+    /// A task updates it, so it reports an extension or a release slightly later than the set does.
+    ///
+    /// # Panics
+    /// Outside a Tokio runtime.
+    pub fn as_lease(&self) -> Lease {
+        let (set, whole) = (self.clone(), self.leases[0].follower(self.earliest().valid_until()));
+        let attended = Attended::new(whole.clone());
+        tokio::spawn(async move {
+            let following = async {
+                while attended.is_held() {
+                    set.earliest().extended(attended.valid_until()).await;
+                    attended.prolong(set.earliest().valid_until());
+                }
+            };
+            let (lease, reason) = tokio::select! {
+                biased;
+                lost = set.lost() => lost,
+                () = following => return,
+            };
+            lease.refusals().into_iter().for_each(|report| attended.refused(report));
+            attended.lose(reason);
+        });
+        if let Some((_, reason)) = self.lost_reason() {
+            whole.lose(reason);
+        }
+        whole
+    }
+
+    fn earliest(&self) -> &Lease {
+        self.leases.iter().min_by_key(|lease| lease.valid_until()).unwrap_or(&self.leases[0])
+    }
+}
+
+/// Several held locks. It dereferences to their [`LeaseSet`]. Dropping it releases them in the background, as
+/// for a [`LockGuard`].
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the locks"]
+pub struct MultiGuard {
+    set: LeaseSet,
+    guards: Vec<LockGuard>,
+}
+
+impl MultiGuard {
+    fn new(guards: Vec<LockGuard>) -> Self {
+        Self { set: LeaseSet { leases: guards.iter().map(|guard| guard.lease().clone()).collect() }, guards }
+    }
+
+    /// Extends all locks to `ttl` from now, and returns the shortest remaining validity.
+    ///
+    /// # Errors
+    /// As [`LockGuard::extend`]. If a lock is already lost, no other is extended.
+    pub async fn extend(&self, ttl: Duration) -> Result<Duration, ExtendError> {
+        let held = || self.lost_reason().map_or(Ok(()), |(_, reason)| Err(ExtendError::Lost(reason)));
+        held()?;
+        let extended = join_all(self.guards.iter().map(|guard| guard.extend(ttl))).await;
+        held()?;
+        extended.into_iter().try_for_each(|one| one.map(drop))?;
+        Ok(self.remaining())
+    }
+
+    /// Releases all locks, and reports on each in the order of their names. Cancel-safe.
+    pub async fn release(self) -> Vec<ReleaseReport> {
+        join_all(self.guards.into_iter().map(LockGuard::release)).await
+    }
+
+    /// Leaves all locks held until their TTLs end; see [`LockGuard::keep`].
+    pub fn keep(self) -> LeaseSet {
+        self.guards.into_iter().for_each(|guard| drop(guard.keep()));
+        self.set
+    }
+
+    /// The separate guards, in the order of their names.
+    pub fn into_guards(self) -> Vec<LockGuard> {
+        self.guards
+    }
+}
+
+impl Deref for MultiGuard {
+    type Target = LeaseSet;
+
+    fn deref(&self) -> &LeaseSet {
+        &self.set
+    }
+}
