@@ -11,6 +11,7 @@ mod counterexamples;
 mod deadlines;
 mod judge;
 mod mutants;
+mod primitives;
 mod recovery;
 mod scripted;
 mod stage;

@@ -5,6 +5,7 @@ pub(crate) mod draw;
 mod faults;
 mod keepers;
 mod others;
+mod primitives;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

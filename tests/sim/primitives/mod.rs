@@ -1,0 +1,38 @@
+//! Several locks at once (`R23`) and the read-write lock (`R24`), in virtual time.
+
+mod manual;
+mod rwlock;
+mod several;
+
+use std::time::Duration;
+
+use redfence::AcquireError;
+
+use crate::stage::{Client, Stage};
+
+const TTL: Duration = Duration::from_secs(1);
+
+/// Long enough for a few round trips.
+const MOMENT: Duration = Duration::from_millis(150);
+
+/// Three nodes and `N` connected clients.
+fn stage<const N: usize>() -> (Stage, [Client; N]) {
+    let mut stage = Stage::new(3, N);
+    let clients = [(); N].map(|()| stage.client(|builder| builder.ttl(TTL)));
+    clients.iter().for_each(|client| stage.warm(client, TTL));
+    (stage, clients)
+}
+
+/// The names of the locks that have a key on any node.
+fn held(stage: &mut Stage, client: &Client) -> Vec<String> {
+    let listing = stage.call(client, async |caller| caller.locks.list().await);
+    listing.locks.into_iter().map(|(name, _)| name).collect()
+}
+
+#[track_caller]
+fn assert_contended<T: std::fmt::Debug>(result: &Result<T, AcquireError>, name: &str) {
+    assert!(
+        matches!(result, Err(AcquireError::Contended { resource, .. }) if resource == name),
+        "{result:?}"
+    );
+}

@@ -1,0 +1,164 @@
+use std::time::Duration;
+
+use redfence::lock::clock::Clock;
+use redfence::{AcquireError, ConfigError, ExtendError, LockGuard, LostReason, RunError};
+
+use super::{MOMENT, TTL, assert_contended, held, stage};
+use crate::stage::{Client, Stage};
+
+fn occupy(stage: &mut Stage, client: &Client, name: &'static str) -> LockGuard {
+    stage.call(client, async move |caller| caller.locks.lock(name).auto_extend(true).acquire().await.unwrap())
+}
+
+fn break_lock(stage: &mut Stage, client: &Client, name: &'static str) {
+    stage.call(client, async move |caller| {
+        caller
+            .locks
+            .release_owner(name, {
+                let seen = caller.locks.inspect(name).await.unwrap();
+                seen.iter().find_map(|node| node.answer.as_ref().ok()?.holder.as_ref()?.parse().ok()).unwrap()
+            })
+            .await
+            .map(drop)
+            .unwrap()
+    });
+}
+
+#[test]
+fn opposite_orders_and_repeated_names_do_not_deadlock() {
+    let (mut stage, [one, two]) = stage();
+    let calls = [(&one, ["a", "b", "a"]), (&two, ["b", "a", "b"])].map(|(client, names)| {
+        client.start(async move |caller| {
+            for _ in 0..10 {
+                let count = caller.locks.lock_all(names).run(async |set| set.leases().len()).await;
+                assert_eq!(count, Ok(2));
+            }
+        })
+    });
+    calls.iter().for_each(|call| stage.finish(call));
+    stage.assert_safe();
+}
+
+#[test]
+fn a_cancellation_or_a_timeout_at_any_point_leaves_no_lock() {
+    let (mut stage, [client, other]) = stage();
+    let _last = occupy(&mut stage, &other, "c");
+    for after in (1..16).map(|steps| Duration::from_millis(5) * steps).chain([TTL * 2]) {
+        for cancels in [true, false] {
+            stage.call(&client, async move |caller| {
+                let request = caller.locks.lock_all(["a", "b", "c"]).auto_extend(after.as_millis() % 2 == 1);
+                if cancels {
+                    assert!(tokio::time::timeout(after, request).await.is_err());
+                } else {
+                    assert!(request.timeout(after).await.unwrap_err().is_retryable());
+                }
+                // A renewal that went on would keep the client busy.
+                assert!(caller.locks.drain(MOMENT).await, "after {after:?}");
+            });
+            assert_eq!(held(&mut stage, &client), ["c"], "after {after:?}");
+        }
+    }
+    stage.assert_safe();
+}
+
+#[test]
+fn earlier_locks_are_renewed_during_the_wait_and_not_after_it() {
+    let (mut stage, [client, other]) = stage();
+    let last = occupy(&mut stage, &other, "b");
+    let call = client.start(async |caller| caller.locks.lock_all(["b", "a"]).await);
+    stage.pass(TTL * 3 + TTL / 4);
+    assert_contended(&stage.call(&other, async |caller| caller.locks.try_acquire("a").await), "a");
+    drop(last);
+    let guard = stage.finish(&call).unwrap();
+    assert!(guard.remaining() >= TTL * 7 / 8 - Duration::from_millis(10), "{guard:?}");
+    stage.pass(TTL);
+    assert!(guard.leases().iter().all(|lease| lease.lost_reason() == Some(LostReason::Expired)));
+    stage.assert_safe();
+}
+
+#[test]
+fn losing_an_earlier_lock_fails_the_whole_at_once() {
+    for extends in [false, true] {
+        let (mut stage, [client, other]) = stage();
+        let _last = occupy(&mut stage, &other, "c");
+        let call = client
+            .start(async move |caller| caller.locks.lock_all(["a", "b", "c"]).auto_extend(extends).await);
+        stage.pass(MOMENT);
+        break_lock(&mut stage, &other, "a");
+        let error = stage.finish(&call).unwrap_err();
+        assert!(
+            matches!(&error, AcquireError::LostWhileWaiting { resource, .. } if resource == "a"),
+            "{error}"
+        );
+        assert_eq!(held(&mut stage, &client), ["c"]);
+    }
+}
+
+#[test]
+fn losing_one_lock_stops_the_work_and_the_extension() {
+    let (mut stage, [client, other]) = stage();
+    let call = client
+        .start(async |caller| caller.locks.lock_all(["a", "b"]).run(|_| std::future::pending::<()>()).await);
+    let (guard, whole) = stage.call(&client, async |caller| {
+        let guard = caller.locks.lock_all(["c", "d"]).auto_extend(true).await.unwrap();
+        let whole = guard.as_lease();
+        (guard, whole)
+    });
+    stage.pass(TTL * 2);
+    assert!(whole.is_held() && whole.remaining() <= guard.remaining() && whole.token().is_none());
+    ["b", "d"].into_iter().for_each(|name| break_lock(&mut stage, &other, name));
+    assert!(matches!(stage.finish(&call), Err(RunError::Lost { resource, .. }) if resource == "b"));
+    stage.call(&client, async move |_| {
+        assert_eq!(guard.lost().await.0.resource(), "d");
+        assert!(matches!(guard.extend(TTL).await, Err(ExtendError::Lost(_))));
+        assert_eq!(whole.lost().await, guard.lost().await.1);
+        assert!(!guard.is_held() && guard.remaining().is_zero());
+    });
+    stage.pass(MOMENT);
+    assert_eq!(held(&mut stage, &client), [""; 0]);
+}
+
+#[test]
+fn one_deadline_covers_all_locks() {
+    let (mut stage, [client, other]) = stage();
+    let (first, _last) = (occupy(&mut stage, &other, "a"), occupy(&mut stage, &other, "b"));
+    let call = client.start(async |caller| {
+        let begun = caller.clock.now();
+        (caller.locks.lock_all(["a", "b"]).timeout(TTL * 2).await, caller.clock.now().since(begun))
+    });
+    stage.pass(TTL + TTL / 2);
+    drop(first);
+    let (result, waited) = stage.finish(&call);
+    assert_contended(&result, "b");
+    assert!((TTL * 2..TTL * 2 + MOMENT).contains(&waited), "{waited:?}");
+}
+
+#[test]
+fn each_name_has_its_own_fence_and_portable_lease() {
+    let (mut stage, [client]) = stage();
+    stage.call(&client, async |caller| {
+        let guard = caller.locks.lock_all(["b", "a"]).try_acquire().await.unwrap();
+        for name in ["a", "b"] {
+            assert_eq!(guard.fence(name).unwrap().lock(), Some(name));
+        }
+        let tokens = ["a", "b", "c"].map(|name| guard.token(name));
+        assert!(guard.extend(TTL * 3).await.unwrap() > TTL * 2 && tokens[2].is_none());
+        guard.release().await;
+        let leases = caller.locks.lock_all(["b", "a"]).acquire_portable().await.unwrap();
+        assert_eq!(leases.len(), 2);
+        for (lease, earlier) in leases.iter().zip(tokens) {
+            assert!(lease.token() > earlier && lease.extend(TTL).await.is_ok());
+        }
+    });
+}
+
+#[test]
+fn invalid_names_are_refused_before_any_wait() {
+    let (mut stage, [client]) = stage();
+    let _first = occupy(&mut stage, &client, "a");
+    stage.call(&client, async |caller| {
+        assert_eq!(caller.locks.lock_all([""; 0]).await.unwrap_err(), ConfigError::NoResources.into());
+        let error = caller.locks.lock_all(["a", &"b".repeat(2_000)]).await.unwrap_err();
+        assert!(matches!(error, AcquireError::Config(ConfigError::LongResource { .. })));
+    });
+}
