@@ -20,7 +20,9 @@ mod limits;
 mod links;
 mod mix;
 mod nodes;
+mod primitives;
 mod process;
+mod readers;
 mod rolling;
 mod run;
 mod store;
@@ -28,6 +30,7 @@ mod strategy;
 mod table;
 mod worker;
 mod workers;
+mod workload;
 
 fn main() {
     worker::play();
@@ -36,6 +39,7 @@ fn main() {
     let tests = [
         mix::tests(),
         rolling::tests(),
+        primitives::tests(),
         faults::tests(),
         cables::tests(),
         contrast::tests(),

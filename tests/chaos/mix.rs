@@ -54,6 +54,12 @@ const OUTSIDE: &[Strike] = strikes![
 const WORKERS: &[Strike] =
     strikes![workers::paused_at_the_brink, workers::frozen, workers::frozen_anywhere, workers::killed,];
 
+/// Every strike but those at clocks.
+pub(crate) fn within_the_assumptions_of_exclusion() -> Vec<fn(&Run, &mut Rng)> {
+    let strikes = WORKERS.iter().chain(OUTSIDE).filter(|strike| !strike.name.contains("clock"));
+    strikes.map(|strike| strike.strike).collect()
+}
+
 pub(crate) fn tests() -> Vec<Live> {
     let limit = Duration::from_secs(seconds() + 600);
     vec![Live::sync("fenced::a_random_mix", a_random_mix).needing(require_own_clock).within(limit)]

@@ -16,6 +16,7 @@ use crate::worker::{Job, WORKER};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Told {
     pub(crate) holds: Vec<Acquisition>,
+    pub(crate) reads: Vec<Reading>,
     pub(crate) done: u64,
     /// The lease had ended when it looked.
     pub(crate) lost: u64,
@@ -30,6 +31,14 @@ pub(crate) struct Told {
     /// Operations found done by those who took over.
     pub(crate) taken_over: Vec<u64>,
     pub(crate) finished: bool,
+}
+
+/// A read in two halves, after which the reader's lease was still valid.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reading {
+    pub(crate) from: Timestamp,
+    pub(crate) until: Timestamp,
+    pub(crate) is_whole: bool,
 }
 
 impl Told {
@@ -173,6 +182,9 @@ fn note(told: &mut Told, line: &str) {
             if let Some(hold) = told.holds.last_mut() {
                 hold.until = hold.until.min(time(0));
             }
+        }
+        "read" if rest.ends_with('.') => {
+            told.reads.push(Reading { from: time(0), until: time(1), is_whole: numbers[2] == numbers[3] });
         }
         "from" => told.taken_over.extend(numbers.first().map(|&first| first as u64)),
         "did" => told.done += 1,

@@ -5,15 +5,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::strategy::Strategy;
+use redfence::DistributedLock;
 use redfence::lock::{FirstStart, Mode};
-use redfence::{DistributedLock, LockBuilder};
 use redfence_proto::invariants::{History, Violation, judge};
 
 use crate::process::{Process, Told};
 use crate::store;
 use crate::support::{Cluster, Condition, Options, Proxy, RedisServer, Stopwatch, wait_until};
 use crate::table::{self, Row};
-use crate::worker::{Job, RESOURCE};
+use crate::worker::{Job, RESOURCE, builder};
+use crate::workload::Workload;
 
 pub(crate) const NODES: usize = 5;
 pub(crate) const WORKERS: usize = 3;
@@ -36,6 +37,7 @@ pub(crate) const fn ms(millis: u64) -> Duration {
 pub(crate) struct Plan {
     pub(crate) fault: &'static str,
     pub(crate) strategy: Strategy,
+    pub(crate) workload: Workload,
     pub(crate) workers: usize,
     pub(crate) operations: u64,
     pub(crate) ttl: Duration,
@@ -86,6 +88,7 @@ impl Plan {
         Self {
             fault,
             strategy,
+            workload: Workload::Counter,
             workers: WORKERS,
             operations: OPERATIONS,
             ttl: TTL,
@@ -160,6 +163,7 @@ impl Run {
         let store_link = plan.store_link.then(|| Proxy::unwatched(&store));
         let job = |worker: usize| Job {
             worker,
+            workload: plan.workload,
             operations: plan.operations,
             mode: mode(plan.strategy),
             ttl: plan.ttl,
@@ -206,7 +210,7 @@ impl Run {
     /// Does something with a lock of the test's own, straight at the nodes.
     pub(crate) fn on_nodes<T, F: Future<Output = T>>(&self, work: impl FnOnce(DistributedLock) -> F) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let builder: LockBuilder = DistributedLock::builder().nodes(self.urls.clone());
+        let builder = builder(&self.urls);
         runtime.block_on(async {
             let builder = builder.ttl(self.plan.ttl).node_timeout(Duration::from_secs(5));
             work(builder.build().expect("a lock")).await

@@ -45,6 +45,32 @@ redis.call('HSET', counter, 'value', ARGV[4], 'version', version + 1, 'worker:' 
 redis.call('RPUSH', KEYS[2], ARGV[5] .. ' ' .. version)
 return 1";
 
+/// Their balances begin at 0, and may be negative.
+pub(crate) const ACCOUNTS: usize = 10;
+
+/// KEYS counter, two accounts; ARGV worker, operation, then a token or nothing and a balance for each account.
+/// Like `WRITE`, but it checks both tokens, and increments the counter itself.
+const TRANSFER: &str = "\
+if tonumber(redis.call('HGET', KEYS[1], 'worker:' .. ARGV[1]) or '0') >= tonumber(ARGV[2]) then return 1 end
+for i = 2, 3 do
+  local fence = redis.call('HGET', KEYS[i], 'fence')
+  if fence and tonumber(ARGV[2 * i - 1]) < tonumber(fence) then return 0 end
+end
+for i = 2, 3 do redis.call('HSET', KEYS[i], 'value', ARGV[2 * i]) end
+redis.call('HINCRBY', KEYS[1], 'value', 1)
+redis.call('HSET', KEYS[1], 'worker:' .. ARGV[1], ARGV[2])
+return 1";
+
+/// The name of an account's key, and of its lock.
+pub(crate) fn account(index: usize) -> String {
+    format!("chaos/account-{index}")
+}
+
+/// The balances of the accounts that were written.
+pub(crate) fn balances(server: &RedisServer) -> Vec<i64> {
+    (0..ACCOUNTS).filter_map(|index| server.ask::<Option<i64>>(&["HGET", &account(index), "value"])).collect()
+}
+
 /// One worker's n-th increment, from 1.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation {
@@ -94,14 +120,24 @@ impl Store {
     }
 
     pub(crate) async fn read(&mut self, token: Option<FencingToken>) -> Result<Read, Fenced> {
+        let (value, version) = self.read_key(COUNTER, token).await?;
+        Ok(Read { value: value.cast_unsigned(), version: version.cast_unsigned() })
+    }
+
+    /// The value and the version of the counter or of an account.
+    pub(crate) async fn read_key(
+        &mut self,
+        key: &str,
+        token: Option<FencingToken>,
+    ) -> Result<(i64, i64), Fenced> {
         loop {
             let asked = async {
                 let mut connection = self.connection().await?;
                 let script = self.read.clone();
-                script.key(COUNTER).arg(word(token)).invoke_async::<Vec<u64>>(&mut connection).await
+                script.key(key).arg(word(token)).invoke_async::<Vec<i64>>(&mut connection).await
             };
             match asked.await.as_deref() {
-                Ok(&[value, version]) => return Ok(Read { value, version }),
+                Ok(&[value, version]) => return Ok((value, version)),
                 Ok(_) => return Err(Fenced),
                 Err(error) => self.again(error).await,
             }
@@ -122,6 +158,28 @@ impl Store {
                 call.arg(seen.value + 1).arg(seen.version);
                 call.invoke_async::<bool>(&mut connection).await
             };
+            match asked.await {
+                Ok(true) => return Ok(()),
+                Ok(false) => return Err(Fenced),
+                Err(error) => self.again(&error).await,
+            }
+        }
+    }
+
+    /// Sets the balances of two accounts, whose tokens have been used to read them.
+    pub(crate) async fn transfer(
+        &mut self,
+        operation: Operation,
+        accounts: &[(&String, Option<FencingToken>, i64)],
+    ) -> Result<(), Fenced> {
+        let script = Script::new(TRANSFER);
+        let mut call = script.key(COUNTER);
+        call.arg(operation.worker).arg(operation.number);
+        for (key, token, balance) in accounts {
+            call.key(key.as_str()).arg(word(*token)).arg(*balance);
+        }
+        loop {
+            let asked = async { call.invoke_async::<bool>(&mut self.connection().await?).await };
             match asked.await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return Err(Fenced),

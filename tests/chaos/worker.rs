@@ -10,10 +10,13 @@ use std::time::Duration;
 
 use redfence::lock::Mode;
 use redfence::lock::clock::{Clock, SystemClock};
-use redfence::{DistributedLock, LockGuard};
+use redfence::primitives::WriteGuard;
+use redfence::{DistributedLock, LockBuilder, LockGuard};
 use rustix::process::{Signal, getpid, kill_process};
 
-use crate::store::{Operation, Store};
+use crate::readers;
+use crate::store::{ACCOUNTS, Operation, Store, account};
+use crate::workload::Workload;
 
 /// The environment of a worker process: what it is to do.
 pub(crate) const WORKER: &str = "REDFENCE_CHAOS_WORKER";
@@ -23,10 +26,22 @@ pub(crate) const RESOURCE: &str = "chaos/counter";
 /// Operations that a worker stretches over ten seconds while faults are still to come.
 const RESERVE: u64 = 100;
 
+/// How long one acquisition waits.
+const WAIT: Duration = Duration::from_secs(5);
+
+/// For Redis nodes, or for one PostgreSQL server.
+pub(crate) fn builder(urls: &[String]) -> LockBuilder {
+    match urls {
+        [url] if url.starts_with("postgres://") => DistributedLock::builder().postgres(url),
+        _ => DistributedLock::builder().nodes(urls),
+    }
+}
+
 /// What a worker is told at its start.
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
     pub(crate) worker: usize,
+    pub(crate) workload: Workload,
     pub(crate) operations: u64,
     /// `None`: no lock.
     pub(crate) mode: Option<Mode>,
@@ -48,7 +63,8 @@ impl Job {
         let (ttl, node_timeout) = (self.ttl.as_millis(), self.node_timeout.as_millis());
         let (worker, operations, store) = (self.worker, self.operations, &self.store);
         let (pace, nodes) = (self.pace.as_millis(), self.nodes.join(","));
-        format!("{worker} {operations} {mode} {ttl} {node_timeout} {pace} {store} {nodes}")
+        let workload = self.workload;
+        format!("{worker} {workload:?} {operations} {mode} {ttl} {node_timeout} {pace} {store} {nodes}")
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -56,6 +72,7 @@ impl Job {
         let mut word = || words.next();
         Some(Self {
             worker: word()?.parse().ok()?,
+            workload: Workload::parse(word()?)?,
             operations: word()?.parse().ok()?,
             mode: match word()? {
                 "none" => None,
@@ -96,7 +113,11 @@ pub(crate) fn play() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let mut worker = Worker::new(job, orders);
-        worker.work().await;
+        let (job, locks) = (worker.job.clone(), worker.locks.clone());
+        tokio::select! {
+            () = worker.work() => {}
+            () = readers::read(&job, locks.as_ref()), if job.workload.has_readers() => {}
+        }
         if let Some(locks) = &worker.locks {
             locks.drain(Duration::from_secs(3)).await;
         }
@@ -136,7 +157,7 @@ struct Worker {
 impl Worker {
     fn new(job: Job, orders: Arc<Orders>) -> Self {
         let locks = job.mode.map(|mode| {
-            let builder = DistributedLock::builder().nodes(&job.nodes).mode(mode);
+            let builder = builder(&job.nodes).mode(mode);
             // No operator is there, and all have the same list.
             let builder = builder.ttl(job.ttl).node_timeout(job.node_timeout).restart_after_total_loss(true);
             builder.build().expect("a lock")
@@ -165,9 +186,16 @@ impl Worker {
 
     /// One try of an operation; whether it is done.
     async fn attempt(&mut self, operation: Operation) -> bool {
+        if self.job.workload == Workload::Transfers {
+            return self.transfer(operation).await;
+        }
         let Some(locks) = &self.locks else { return self.add_one(operation, None).await };
         let begun = self.clock.now();
-        let guard = match locks.acquire_timeout(RESOURCE, Duration::from_secs(5)).await {
+        let acquired = match self.job.workload.has_readers() {
+            true => locks.write(RESOURCE).timeout(WAIT).await.map(WriteGuard::into_inner),
+            false => locks.acquire_timeout(RESOURCE, WAIT).await,
+        };
+        let guard = match acquired {
             Ok(guard) => guard,
             Err(error) => {
                 assert!(error.is_retryable(), "{error}");
@@ -191,13 +219,67 @@ impl Worker {
             println!("fenced");
             return false;
         };
+        if !self.may_write(|| guard.is_some_and(|guard| !guard.is_held())).await {
+            return false;
+        }
+        if self.store.write(token, operation, seen).await.is_err() {
+            println!("fenced");
+            return false;
+        }
+        true
+    }
+
+    /// One try to move an amount between two accounts, which are named in any order.
+    async fn transfer(&mut self, operation: Operation) -> bool {
+        let mut dice = fastrand::Rng::with_seed(operation.number << 8 | operation.worker as u64);
+        // Every account has its turn as the first.
+        let first = (operation.number as usize + operation.worker) % ACCOUNTS;
+        let names = [first, (first + dice.usize(1..ACCOUNTS)) % ACCOUNTS].map(account);
+        let (amount, begun) = (dice.i64(1..1_000_000), self.clock.now());
+        let guard = match &self.locks {
+            None => None,
+            Some(locks) => match locks.lock_all(&names).timeout(WAIT).await {
+                Ok(guard) => Some(guard),
+                Err(error) => {
+                    assert!(error.is_retryable(), "{error}");
+                    println!("refused");
+                    return false;
+                }
+            },
+        };
+        if let Some(guard) = &guard {
+            // Without a token or a duration: holders of different accounts are not ordered.
+            let (owner, won) = (guard.leases()[0].owner().to_bits(), self.clock.now().as_micros());
+            println!("won {owner} 0 {} {won} {won}", begun.as_micros());
+        }
+        let mut accounts = Vec::new();
+        for (name, change) in names.iter().zip([-amount, amount]) {
+            let token = guard.as_ref().and_then(|guard| guard.token(name));
+            let Ok((balance, _)) = self.store.read_key(name, token).await else {
+                println!("fenced");
+                return false;
+            };
+            accounts.push((name, token, balance + change));
+        }
+        if !self.may_write(|| guard.as_ref().is_some_and(|guard| !guard.is_held())).await {
+            return false;
+        }
+        let done = self.store.transfer(operation, &accounts).await.is_ok();
+        if !done {
+            println!("fenced");
+        }
+        done
+    }
+
+    /// The last look at the lease, and the orders around it.
+    async fn may_write(&self, is_lost: impl Fn() -> bool) -> bool {
         if self.orders.linger.swap(false, Ordering::AcqRel) {
             println!("lingers");
             while !self.orders.go.swap(false, Ordering::AcqRel) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         }
-        if guard.is_some_and(|guard| !guard.is_held()) {
+        if is_lost() {
             println!("lost");
             return false;
         }
@@ -205,10 +287,6 @@ impl Worker {
             println!("pauses");
             kill_process(getpid(), Signal::STOP).expect("a process may stop itself");
             println!("resumes");
-        }
-        if self.store.write(token, operation, seen).await.is_err() {
-            println!("fenced");
-            return false;
         }
         true
     }

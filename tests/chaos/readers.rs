@@ -1,0 +1,50 @@
+//! The readers of a worker process. Each reads the counter's value and version in two requests. A write
+//! changes both, so they differ if it came in between.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use redfence::DistributedLock;
+use redfence::lock::clock::{Clock, SystemClock};
+
+use crate::run::{WORKERS, ms};
+use crate::store::Store;
+use crate::worker::{Job, RESOURCE};
+use crate::workload::Workload;
+
+/// Of all processes together.
+const READERS: usize = 10;
+
+/// Never returns.
+pub(crate) async fn read(job: &Job, locks: Option<&DistributedLock>) {
+    let locks = locks.filter(|_| job.workload == Workload::ReadWrite);
+    join_all((job.worker..READERS).step_by(WORKERS).map(|reader| async move {
+        let (mut store, mut dice) = (Store::new(&job.store), fastrand::Rng::with_seed(reader as u64));
+        loop {
+            once(&mut store, locks).await;
+            tokio::time::sleep(ms(dice.u64(..1_500))).await;
+        }
+    }))
+    .await;
+}
+
+async fn once(store: &mut Store, locks: Option<&DistributedLock>) {
+    let guard = match locks {
+        None => None,
+        Some(locks) => match locks.read(RESOURCE).timeout(Duration::from_secs(5)).await {
+            Ok(guard) => Some(guard),
+            Err(error) => return assert!(error.is_retryable(), "{error}"),
+        },
+    };
+    let clock = SystemClock::default();
+    let from = clock.now().as_micros();
+    // It is fenced if a later reader has passed its own barrier.
+    let _ = store.read(guard.as_ref().and_then(|guard| Some(guard.barrier()?.token))).await;
+    let value = store.read(None).await.expect("no token to refuse").value;
+    tokio::time::sleep(ms(10)).await;
+    let version = store.read(None).await.expect("no token to refuse").version;
+    let until = clock.now().as_micros();
+    if guard.as_ref().is_none_or(|guard| guard.is_held()) {
+        println!("read {from} {until} {value} {version} .");
+    }
+}

@@ -1,0 +1,27 @@
+//! What the workers do under their locks.
+
+/// The work of a run. Every operation also adds one to the counter.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Workload {
+    /// Increments under one lock.
+    Counter,
+    /// Transfers between accounts, each under two locks.
+    Transfers,
+    /// Increments under a write lock, beside readers.
+    ReadWrite,
+    /// The same, but the readers take no lock.
+    UnlockedReaders,
+}
+
+impl Workload {
+    const ALL: [Self; 4] = [Self::Counter, Self::Transfers, Self::ReadWrite, Self::UnlockedReaders];
+
+    /// The inverse of `Debug`.
+    pub(crate) fn parse(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|workload| format!("{workload:?}") == word)
+    }
+
+    pub(crate) fn has_readers(self) -> bool {
+        matches!(self, Self::ReadWrite | Self::UnlockedReaders)
+    }
+}
