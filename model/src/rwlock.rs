@@ -1,0 +1,183 @@
+//! A reader, a writer and a client that does both run the shipped [`Entry`], on a gate and two slots.
+//!
+//! Each lock is assumed to be exclusive, which the other models check. Any lease can end at any moment,
+//! which covers pauses, lost replies and lost nodes. A slot can be refused although it is free, and a
+//! client can give up at any step.
+
+use redfence_proto::rwlock::{Access, Entry, Input, Step, Valid};
+use stateright::{Model, Property};
+
+/// The property that no writer is valid beside another reader or writer.
+pub const WRITER_ALONE: &str = "writer-alone";
+
+const SLOTS: u32 = 2;
+const CLIENTS: usize = 3;
+
+/// What each client may ask for. Only the last one downgrades.
+const ROLES: [&[Access]; CLIENTS] = [&[Access::Write], &[Access::Read], &[Access::Read, Access::Write]];
+
+/// The position of the gate, after the slots.
+const GATE: usize = SLOTS as usize;
+
+/// How the host treats the machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Host {
+    /// As the library does.
+    Shipped,
+    /// It assumes that a reader still has the gate when its slot is granted.
+    GateUnchecked,
+    /// A writer reports the last slot as cleared without acquiring it.
+    SlotSkipped,
+}
+
+/// The locks and the clients.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct State {
+    /// The client with a valid lease on each slot, and on the gate.
+    locks: [Option<usize>; GATE + 1],
+    clients: [Option<Client>; CLIENTS],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Client {
+    access: Access,
+    entry: Entry,
+    /// The result of a step, which the machine has not been given yet.
+    pending: Option<Input>,
+}
+
+/// One step. Except for `Expire`, the first number is the client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// It begins an entry.
+    Begin(usize, Access),
+    /// A writer begins a reader's entry with its gate, and will try this slot first.
+    Downgrade(usize, u32),
+    /// Its step ends with this result, and has acquired this lock.
+    Finish(usize, Input, Option<usize>),
+    /// It reads the validity of its leases, and advances its machine.
+    Advance(usize),
+    /// It releases everything.
+    Leave(usize),
+    /// The lease on this lock ends.
+    Expire(usize),
+}
+
+impl State {
+    fn valid(&self, client: usize) -> Valid {
+        Valid { gate: self.locks[GATE] == Some(client), slot: self.locks[..GATE].contains(&Some(client)) }
+    }
+
+    /// The number of callers that have a valid lease of this kind.
+    pub fn holders(&self, access: Access) -> usize {
+        let holds = |index: &usize| {
+            let Valid { gate, slot } = self.valid(*index);
+            self.clients[*index]
+                .is_some_and(|client| client.access == access && client.entry.step() == Step::Grant)
+                && if access == Access::Write { gate } else { slot }
+        };
+        (0..CLIENTS).filter(holds).count()
+    }
+}
+
+impl Client {
+    fn new(access: Access, pending: Option<Input>) -> Self {
+        Self { access, entry: Entry::with_slots::<SLOTS>(access), pending }
+    }
+}
+
+impl Host {
+    fn steps(self, state: &State, index: usize, client: Client, actions: &mut Vec<Action>) {
+        let is_free = |lock: u32| state.locks[lock as usize].is_none();
+        let finish = |input| Action::Finish(index, input, None);
+        let take = |slot: u32| Action::Finish(index, Input::Done, Some(slot as usize));
+        match client.entry.step() {
+            Step::AcquireGate if is_free(SLOTS) => {
+                actions
+                    .extend((0..SLOTS).map(|random| Action::Finish(index, Input::Gate(random), Some(GATE))));
+            }
+            Step::TrySlot(slot) => {
+                actions.push(finish(Input::Refused));
+                actions.extend(is_free(slot).then(|| take(slot)));
+            }
+            Step::AwaitSlot => actions.extend((0..SLOTS).filter(|slot| is_free(*slot)).map(take)),
+            Step::ClearSlots => {
+                let clears = |slot: &u32| is_free(*slot) || (self == Self::SlotSkipped && *slot == SLOTS - 1);
+                actions
+                    .extend(client.entry.uncleared().filter(clears).map(|slot| finish(Input::Cleared(slot))));
+            }
+            Step::ReleaseGate | Step::Refresh => actions.push(finish(Input::Done)),
+            Step::Grant if client.access == Access::Write && ROLES[index].contains(&Access::Read) => {
+                actions.extend((0..SLOTS).map(|random| Action::Downgrade(index, random)));
+            }
+            Step::AcquireGate | Step::Grant | Step::Abandon => {}
+        }
+        let waits = matches!(client.entry.step(), Step::TrySlot(_) | Step::AwaitSlot | Step::ClearSlots);
+        if waits && !state.valid(index).gate {
+            // The loss interrupts the wait.
+            actions.push(finish(Input::Done));
+        }
+    }
+}
+
+impl Model for Host {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State::default()]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for (index, client) in state.clients.iter().enumerate() {
+            match client {
+                None => actions.extend(ROLES[index].iter().map(|access| Action::Begin(index, *access))),
+                Some(Client { pending: Some(_), .. }) => actions.push(Action::Advance(index)),
+                Some(client) => self.steps(state, index, *client, actions),
+            }
+            actions.extend(client.map(|_| Action::Leave(index)));
+        }
+        actions.extend((0..=GATE).filter(|lock| state.locks[*lock].is_some()).map(Action::Expire));
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let mut next = state.clone();
+        match action {
+            Action::Begin(index, access) => next.clients[index] = Some(Client::new(access, None)),
+            Action::Downgrade(index, random) => {
+                next.clients[index] = Some(Client::new(Access::Read, Some(Input::Gate(random))));
+            }
+            Action::Finish(index, input, acquired) => {
+                let client = next.clients[index].as_mut()?;
+                client.pending = Some(input);
+                if let Some(lock) = acquired {
+                    next.locks[lock] = Some(index);
+                }
+                if client.entry.step() == Step::ReleaseGate {
+                    next.locks[GATE].take_if(|holder| *holder == index);
+                }
+            }
+            Action::Advance(index) => {
+                let (client, mut valid) = (next.clients[index].as_mut()?, state.valid(index));
+                valid.gate |= *self == Self::GateUnchecked && valid.slot;
+                client.entry.advance(client.pending.take()?, valid);
+            }
+            Action::Leave(index) => {
+                next.clients[index] = None;
+                next.locks = state.locks.map(|holder| holder.filter(|holder| *holder != index));
+            }
+            Action::Expire(lock) => next.locks[lock] = None,
+        }
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always(WRITER_ALONE, |_, state: &State| {
+                matches!((state.holders(Access::Write), state.holders(Access::Read)), (0, _) | (1, 0))
+            }),
+            Property::sometimes("a-writer", |_, state: &State| state.holders(Access::Write) == 1),
+            Property::sometimes("two-readers", |_, state: &State| state.holders(Access::Read) == 2),
+        ]
+    }
+}

@@ -1,0 +1,153 @@
+//! Three clients each acquire two of three locks with the shipped [`Chain`]. They name them in a cycle.
+//!
+//! Each lock is assumed to be exclusive, which the other models check. Any lease can end at any moment,
+//! and a client can give up at any step.
+
+use redfence_proto::several::{Chain, Step, order};
+use stateright::{Model, Property};
+
+/// The property that waiting never depends on an expiry or a timeout: some waiter can go on, or waits for
+/// a client that does not wait.
+pub const NO_DEADLOCK: &str = "no-deadlock";
+
+/// The property that a caller is only given leases that were all valid after its last wait.
+pub const ALL_OR_NONE: &str = "all-or-none";
+
+/// The locks that each client names. One is repeated.
+const NAMED: [&[usize]; 3] = [&[0, 1], &[1, 2, 1], &[2, 0]];
+
+/// How the host treats the machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Host {
+    /// As the library does.
+    Shipped,
+    /// It acquires the locks in the caller's order.
+    Unordered,
+    /// It never looks at earlier leases.
+    Unchecked,
+}
+
+/// The locks and the clients.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct State {
+    /// The client with a valid lease on each lock.
+    locks: [Option<usize>; 3],
+    clients: [Option<Client>; 3],
+    /// A caller was given a lease that had ended.
+    misled: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Client {
+    chain: Chain,
+    acquired: usize,
+    /// The step has ended, and the machine has not been told yet.
+    pending: bool,
+}
+
+/// One step. Except for `Expire`, the number is the client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// It begins.
+    Begin(usize),
+    /// It acquires its next lock.
+    Acquire(usize),
+    /// It reads the validity of its leases, and advances its machine.
+    Advance(usize),
+    /// It releases everything.
+    Leave(usize),
+    /// The lease on this lock ends.
+    Expire(usize),
+}
+
+impl Host {
+    fn locks(self, client: usize) -> Vec<usize> {
+        if self == Self::Unordered { NAMED[client][..2].to_vec() } else { order(NAMED[client].to_vec()) }
+    }
+
+    /// The lock that a client waits for.
+    fn wanted(self, state: &State, index: usize) -> Option<usize> {
+        let client = state.clients[index].filter(|client| !client.pending)?;
+        let Step::Acquire(position) = client.chain.step() else { return None };
+        Some(self.locks(index)[position])
+    }
+
+    fn ended(self, state: &State, index: usize) -> Option<usize> {
+        let acquired = state.clients[index]?.acquired;
+        self.locks(index)[..acquired].iter().position(|lock| state.locks[*lock] != Some(index))
+    }
+
+    /// Whether following the holders of the awaited locks leads into a cycle.
+    fn is_deadlocked(self, state: &State, index: usize) -> bool {
+        (0..NAMED.len()).try_fold(index, |index, _| state.locks[self.wanted(state, index)?]).is_some()
+    }
+}
+
+impl Model for Host {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State::default()]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for (index, client) in state.clients.iter().enumerate() {
+            let Some(client) = client else {
+                actions.push(Action::Begin(index));
+                continue;
+            };
+            if self.wanted(state, index).is_some_and(|lock| state.locks[lock].is_none()) {
+                actions.push(Action::Acquire(index));
+            }
+            let is_interrupted = *self != Self::Unchecked && self.ended(state, index).is_some();
+            if client.pending || is_interrupted || client.chain.step() == Step::Refresh {
+                actions.push(Action::Advance(index));
+            }
+            actions.push(Action::Leave(index));
+        }
+        actions
+            .extend((0..state.locks.len()).filter(|lock| state.locks[*lock].is_some()).map(Action::Expire));
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let mut next = state.clone();
+        match action {
+            Action::Begin(index) => {
+                let chain = Chain::new(self.locks(index).len())?;
+                next.clients[index] = Some(Client { chain, acquired: 0, pending: false });
+            }
+            Action::Acquire(index) => {
+                next.locks[self.wanted(state, index)?] = Some(index);
+                let client = next.clients[index].as_mut()?;
+                (client.acquired, client.pending) = (client.acquired + 1, true);
+            }
+            Action::Advance(index) => {
+                let (client, ended) = (next.clients[index].as_mut()?, self.ended(state, index));
+                let was_granted = client.chain.step() == Step::Grant;
+                client.chain.advance(ended.filter(|_| *self != Self::Unchecked));
+                client.pending = false;
+                let holds_all = NAMED[index].iter().all(|lock| state.locks[*lock] == Some(index));
+                next.misled |= !was_granted && client.chain.step() == Step::Grant && !holds_all;
+            }
+            Action::Leave(index) => {
+                next.clients[index] = None;
+                next.locks = state.locks.map(|holder| holder.filter(|holder| *holder != index));
+            }
+            Action::Expire(lock) => next.locks[lock] = None,
+        }
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always(NO_DEADLOCK, |host: &Self, state: &State| {
+                !(0..NAMED.len()).any(|index| host.is_deadlocked(state, index))
+            }),
+            Property::always(ALL_OR_NONE, |_, state: &State| !state.misled),
+            Property::sometimes("granted", |_, state: &State| {
+                state.clients.iter().flatten().any(|client| client.chain.step() == Step::Grant)
+            }),
+        ]
+    }
+}
