@@ -13,11 +13,11 @@ use crate::stage::{Client, Pending, Stage};
 const NAME: &str = "doc";
 
 fn read(client: &Client) -> Pending<ReadGuard> {
-    client.start(async |caller| caller.locks.read(NAME).auto_extend(true).await.unwrap())
+    client.start(async |caller| caller.locks.read(NAME).auto_extend(true).await.expect("no timeout"))
 }
 
 fn write(client: &Client) -> Pending<WriteGuard> {
-    client.start(async |caller| caller.locks.write(NAME).await.unwrap())
+    client.start(async |caller| caller.locks.write(NAME).await.expect("no timeout"))
 }
 
 #[track_caller]

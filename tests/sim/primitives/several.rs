@@ -7,7 +7,9 @@ use super::{MOMENT, TTL, assert_contended, held, stage};
 use crate::stage::{Client, Stage};
 
 fn occupy(stage: &mut Stage, client: &Client, name: &'static str) -> LockGuard {
-    stage.call(client, async move |caller| caller.locks.lock(name).auto_extend(true).acquire().await.unwrap())
+    stage.call(client, async move |caller| {
+        caller.locks.lock(name).auto_extend(true).acquire().await.expect("no fault")
+    })
 }
 
 fn break_lock(stage: &mut Stage, client: &Client, name: &'static str) {
@@ -15,12 +17,14 @@ fn break_lock(stage: &mut Stage, client: &Client, name: &'static str) {
         caller
             .locks
             .release_owner(name, {
-                let seen = caller.locks.inspect(name).await.unwrap();
-                seen.iter().find_map(|node| node.answer.as_ref().ok()?.holder.as_ref()?.parse().ok()).unwrap()
+                let seen = caller.locks.inspect(name).await.expect("no fault");
+                seen.iter()
+                    .find_map(|node| node.answer.as_ref().ok()?.holder.as_ref()?.parse().ok())
+                    .expect("no fault")
             })
             .await
             .map(drop)
-            .unwrap()
+            .expect("no fault")
     });
 }
 

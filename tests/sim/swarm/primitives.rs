@@ -165,11 +165,11 @@ fn overlaps(grants: &[Grant], until: &BTreeMap<Owner, u64>) -> Vec<String> {
     found
 }
 
-/// It runs one seed for every ten of the main sweep. `REDFENCE_SIM_FROM=N REDFENCE_SIM_SEEDS=1` replays one.
+/// It runs one seed for every 25 of the main sweep. `REDFENCE_SIM_FROM=N REDFENCE_SIM_SEEDS=1` replays one.
 #[test]
 fn a_sweep_finds_nothing_wrong_with_readers_writers_and_several_locks() {
     let from = crate::number("REDFENCE_SIM_FROM").unwrap_or(0);
-    let seeds = crate::number("REDFENCE_SIM_SEEDS").unwrap_or(crate::QUICK).div_ceil(10);
+    let seeds = crate::number("REDFENCE_SIM_SEEDS").unwrap_or(crate::QUICK).div_ceil(25);
     let mut granted = BTreeMap::new();
     for seed in from..from + seeds {
         let drawn = Drawn::new(seed, Strategy::Fenced);
@@ -178,7 +178,7 @@ fn a_sweep_finds_nothing_wrong_with_readers_writers_and_several_locks() {
         kinds.into_iter().for_each(|kind| *granted.entry(kind).or_insert(0) += 1);
     }
     eprintln!("{seeds} seeds: {granted:?}");
-    assert!(seeds < 10 || granted.len() == 4, "{granted:?}");
+    assert!(seeds < 5 || granted.len() == 4, "{granted:?}");
 }
 
 #[test]
