@@ -31,7 +31,9 @@
 //! failover   one replicated Redis whose replica is promoted (the shipped rule for WAIT): a stateright model
 //! general    clients without any policy, around the same nodes
 //! queue      contenders in a queue of etcd or ZooKeeper (the shipped machine), and an abstract service
+//! rwlock     readers and writers on a gate and two slots (the shipped entry): a stateright model
 //! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model
+//! several    clients that each take two of three locks (the shipped chain): a stateright model
 //! two_locks  holders of two locks around one key (the shipped fencing rule): a stateright model
 //! updates    an update of shared memory (the shipped machine) under lost replies: a stateright model
 //! waitlist   wait lists on the nodes (the shipped acquisition and list) under faults: a stateright model
@@ -47,8 +49,10 @@ pub mod model;
 pub mod queue;
 pub mod registry;
 pub mod report;
+pub mod rwlock;
 pub mod scenario;
 pub mod semaphore;
+pub mod several;
 pub mod tour;
 pub mod trace;
 pub mod two_locks;

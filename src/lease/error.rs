@@ -208,6 +208,26 @@ pub enum ConfigError {
         /// The most that a quorum can spare.
         spare: usize,
     },
+    /// [`lock_all`](crate::DistributedLock::lock_all) was given no names.
+    #[error("no lock names: give at least one")]
+    NoResources,
+    /// The caller runs under a read-write lock, and would wait for itself.
+    #[error(
+        "this work already runs under the read-write lock {resource:?}, and would wait for itself: acquire \
+         the write lock from the start, or after the work"
+    )]
+    Nested {
+        /// The read-write lock.
+        resource: String,
+    },
+    /// The guard to downgrade belongs to another lock.
+    #[error("cannot downgrade a guard of {given:?} to a read lock on {expected:?}: use the same name")]
+    OtherLock {
+        /// The name of the read lock.
+        expected: String,
+        /// The name of the guard's lock.
+        given: String,
+    },
     /// A semaphore has no permits, or too many.
     #[error("{given} permits: use 1 to {max}")]
     Permits {
@@ -267,6 +287,14 @@ pub enum AcquireError {
         resource: String,
         /// The time spent waiting.
         waited: Duration,
+    },
+    /// An acquisition of more than one lock lost one while it waited for another, and released the rest.
+    #[error("the lock on {resource:?} was lost ({reason}) before the acquisition finished; acquire again")]
+    LostWhileWaiting {
+        /// The lock name.
+        resource: String,
+        /// Why the lock was lost.
+        reason: LostReason,
     },
     /// Too few nodes are reachable and voting. Retry later; `redfence doctor` shows the cause.
     #[error(
@@ -353,6 +381,7 @@ impl AcquireError {
         match self {
             Self::Contended { .. }
             | Self::PlaceLost { .. }
+            | Self::LostWhileWaiting { .. }
             | Self::NoQuorum { .. }
             | Self::ValidityExhausted { .. } => true,
             Self::NotALock { .. }
@@ -382,6 +411,7 @@ impl AcquireError {
         match self {
             Self::Contended { .. } => "contended",
             Self::PlaceLost { .. } => "place_lost",
+            Self::LostWhileWaiting { .. } => "lost",
             Self::NoQuorum { .. } => "no_quorum",
             Self::ValidityExhausted { .. } => "too_slow",
             Self::NotALock { .. } => "not_a_lock",
@@ -411,7 +441,11 @@ impl AcquireError {
             | Self::ValidityExhausted { report, .. }
             | Self::NotALock { report, .. }
             | Self::Unusable { report, .. } => Some(report),
-            Self::PlaceLost { .. } | Self::PermitsMismatch { .. } | Self::Config(_) | Self::Shutdown => None,
+            Self::PlaceLost { .. }
+            | Self::LostWhileWaiting { .. }
+            | Self::PermitsMismatch { .. }
+            | Self::Config(_)
+            | Self::Shutdown => None,
         }
     }
 }

@@ -17,6 +17,7 @@ mod diagnosis;
 mod guard;
 mod handle;
 mod overview;
+mod parts;
 mod portable;
 #[cfg(feature = "postgres")]
 mod postgres;

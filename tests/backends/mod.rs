@@ -16,6 +16,7 @@ mod inputs;
 mod looking;
 mod metrics;
 mod passwords;
+mod primitives;
 mod queue;
 mod recorded;
 mod reference;
@@ -35,6 +36,7 @@ pub(crate) fn tests() -> Vec<support::Live> {
         queue::tests(),
         holding::tests(),
         semaphore::tests(),
+        primitives::tests(),
         looking::tests(),
         metrics::tests(),
         frozen::tests(),

@@ -21,7 +21,9 @@ mod limits;
 mod links;
 mod mix;
 mod nodes;
+mod primitives;
 mod process;
+mod readers;
 mod rolling;
 mod run;
 mod store;
@@ -29,6 +31,7 @@ mod strategy;
 mod table;
 mod worker;
 mod workers;
+mod workload;
 
 fn main() {
     worker::play();
@@ -37,6 +40,7 @@ fn main() {
     let tests = [
         mix::tests(),
         rolling::tests(),
+        primitives::tests(),
         faults::tests(),
         cables::tests(),
         contrast::tests(),

@@ -6,11 +6,19 @@ mod cluster;
 mod counter;
 mod managed;
 mod namespace;
+mod primitives;
 mod sentinel;
 mod setup;
 mod tls;
 
 pub(crate) fn tests() -> Vec<support::Live> {
-    let subjects = [sentinel::tests(), cluster::tests(), namespace::tests(), managed::tests(), tls::tests()];
+    let subjects = [
+        sentinel::tests(),
+        cluster::tests(),
+        namespace::tests(),
+        managed::tests(),
+        tls::tests(),
+        primitives::tests(),
+    ];
     subjects.into_iter().flatten().collect()
 }

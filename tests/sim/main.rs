@@ -12,6 +12,7 @@ mod deadlines;
 mod election;
 mod judge;
 mod mutants;
+mod primitives;
 mod recovery;
 mod scripted;
 mod stage;

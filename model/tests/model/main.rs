@@ -16,6 +16,7 @@ mod drawings;
 mod general;
 mod leadership;
 mod marks;
+mod primitives;
 mod queue;
 mod registry;
 mod released;

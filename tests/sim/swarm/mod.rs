@@ -6,6 +6,7 @@ mod election;
 mod faults;
 mod keepers;
 mod others;
+mod primitives;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
