@@ -87,7 +87,7 @@ impl Capacity {
                 | "/v1/tasks/{queue}/open",
             ) => Lane::Read(&self.page_reads),
             (_, "/v1/locks") => Lane::Read(&self.lock_listings),
-            (_, "/v1/leases" | "/mcp") => Lane::Direct,
+            (_, "/v1/leases" | "/v1/leases/batch" | "/v1/leaders/{election}" | "/mcp") => Lane::Direct,
             _ => Lane::Ordinary,
         }
     }

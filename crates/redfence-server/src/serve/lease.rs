@@ -17,7 +17,7 @@ use crate::service::locks::{NotAcquired, Resource};
 #[derive(Clone)]
 pub(crate) enum ClientLease {
     Portable(Arc<Portable>),
-    /// It depends on a ZooKeeper session of this process.
+    /// It depends on this process: a read or write lock, or any lock on ZooKeeper.
     Local(Arc<Service>, Arc<Held>),
 }
 
@@ -30,24 +30,27 @@ pub(super) enum Lookup {
 }
 
 impl Daemon {
-    /// Acquires a lock. `None` if the lock issues no tokens.
+    /// Acquires one lease for each lock. None if the locks issue no tokens.
     pub(super) async fn acquire(
         &self,
         resource: &Resource<'_>,
         terms: Terms,
         wait: Duration,
-    ) -> Result<Option<ClientLease>, NotAcquired> {
-        if !self.locks.capabilities().extend_by_owner {
-            let held = resource.acquire(terms, wait).await?;
-            return Ok(Some(ClientLease::Local(Arc::clone(&self.service), held)));
-        }
+    ) -> Result<Vec<ClientLease>, NotAcquired> {
         self.portable.make_room().await;
-        let granted =
-            resource.acquire_portable(&terms.holder, clipped(terms.ttl, terms.max_hold), wait).await?;
-        if granted.0.token().is_none() {
-            granted.0.release().await;
+        if !self.locks.capabilities().extend_by_owner || !resource.kind.is_portable() {
+            let local = |held| ClientLease::Local(Arc::clone(&self.service), held);
+            return Ok(resource.acquire_each(terms, wait).await?.into_iter().map(local).collect());
         }
-        Ok(self.portable.grant(granted, resource.client, &terms).map(ClientLease::Portable))
+        let first = Terms { ttl: clipped(terms.ttl, terms.max_hold), ..terms.clone() };
+        let mut leases = Vec::new();
+        for granted in resource.acquire_portable(&first, wait).await? {
+            if granted.0.token().is_none() {
+                granted.0.release().await;
+            }
+            leases.extend(self.portable.grant(granted, resource.client, &terms).map(ClientLease::Portable));
+        }
+        Ok(leases)
     }
 
     /// The client's lease with this id.

@@ -11,7 +11,7 @@ use redfence::lock::error::AcquireError;
 use super::daemon::Daemon;
 use super::lease::ClientLease;
 use crate::service::leases::Terms;
-use crate::service::locks::{NotAcquired, Resource};
+use crate::service::locks::{Kind, NotAcquired, Resource};
 
 /// The header with which a client names its waiter.
 pub(super) const WAITER: &str = "redfence-waiter";
@@ -25,7 +25,7 @@ const GRACE: Duration = Duration::from_secs(2);
 /// The requests bound the wait, and not the acquisition.
 const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 
-type Acquired = Result<Option<ClientLease>, NotAcquired>;
+type Acquired = Result<Vec<ClientLease>, NotAcquired>;
 
 /// A request continues an acquisition only if all of this is the same.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -33,7 +33,7 @@ struct Key {
     client: String,
     waiter: Vec<u8>,
     resource: String,
-    permits: Option<u32>,
+    kind: Kind,
     terms: Terms,
 }
 
@@ -55,31 +55,45 @@ impl Parked {
 
 impl Daemon {
     /// Like [`acquire`](Self::acquire), but continues the wait of this waiter's previous request.
+    /// `None` if the wait continues and its obstacle is unknown.
     pub(super) async fn acquire_as(
         self: &Arc<Self>,
         waiter: &[u8],
         resource: &Resource<'_>,
         terms: Terms,
         wait: Duration,
-    ) -> Acquired {
+    ) -> Option<Acquired> {
         let key = Key {
             client: resource.client.name.to_string(),
             waiter: waiter.to_vec(),
             resource: resource.name.to_owned(),
-            permits: resource.permits,
+            kind: resource.kind.clone(),
             terms,
         };
+        if wait.is_zero() {
+            // The parked acquisition would be in the way of this attempt, and of other clients.
+            if key.kind.holds_while_waiting() {
+                let parked = self.parked.state().acquisitions.remove(&key);
+                drop(parked);
+            }
+            return Some(self.acquire(resource, key.terms, wait).await);
+        }
         let parked = self.parked.state().acquisitions.remove(&key);
         let mut acquiring = parked.map_or_else(|| self.start(&key, resource), |(_, acquiring)| acquiring);
         tokio::select! {
             biased;
-            acquired = &mut acquiring => return acquired,
+            acquired = &mut acquiring => return Some(acquired),
             () = self.clock.sleep(wait) => {}
+        }
+        // A separate attempt would only find the locks that this one has taken.
+        if key.kind.holds_while_waiting() {
+            self.park(key, acquiring);
+            return None;
         }
         // A separate attempt finds out what the obstacle is.
         let mut acquired = tokio::select! {
             biased;
-            acquired = &mut acquiring => return acquired,
+            acquired = &mut acquiring => return Some(acquired),
             acquired = self.acquire(resource, key.terms.clone(), Duration::ZERO) => acquired,
         };
         if let Err(NotAcquired::Lock(
@@ -91,14 +105,14 @@ impl Daemon {
         if acquired.is_err() {
             self.park(key, acquiring);
         }
-        acquired
+        Some(acquired)
     }
 
     fn start(self: &Arc<Self>, key: &Key, resource: &Resource<'_>) -> BoxFuture<'static, Acquired> {
         let (daemon, client, key) = (Arc::clone(self), resource.client.clone(), key.clone());
         Box::pin(async move {
             let resource =
-                Resource { service: &daemon, client: &client, name: &key.resource, permits: key.permits };
+                Resource { service: &daemon, client: &client, name: &key.resource, kind: key.kind };
             daemon.acquire(&resource, key.terms, UNLIMITED).await
         })
     }

@@ -1,4 +1,4 @@
-//! The locks that depend on this process: those of MCP sessions, and all locks on ZooKeeper.
+//! The locks that depend on this process: those of MCP sessions, read-write locks, and all locks on ZooKeeper.
 //!
 //! Only the heartbeat of an HTTP client extends its lock. A client that dies sends none, and its lock ends
 //! one TTL after its last one: not later, and not earlier, since the client may still work for so long.

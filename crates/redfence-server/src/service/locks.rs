@@ -1,5 +1,6 @@
 //! Acquiring and inspecting locks on behalf of a client.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +22,44 @@ pub(crate) struct Resource<'a> {
     pub(crate) service: &'a Service,
     pub(crate) client: &'a Client,
     pub(crate) name: &'a str,
-    /// The name is that of a semaphore with this many permits.
-    pub(crate) permits: Option<u32>,
+    pub(crate) kind: Kind,
+}
+
+/// What is acquired under a name. Every lock that it uses begins with a name that was checked.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Kind {
+    Lock,
+    /// One permit of a semaphore of this size.
+    Permit(u32),
+    Read,
+    Write,
+    /// A term of an election. The holder's description is the published value.
+    Leader,
+    /// All of these locks. The resource's name is the first.
+    All(BTreeSet<String>),
+}
+
+impl Kind {
+    /// Whether the acquisition holds one lock while it waits for another.
+    pub(crate) fn holds_while_waiting(&self) -> bool {
+        matches!(self, Self::Read | Self::Write | Self::All(_))
+    }
+
+    /// The library has no portable read or write lease.
+    pub(crate) fn is_portable(&self) -> bool {
+        !matches!(self, Self::Read | Self::Write)
+    }
+}
+
+/// Applies a client's terms to any of the library's request types.
+macro_rules! on_terms {
+    ($request:expr, $terms:expr, $wait:expr) => {{
+        let request = $request.ttl($terms.ttl).timeout($wait).label(&$terms.holder);
+        match $terms.renewal {
+            Renewal::Heartbeat => request.auto_extend(false),
+            Renewal::Automatic => request.auto_extend(true).max_hold($terms.max_hold),
+        }
+    }};
 }
 
 /// Why no lease was granted.
@@ -47,51 +84,108 @@ impl Service {
         name: &'a str,
     ) -> Result<Resource<'a>, Forbidden> {
         client.may(Right::Lock, name)?;
-        Ok(Resource { service: self, client, name, permits: None })
+        Ok(Resource { service: self, client, name, kind: Kind::Lock })
+    }
+
+    /// Several locks, if the client may acquire each of them.
+    pub(crate) fn resources<'a>(
+        &'a self,
+        client: &'a Client,
+        names: &'a BTreeSet<String>,
+    ) -> Result<Resource<'a>, Forbidden> {
+        names.iter().try_for_each(|name| client.may(Right::Lock, name))?;
+        let name = names.first().map_or("", String::as_str);
+        Ok(Resource { service: self, client, name, kind: Kind::All(names.clone()) })
     }
 }
 
 impl Resource<'_> {
     /// Acquires the lock within `wait` and registers the lease. Dropping the future ends the wait.
-    pub(crate) async fn acquire(&self, mut terms: Terms, wait: Duration) -> Result<Arc<Held>, NotAcquired> {
-        let service = self.service;
-        let place = self.place(&terms.holder)?;
-        let request = self.request().ttl(terms.ttl).timeout(wait).label(&terms.holder);
-        let request = match terms.renewal {
-            Renewal::Heartbeat => request.auto_extend(false),
-            Renewal::Automatic => request.auto_extend(true).max_hold(terms.max_hold),
+    pub(crate) async fn acquire(&self, terms: Terms, wait: Duration) -> Result<Arc<Held>, NotAcquired> {
+        let mut place = self.places(&terms.holder)?;
+        let locks = &self.service.locks;
+        let guard = match self.kind {
+            Kind::Read => {
+                let request = on_terms!(locks.read(self.name), terms, wait);
+                self.unless_stopping(Box::pin(request.acquire())).await?.into_inner()
+            }
+            Kind::Write => {
+                let request = on_terms!(locks.write(self.name), terms, wait);
+                self.unless_stopping(Box::pin(request.acquire())).await?.into_inner()
+            }
+            _ => self.unless_stopping(Box::pin(self.request(&terms, wait)?.acquire())).await?,
         };
-        let guard = self.unless_stopping(Box::pin(request.acquire())).await?;
-        if service.locks.capabilities().fixed_ttl
-            && let Some(granted) = fixed_ttl(&guard).await
+        let terms = self.granted(terms, &guard).await;
+        let place = place.pop().ok_or(NotAcquired::Full)?;
+        Ok(self.service.leases.keep(guard, self.client.clone(), terms, place))
+    }
+
+    /// Like [`acquire`](Self::acquire), with one lease for each lock.
+    pub(crate) async fn acquire_each(
+        &self,
+        mut terms: Terms,
+        wait: Duration,
+    ) -> Result<Vec<Arc<Held>>, NotAcquired> {
+        let Kind::All(names) = &self.kind else { return Ok(vec![self.acquire(terms, wait).await?]) };
+        let places = self.places(&terms.holder)?;
+        let request = on_terms!(self.service.locks.lock_all(names), terms, wait);
+        let guards = self.unless_stopping(Box::pin(request.acquire())).await?.into_guards();
+        if let Some(guard) = guards.first() {
+            terms = self.granted(terms, guard).await;
+        }
+        let keep =
+            |(guard, place)| self.service.leases.keep(guard, self.client.clone(), terms.clone(), place);
+        Ok(guards.into_iter().zip(places).map(keep).collect())
+    }
+
+    /// Acquires leases that other servers can continue, each with its share of the limit.
+    pub(crate) async fn acquire_portable(
+        &self,
+        terms: &Terms,
+        wait: Duration,
+    ) -> Result<Vec<(PortableLease, OwnedSemaphorePermit)>, NotAcquired> {
+        let places = self.places(&terms.holder)?;
+        let leases = match &self.kind {
+            Kind::All(names) => {
+                let request = on_terms!(self.service.locks.lock_all(names), terms, wait);
+                self.unless_stopping(Box::pin(request.acquire_portable())).await?
+            }
+            _ => vec![self.unless_stopping(Box::pin(self.request(terms, wait)?.acquire_portable())).await?],
+        };
+        Ok(leases.into_iter().zip(places).collect())
+    }
+
+    fn request(&self, terms: &Terms, wait: Duration) -> Result<LockRequest, NotAcquired> {
+        let locks = &self.service.locks;
+        let request = match self.kind {
+            Kind::Lock => Ok(locks.lock(self.name)),
+            Kind::Permit(permits) => Ok(locks.semaphore(self.name, permits)),
+            Kind::Leader => locks.election(self.name).request(&terms.holder),
+            Kind::Read | Kind::Write | Kind::All(_) => {
+                Err(ConfigError::Unsupported { what: "this kind of lease", backend: locks.backend_name() })
+            }
+        };
+        Ok(on_terms!(request.map_err(|error| NotAcquired::Lock(error.into()))?, terms, wait))
+    }
+
+    /// The terms with the TTL that the back end granted.
+    async fn granted(&self, mut terms: Terms, guard: &LockGuard) -> Terms {
+        if self.service.locks.capabilities().fixed_ttl
+            && let Some(granted) = fixed_ttl(guard).await
         {
             terms.ttl = terms.ttl.min(granted);
         }
-        Ok(service.leases.keep(guard, self.client.clone(), terms, place))
+        terms
     }
 
-    /// Acquires a lease that other servers can continue, and its share of the limit.
-    pub(crate) async fn acquire_portable(
-        &self,
-        holder: &str,
-        ttl: Duration,
-        wait: Duration,
-    ) -> Result<(PortableLease, OwnedSemaphorePermit), NotAcquired> {
-        let place = self.place(holder)?;
-        let request = self.request().ttl(ttl).timeout(wait).label(holder);
-        Ok((self.unless_stopping(Box::pin(request.acquire_portable())).await?, place))
-    }
-
-    fn request(&self) -> LockRequest {
-        let locks = &self.service.locks;
-        self.permits.map_or_else(|| locks.lock(self.name), |permits| locks.semaphore(self.name, permits))
-    }
-
-    fn place(&self, holder: &str) -> Result<OwnedSemaphorePermit, NotAcquired> {
+    /// One share of the limit for each lease.
+    fn places(&self, holder: &str) -> Result<Vec<OwnedSemaphorePermit>, NotAcquired> {
         if holder.len() > MAX_NOTE_BYTES {
             return Err(NotAcquired::LongNote);
         }
-        Arc::clone(&self.service.places).try_acquire_owned().map_err(|_| NotAcquired::Full)
+        let count = if let Kind::All(names) = &self.kind { names.len() } else { 1 };
+        let place = |_| Arc::clone(&self.service.places).try_acquire_owned().map_err(|_| NotAcquired::Full);
+        (0..count).map(place).collect()
     }
 
     async fn unless_stopping<T>(
@@ -113,7 +207,7 @@ impl Resource<'_> {
 
     /// The holder's label. The nodes are asked unless this process holds the lock.
     pub(crate) async fn holder(&self) -> Option<String> {
-        if self.permits.is_some() {
+        if matches!(self.kind, Kind::Permit(_)) {
             return None;
         }
         if let Some(holder) = self.service.leases.holder(self.name) {

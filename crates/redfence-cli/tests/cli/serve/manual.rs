@@ -24,13 +24,13 @@ fn the_documented_session_stores_a_value_and_releases_its_lock() {
     if !have_shell_tools() {
         return;
     }
-    let [session] = blocks(PAGE, "sh")[..] else { panic!("a block is not tested") };
-    let (server, printed) = run(session);
+    let (server, printed) = run(&blocks(PAGE, "sh").concat());
 
     assert_eq!(printed.matches("\"code\"").count(), 1, "only the first read fails: {printed}");
     assert!(printed.contains("\"missing\""), "{printed}");
     assert_eq!(server.get("/v1/memory/threads%2F42").expect(200).bytes, b"step 1");
     server.acquire("threads/42", 1000, 0).expect(201);
+    assert!(printed.contains("accounts/2") && printed.contains("catalog/reader-"), "{printed}");
 }
 
 #[test]

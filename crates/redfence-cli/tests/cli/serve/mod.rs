@@ -17,6 +17,7 @@ mod open_tasks;
 mod outcomes;
 mod portable;
 mod postgres;
+mod primitives;
 mod recipes;
 mod reload;
 mod results;

@@ -5,10 +5,9 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use redfence::Timestamp;
-use redfence::lock::error::{AcquireError, ExtendError};
-use redfence::lock::report::{NodeAnswer, Report};
+use redfence::lock::error::ExtendError;
 use redfence::proto::semaphore::parse_permit;
 use serde::{Deserialize, Serialize};
 use tracing::Instrument;
@@ -17,12 +16,14 @@ use utoipa::ToSchema;
 use super::super::claim::ClaimId;
 use super::super::daemon::{Daemon, Limits};
 use super::super::lease::{ClientLease, Lookup};
-use super::super::parked::{MAX_WAITER_BYTES, WAITER};
-use super::super::problem::{NodeSaid, Problem, ProblemDocument};
-use super::{MAX_WAIT, Shared, claims, millis};
+use super::super::problem::{Problem, ProblemDocument};
+use super::acquisition::{acquire, no_token, terms, within};
+use super::{Shared, claims, millis};
 use crate::service::client::Client;
-use crate::service::leases::{Renewal, Terms};
-use crate::service::locks::{MAX_NOTE_BYTES, NotAcquired, Resource};
+use crate::service::locks::{Kind, Resource};
+
+/// Stands for no maximum hold.
+const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// Identifies the holder of a lock to other clients. The combined text is limited to 4,096 bytes, of which
 /// the first 200 are shown.
@@ -35,12 +36,24 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    fn in_words(self) -> String {
-        match self.note {
-            Some(note) => format!("{}: {note}", self.name),
-            None => self.name,
+    /// The description of the holder that a request names, by default its client.
+    pub(super) fn in_words(holder: Option<Self>, client: &Client) -> String {
+        match holder {
+            Some(Self { name, note: Some(note) }) => format!("{name}: {note}"),
+            Some(Self { name, note: None }) => name,
+            None => client.name.to_string(),
         }
     }
+}
+
+/// `read` and `write` acquire one side of a read-write lock. Only the granting server knows such a lease.
+/// `leader` campaigns for one term of an election.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum LeaseMode {
+    Read,
+    Write,
+    Leader,
 }
 
 /// A request to acquire a lock.
@@ -54,6 +67,11 @@ pub(super) struct NewLease {
     /// same number.
     #[schema(minimum = 1, maximum = 1024)]
     permits: Option<u32>,
+    /// Default: an ordinary lock. Not with `permits`.
+    mode: Option<LeaseMode>,
+    /// With the mode `leader`, and instead of `holder`: what observers see, such as an address. One line of at
+    /// most 200 bytes. Default: empty.
+    value: Option<String>,
     /// Milliseconds until the lock expires without a heartbeat. Other clients wait up to this long if the
     /// holder crashes.
     #[serde(default = "default_ttl")]
@@ -66,11 +84,11 @@ pub(super) struct NewLease {
     /// Shown to other clients. Default: the name of the client.
     holder: Option<Holder>,
     /// Maximum total hold time in milliseconds, regardless of heartbeats. Default: the server's
-    /// `--max-hold`.
+    /// `--max-hold`, or none for a leader.
     max_hold_ms: Option<u64>,
 }
 
-fn default_ttl() -> u64 {
+pub(super) fn default_ttl() -> u64 {
     10_000
 }
 
@@ -80,6 +98,9 @@ pub(super) struct Lease {
     /// Names the lease in later calls, on any server with the same Redis nodes, database or etcd cluster. Opaque and
     /// URL-safe, up to 1,500 characters. Keep it secret: it can release the lock.
     lease_id: String,
+    /// In a batch and for a reader, the name of the lock that the lease and its token belong to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resource: Option<String>,
     /// For a semaphore, the index of the permit, from 0. Its lock is named `{resource}/permit-{permit}`. Tokens are comparable only within one permit.
     #[serde(skip_serializing_if = "Option::is_none")]
     permit: Option<u32>,
@@ -93,6 +114,27 @@ pub(super) struct Lease {
     ttl_ms: u64,
     #[serde(flatten)]
     deadline: Deadline,
+}
+
+impl Lease {
+    /// Describes a lease for the response to a request that began at `begun`.
+    pub(super) fn of(
+        held: &ClientLease,
+        asked: &Resource<'_>,
+        begun: Timestamp,
+        daemon: &Daemon,
+    ) -> Result<Self, Problem> {
+        let permit = parse_permit(held.resource()).filter(|_| matches!(asked.kind, Kind::Permit(_)));
+        Ok(Self {
+            lease_id: held.id(),
+            resource: matches!(asked.kind, Kind::Read | Kind::All(_)).then(|| held.resource().to_owned()),
+            permit: permit.map(|(_, index)| index),
+            token: held.fence().ok_or_else(no_token)?.token.get(),
+            backend_id: daemon.locks.backend_id().to_string(),
+            ttl_ms: millis(held.ttl()),
+            deadline: Deadline::since(begun, daemon, held),
+        })
+    }
 }
 
 /// A client can rely on its lock until the time it **sent** the request + `elapsed_ms` + `validity_ms`,
@@ -130,7 +172,7 @@ pub(super) struct Released {
     outcome: &'static str,
 }
 
-/// Acquires a lock, or a permit of a semaphore.
+/// Acquires a lock, a permit of a semaphore, one side of a read-write lock, or a term as leader.
 ///
 /// Waits for at most `wait_ms`. Closing the connection cancels the wait.
 #[utoipa::path(post, path = "/v1/leases", tag = "leases", operation_id = "acquire_lease", request_body = NewLease,
@@ -150,98 +192,32 @@ pub(super) async fn create(
 ) -> Result<(StatusCode, Json<Lease>), Problem> {
     let begun = daemon.clock.now();
     let mut resource = daemon.resource(&client, &asked.resource)?;
-    resource.permits = asked.permits;
-    let wait = Duration::from_millis(asked.wait_ms);
-    if wait > MAX_WAIT {
-        return Err(Problem::invalid(format_args!("wait_ms: at most {}", MAX_WAIT.as_millis())));
+    resource.kind = kind(&asked)?;
+    let is_leader = resource.kind == Kind::Leader;
+    let holder =
+        if is_leader { asked.value.unwrap_or_default() } else { Holder::in_words(asked.holder, &client) };
+    let mut terms = terms(holder, asked.ttl_ms, asked.max_hold_ms, daemon.limits)?;
+    if is_leader && asked.max_hold_ms.is_none() {
+        terms.max_hold = CENTURY;
     }
-    // Without room to wait, a free lock is still granted.
-    let waiter = (!wait.is_zero()).then(|| daemon.capacity.waiter());
-    let wait = if let Some(Ok(_)) = waiter { wait } else { Duration::ZERO };
-    let terms = terms(&asked, &client, daemon.limits)?;
-    let acquired = match headers.get(WAITER).map(HeaderValue::as_bytes) {
-        Some(name) if name.is_empty() || name.len() > MAX_WAITER_BYTES => {
-            return Err(Problem::invalid(format_args!("Redfence-Waiter: 1 to {MAX_WAITER_BYTES} bytes")));
-        }
-        Some(name) if !wait.is_zero() => Box::pin(daemon.acquire_as(name, &resource, terms, wait)).await,
-        _ => daemon.acquire(&resource, terms, wait).await,
-    };
-    let held = match acquired {
-        Ok(held) => held,
-        Err(NotAcquired::LongNote) => {
-            return Err(Problem::too_large(format_args!("holder: at most {MAX_NOTE_BYTES} bytes")));
-        }
-        Err(NotAcquired::Full) => {
-            let detail = "this server has reached its limit of leases (--max-leases); try again later";
-            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too_many_leases", detail));
-        }
-        Err(NotAcquired::Stopping) => return Err(Problem::stopping()),
-        Err(NotAcquired::Lock(error)) => {
-            if error.is_retryable()
-                && let Some(Err(no_room)) = waiter
-            {
-                return Err(no_room);
-            }
-            return Err(not_acquired(&daemon, &resource, error).await);
-        }
-    };
-    let Some((fence, held)) = held.and_then(|held| Some((held.fence()?, held))) else {
-        return Err(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "the lock has no token"));
-    };
+    let held = acquire(&daemon, &resource, terms, asked.wait_ms, &headers).await?;
     // From here to the answer nothing waits: a client that has gone away leaves a lock for one TTL at most.
-    let lease = Lease {
-        lease_id: held.id(),
-        permit: asked.permits.and(parse_permit(held.resource())).map(|(_, index)| index),
-        token: fence.token.get(),
-        backend_id: daemon.locks.backend_id().to_string(),
-        ttl_ms: millis(held.ttl()),
-        deadline: Deadline::since(begun, &daemon, &held),
-    };
+    let lease = Lease::of(held.first().ok_or_else(no_token)?, &resource, begun, &daemon)?;
     Ok((StatusCode::CREATED, Json(lease)))
 }
 
-fn terms(asked: &NewLease, client: &Client, limits: Limits) -> Result<Terms, Problem> {
-    let ttl = within("ttl_ms", asked.ttl_ms, limits.ttl)?;
-    let max_hold = within("max_hold_ms", asked.max_hold_ms.unwrap_or(millis(limits.hold)), limits.hold)?;
-    let holder = asked.holder.clone().map_or_else(|| client.name.to_string(), Holder::in_words);
-    Ok(Terms { renewal: Renewal::Heartbeat, holder, ttl, max_hold })
-}
-
-fn within(field: &str, given_ms: u64, max: Duration) -> Result<Duration, Problem> {
-    match (1..=millis(max)).contains(&given_ms) {
-        true => Ok(Duration::from_millis(given_ms)),
-        false => Err(Problem::invalid(format_args!("{field}: this server allows 1 to {}", millis(max)))),
-    }
-}
-
-async fn not_acquired(daemon: &Daemon, resource: &Resource<'_>, error: AcquireError) -> Problem {
-    let nodes = error.report().map(NodeSaid::all).unwrap_or_default();
-    let (status, code) = match &error {
-        AcquireError::Contended { report, .. } => {
-            let ms_left = free_after(daemon, report);
-            let holder = resource.holder().await;
-            return Problem::new(StatusCode::CONFLICT, "contended", &error)
-                .with(|document| (document.ms_left, document.holder) = (ms_left, holder));
+fn kind(asked: &NewLease) -> Result<Kind, Problem> {
+    match (asked.mode, asked.permits) {
+        (Some(_), Some(_)) => Err(Problem::invalid("give either mode or permits")),
+        (Some(LeaseMode::Leader), _) if asked.holder.is_some() => {
+            Err(Problem::invalid("holder: a leader is described by its value"))
         }
-        AcquireError::NoQuorum { .. }
-        | AcquireError::ValidityExhausted { .. }
-        | AcquireError::Unusable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "no_quorum"),
-        AcquireError::PlaceLost { .. } => (StatusCode::CONFLICT, "contended"),
-        AcquireError::PermitsMismatch { .. } => (StatusCode::CONFLICT, "permits_mismatch"),
-        AcquireError::NotALock { .. } | AcquireError::Config(_) => return Problem::invalid(error),
-        _ => return Problem::stopping(),
-    };
-    Problem::new(status, code, &error).with(|document| document.nodes = nodes)
-}
-
-/// When a quorum of the nodes is free at the latest, in milliseconds.
-fn free_after(daemon: &Daemon, report: &Report) -> Option<u64> {
-    let left = report.iter().filter_map(|node| match node.answer {
-        NodeAnswer::Taken { remaining } => remaining,
-        _ => None,
-    });
-    // Without an answer of its own a waiter knows it from another, who said it once for all nodes.
-    daemon.locks.quorum().free_after(&mut left.collect::<Vec<_>>()).map(millis)
+        (Some(LeaseMode::Leader), _) => Ok(Kind::Leader),
+        _ if asked.value.is_some() => Err(Problem::invalid("value: needs the mode leader")),
+        (Some(LeaseMode::Read), _) => Ok(Kind::Read),
+        (Some(LeaseMode::Write), _) => Ok(Kind::Write),
+        (None, permits) => Ok(permits.map_or(Kind::Lock, Kind::Permit)),
+    }
 }
 
 /// Extends a lock or a claim.

@@ -1,11 +1,14 @@
 //! The calls, and the document that describes them: `docs/openapi.json`.
 
+mod acquisition;
+mod batches;
 mod budgets;
 mod claims;
 mod conditions;
 mod entries;
 mod events;
 mod health;
+mod leaders;
 mod leases;
 mod locks;
 mod memory;
@@ -83,9 +86,11 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
     let state = || Arc::clone(daemon);
     let (calls, mut document) = OpenApiRouter::with_openapi(Document::openapi())
         .routes(routes!(leases::create))
+        .routes(routes!(batches::create))
         .routes(routes!(leases::heartbeat))
         .routes(routes!(leases::release))
         .routes(routes!(events::stream))
+        .routes(routes!(leaders::read))
         .routes(routes!(locks::list))
         .routes(routes!(locks::look))
         .routes(routes!(locks::break_lock))

@@ -8,7 +8,8 @@ use crate::serve::problem::MEDIA_TYPE;
 pub(super) fn add_common(document: &mut OpenApi) {
     for (path, item) in &mut document.paths.paths {
         let api = path.starts_with("/v1/");
-        let store = api && !path.starts_with("/v1/leases") && !path.starts_with("/v1/locks");
+        let store =
+            api && !["/v1/leases", "/v1/locks", "/v1/leaders"].iter().any(|start| path.starts_with(start));
         let sheddable = api && (!path.contains("{lease_id}") || path.ends_with("/events"));
         for operation in
             [&mut item.get, &mut item.put, &mut item.post, &mut item.delete].into_iter().flatten()
