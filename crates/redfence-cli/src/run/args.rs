@@ -25,8 +25,26 @@ pub(crate) struct RunArgs {
     pub(super) ttl: Duration,
     /// Treat RESOURCE as a semaphore: up to K commands run at once, and the others wait in order. Every
     /// client must give the same K, from 1 to 1024.
-    #[arg(long, value_name = "K", value_parser = permits)]
+    #[arg(long, value_name = "K", value_parser = permits, group = "kind")]
     pub(super) permits: Option<u32>,
+    /// Hold this lock too; can be repeated. The command runs with all locks or not at all, and is stopped if
+    /// one is lost.
+    #[arg(long, value_name = "RESOURCE", value_parser = resource, group = "kind")]
+    pub(super) also: Vec<String>,
+    /// Treat RESOURCE as a read-write lock, and share it with up to 15 other readers.
+    #[arg(long, group = "kind")]
+    pub(super) read: bool,
+    /// Treat RESOURCE as a read-write lock, and exclude its readers and other writers.
+    #[arg(long, group = "kind")]
+    pub(super) write: bool,
+    /// Treat RESOURCE as an election: run the command while this process leads, and after a loss stop it,
+    /// campaign again and restart it. Ends when the command exits by itself.
+    #[arg(long, group = "kind", conflicts_with_all = ["nowait", "min_hold", "label"])]
+    pub(super) leader: bool,
+    /// With --leader: what observers see, such as an address; one line of at most 200 bytes [default: user,
+    /// host and PID].
+    #[arg(long, value_name = "TEXT", requires = "leader", conflicts_with_all = ["permits", "also", "read", "write", "label"])]
+    pub(super) value: Option<String>,
     /// Maximum time to wait for the lock [default: no limit].
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     pub(super) timeout: Option<Duration>,
@@ -116,8 +134,9 @@ redfence run [OPTIONS] <RESOURCE> -- <COMMAND>...
 const AFTER_HELP: &str = "\
 The command finds these variables in its environment:
   REDFENCE_TOKEN                fencing token, for every store that the command writes to
-  REDFENCE_RESOURCE             name of the lock; with --permits, RESOURCE/permit-INDEX
+  REDFENCE_RESOURCE             name of the lock, or RESOURCE/permit-INDEX, or RESOURCE/reader-INDEX
   REDFENCE_PERMIT               with --permits, the index of the permit, from 0
+  REDFENCE_TOKENS               with --also, a JSON object with the token of each lock
   REDFENCE_OWNER                owner value
   REDFENCE_BACKEND_ID           what issued the token
   REDFENCE_VALID_UNTIL_UNIX_MS  the lock's deadline when the command started
@@ -131,4 +150,6 @@ executed, 127 if it was not found, and 79 if it was stopped because of the lock.
 Examples:
   redfence run backup --nowait -- /usr/local/bin/backup --full
   redfence run models/large --permits 4 -- ./agent.py
+  redfence run accounts/1 --also accounts/2 -- ./transfer
+  redfence run scheduler --leader --value 10.0.0.5:8080 -- ./scheduler
   redfence run report --timeout 10m --max-hold 2h -c 'make report && make publish'";

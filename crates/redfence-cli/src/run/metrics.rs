@@ -16,12 +16,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Serves metrics if they are wanted. Returns the address instead if it is in use while the lock is held.
 ///
-/// An address that is in use while the lock is free is a configuration error.
+/// An address that is in use while the lock is free is a configuration error, unless a reader may have it.
 pub(super) async fn serve(global: &Global, args: &RunArgs) -> Result<Option<SocketAddr>, Failure> {
     if let Some(address) = global.metrics.filter(|address| in_use(*address)) {
         let locks = nodes::lock(global)?;
         for _ in (0..RETRIES).take_while(|_| in_use(address)) {
-            if waiting::holder(&locks, &args.resource).await.is_some() {
+            if args.read || args.write || waiting::holder(&locks, &args.resource).await.is_some() {
                 return Ok(Some(address));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redfence::lock::LockGuard;
+use futures_util::future::select_all;
 use redfence::lock::clock::Clock;
 use redfence::{DistributedLock, Lease};
 use redfence_proto::{Timestamp, Ttl};
 
 use super::args::RunArgs;
+use super::held::Held;
 use super::signals::Signals;
 use crate::output::note;
 
@@ -63,33 +64,29 @@ impl MinHold {
 
     /// Extends the lease until `end`, unless it lasts that long already. After a failure, only automatic
     /// extensions keep it.
-    pub(super) async fn secure(&self, guard: &LockGuard, end: Timestamp) {
-        if guard.valid_until() < end && self.locks.capabilities().extend_by_owner {
-            let _ = guard.extend(self.ttl_until(end)).await;
+    pub(super) async fn secure(&self, guard: &Held, end: Timestamp) {
+        if guard.weakest().valid_until() < end && self.locks.capabilities().extend_by_owner {
+            guard.extend(self.ttl_until(end)).await;
         }
     }
 
     /// After the command: releases the lock at `end`. A signal before then leaves the lock to expire, and so
     /// does `stopped`, which reports an earlier one.
-    pub(super) async fn finish(
-        &self,
-        guard: LockGuard,
-        end: Timestamp,
-        stopped: bool,
-        signals: &mut Signals,
-    ) {
+    pub(super) async fn finish(&self, guard: Held, end: Timestamp, stopped: bool, signals: &mut Signals) {
         if self.clock.now() >= end || !guard.is_held() {
-            return drop(guard.release().await);
+            return guard.release().await;
         }
         self.secure(&guard, end).await;
-        let is_secure = guard.valid_until() >= end && self.locks.capabilities().extend_by_owner;
+        let is_secure = guard.weakest().valid_until() >= end && self.locks.capabilities().extend_by_owner;
         if is_secure && self.is_in_the_grant() {
             // Each further extension would add the whole hold to what a killed process leaves behind.
-            let lease = guard.keep();
-            if !stopped && self.stay(&lease, end, signals).await {
-                let _ = self.locks.release_owner(lease.resource(), lease.owner()).await;
+            let leases = guard.keep();
+            if !stopped && self.stay(&leases, end, signals).await {
+                for lease in leases {
+                    let _ = self.locks.release_owner(lease.resource(), lease.owner()).await;
+                }
             }
-        } else if !stopped && self.stay(&guard, end, signals).await {
+        } else if !stopped && self.stay(guard.leases(), end, signals).await {
             guard.release().await;
         } else {
             if !is_secure {
@@ -99,8 +96,8 @@ impl MinHold {
         }
     }
 
-    /// Waits for `end` or the loss of the lease. Returns false after a signal.
-    async fn stay(&self, lease: &Lease, end: Timestamp, signals: &mut Signals) -> bool {
+    /// Waits for `end` or the loss of a lease. Returns false after a signal.
+    async fn stay(&self, leases: &[Lease], end: Timestamp, signals: &mut Signals) -> bool {
         // Nodes that restart meanwhile need a client to copy the lock to them.
         let rejoin = async {
             if self.is_in_the_grant() {
@@ -111,7 +108,7 @@ impl MinHold {
         tokio::select! {
             () = self.clock.sleep(end.since(self.clock.now())) => true,
             _ = signals.stop() => false,
-            _ = lease.lost() => true,
+            _ = select_all(leases.iter().map(|lease| Box::pin(lease.lost()))) => true,
             () = rejoin => true,
         }
     }

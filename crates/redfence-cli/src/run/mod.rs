@@ -9,12 +9,14 @@
 mod alarm;
 mod args;
 mod channel;
+mod held;
 mod job;
 mod metrics;
 mod min_hold;
 mod nowait;
 mod procfs;
 pub(crate) mod reaper;
+mod request;
 mod schedule;
 mod signals;
 mod state;
@@ -23,32 +25,29 @@ mod terminal;
 mod tree;
 mod waiting;
 
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use redfence::DistributedLock;
-use redfence::lock::LockGuard;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::AcquireError;
 use rustix::process::Signal;
 
+use args::OnLost;
 pub(crate) use args::RunArgs;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
+use crate::nodes;
 use crate::output::note;
 use crate::verbs::acquire::outage::OutageWait;
-use crate::{holder, nodes};
+use held::Held;
 use min_hold::MinHold;
+use request::Request;
 use schedule::Schedule;
 use signals::Signals;
 use state::State;
-use supervisor::Supervisor;
-
-/// The library's limit. `--max-hold` has a timer of its own, with a grace period.
-const MAX_HOLD: Duration = Duration::from_secs(365 * 24 * 3600);
+use supervisor::{Ended, Supervisor};
 
 pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure> {
     if global.json {
@@ -61,9 +60,13 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
             "add --nowait; a run that waits for the holder also waits through outages, until --timeout";
         return Err(Failure::new(Exit::Usage, "--outage-timeout needs --nowait").next(next));
     }
+    if args.leader && args.on_lost == OnLost::Ignore {
+        let what = "--leader cannot be combined with --on-lost ignore: the command would outlast its term";
+        return Err(Failure::new(Exit::Usage, what).next("use --on-lost term or kill"));
+    }
     let outage = OutageWait::start(args.outage_timeout);
     let schedule = Schedule::new(&args)?;
-    let busy_address = metrics::serve(global, &args).await?;
+    let mut busy_address = metrics::serve(global, &args).await?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let locks = nodes::lock_with(global, |builder| {
         OutageWait::observe(outage.as_ref(), builder.clock(Arc::clone(&clock)))
@@ -72,18 +75,35 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     waiting::refuse_deadlock(&locks, &args).await?;
     // From now on, so that no signal is missed between the lock and the command.
     let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Internal, error))?;
-    let ended = match acquire(global, &locks, &args, &hold, outage.as_ref(), &mut signals).await {
-        Ok(guard) => {
-            if let Some(address) = busy_address {
-                note!("warning: this run serves no metrics, because {address} was in use when it started");
-            }
-            let state = State::new(guard.lease().clone(), locks.backend_id(), Arc::clone(&clock));
-            let supervisor =
-                Supervisor { guard, clock, schedule, state, told_to_end: false, interrupted: false };
-            supervisor.run(&args, &hold, &mut signals).await
+    let ended = loop {
+        let guard = match acquire(global, &locks, &args, &hold, outage.as_ref(), &mut signals).await {
+            Ok(guard) => guard,
+            Err(NoLock::Stopped(signal)) => break Ok(Exit::killed_by(signal.as_raw())),
+            Err(NoLock::Error(error)) => break not_acquired(&locks, error, &args).await,
+        };
+        if let Some(address) = busy_address.take() {
+            note!("warning: this run serves no metrics, because {address} was in use when it started");
         }
-        Err(NoLock::Stopped(signal)) => Ok(Exit::killed_by(signal.as_raw())),
-        Err(NoLock::Error(error)) => not_acquired(&locks, error, &args).await,
+        let state = State::new(&guard, &args.resource, locks.backend_id(), Arc::clone(&clock));
+        let (clock, schedule) = (Arc::clone(&clock), schedule.clone());
+        let supervisor = Supervisor {
+            guard,
+            clock,
+            schedule,
+            state,
+            told_to_end: false,
+            interrupted: false,
+            overdue: false,
+        };
+        match supervisor.run(&args, &hold, &mut signals).await {
+            Ended { can_restart: true, .. } if args.leader => {
+                note!(
+                    "the term as leader of {:?} has ended and the command has stopped; campaigning again",
+                    args.resource
+                );
+            }
+            Ended { outcome, .. } => break outcome,
+        }
     };
     locks.drain(nodes::drain_timeout(global)).await;
     let ended = ended.map(|exit| signals.finish(exit));
@@ -116,24 +136,14 @@ async fn acquire(
     hold: &MinHold,
     outage: Option<&OutageWait>,
     signals: &mut Signals,
-) -> Result<LockGuard, NoLock> {
-    // Without its arguments: everybody who may look at the lock reads it.
-    let program = args.command.first().and_then(|program| Path::new(program).file_name());
-    let program = program.unwrap_or_default().to_string_lossy();
-    let label = args.label.clone().unwrap_or_else(|| holder::this_process(&program));
-    let request = match args.permits {
-        Some(permits) => locks.semaphore(&args.resource, permits),
-        None => locks.lock(&args.resource),
-    };
-    let request = request.ttl(hold.ttl()).label(&label);
-    let mut request = request.auto_extend(true).max_hold(MAX_HOLD);
-    if let Some(timeout) = args.timeout {
-        request = request.timeout(timeout);
-    }
+) -> Result<Held, NoLock> {
+    let request = Request::new(locks, args, hold);
     let acquired = async {
         match outage {
-            Some(wait) => wait.acquire(locks, &args.resource, || request.clone().ttl(hold.ttl())).await,
-            None if args.nowait => nowait::acquire(locks, request, global.max_rejoin_wait).await,
+            Some(wait) => wait.repeat(locks, &args.resource, || request.try_acquire()).await,
+            None if args.nowait => {
+                nowait::acquire(locks, || request.try_acquire(), global.max_rejoin_wait).await
+            }
             None => request.acquire().await,
         }
     };
@@ -146,6 +156,9 @@ async fn acquire(
 }
 
 async fn not_acquired(locks: &DistributedLock, error: AcquireError, args: &RunArgs) -> Result<Exit, Failure> {
+    if let AcquireError::LostWhileWaiting { .. } = error {
+        return Err(Failure::new(Exit::NotAcquired, error).next("try again; the command was not started"));
+    }
     let held = matches!(error, AcquireError::Contended { .. });
     match args.conflict_exit_code.filter(|_| held) {
         Some(0) => Ok(Exit::Ok),

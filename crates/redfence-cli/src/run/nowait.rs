@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use redfence::DistributedLock;
+use redfence::lock::Availability;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::NodeAnswer;
-use redfence::lock::{Availability, LockGuard, LockRequest};
 
 use crate::output::note;
 
@@ -16,16 +16,16 @@ const MARGIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Tries once, and again while a recovery will end within `cap`, or within twice that in all.
-pub(super) async fn acquire(
+pub(super) async fn acquire<T, F: Future<Output = Result<T, AcquireError>>>(
     locks: &DistributedLock,
-    request: LockRequest,
+    attempt: impl Fn() -> F,
     cap: Duration,
-) -> Result<LockGuard, AcquireError> {
+) -> Result<T, AcquireError> {
     let clock = SystemClock::default();
     let deadline = clock.now() + cap * 2 + MARGIN;
     let (mut announced, mut retried) = (false, false);
     loop {
-        let result = request.clone().try_acquire().await;
+        let result = attempt().await;
         let Err(AcquireError::NoQuorum { report, .. }) = &result else { return result };
         let reached = report.count(|answer| !matches!(answer, NodeAnswer::Failed(_))) > 0;
         let availability = match report.availability() {

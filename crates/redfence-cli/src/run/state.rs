@@ -1,6 +1,7 @@
 //! What the command is told about its lock: in its environment, and in a file that is kept up to
 //! date.
 
+use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -14,6 +15,7 @@ use redfence::{FencingToken, Lease};
 use serde::Serialize;
 use tempfile::TempDir;
 
+use super::held::Held;
 use super::tree::own_session;
 use crate::output::note;
 
@@ -30,6 +32,9 @@ struct Document<'a> {
     owner: String,
     /// `null` in classic mode.
     token: Option<u64>,
+    /// Only with `--also`: the token of each lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tokens: Option<BTreeMap<&'a str, Option<u64>>>,
     backend_id: &'a str,
     held: bool,
     valid_until_unix_ms: u64,
@@ -38,7 +43,11 @@ struct Document<'a> {
 /// The state of a lock, for the command that runs under it.
 #[derive(Debug)]
 pub(super) struct State {
+    /// That of `RESOURCE`.
     lease: Lease,
+    all: Vec<Lease>,
+    whole: Lease,
+    several: bool,
     backend_id: BackendId,
     clock: Arc<dyn Clock>,
     /// Private to this user: who knows the owner value can release the lock. `None` where no file can
@@ -48,26 +57,30 @@ pub(super) struct State {
 
 impl State {
     /// The file is written by the first [`update`](Self::update).
-    pub(super) fn new(lease: Lease, backend_id: BackendId, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(held: &Held, resource: &str, backend_id: BackendId, clock: Arc<dyn Clock>) -> Self {
         let private = Permissions::from_mode(0o700);
         let folder = tempfile::Builder::new().prefix("redfence-run-").permissions(private).tempdir();
         let folder = folder.map_err(|error| no_file(&error)).ok();
-        Self { lease, backend_id, clock, folder }
+        let (all, several) = (held.leases().to_vec(), matches!(held, Held::All(..)));
+        let lease = all.iter().find(|lease| lease.resource() == resource).unwrap_or(held).clone();
+        Self { lease, all, whole: Lease::clone(held), several, backend_id, clock, folder }
     }
 
     /// Sets every variable, or removes it: one that a surrounding `redfence run` has set would speak of
     /// another lock.
     pub(super) fn put_into(&self, command: &mut Command) {
-        let Document { resource, permit, owner, token, backend_id, valid_until_unix_ms, .. } =
+        let Document { resource, permit, owner, token, tokens, backend_id, valid_until_unix_ms, .. } =
             self.document();
         let outer = std::env::var(ENCLOSING).unwrap_or_default();
-        let enclosing = format!("{outer} {}:{owner}", own_session());
+        let own = self.all.iter().map(|lease| format!(" {}:{}", own_session(), lease.owner()));
+        let enclosing: String = std::iter::once(outer).chain(own).collect();
         let variables = [
             (ENCLOSING, Some(enclosing.trim_start().into())),
             ("REDFENCE_RESOURCE", Some(resource.into())),
             ("REDFENCE_PERMIT", permit.map(|index| index.to_string().into())),
             ("REDFENCE_OWNER", Some(owner.into())),
             ("REDFENCE_TOKEN", token.map(|token| token.to_string().into())),
+            ("REDFENCE_TOKENS", tokens.map(|tokens| serde_json::json!(tokens).to_string().into())),
             ("REDFENCE_BACKEND_ID", Some(backend_id.into())),
             ("REDFENCE_VALID_UNTIL_UNIX_MS", Some(valid_until_unix_ms.to_string().into())),
             ("REDFENCE_STATE_FILE", self.file().map(PathBuf::into_os_string)),
@@ -109,7 +122,7 @@ impl State {
     fn document(&self) -> Document<'_> {
         // The wall clock is read first, so that a stall between the two reads shortens the validity.
         let unix_micros = self.clock.unix_micros();
-        let left = self.lease.valid_until().since(self.clock.now());
+        let left = self.whole.valid_until().since(self.clock.now());
         let until = u128::from(unix_micros) + left.as_micros();
         Document {
             schema: "redfence.run/1",
@@ -117,8 +130,14 @@ impl State {
             permit: self.lease.permit(),
             owner: self.lease.owner().to_string(),
             token: self.lease.token().map(FencingToken::get),
+            tokens: self.several.then(|| {
+                self.all
+                    .iter()
+                    .map(|lease| (lease.resource(), lease.token().map(FencingToken::get)))
+                    .collect()
+            }),
             backend_id: self.backend_id.as_str(),
-            held: self.lease.is_held(),
+            held: self.whole.is_held(),
             valid_until_unix_ms: u64::try_from(until / 1_000).unwrap_or(u64::MAX),
         }
     }

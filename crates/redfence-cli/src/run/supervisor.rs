@@ -5,13 +5,14 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redfence::lock::LostReason;
 use redfence::lock::clock::Clock;
-use redfence::lock::{LockGuard, LostReason};
 use redfence_proto::Timestamp;
 use rustix::process::Signal;
 
 use super::args::{Daemons, RunArgs};
 use super::channel::Event;
+use super::held::Held;
 use super::job::Job;
 use super::min_hold::MinHold;
 use super::schedule::{Schedule, Step};
@@ -25,7 +26,7 @@ use crate::output::note;
 
 /// A lock, and what is needed to run a command under it.
 pub(super) struct Supervisor {
-    pub(super) guard: LockGuard,
+    pub(super) guard: Held,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) schedule: Schedule,
     pub(super) state: State,
@@ -33,6 +34,15 @@ pub(super) struct Supervisor {
     pub(super) told_to_end: bool,
     /// That signal came before the command ended, and the command did not succeed.
     pub(super) interrupted: bool,
+    /// `--max-hold` stopped the command.
+    pub(super) overdue: bool,
+}
+
+/// How a command under a lock ended.
+pub(super) struct Ended {
+    pub(super) outcome: Result<Exit, Failure>,
+    /// It was stopped only because the lock ended, and all of its processes are gone.
+    pub(super) can_restart: bool,
 }
 
 /// Why the command was made to end.
@@ -54,12 +64,7 @@ enum Woken {
 
 impl Supervisor {
     /// Runs the command to its end, and releases the lock.
-    pub(super) async fn run(
-        mut self,
-        args: &RunArgs,
-        hold: &MinHold,
-        signals: &mut Signals,
-    ) -> Result<Exit, Failure> {
+    pub(super) async fn run(mut self, args: &RunArgs, hold: &MinHold, signals: &mut Signals) -> Ended {
         let end = hold.end();
         hold.secure(&self.guard, end).await;
         let running = match self.wait_for_time(args.ttl).await {
@@ -73,6 +78,8 @@ impl Supervisor {
             }
             Err(failure) => (Err(failure), true, false),
         };
+        let is_lost = ended.as_ref().is_err_and(|failure| failure.exit == Exit::Lost);
+        let can_restart = is_lost && gone && !self.told_to_end && !self.overdue;
         if !gone {
             self.guard.keep();
         } else if started && !self.interrupted {
@@ -80,7 +87,7 @@ impl Supervisor {
         } else {
             self.guard.release().await;
         }
-        ended
+        Ended { outcome: ended, can_restart }
     }
 
     async fn start(&mut self, args: &RunArgs) -> Result<Running<'_>, Failure> {
@@ -109,7 +116,7 @@ impl Supervisor {
     /// After a slow acquisition little of the first validity may be left: less than a command needs to
     /// end. An extension is on its way then.
     async fn wait_for_time(&mut self, ttl: Duration) -> Result<(), Failure> {
-        let lease = self.guard.lease();
+        let lease = &self.guard;
         if lease.remaining() < ttl / 4 {
             tokio::select! {
                 _ = lease.extended(lease.valid_until()) => {}
@@ -194,7 +201,7 @@ impl Running<'_> {
     }
 
     async fn wait(&mut self, signals: &mut Signals) -> Woken {
-        let lease = self.lock.guard.lease();
+        let lease = &self.lock.guard;
         let (at, step) = self.lock.schedule.next(lease.valid_until());
         let due = self.lock.clock.sleep(at.since(self.lock.clock.now()));
         let reach = self.reach();
@@ -212,6 +219,7 @@ impl Running<'_> {
     fn end(&mut self, step: Step, cause: Cause) {
         if self.status.is_none() && self.cause.is_none() {
             self.cause = Some(cause);
+            self.lock.overdue = matches!(cause, Cause::MaxHold);
         }
         let leftovers = self.status.is_some() && !self.stopping && !self.lock.told_to_end;
         let names = leftovers.then(|| self.job.describe(self.reach())).flatten();
@@ -298,7 +306,7 @@ impl Running<'_> {
 
     fn outcome(&self, gone: bool) -> Result<Exit, Failure> {
         let fate = if gone { "was stopped" } else { "had to stop, but part of it is still running" };
-        let resource = self.lock.guard.resource();
+        let resource = self.lock.guard.weakest().resource();
         let (what, next) = match self.cause {
             None => {
                 let status = self.status.unwrap_or(ExitStatus::from_raw(Signal::KILL.as_raw()));

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::lock::{LockState, Overview};
+use redfence::primitives::MAX_READERS;
+use redfence::proto::rwlock::reader_name;
 use redfence::proto::semaphore::permit_name;
 
 use super::args::RunArgs;
@@ -51,18 +53,30 @@ pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> 
     if enclosing.is_empty() || gives_up_quietly {
         return Ok(());
     }
-    let names: Vec<_> = match args.permits {
-        Some(permits) => (0..permits).map(|index| permit_name(&args.resource, index)).collect(),
-        None => vec![args.resource.clone()],
-    };
-    for name in names {
-        if !holder(locks, &name).await.is_some_and(|owner| enclosing.contains(&owner)) {
-            return Ok(());
+    let encloses =
+        async |name: &str| holder(locks, name).await.is_some_and(|owner| enclosing.contains(&owner));
+    let (mut obstacle, mut why) = (None, "locks are not reentrant");
+    if let Some(permits) = args.permits {
+        for index in 0..permits {
+            if !encloses(&permit_name(&args.resource, index)).await {
+                return Ok(());
+            }
+        }
+        obstacle = Some(&args.resource);
+    }
+    for name in std::iter::once(&args.resource).chain(&args.also) {
+        if obstacle.is_none() && encloses(name).await {
+            obstacle = Some(name);
         }
     }
+    for index in (0..MAX_READERS).filter(|_| args.write) {
+        if obstacle.is_none() && encloses(&reader_name(&args.resource, index)).await {
+            (obstacle, why) = (Some(&args.resource), "a read lock cannot be upgraded");
+        }
+    }
+    let Some(resource) = obstacle else { return Ok(()) };
     let exit = args.conflict_exit_code.filter(|code| *code != 0).map_or(Exit::NotAcquired, Exit::Command);
-    let what =
-        format!("{:?} is held by an enclosing redfence run, and locks are not reentrant", args.resource);
+    let what = format!("{resource:?} is held by an enclosing redfence run, and {why}");
     Err(Failure::new(exit, what).next("run the inner command directly, or give its lock another name"))
 }
 

@@ -26,6 +26,7 @@ mod run;
 mod run_descendants;
 mod run_habits;
 mod run_permits;
+mod run_primitives;
 mod secrets;
 #[cfg(feature = "serve")]
 mod serve;

@@ -55,11 +55,21 @@ impl OutageWait {
         resource: &str,
         request: impl Fn() -> LockRequest,
     ) -> Result<LockGuard, AcquireError> {
+        self.repeat(locks, resource, || request().try_acquire()).await
+    }
+
+    /// The same for any acquisition that does not wait.
+    pub(crate) async fn repeat<T, F: Future<Output = Result<T, AcquireError>>>(
+        &self,
+        locks: &DistributedLock,
+        resource: &str,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, AcquireError> {
         let (mut latest, mut failures) = (None, 0);
         let trying = async {
             let (entropy, mut withdrawn) = (SystemEntropy::default(), false);
             loop {
-                let error = match request().try_acquire().await {
+                let error = match attempt().await {
                     Err(error @ AcquireError::Contended { .. }) if withdrawn => return Err(error),
                     Err(error) if error.is_retryable() => error,
                     result => return result,

@@ -1,0 +1,68 @@
+//! The lock or locks that a command runs under.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use redfence::Lease;
+use redfence::lock::LockGuard;
+use redfence::primitives::MultiGuard;
+
+/// Dereferences to a lease that stands for the whole.
+pub(super) enum Held {
+    One(LockGuard),
+    All(MultiGuard, Lease),
+}
+
+impl Held {
+    pub(super) fn all(guard: MultiGuard) -> Self {
+        let whole = guard.as_lease();
+        Self::All(guard, whole)
+    }
+
+    /// Never empty.
+    pub(super) fn leases(&self) -> &[Lease] {
+        match self {
+            Self::One(guard) => std::slice::from_ref(guard.lease()),
+            Self::All(guard, _) => guard.leases(),
+        }
+    }
+
+    /// The lease that was lost, or else the one that ends first. It shows an extension at once.
+    pub(super) fn weakest(&self) -> &Lease {
+        self.leases().iter().min_by_key(|lease| (lease.is_held(), lease.valid_until())).unwrap_or(self)
+    }
+
+    /// A failure shows in the deadlines.
+    pub(super) async fn extend(&self, ttl: Duration) {
+        let _ = match self {
+            Self::One(guard) => guard.extend(ttl).await,
+            Self::All(guard, _) => guard.extend(ttl).await,
+        };
+    }
+
+    /// Leaves the locks to expire.
+    pub(super) fn keep(self) -> Vec<Lease> {
+        match self {
+            Self::One(guard) => vec![guard.keep()],
+            Self::All(guard, _) => guard.keep().leases().to_vec(),
+        }
+    }
+
+    pub(super) async fn release(self) {
+        match self {
+            Self::One(guard) => drop(guard.release().await),
+            Self::All(guard, _) => drop(guard.release().await),
+        }
+    }
+}
+
+impl Deref for Held {
+    type Target = Lease;
+
+    fn deref(&self) -> &Lease {
+        match self {
+            Self::One(guard) => guard.lease(),
+            Self::All(_, whole) => whole,
+        }
+    }
+}

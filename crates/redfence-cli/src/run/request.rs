@@ -1,0 +1,78 @@
+//! Translates the arguments into the library's request for a lock, a permit, a term or several locks.
+
+use std::path::Path;
+use std::time::Duration;
+
+use redfence::DistributedLock;
+use redfence::lock::clock::{Clock, SystemClock};
+use redfence::lock::error::AcquireError;
+
+use super::args::RunArgs;
+use super::held::Held;
+use super::min_hold::MinHold;
+use crate::holder;
+
+/// The library's limit. `--max-hold` has a timer of its own, with a grace period.
+const MAX_HOLD: Duration = Duration::from_secs(365 * 24 * 3600);
+
+pub(super) struct Request<'a> {
+    locks: &'a DistributedLock,
+    args: &'a RunArgs,
+    hold: &'a MinHold,
+    label: String,
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn new(locks: &'a DistributedLock, args: &'a RunArgs, hold: &'a MinHold) -> Self {
+        // Without its arguments: everybody who may look at the lock reads it.
+        let program = args.command.first().and_then(|program| Path::new(program).file_name());
+        let program = program.filter(|_| !args.leader).unwrap_or_default().to_string_lossy();
+        let label = args.value.as_ref().or(args.label.as_ref());
+        Self { locks, args, hold, label: label.cloned().unwrap_or_else(|| holder::this_process(&program)) }
+    }
+
+    pub(super) async fn try_acquire(&self) -> Result<Held, AcquireError> {
+        self.within(Some(Duration::ZERO)).await
+    }
+
+    /// Waits until `--timeout`. Starts again if one lock is lost during the wait for another.
+    pub(super) async fn acquire(&self) -> Result<Held, AcquireError> {
+        let clock = SystemClock::default();
+        let (begun, mut left) = (clock.now(), self.args.timeout);
+        loop {
+            let result = self.within(left).await;
+            left = self.args.timeout.map(|timeout| timeout.saturating_sub(clock.now().since(begun)));
+            if left == Some(Duration::ZERO) || !matches!(result, Err(AcquireError::LostWhileWaiting { .. })) {
+                return result;
+            }
+        }
+    }
+
+    async fn within(&self, timeout: Option<Duration>) -> Result<Held, AcquireError> {
+        let Self { locks, args, hold, label } = self;
+        // The library's request types have the same methods.
+        macro_rules! acquire {
+            ($request:expr) => {{
+                let request = $request.ttl(hold.ttl()).label(label).auto_extend(true);
+                match timeout {
+                    Some(Duration::ZERO) => request.try_acquire().await?,
+                    Some(timeout) => request.timeout(timeout).acquire().await?,
+                    None => request.acquire().await?,
+                }
+            }};
+        }
+        let name = &args.resource;
+        if !args.also.is_empty() {
+            return Ok(Held::all(acquire!(
+                locks.lock_all(args.also.iter().chain([name])).max_hold(MAX_HOLD)
+            )));
+        }
+        Ok(Held::One(match args.permits {
+            Some(permits) => acquire!(locks.semaphore(name, permits).max_hold(MAX_HOLD)),
+            None if args.read => acquire!(locks.read(name).max_hold(MAX_HOLD)).into_inner(),
+            None if args.write => acquire!(locks.write(name).max_hold(MAX_HOLD)).into_inner(),
+            None if args.leader => acquire!(locks.election(name).request(label)?),
+            None => acquire!(locks.lock(name).max_hold(MAX_HOLD)),
+        }))
+    }
+}
