@@ -12,19 +12,20 @@ import time
 import redfence
 
 
+def work(term: redfence.Lease) -> None:
+    """Runs in each term of this process."""
+    print(f"{os.getpid()} leads, with token {term.token}", flush=True)
+    while term.held:
+        # Everything that it writes elsewhere carries the token: an old leader may still be at work.
+        time.sleep(1)
+    print(f"{os.getpid()} leads no longer: {term.lost_reason}", flush=True)
+
+
 def main() -> None:
-    """Waits until it is the leader, and works for as long as it is."""
+    """Waits until it is the leader, and campaigns again after each loss."""
     with redfence.Client() as rf:
-        while True:
-            print(f"{os.getpid()} is ready to take over", flush=True)
-            try:
-                with rf.lock("leader/reports", wait=None, ttl=5, note="leader") as lease:
-                    print(f"{os.getpid()} leads, with token {lease.token}", flush=True)
-                    while lease.held:
-                        # Everything that it writes elsewhere carries the token: an old leader may still be at work.
-                        time.sleep(1)
-            except redfence.LeaseLost as error:
-                print(f"{os.getpid()} leads no longer: {error.reason}", flush=True)
+        print(f"{os.getpid()} is ready to take over", flush=True)
+        rf.election("leader/reports", ttl=5).lead(work, value=rf.name)
 
 
 if __name__ == "__main__":

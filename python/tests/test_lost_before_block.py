@@ -2,13 +2,14 @@
 
 import asyncio
 import json
+import subprocess
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 from proxy import Proxy, response
-from support import LIMIT, eventually, lose, waiters
+from support import LIMIT, eventually, waiters
 
 import redfence
 
@@ -34,16 +35,16 @@ def block_runs(client: redfence.Client, asynchronous: bool, scope: Callable[[Any
 
 @both_clients
 def test_an_earlier_lock_is_lost_during_the_wait_for_a_later_one(
-    rf: redfence.Client, key: str, asynchronous: bool
+    rf: redfence.Client, nodes: str, key: str, asynchronous: bool
 ) -> None:
     names = lost, kept, awaited = [f"{key}/{name}" for name in "abc"]
     with ThreadPoolExecutor(1) as thread:
         with rf.lock(awaited, ttl=300):
-            ran = thread.submit(block_runs, rf, asynchronous, lambda client: client.lock_in_order(names, ttl=300))
+            ran = thread.submit(block_runs, rf, asynchronous, lambda client: client.lock_in_order(names, ttl=3))
             eventually(lambda: waiters(rf, awaited))
-            [tenure] = [each for each in rf.transport.heartbeats.get().tenures.copy() if each.resource == lost]
-            lose(tenure._lease())
-        assert not ran.result(LIMIT)
+            command = [redfence.server.binary(), "break", lost, "--nodes", nodes, "--reason=test", "--yes"]
+            subprocess.run(command, check=True)
+            assert not ran.result(LIMIT)
     with rf.lock_in_order([kept, awaited]) as leases:
         assert all(lease.held for lease in leases.values())
 

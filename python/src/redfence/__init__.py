@@ -15,11 +15,13 @@ from __future__ import annotations
 from ._async.client import AsyncClient
 from ._async.leases import AsyncLease
 from ._claim import ClaimLost
+from ._leader import Leader
 from ._start import local, local_async, shared, shared_async
 from ._sync.client import Client
 from ._sync.leases import Lease
 from .errors import (
     AboveReservation,
+    AlreadyHeld,
     Busy,
     Conflict,
     Exceeded,
@@ -41,6 +43,7 @@ from .server import Server
 
 __all__ = [
     "AboveReservation",
+    "AlreadyHeld",
     "AsyncClient",
     "AsyncLease",
     "Busy",
@@ -49,6 +52,7 @@ __all__ = [
     "Conflict",
     "Exceeded",
     "Fenced",
+    "Leader",
     "Lease",
     "LeaseLost",
     "NoQuorum",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dis
 import inspect
 import threading
 from types import FrameType
@@ -65,9 +66,35 @@ def entered_in_generator() -> bool:
     return _in_generator(_Caller(inspect.currentframe()).frame)
 
 
-def _in_generator(frame: FrameType | None) -> bool:
+class Site:
+    """The statement that entered a block. It does not keep its frame alive. Create it directly in `__enter__`."""
+
+    def __init__(self) -> None:
+        here = inspect.currentframe()
+        frame = _owner(here and here.f_back)
+        self._frame = id(frame), frame and frame.f_code
+        self._line, self._instruction = (frame.f_lineno, frame.f_lasti) if frame else (0, 0)
+
+    def encloses(self, frame: FrameType | None) -> bool:
+        """Whether `frame` runs inside the block."""
+        while frame is not None and (id(frame), frame.f_code) != self._frame:
+            frame = frame.f_back
+        if frame is None:
+            return False
+        # A pool's loop can call `__enter__` for one job, and then start an unrelated job from the same line.
+        was_call = dis.opname[frame.f_code.co_code[self._instruction]].startswith(("CALL", "PRECALL", "CACHE"))
+        return frame.f_lineno != self._line or not was_call
+
+
+def _owner(frame: FrameType | None) -> FrameType | None:
+    """The nearest frame that does not implement a context manager."""
     while frame is not None and (_is_plumbing(frame) or _is_contextlib(frame.f_back)):
         frame = frame.f_back
+    return frame
+
+
+def _in_generator(frame: FrameType | None) -> bool:
+    frame = _owner(frame)
     return frame is not None and bool(frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR))
 
 

@@ -7,14 +7,14 @@ import json
 import math
 import re
 import secrets
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NoReturn
 
 from ._deadline import now
 from ._fork import this_process
 from ._heartbeats import Heartbeats
-from ._tenure import Tenure
+from ._tenure import VOLUNTARY, Tenure
 from .errors import Busy, LeaseLost, NoQuorum, RedfenceError, Rejected, _is_transient
 
 # The server waits for no longer than this in one request.
@@ -41,7 +41,7 @@ class Wanted:
 
     def __init__(
         self,
-        resource: str,
+        resource: str | list[str],
         holder: str,
         *,
         wait: float | None,
@@ -49,7 +49,11 @@ class Wanted:
         note: str | None,
         max_hold: float | None,
         permits: int | None = None,
+        mode: str | None = None,
+        value: str = "",
     ) -> None:
+        several = isinstance(resource, list)
+        self.path = "/v1/leases/batch" if several else "/v1/leases"
         self._until = None if wait is None else now() + wait
         # The allowance for clock error grows with the wait, and must leave most of a short TTL.
         self._longest = min(LONGEST_WAIT, max(1.0, 30 * ttl))
@@ -57,7 +61,7 @@ class Wanted:
         self._polling = False
         self._pause = 0.01
         self._body: dict[str, Any] = {
-            "resource": resource,
+            "resources" if several else "resource": resource,
             "ttl_ms": milliseconds("ttl", ttl),
             "holder": {"name": holder} if note is None else {"name": holder, "note": note},
         }
@@ -65,22 +69,29 @@ class Wanted:
             self._body["max_hold_ms"] = milliseconds("max_hold", max_hold)
         if permits is not None:
             self._body["permits"] = permits
+        if mode is not None:
+            self._body["mode"] = mode
+        if mode == "leader":
+            del self._body["holder"]
+            self._body["value"] = value
         # A wait of several requests keeps its place in the queue under this name.
         self.headers = {"redfence-waiter": secrets.token_hex(16)} if wait is None or wait > self._longest else {}
+        # Such a wait holds locks between its requests, until one with no wait ends it.
+        self._must_end = bool(self.headers) and (several or mode in ("read", "write"))
 
     def _left(self) -> float:
         return LONGEST_WAIT if self._until is None else max(0.0, self._until - now())
 
     def request(self, may_wait: bool) -> tuple[dict[str, Any], float]:
         """The next request, and how long the server may wait."""
-        self._polling = not may_wait or self._left() < self._shortest
+        self._polling = not may_wait or self._left() < self._shortest or self._left() <= 0
         wait = 0.0 if self._polling else min(self._left(), self._longest)
         return {**self._body, "wait_ms": int(wait * 1000)}, wait
 
     def pause_after(self, error: RedfenceError, server_known: bool) -> float | None:
         """Seconds until the next request, or `None` to give up. A server that never answered is not waited for."""
         if self._left() <= 0:
-            return None
+            return 0.0 if self._must_end and isinstance(error, Busy) and not self._polling else None
         if isinstance(error, Busy) and not self._polling:
             return 0.0
         if isinstance(error, (Busy, NoQuorum)) or (server_known and _is_transient(error)):
@@ -94,6 +105,9 @@ class Grant:
 
     _locks = True
     """False for a claim, which excludes only other claims of its task."""
+
+    _companions: tuple[Tenure, ...] = ()
+    """All leases of an open `lock_in_order` block. The loss of one counts for each."""
 
     def __init__(
         self, heartbeats: Heartbeats, resource: str, sent: float, answer: Mapping[str, Any], *, renew: bool = True
@@ -131,7 +145,28 @@ class Grant:
     @property
     def lost_reason(self) -> str | None:
         """Why the lock is lost, if it is. Looks at the clock, and asks nobody."""
-        return "forked" if self._inherited else self._tenure.ended()
+        if self._inherited:
+            return "forked"
+        losses = (reason for tenure in self._companions if (reason := tenure.ended()) and reason not in VOLUNTARY)
+        return self._tenure.ended() or next(losses, None)
+
+    @contextmanager
+    def _listening(self, listener: Callable[[], object]) -> Iterator[None]:
+        """Calls `listener`, from any thread, once the lease is no longer held."""
+
+        def if_ended() -> None:
+            if any(tenure.reason not in (None, *VOLUNTARY) for tenure in tenures) or self._tenure.reason:
+                listener()
+
+        tenures = self._companions or (self._tenure,)
+        try:
+            for tenure in tenures:
+                tenure.listen(if_ended)
+            yield
+        finally:
+            for tenure in tenures:
+                if if_ended in tenure.listeners:
+                    tenure.listeners.remove(if_ended)
 
     @property
     def held(self) -> bool:

@@ -12,10 +12,11 @@ import socket
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from ._collector import collector
 from ._deadline import now
@@ -77,9 +78,14 @@ class Heartbeats:
         """Tries once to release a lease in the background."""
         self._submit(_Job(Exchange(self._endpoint, self._endpoint.encode("DELETE", path)), Exchange.close))
 
+    def release_all(self, answer: Mapping[str, Any]) -> None:
+        """The same for every lease in the response to an acquire."""
+        for grant in answer.get("leases", [answer]):
+            self.release(lease_path(grant["lease_id"]))
+
     def _release_late_grant(self, acquire: Exchange) -> None:
         with suppress(RedfenceError):
-            self.release(lease_path(acquire.result().json()["lease_id"]))
+            self.release_all(acquire.result().json())
 
     def _submit(self, job: _Job) -> None:
         self._inbox.append(job)

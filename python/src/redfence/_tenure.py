@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import quote
 
-from ._blocks import current_worker
+from ._blocks import Site, current_worker
 from ._deadline import Deadline, now
 
 # The reasons for the end of a lease that its holder chose.
@@ -39,6 +39,11 @@ class Tenure:
         """Whether the log already says that the lease was dropped."""
         self.in_generator: bool | None = None
         """Whether the lease's `with` block is in a generator; `None` without a block."""
+        self.site: Site | None = None
+        self.mode: str | None = None
+        self.bounded = False
+        self.group: weakref.WeakSet[Tenure] | None = None
+        """This and the three attributes above serve `Nesting`."""
         self.reason: str | None = None
         self.listeners: list[Callable[[], object]] = []
         """Called at least once when the lease ends, from any thread."""

@@ -9,6 +9,7 @@ from typing import Any
 
 __all__ = [
     "AboveReservation",
+    "AlreadyHeld",
     "Busy",
     "Conflict",
     "Exceeded",
@@ -51,6 +52,10 @@ class Busy(RedfenceError):
         """When it is free at the latest, unless its holder extends it."""
         left = self.problem.get("ms_left")
         return None if left is None else left / 1000
+
+
+class AlreadyHeld(Busy):
+    """The calling thread or task holds the lock itself. Use its lease, or release it first."""
 
 
 class LeaseLost(RedfenceError):

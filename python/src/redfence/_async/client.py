@@ -13,7 +13,8 @@ from .._deadline import now
 from .._twins import Twins
 from ..errors import NoQuorum, Rejected
 from ..server import Server
-from .leases import AsyncHandover, AsyncLease, AsyncLock, AsyncLocks, AsyncSemaphore
+from .election import AsyncElection
+from .leases import AsyncHandover, AsyncLease, AsyncLock, AsyncLocks, AsyncReadWriteLock, AsyncSemaphore
 from .memory import AsyncMemory, json_memory
 from .recipes import AsyncBudget, AsyncTasks
 from .transport import RETRY_FOR, AsyncTransport, path
@@ -75,7 +76,7 @@ class AsyncClient(Twins):
 
         Waits for at most `wait` seconds if somebody else holds it, then raises `Busy`; 0 tries once, `None` has no
         limit. If this process dies, others wait for `ttl` seconds. With `renew=False` only `lease.extend` extends it.
-        The lock is not reentrant. It can also decorate a function.
+        The lock is not reentrant: a nested block raises `AlreadyHeld` at once. It can also decorate a function.
         """
         return AsyncLock(self, resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
 
@@ -99,6 +100,38 @@ class AsyncClient(Twins):
         terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
         return AsyncSemaphore(self, resource, permits=permits, renew=renew, **terms)
 
+    def read_lock(
+        self,
+        resource: str,
+        *,
+        wait: float | None = 60,
+        ttl: float = 10,
+        note: str | None = None,
+        max_hold: float | None = None,
+        renew: bool = True,
+    ) -> AsyncReadWriteLock:
+        """Like `lock`, but shared by up to 16 readers. It excludes `write_lock`, and waits behind earlier writers."""
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        return AsyncReadWriteLock(self, resource, mode="read", renew=renew, **terms)
+
+    def write_lock(
+        self,
+        resource: str,
+        *,
+        wait: float | None = 60,
+        ttl: float = 10,
+        note: str | None = None,
+        max_hold: float | None = None,
+        renew: bool = True,
+    ) -> AsyncReadWriteLock:
+        """Like `lock`, but also waits until every `read_lock` has ended. A reader that calls it gets `AlreadyHeld`."""
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        return AsyncReadWriteLock(self, resource, mode="write", renew=renew, **terms)
+
+    def election(self, name: str, *, ttl: float = 10) -> AsyncElection:
+        """The leader election of this name. If a leader's process dies, the next one starts after `ttl` seconds."""
+        return AsyncElection(self, name, ttl)
+
     def lock_in_order(
         self, resources: Iterable[str], *, wait: float | None = 60, ttl: float = 10, note: str | None = None
     ) -> AsyncLocks:
@@ -106,7 +139,8 @@ class AsyncClient(Twins):
 
         Not all at once: while it waits for the second, it keeps others from the first. But no two clients that take their
         locks so wait for each other for ever. `wait` is for all of them together. If one is lost during the wait for
-        another, the rest are released and `LeaseLost` is raised before the block starts.
+        another, the rest are released and `LeaseLost` is raised before the block starts. Within the block, the loss
+        of one counts for all.
         """
         return AsyncLocks(self, resources, wait=wait, ttl=ttl, note=note)
 

@@ -8,14 +8,15 @@ from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from .._blocks import OpenBlocks
+from .._blocks import OpenBlocks, Site
 from .._deadline import now
 from .._decorator import F, locking
-from .._exchange import TIMEOUT
 from .._grant import Wanted, milliseconds, permit_name, read_ticket
-from .._tenure import VOLUNTARY, lease_path
-from ..errors import Busy, LeaseLost, RedfenceError, Unknown, _is_transient
-from .queues import acquire_slot, turn
+from .._nesting import Nesting
+from .._tenure import VOLUNTARY, Tenure, lease_path
+from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_transient
+from .acquiring import request
+from .queues import turn
 from .transport import RETRY_FOR
 from .waiting import AsyncBlock, AsyncWaitable, sleep
 
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 
 # How long a release waits for a server that is restarting.
 RELEASE_FOR = 5.0
+
+# The number of reader slots of a read-write lock.
+MAX_READERS = 16
 
 
 class AsyncLease(AsyncWaitable):
@@ -100,6 +104,7 @@ class AsyncScope(ABC):
         try:
             # The response can arrive after the lease has expired.
             lease.check()
+            lease._tenure.site = Site()
             lease._tenure.in_generator = self._blocks.enter((lease, AsyncBlock(lease)))
         except BaseException:
             self._blocks.abort()
@@ -161,49 +166,35 @@ class AsyncLock(AsyncScope):
 
     async def _acquire(self, terms: dict[str, Any], expire_if_dropped: bool) -> AsyncLease:
         wanted = Wanted(self._resource, self._client.name, **terms)
-        lease = None
-        try:
-            async with turn(self._client.transport.endpoint, self._resource, terms["wait"]):
-                lease = await self._request(wanted)
-        except BaseException:
-            if lease is not None:
-                lease._abandon()
-            raise
+        heartbeats = self._client.transport.heartbeats.get()
+        nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"))
+        [lease] = await _acquired(self._client, wanted, [nesting], terms, self._renew)
         lease._tenure.expire_if_dropped = expire_if_dropped
         return lease
 
-    async def _request(self, wanted: Wanted) -> AsyncLease:
-        transport = self._client.transport
-        withdraw = transport.heartbeats.get().withdraw
-        while True:
-            admission, may_wait = acquire_slot(transport.endpoint, self._resource)
-            queued = now()
-            try:
-                async with admission:
-                    transport._require_answer(queued)
-                    body, wait = wanted.request(may_wait)
-                    sent = now()
-                    answer = await transport.call(
-                        "POST",
-                        "/v1/leases",
-                        json=body,
-                        headers=wanted.headers,
-                        timeout=wait + TIMEOUT,
-                        interrupted=withdraw,
-                    )
-                break
-            except RedfenceError as error:
-                pause = wanted.pause_after(error, transport.endpoint.last_answer is not None)
-                if pause is None:
-                    raise
-            await sleep(pause)
-        try:
-            lease = AsyncLease(self._client, self._resource, sent, answer.json())
-        except BaseException:
-            transport.heartbeats.get().release(lease_path(answer.json()["lease_id"]))
-            raise
-        lease._tenure.renew = self._renew
-        return lease
+
+async def _acquired(
+    client: AsyncClient, wanted: Wanted, names: list[Nesting], terms: dict[str, Any], renew: bool = True
+) -> list[AsyncLease]:
+    """One lease for each of `names`. If the caller is interrupted, it has none."""
+    leases: list[AsyncLease] = []
+    answer = None
+    wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
+    try:
+        async with turn(client.transport.endpoint, names[0].resource, wait):
+            sent, answer = await request(client.transport, wanted, names)
+            grants = answer.json()
+            for name, grant in zip(names, grants.get("leases", [grants]), strict=True):
+                leases.append(lease := AsyncLease(client, grant.get("resource", name.resource), sent, grant))
+                lease._tenure.renew = renew
+                name.record(lease._tenure, bounded=terms.get("max_hold") is not None)
+    except BaseException:
+        for lease in leases:
+            lease._end("released")
+        if answer is not None:
+            client.transport.heartbeats.get().release_all(answer.json())
+        raise
+    return leases
 
 
 class AsyncSemaphore(AsyncLock):
@@ -223,6 +214,25 @@ class AsyncSemaphore(AsyncLock):
         return locking(function, blocking.semaphore(name, **terms), asynchronous.semaphore(name, **terms))
 
 
+class AsyncReadWriteLock(AsyncLock):
+    """One side of a read-write lock, for an `async with` block or for each call of a function that it decorates."""
+
+    async def locked(self) -> bool:
+        """Whether a writer or any reader holds it."""
+        for name in [self._resource, *(f"{self._resource}/reader-{index}" for index in range(MAX_READERS))]:
+            if await self._client.locked(name):
+                return True
+        return False
+
+    def __call__(self, function: F) -> F:
+        """Holds the lock during each call of a function or coroutine function."""
+        name, terms = self._resource, {**self._terms, "renew": self._renew}
+        blocking, asynchronous = self._client.blocking, self._client.asynchronous
+        if terms.pop("mode") == "read":
+            return locking(function, blocking.read_lock(name, **terms), asynchronous.read_lock(name, **terms))
+        return locking(function, blocking.write_lock(name, **terms), asynchronous.write_lock(name, **terms))
+
+
 class AsyncHandover(AsyncScope):
     """A lease that its previous holder detached."""
 
@@ -235,12 +245,24 @@ class AsyncHandover(AsyncScope):
         sent = now()
         answer = await self._client.transport.call_again("POST", f"{lease_path(self._grant['lease_id'])}/heartbeat")
         lease = AsyncLease(self._client, self._resource, sent, {**self._grant, **answer.json()})
+        Nesting(lease._heartbeats, self._resource).record(lease._tenure)
         lease._tenure.expire_if_dropped = expire_if_dropped
         return lease
 
 
+class _Granted(AsyncScope):
+    """The block of a lease that is already held."""
+
+    def __init__(self, client: AsyncClient, lease: AsyncLease) -> None:
+        super().__init__(client, lease.resource)
+        self._lease = lease
+
+    async def acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease:
+        return self._lease
+
+
 class AsyncLocks:
-    """Several locks for an `async with` block, each taken when the one before is held."""
+    """Several locks for an `async with` block: all of them, or none."""
 
     def __init__(self, client: AsyncClient, resources: Iterable[str], **terms: Any) -> None:
         self._client = client
@@ -253,18 +275,51 @@ class AsyncLocks:
         terms = dict(self._terms)
         wait = terms.pop("wait")
         until = None if wait is None else now() + wait
-        async with AsyncExitStack() as held:
-            leases: dict[str, AsyncLease] = {}
-            for resource in self._resources:
-                left = None if until is None else max(0.0, until - now())
-                lock = self._client.lock(resource, wait=left, **terms)
-                leases[resource] = await held.enter_async_context(lock)
-                for lease in leases.values():
+        granted = await self._request()
+        try:
+            async with AsyncExitStack() as held:
+                leases: dict[str, AsyncLease] = {}
+                for lease in granted:
+                    leases[lease.resource] = await held.enter_async_context(_Granted(self._client, lease))
+                for resource in () if granted else self._resources:
+                    left = None if until is None else max(0.0, until - now())
+                    lock = self._client.lock(resource, wait=left, **terms)
+                    leases[resource] = await held.enter_async_context(lock)
+                    for lease in leases.values():
+                        lease.check()
+                # The link ends first, so that the locks that remain are released.
+                held.callback(_link, list(leases.values()), ())
+                _link(leases.values(), tuple(lease._tenure for lease in leases.values()))
+                for lease in granted[:1]:
                     lease.check()
-            self._blocks.enter(held.pop_all())
+                self._blocks.enter(held.pop_all())
+        except BaseException:
+            for lease in granted:
+                if lease.held:
+                    lease._abandon()
+            raise
         return leases
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self._blocks.exit().__aexit__(kind, error, trace)
+
+    async def _request(self) -> list[AsyncLease]:
+        """All leases; or none, if there is only one lock or the server is older than 0.4.0."""
+        if len(self._resources) < 2:
+            return []
+        wanted = Wanted(self._resources, self._client.name, max_hold=None, **self._terms)
+        heartbeats = self._client.transport.heartbeats.get()
+        try:
+            names = [Nesting(heartbeats, resource) for resource in self._resources]
+            return await _acquired(self._client, wanted, names, self._terms)
+        except Rejected as error:
+            if error.problem.get("code") != "no_such_call":
+                raise
+        return []
+
+
+def _link(leases: Iterable[AsyncLease], tenures: tuple[Tenure, ...]) -> None:
+    for lease in leases:
+        lease._companions = tenures

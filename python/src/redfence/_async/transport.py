@@ -33,7 +33,7 @@ def path(*parts: str) -> str:
 
 def _lane(method: str, path: str, headers: Mapping[str, str] | None) -> str | None:
     """A holder must not queue behind requests that wait for it. Acquires have their own queues, extensions none."""
-    if path.startswith("/v1/leases"):
+    if path.startswith(("/v1/leases", "/v1/leaders")):
         return "release" if method == "DELETE" else None
     return "fenced" if headers and "redfence-lease" in headers else "plain"
 

@@ -35,12 +35,8 @@ class AsyncWaitable(Grant):
         """Waits until the lock is lost or released, and returns the reason."""
         if self.held:
             ended = asyncio.Event()
-            listener = _on_this_loop(ended.set)
-            self._tenure.listen(listener)
-            try:
+            with self._listening(_on_this_loop(ended.set)):
                 await ended.wait()
-            finally:
-                self._tenure.listeners.remove(listener)
         return self.lost_reason or "released"
 
 

@@ -15,7 +15,8 @@ from .._deadline import now
 from .._twins import Twins
 from ..errors import NoQuorum, Rejected
 from ..server import Server
-from .leases import Handover, Lease, Lock, Locks, Semaphore
+from .election import Election
+from .leases import Handover, Lease, Lock, Locks, ReadWriteLock, Semaphore
 from .memory import Memory, json_memory
 from .recipes import Budget, Tasks
 from .transport import RETRY_FOR, Transport, path
@@ -77,7 +78,7 @@ class Client(Twins):
 
         Waits for at most `wait` seconds if somebody else holds it, then raises `Busy`; 0 tries once, `None` has no
         limit. If this process dies, others wait for `ttl` seconds. With `renew=False` only `lease.extend` extends it.
-        The lock is not reentrant. It can also decorate a function.
+        The lock is not reentrant: a nested block raises `AlreadyHeld` at once. It can also decorate a function.
         """
         return Lock(self, resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
 
@@ -101,6 +102,38 @@ class Client(Twins):
         terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
         return Semaphore(self, resource, permits=permits, renew=renew, **terms)
 
+    def read_lock(
+        self,
+        resource: str,
+        *,
+        wait: float | None = 60,
+        ttl: float = 10,
+        note: str | None = None,
+        max_hold: float | None = None,
+        renew: bool = True,
+    ) -> ReadWriteLock:
+        """Like `lock`, but shared by up to 16 readers. It excludes `write_lock`, and waits behind earlier writers."""
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        return ReadWriteLock(self, resource, mode="read", renew=renew, **terms)
+
+    def write_lock(
+        self,
+        resource: str,
+        *,
+        wait: float | None = 60,
+        ttl: float = 10,
+        note: str | None = None,
+        max_hold: float | None = None,
+        renew: bool = True,
+    ) -> ReadWriteLock:
+        """Like `lock`, but also waits until every `read_lock` has ended. A reader that calls it gets `AlreadyHeld`."""
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        return ReadWriteLock(self, resource, mode="write", renew=renew, **terms)
+
+    def election(self, name: str, *, ttl: float = 10) -> Election:
+        """The leader election of this name. If a leader's process dies, the next one starts after `ttl` seconds."""
+        return Election(self, name, ttl)
+
     def lock_in_order(
         self, resources: Iterable[str], *, wait: float | None = 60, ttl: float = 10, note: str | None = None
     ) -> Locks:
@@ -108,7 +141,8 @@ class Client(Twins):
 
         Not all at once: while it waits for the second, it keeps others from the first. But no two clients that take their
         locks so wait for each other for ever. `wait` is for all of them together. If one is lost during the wait for
-        another, the rest are released and `LeaseLost` is raised before the block starts.
+        another, the rest are released and `LeaseLost` is raised before the block starts. Within the block, the loss
+        of one counts for all.
         """
         return Locks(self, resources, wait=wait, ttl=ttl, note=note)
 

@@ -10,14 +10,15 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from .._blocks import OpenBlocks
+from .._blocks import OpenBlocks, Site
 from .._deadline import now
 from .._decorator import F, locking
-from .._exchange import TIMEOUT
 from .._grant import Wanted, milliseconds, permit_name, read_ticket
-from .._tenure import VOLUNTARY, lease_path
-from ..errors import Busy, LeaseLost, RedfenceError, Unknown, _is_transient
-from .queues import acquire_slot, turn
+from .._nesting import Nesting
+from .._tenure import VOLUNTARY, Tenure, lease_path
+from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_transient
+from .acquiring import request
+from .queues import turn
 from .transport import RETRY_FOR
 from .waiting import Block, Waitable, sleep
 
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
 
 # How long a release waits for a server that is restarting.
 RELEASE_FOR = 5.0
+
+# The number of reader slots of a read-write lock.
+MAX_READERS = 16
 
 
 class Lease(Waitable):
@@ -102,6 +106,7 @@ class Scope(ABC):
         try:
             # The response can arrive after the lease has expired.
             lease.check()
+            lease._tenure.site = Site()
             lease._tenure.in_generator = self._blocks.enter((lease, Block(lease)))
         except BaseException:
             self._blocks.abort()
@@ -163,49 +168,35 @@ class Lock(Scope):
 
     def _acquire(self, terms: dict[str, Any], expire_if_dropped: bool) -> Lease:
         wanted = Wanted(self._resource, self._client.name, **terms)
-        lease = None
-        try:
-            with turn(self._client.transport.endpoint, self._resource, terms["wait"]):
-                lease = self._request(wanted)
-        except BaseException:
-            if lease is not None:
-                lease._abandon()
-            raise
+        heartbeats = self._client.transport.heartbeats.get()
+        nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"))
+        [lease] = _acquired(self._client, wanted, [nesting], terms, self._renew)
         lease._tenure.expire_if_dropped = expire_if_dropped
         return lease
 
-    def _request(self, wanted: Wanted) -> Lease:
-        transport = self._client.transport
-        withdraw = transport.heartbeats.get().withdraw
-        while True:
-            admission, may_wait = acquire_slot(transport.endpoint, self._resource)
-            queued = now()
-            try:
-                with admission:
-                    transport._require_answer(queued)
-                    body, wait = wanted.request(may_wait)
-                    sent = now()
-                    answer = transport.call(
-                        "POST",
-                        "/v1/leases",
-                        json=body,
-                        headers=wanted.headers,
-                        timeout=wait + TIMEOUT,
-                        interrupted=withdraw,
-                    )
-                break
-            except RedfenceError as error:
-                pause = wanted.pause_after(error, transport.endpoint.last_answer is not None)
-                if pause is None:
-                    raise
-            sleep(pause)
-        try:
-            lease = Lease(self._client, self._resource, sent, answer.json())
-        except BaseException:
-            transport.heartbeats.get().release(lease_path(answer.json()["lease_id"]))
-            raise
-        lease._tenure.renew = self._renew
-        return lease
+
+def _acquired(
+    client: Client, wanted: Wanted, names: list[Nesting], terms: dict[str, Any], renew: bool = True
+) -> list[Lease]:
+    """One lease for each of `names`. If the caller is interrupted, it has none."""
+    leases: list[Lease] = []
+    answer = None
+    wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
+    try:
+        with turn(client.transport.endpoint, names[0].resource, wait):
+            sent, answer = request(client.transport, wanted, names)
+            grants = answer.json()
+            for name, grant in zip(names, grants.get("leases", [grants]), strict=True):
+                leases.append(lease := Lease(client, grant.get("resource", name.resource), sent, grant))
+                lease._tenure.renew = renew
+                name.record(lease._tenure, bounded=terms.get("max_hold") is not None)
+    except BaseException:
+        for lease in leases:
+            lease._end("released")
+        if answer is not None:
+            client.transport.heartbeats.get().release_all(answer.json())
+        raise
+    return leases
 
 
 class Semaphore(Lock):
@@ -225,6 +216,25 @@ class Semaphore(Lock):
         return locking(function, blocking.semaphore(name, **terms), asynchronous.semaphore(name, **terms))
 
 
+class ReadWriteLock(Lock):
+    """One side of a read-write lock, for a `with` block or for each call of a function that it decorates."""
+
+    def locked(self) -> bool:
+        """Whether a writer or any reader holds it."""
+        for name in [self._resource, *(f"{self._resource}/reader-{index}" for index in range(MAX_READERS))]:
+            if self._client.locked(name):
+                return True
+        return False
+
+    def __call__(self, function: F) -> F:
+        """Holds the lock during each call of a function or coroutine function."""
+        name, terms = self._resource, {**self._terms, "renew": self._renew}
+        blocking, asynchronous = self._client.blocking, self._client.asynchronous
+        if terms.pop("mode") == "read":
+            return locking(function, blocking.read_lock(name, **terms), asynchronous.read_lock(name, **terms))
+        return locking(function, blocking.write_lock(name, **terms), asynchronous.write_lock(name, **terms))
+
+
 class Handover(Scope):
     """A lease that its previous holder detached."""
 
@@ -237,12 +247,24 @@ class Handover(Scope):
         sent = now()
         answer = self._client.transport.call_again("POST", f"{lease_path(self._grant['lease_id'])}/heartbeat")
         lease = Lease(self._client, self._resource, sent, {**self._grant, **answer.json()})
+        Nesting(lease._heartbeats, self._resource).record(lease._tenure)
         lease._tenure.expire_if_dropped = expire_if_dropped
         return lease
 
 
+class _Granted(Scope):
+    """The block of a lease that is already held."""
+
+    def __init__(self, client: Client, lease: Lease) -> None:
+        super().__init__(client, lease.resource)
+        self._lease = lease
+
+    def acquire(self, *, expire_if_dropped: bool = False) -> Lease:
+        return self._lease
+
+
 class Locks:
-    """Several locks for a `with` block, each taken when the one before is held."""
+    """Several locks for a `with` block: all of them, or none."""
 
     def __init__(self, client: Client, resources: Iterable[str], **terms: Any) -> None:
         self._client = client
@@ -255,18 +277,51 @@ class Locks:
         terms = dict(self._terms)
         wait = terms.pop("wait")
         until = None if wait is None else now() + wait
-        with ExitStack() as held:
-            leases: dict[str, Lease] = {}
-            for resource in self._resources:
-                left = None if until is None else max(0.0, until - now())
-                lock = self._client.lock(resource, wait=left, **terms)
-                leases[resource] = held.enter_context(lock)
-                for lease in leases.values():
+        granted = self._request()
+        try:
+            with ExitStack() as held:
+                leases: dict[str, Lease] = {}
+                for lease in granted:
+                    leases[lease.resource] = held.enter_context(_Granted(self._client, lease))
+                for resource in () if granted else self._resources:
+                    left = None if until is None else max(0.0, until - now())
+                    lock = self._client.lock(resource, wait=left, **terms)
+                    leases[resource] = held.enter_context(lock)
+                    for lease in leases.values():
+                        lease.check()
+                # The link ends first, so that the locks that remain are released.
+                held.callback(_link, list(leases.values()), ())
+                _link(leases.values(), tuple(lease._tenure for lease in leases.values()))
+                for lease in granted[:1]:
                     lease.check()
-            self._blocks.enter(held.pop_all())
+                self._blocks.enter(held.pop_all())
+        except BaseException:
+            for lease in granted:
+                if lease.held:
+                    lease._abandon()
+            raise
         return leases
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._blocks.exit().__exit__(kind, error, trace)
+
+    def _request(self) -> list[Lease]:
+        """All leases; or none, if there is only one lock or the server is older than 0.4.0."""
+        if len(self._resources) < 2:
+            return []
+        wanted = Wanted(self._resources, self._client.name, max_hold=None, **self._terms)
+        heartbeats = self._client.transport.heartbeats.get()
+        try:
+            names = [Nesting(heartbeats, resource) for resource in self._resources]
+            return _acquired(self._client, wanted, names, self._terms)
+        except Rejected as error:
+            if error.problem.get("code") != "no_such_call":
+                raise
+        return []
+
+
+def _link(leases: Iterable[Lease], tenures: tuple[Tenure, ...]) -> None:
+    for lease in leases:
+        lease._companions = tenures

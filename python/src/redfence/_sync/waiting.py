@@ -30,11 +30,8 @@ class Waitable(Grant):
         """Waits until the lock is lost or released, and returns the reason; `None` after `timeout` seconds."""
         if self.held:
             ended = threading.Event()
-            self._tenure.listen(ended.set)
-            try:
+            with self._listening(ended.set):
                 ended.wait(timeout)
-            finally:
-                self._tenure.listeners.remove(ended.set)
         return self.lost_reason
 
 

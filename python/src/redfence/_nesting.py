@@ -1,0 +1,63 @@
+"""Recognizes a caller that would wait for a lock that it holds itself."""
+
+from __future__ import annotations
+
+import inspect
+from dataclasses import dataclass
+from weakref import WeakSet, WeakValueDictionary
+
+from ._blocks import current_worker
+from ._tenure import Tenure
+from .errors import AlreadyHeld, Busy
+
+# Each tenure keeps its own group alive.
+_groups: WeakValueDictionary[object, WeakSet[Tenure]] = WeakValueDictionary()
+
+
+@dataclass(frozen=True)
+class Nesting:
+    """The leases on one name that the calling thread or task has acquired through one client."""
+
+    client: object
+    resource: str
+    mode: str | None = None
+    permits: int | None = None
+
+    def record(self, tenure: Tenure, *, bounded: bool = False) -> None:
+        """Adds a lease that the caller has just acquired. `bounded` means that it has its own maximum hold."""
+        tenure.mode, tenure.bounded = self.mode, bounded
+        tenure.group = _groups.setdefault(self._key(), WeakSet())
+        tenure.group.add(tenure)
+
+    def is_deadlock(self) -> bool:
+        """Whether blocks that enclose the caller hold the lock, and will for as long as it waits."""
+        return self._suffice([tenure for tenure in self._obstacles() if _outlasts_the_caller(tenure)])
+
+    def explain(self, busy: Busy) -> AlreadyHeld | None:
+        """A more precise error, if the caller's own leases are the obstacle."""
+        obstacles = self._obstacles()
+        if not self._suffice(obstacles):
+            return None
+        if self.permits is not None:
+            what = f"every permit of {self.resource!r}"
+        elif all(tenure.mode == "read" for tenure in obstacles):
+            what = f"a read lock on {self.resource!r}, which cannot be upgraded"
+        else:
+            what = f"the lock on {self.resource!r}, which is not reentrant"
+        return AlreadyHeld(f"this thread or task already holds {what}; use that lease or release it", busy.problem)
+
+    def _key(self) -> object:
+        return self.client, self.resource, self.permits is None, id(current_worker())
+
+    def _obstacles(self) -> list[Tenure]:
+        group, worker = _groups.get(self._key(), ()), current_worker()
+        held = [tenure for tenure in list(group) if tenure.worker() is worker and not tenure.ended()]
+        return [tenure for tenure in held if tenure.mode != "read" or self.mode == "write"]
+
+    def _suffice(self, obstacles: list[Tenure]) -> bool:
+        return len(obstacles) >= (self.permits or 1)
+
+
+def _outlasts_the_caller(tenure: Tenure) -> bool:
+    lasting = tenure.renew and not tenure.bounded
+    return lasting and tenure.site is not None and tenure.site.encloses(inspect.currentframe())

@@ -1,0 +1,41 @@
+"""The requests of one acquisition."""
+
+# Written by make_sync.py from _async: change that.
+
+from __future__ import annotations
+
+from .._deadline import now
+from .._exchange import TIMEOUT, Response
+from .._grant import Wanted
+from .._nesting import Nesting
+from ..errors import Busy, RedfenceError
+from .queues import acquire_slot
+from .transport import Transport
+from .waiting import sleep
+
+
+def request(transport: Transport, wanted: Wanted, names: list[Nesting]) -> tuple[float, Response]:
+    """Repeats the request until it is granted or the wait is over. Returns when it was sent, and its response."""
+    withdraw = transport.heartbeats.get().withdraw
+    while True:
+        # A nested call still asks once: the outer lease may have been lost without notice.
+        nested = any(name.is_deadlock() for name in names)
+        admission, may_wait = acquire_slot(transport.endpoint, names[0].resource)
+        queued = now()
+        try:
+            with admission:
+                transport._require_answer(queued)
+                body, wait = wanted.request(may_wait and not nested)
+                sent = now()
+                return sent, transport.call(
+                    "POST", wanted.path, json=body, headers=wanted.headers, timeout=wait + TIMEOUT, interrupted=withdraw
+                )
+        except RedfenceError as error:
+            pause = wanted.pause_after(error, transport.endpoint.last_answer is not None)
+            if isinstance(error, Busy) and (pause is None or nested):
+                for name in names:
+                    if (pause is None or name.is_deadlock()) and (own := name.explain(error)):
+                        raise own from None
+            if pause is None:
+                raise
+        sleep(pause)

@@ -1,0 +1,106 @@
+"""Leader election."""
+
+# Written by make_sync.py from _async: change that.
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from .._decorator import F, locking
+from .._exchange import TIMEOUT
+from .._leader import Leader
+from .._tenure import VOLUNTARY
+from ..errors import LeaseLost, RedfenceError, _is_transient
+from .leases import Lease, Lock, _Granted
+from .transport import path
+from .waiting import sleep
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from .client import Client
+
+T = TypeVar("T")
+
+# How long one request of an observer waits for a change, and the pause after one that failed.
+WATCH_FOR = 25.0
+WATCH_PAUSE = 0.5
+
+
+class Campaign(Lock):
+    """One term for a `with` block, or for each call of a function that it decorates."""
+
+    def __call__(self, function: F) -> F:
+        """Leads during each call of a function or coroutine function."""
+        name, ttl, value, wait = self._resource, self._terms["ttl"], self._terms["value"], self._terms["wait"]
+        blocking = self._client.blocking.election(name, ttl=ttl).campaign(value, wait=wait)
+        return locking(function, blocking, self._client.asynchronous.election(name, ttl=ttl).campaign(value, wait=wait))
+
+
+class Election:
+    """At most one candidate leads at a time. A term is a lease with a fencing token and no maximum hold."""
+
+    def __init__(self, client: Client, name: str, ttl: float) -> None:
+        self._client = client
+        self._name = name
+        self._ttl = ttl
+
+    def campaign(self, value: str = "", *, wait: float | None = None) -> Campaign:
+        """One term for a `with` block, whose end resigns. Raises `Busy` if it is not elected within `wait` seconds.
+
+        Observers see `value`, such as this process's address: one line of up to 200 bytes.
+        """
+        terms: dict[str, Any] = {"wait": wait, "ttl": self._ttl, "note": None, "max_hold": None}
+        return Campaign(self._client, self._name, mode="leader", value=value, **terms)
+
+    def lead(self, work: Callable[[Lease], T], value: str = "") -> T:
+        """Calls `work` with the lease of each term. When it ends within its term, resigns and returns its result.
+
+        After a loss, this waits for `work` to end, discards its result and campaigns again. A coroutine is cancelled;
+        a blocking function must watch `lease.held` or call `lease.check()`. Any other exception resigns and propagates.
+        """
+        while True:
+            term = self.campaign(value).acquire()
+            try:
+                with _Granted(self._client, term):
+                    return work(term)
+            except LeaseLost:
+                if term.lost_reason in (*VOLUNTARY, "forked"):
+                    raise
+            # What remains of the term on the nodes would delay the next one.
+            term.release()
+
+    def leader(self) -> Leader | None:
+        """The current leader, if there is one. The answer can be outdated when it arrives."""
+        answer = self._client.transport.call_again("GET", path("leaders", self._name))
+        return _leader(answer.json())
+
+    def watch(self) -> Iterator[Leader | None]:
+        """Yields the current leader and then each change, with `None` while no leader is known, as in an outage.
+
+        It never yields an older term after a newer one, but can skip a short one.
+        """
+        transport, known = self._client.transport, self.leader()
+        newest = 0
+        while True:
+            yield known
+            newest = known.token if known else newest
+            params = {"known": known.token if known else 0, "not_before": newest, "wait_ms": int(WATCH_FOR * 1000)}
+            leader = known
+            while leader == known:
+                try:
+                    target = path("leaders", self._name)
+                    answer = transport.call("GET", target, params=params, timeout=WATCH_FOR + TIMEOUT)
+                    leader = _leader(answer.json())
+                except RedfenceError as error:
+                    if not _is_transient(error):
+                        raise
+                    leader = None
+                    sleep(WATCH_PAUSE)
+            known = leader
+
+
+def _leader(answer: dict[str, Any]) -> Leader | None:
+    leader = answer["leader"]
+    return None if leader is None else Leader(leader["token"], leader["value"])

@@ -1,0 +1,146 @@
+"""Several locks at once, read-write locks and leader election."""
+
+import asyncio
+import json
+import queue
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from proxy import response
+from support import LIMIT, eventually, lose, waiters
+
+import redfence
+from redfence import _grant
+
+
+def test_a_set_is_one_request_with_a_token_for_each_name(flaky, proxy, key):
+    names = [f"{key}/a", f"{key}/b"]
+    proxy.once("POST /v1/leases/batch", lambda forward: forward())
+    with flaky.lock_in_order(names[::-1] * 2) as leases:
+        assert [lease.resource for lease in leases.values()] == list(leases) == names
+        for name in names:
+            flaky.memory.write(name, 1, lease=leases[name])
+    assert [lease.lost_reason for lease in leases.values()] == ["released"] * 2
+    with flaky.lock_in_order([]) as leases:
+        assert leases == {}
+
+
+def test_a_server_without_the_route_is_asked_for_one_lock_at_a_time(flaky, proxy, key):
+    problem = json.dumps({"code": "no_such_call", "detail": "this path does not support the method"}).encode()
+    proxy.once("POST /v1/leases/batch", lambda forward: response(405, problem))
+    with flaky.lock_in_order([key, f"{key}/b"]) as leases:
+        assert all(flaky.locked(name) for name in leases) and len(leases) == 2
+
+
+def test_losing_one_lock_loses_the_set_and_releases_the_rest(rf, key):
+    lost, kept = names = [f"{key}/a", f"{key}/b"]
+    with ThreadPoolExecutor(1) as thread, pytest.raises(redfence.LeaseLost), rf.lock_in_order(names, ttl=300) as leases:
+        noticed = thread.submit(leases[kept].lost, LIMIT)
+        lose(leases[lost])
+        assert noticed.result() and not leases[kept].held and rf.locked(kept)
+    assert not rf.locked(kept)
+
+
+def test_releasing_one_lock_early_leaves_the_rest(rf, key):
+    with rf.lock_in_order([key, f"{key}/b"]) as leases:
+        leases[key].release()
+        assert leases[f"{key}/b"].held
+
+
+def test_a_timeout_after_several_requests_names_the_holder_and_leaves_nothing(rf, key, monkeypatch):
+    monkeypatch.setattr(_grant, "LONGEST_WAIT", 0.6)
+    with redfence.Client(rf.url, name="other") as other, other.lock(f"{key}/b"):
+        with pytest.raises(redfence.Busy) as busy, rf.lock_in_order([f"{key}/a", f"{key}/b"], wait=1.2, ttl=300):
+            pass
+        assert busy.value.holder == "other"
+        rf.acquire(f"{key}/a").release()
+
+
+@pytest.mark.anyio
+async def test_a_cancelled_wait_frees_the_earlier_locks(arf, key):
+    first, second = names = [f"{key}/a", f"{key}/b"]
+    async with arf.lock(second):
+        waiting = asyncio.create_task(arf.lock_in_order(names, ttl=300).__aenter__())
+        await asyncio.to_thread(eventually, lambda: waiters(arf, second))
+        assert await arf.locked(first)
+        waiting.cancel()
+        async with arf.lock(first):
+            assert waiting.cancelled()
+
+
+def test_readers_share_and_a_waiting_writer_holds_back_later_ones(rf, key):
+    @rf.write_lock(key)
+    def write():
+        rf.memory.write(key, "new")
+
+    with ThreadPoolExecutor(1) as thread:
+        with rf.read_lock(key) as first, rf.read_lock(key) as second:
+            assert first.resource != second.resource and first.resource.startswith(f"{key}/reader-")
+            for lease in (second, first, second):
+                assert rf.memory.read(key, lease=lease).value is None
+            assert rf.write_lock(key).locked()
+            writer = thread.submit(write)
+            eventually(lambda: rf.locked(key))
+            assert rf.read_lock(key).try_acquire() is None and not writer.done()
+        writer.result(LIMIT)
+    assert rf.read_lock(key)(lambda: rf.memory.get(key))() == "new"
+    assert not rf.read_lock(key).locked()
+
+
+def test_a_leader_campaigns_again_only_after_its_work_has_ended(rf, key):
+    election, terms, finish = rf.election(key, ttl=300), queue.Queue(), threading.Semaphore(0)
+
+    def work(term):
+        terms.put(term)
+        assert finish.acquire(timeout=LIMIT)
+        return term.token
+
+    with ThreadPoolExecutor(1) as thread:
+        leading = thread.submit(election.lead, work, "here")
+        first = terms.get(timeout=LIMIT)
+        assert eventually(election.leader) == redfence.Leader(first.token, "here")
+        lose(first)
+        with election.campaign("there") as between:
+            assert terms.empty() and not waiters(rf, key)
+        finish.release(2)
+        assert leading.result(LIMIT) > between.token > first.token
+    assert election.leader() is None
+
+
+@pytest.mark.anyio
+async def test_a_lost_term_cancels_its_coroutine_and_other_errors_resign(arf, key):
+    events = []
+
+    async def work(term):
+        events.append("start")
+        if len(events) > 1:
+            raise redfence.LeaseLost("of another lock")
+        try:
+            lose(term)
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0)
+            events.append("end")
+
+    with pytest.raises(redfence.LeaseLost, match="another lock"):
+        await asyncio.wait_for(arf.election(key, ttl=300).lead(work), LIMIT)
+    assert events == ["start", "end", "start"] and not await arf.locked(key)
+
+
+def test_an_observer_sees_terms_and_vacancies_and_outlasts_an_outage(rf, flaky, proxy, key):
+    election, watch = rf.election(key, ttl=300), flaky.election(key).watch()
+    assert next(watch) is None
+    with election.campaign("a") as term:
+        assert next(watch) == redfence.Leader(term.token, "a")
+        proxy.once("GET /v1/leaders", lambda forward: response(502, b""))
+        assert next(watch) is None
+        proxy.once(f"known=0&not_before={term.token}", lambda forward: forward())
+        assert next(watch) == redfence.Leader(term.token, "a")
+    assert next(watch) is None
+
+
+@pytest.mark.parametrize("value", ["x" * 201, "two\nlines", 7])
+def test_a_value_that_cannot_be_published_is_rejected(rf, key, value):
+    with pytest.raises(redfence.Rejected, match="value"):
+        rf.election(key).lead(print, value)
