@@ -171,7 +171,8 @@ async def test_cancellation_at_every_await_frees_the_locks(arf, key, answered):
     for step in itertools.count():
         try:
             await cancelled_at(step, work(), answered)
-            assert step >= 6, "a cancellation was swallowed"
+            # One request for both locks, a read, a write and two releases.
+            assert step >= 5, "a cancellation was swallowed"
             break
         except asyncio.CancelledError:
             async with locks:
