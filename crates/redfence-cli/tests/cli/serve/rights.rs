@@ -25,6 +25,8 @@ const OF_A_LEASE: [(&str, u16); 3] = [
 /// A row with 412 is sent with an outdated `If-Match`.
 const PROTECTED: &[(&str, &str, u16, &str)] = &[
     ("POST /v1/leases", "lock", 200, r#"{"resource": "NAME", "wait_ms": 30000, "ttl_ms": 300000}"#),
+    ("POST /v1/leases/batch", "lock", 200, r#"{"resources": ["NAME"], "wait_ms": 30000, "ttl_ms": 300000}"#),
+    ("GET /v1/leaders/{election}", "lock", 200, ""),
     ("GET /v1/locks?prefix=NAME", "lock", 200, ""),
     ("GET /v1/locks/{resource}", "lock", 200, ""),
     ("POST /v1/locks/{resource}/break", "admin", 200, r#"{"reason": "stuck"}"#),
