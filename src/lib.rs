@@ -131,6 +131,8 @@ pub mod node;
 pub mod primitives;
 #[cfg(feature = "redis")]
 mod spans;
+#[cfg(feature = "redis")]
+mod sync;
 #[doc(hidden)]
 pub mod text;
 

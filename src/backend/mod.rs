@@ -197,7 +197,7 @@ impl Backend {
 
     /// Identifies the counters behind the tokens, so that a store never compares those of two namespaces.
     pub(crate) fn default_id(&self) -> BackendId {
-        match self.as_redlock().map_or("", |redlock| redlock.cluster.namespace().chosen()) {
+        match self.as_redlock().map_or("", |redlock| redlock.cluster.layout.namespace.chosen()) {
             "" => BackendId::new(self.name()),
             namespace => BackendId::new(format!("{}:{namespace}", self.name())),
         }
@@ -229,16 +229,16 @@ impl Backend {
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {
-        on!(self, redlock => redlock.cluster.clock(), queue => queue.settings.clock.as_ref())
+        on!(self, redlock => &*redlock.cluster.clock, queue => queue.settings.clock.as_ref())
     }
 
     pub(crate) fn entropy(&self) -> &dyn Entropy {
-        on!(self, redlock => redlock.cluster.entropy(), queue => queue.settings.entropy.as_ref())
+        on!(self, redlock => &*redlock.cluster.entropy, queue => queue.settings.entropy.as_ref())
     }
 
     /// A service votes within itself: from outside it is one.
     pub(crate) fn quorum(&self) -> Quorum {
-        on!(self, redlock => redlock.cluster.settings.quorum, _ => Quorum::of(1))
+        on!(self, redlock => redlock.cluster.quorum, _ => Quorum::of(1))
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
@@ -315,7 +315,7 @@ impl Backend {
         Box::pin(async move {
             on!(self,
             redlock => {
-                let reason = Label::new(reason, redlock.cluster.clock().unix_micros());
+                let reason = Label::new(reason, redlock.cluster.clock.unix_micros());
                 redlock.evict(resource, owners, remaining, &reason).await
             },
             queue => {
@@ -342,8 +342,8 @@ impl Backend {
 
     /// Waits until nothing is left to clear up.
     pub(crate) fn drain(&self) -> BoxFuture<'_, ()> {
-        Box::pin(
-            async move { on!(self, redlock => redlock.cluster.drain().await, queue => queue.drain().await) },
-        )
+        Box::pin(async move {
+            on!(self, redlock => redlock.cluster.tasks.wait().await, queue => queue.drain().await)
+        })
     }
 }

@@ -27,11 +27,8 @@ pub struct LockBuilder {
     backend: BackendConfig,
     bad_url: Option<ConfigError>,
     backend_id: Option<BackendId>,
-    ttl: Duration,
-    backoff: Backoff,
-    max_hold: Duration,
+    defaults: Defaults,
     max_rejoin_wait: Duration,
-    extend_interval: Option<Duration>,
     label: Option<Arc<str>>,
     clock: Option<Arc<dyn Clock>>,
     entropy: Option<Arc<dyn Entropy>>,
@@ -43,11 +40,13 @@ impl Default for LockBuilder {
             backend: BackendConfig::default(),
             bad_url: None,
             backend_id: None,
-            ttl: Duration::from_secs(10),
-            backoff: Backoff { initial: Duration::from_millis(4), max: Duration::from_millis(250) },
-            max_hold: Duration::from_secs(3600),
+            defaults: Defaults {
+                ttl: Duration::from_secs(10),
+                backoff: Backoff { initial: Duration::from_millis(4), max: Duration::from_millis(250) },
+                max_hold: Some(HOUR),
+                extend_interval: None,
+            },
             max_rejoin_wait: DEFAULT_CAP.as_duration(),
-            extend_interval: None,
             label: None,
             clock: None,
             entropy: None,
@@ -216,7 +215,7 @@ impl LockBuilder {
     ///
     /// If a holder crashes, the lock stays taken for up to this long. Extend the lock for longer work.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.ttl = ttl;
+        self.defaults.ttl = ttl;
         self
     }
 
@@ -259,13 +258,13 @@ impl LockBuilder {
     /// 1 ms to 24 h; default: 4 ms and 250 ms. A release, or the end of the holder's TTL, ends a pause early.
     /// On Redis, the first waiter polls every `max`, and the others less often.
     pub fn backoff(mut self, initial: Duration, max: Duration) -> Self {
-        self.backoff = Backoff { initial, max };
+        self.defaults.backoff = Backoff { initial, max };
         self
     }
 
     /// Limits the total time for which a lock is extended automatically; at least 1 ms. Default: 1 h.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
-        self.max_hold = max_hold;
+        self.defaults.max_hold = Some(max_hold);
         self
     }
 
@@ -277,7 +276,7 @@ impl LockBuilder {
     /// keep `interval + max(of both)` below the validity. With the default interval and a node
     /// timeout of 500 ms, TTLs above 1.6 s do; with 5 s, TTLs above 16 s.
     pub fn extend_interval(mut self, interval: Duration) -> Self {
-        self.extend_interval = Some(interval);
+        self.defaults.extend_interval = Some(interval);
         self
     }
 
@@ -322,8 +321,8 @@ impl LockBuilder {
 
     /// Allows one node, or an even number of nodes. Default: false.
     ///
-    /// A single Sentinel group or cluster does not need it. One node tolerates no failure. An even number tolerates no more failures than one node
-    /// fewer.
+    /// A single Sentinel group or cluster does not need it. One node tolerates no failure. An even number
+    /// tolerates no more failures than one node fewer.
     pub fn allow_weak_quorum(mut self, allow: bool) -> Self {
         self.backend.allow_weak_quorum = allow;
         self
@@ -372,19 +371,13 @@ impl LockBuilder {
         let cap = Ttl::from_millis(given.as_millis() as u64).filter(|_| (min..=max).contains(&given));
         self.backend.cap =
             cap.ok_or(ConfigError::OutOfRange { what: "the maximum rejoin wait", given, min, max })?;
-        checked_ttl(self.ttl, self.backend.drift)?;
-        let defaults = Defaults {
-            ttl: self.ttl,
-            backoff: self.backoff,
-            max_hold: Some(self.max_hold),
-            extend_interval: self.extend_interval,
-        };
-        defaults.check()?;
+        checked_ttl(self.defaults.ttl, self.backend.drift)?;
+        self.defaults.check()?;
         let clock = self.clock.unwrap_or_else(|| Arc::new(SystemClock::default()));
         let entropy = self.entropy.unwrap_or_else(|| Arc::new(SystemEntropy::default()));
         let mode = self.backend.mode;
         let backend = Backend::new(self.backend, clock, entropy)?;
         let id = self.backend_id.unwrap_or_else(|| backend.default_id());
-        Ok(DistributedLock::new(backend, defaults, id, self.label, mode))
+        Ok(DistributedLock::new(backend, self.defaults, id, self.label, mode))
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -11,6 +11,7 @@ use crate::backend::News;
 use crate::lease::Lease;
 use crate::lease::error::AcquireError;
 use crate::proto::semaphore::Size;
+use crate::sync::Mutex;
 
 const MAX_SPARE: usize = 1024;
 
@@ -50,17 +51,13 @@ pub(super) struct Place<'a> {
 }
 
 impl Turns {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn is_empty(&self, resource: &str) -> bool {
-        !self.state().lines.contains_key(resource)
+        !self.0.lock().lines.contains_key(resource)
     }
 
     /// Goes to the end of the line.
     pub(super) fn queue<'a>(&'a self, resource: &'a Arc<str>) -> Place<'a> {
-        let State { lines, spare } = &mut *self.state();
+        let State { lines, spare } = &mut *self.0.lock();
         let (line, turn) = match lines.entry(Arc::clone(resource)) {
             Entry::Vacant(entry) => {
                 (entry.insert(Line { news: spare.pop().unwrap_or_else(News::new), ..Line::default() }), None)
@@ -78,7 +75,7 @@ impl Turns {
     /// Offers one free permit to each of the earliest waiters for a semaphore's `queue`. They would
     /// otherwise pass through it one at a time, at several round trips each, however many permits are free.
     pub(super) fn offer(&self, queue: &str, size: Size, permits: impl Iterator<Item = u32>) {
-        let state = self.state();
+        let state = self.0.lock();
         let waiters = state.lines.get(queue).into_iter().flat_map(|line| line.offers.values());
         for ((_, waiter), permit) in waiters.filter(|(theirs, _)| *theirs == size).zip(permits) {
             // It may not have read its previous offer yet.
@@ -89,7 +86,7 @@ impl Turns {
 
 impl Place<'_> {
     fn line<T>(&self, visit: impl FnOnce(&mut Line) -> T) -> Option<T> {
-        self.turns.state().lines.get_mut(self.resource).map(visit)
+        self.turns.0.lock().lines.get_mut(self.resource).map(visit)
     }
 
     pub(super) fn accept_offers(&self, size: Size, offers: mpsc::Sender<u32>) {
@@ -111,7 +108,7 @@ impl Place<'_> {
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let State { lines, spare } = &mut *self.turns.state();
+        let State { lines, spare } = &mut *self.turns.0.lock();
         let Some(line) = lines.get_mut(self.resource) else { return };
         line.offers.remove(&self.ticket);
         if line.first != self.ticket {

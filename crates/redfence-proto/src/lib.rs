@@ -96,6 +96,7 @@ mod display;
 pub mod election;
 pub mod invariants;
 pub mod join;
+pub mod lane;
 pub mod leadership;
 pub mod lua;
 mod mark;

@@ -10,7 +10,7 @@ use redis::{ConnectionAddr, ConnectionInfo};
 use tokio_util::task::TaskTracker;
 
 use super::leases::{Drivers, Leases};
-use super::nodes::{Cluster, Common, Node, Settings};
+use super::nodes::{Cluster, Common, Node};
 use super::transport::{Dialer, Limits};
 use super::wire::layout::Layout;
 use crate::backend::config::{BackendConfig, Endpoint, Tls};
@@ -32,10 +32,9 @@ impl Leases {
         entropy: Arc<dyn Entropy>,
     ) -> Result<Arc<Self>, ConfigError> {
         let targets = parse(&config.nodes, &config.node_infos)?;
-        let infos: Vec<_> = targets.iter().map(|target| target.first().clone()).collect();
-        check_tls(&infos, &config.tls)?;
+        check_tls(&targets, &config.tls)?;
         let is_one_group = matches!(&targets[..], [only] if only.topology != Topology::Standalone);
-        let quorum = quorum(infos.len(), config.allow_weak_quorum || is_one_group)?;
+        let quorum = quorum(targets.len(), config.allow_weak_quorum || is_one_group)?;
         let layout = layout(&targets, &config)?;
         let limits = Limits {
             connect: config.node_timeout.max(Duration::from_millis(200)),
@@ -44,52 +43,43 @@ impl Leases {
         };
         let tasks = TaskTracker::new();
         tasks.close();
-        let drivers = Drivers::new(Arc::clone(&clock));
-        let common = Arc::new(Common {
-            host: drivers.clone(),
-            tasks,
-            limits,
-            layout,
-            notifications: Arc::default(),
-            numbers: Arc::default(),
-            clock: Arc::clone(&clock),
-            greets: (config.mode == Mode::Fenced).then_some(quorum.nodes()),
-            longest: AtomicU64::new(1),
-            highest: AtomicU64::new(0),
-            empty_votes: config.mutants.name() == Some("empty-votes"),
-            lives: std::sync::Mutex::default(),
-            #[cfg(feature = "metrics")]
-            votes: crate::metrics::Votes::new(quorum),
-        });
-        #[cfg(feature = "tls")]
-        let tls = tls_client(&targets, &config.tls)?;
         let access = Access {
             credentials: config.credentials.clone(),
             #[cfg(feature = "tls")]
-            tls,
+            tls: tls_client(&targets, &config.tls)?,
             patience: limits.connect * 2,
             confirmation: limits.connect * 3 / 4,
             tcp_user_timeout: Some(Duration::from_secs(10)),
         };
+        let common = Arc::new(Common {
+            settings: config,
+            quorum,
+            limits,
+            tasks,
+            layout,
+            notifications: Default::default(),
+            numbers: Default::default(),
+            clock,
+            entropy,
+            longest: AtomicU64::new(1),
+            highest: AtomicU64::new(0),
+            lives: Default::default(),
+            #[cfg(feature = "metrics")]
+            votes: crate::metrics::Votes::new(quorum),
+        });
+        let drivers = Drivers::new(Arc::clone(&common));
         let node = |(index, target): (usize, Target)| {
             let group = Group::new(&target, common.layout.namespace.as_str(), access.clone());
-            let dialer = Dialer::new(target, group, config.connector.clone(), access.clone());
-            Node::new(NodeId::new(index), dialer, &common)
+            let dialer = Dialer {
+                target,
+                group,
+                connector: common.settings.connector.clone(),
+                access: access.clone(),
+            };
+            Node::new(NodeId::new(index), dialer, &common, drivers.clone())
         };
         let nodes = targets.into_iter().enumerate().map(node).collect();
-        let settings = Settings {
-            quorum,
-            mode: config.mode,
-            drift: config.drift,
-            node_timeout: config.node_timeout,
-            prefix: config.prefix,
-            auto_join: config.auto_join,
-            start: config.start,
-            cap: config.cap,
-            recorder: config.recorder,
-            mutants: config.mutants,
-        };
-        Ok(Self::new(Cluster::new(settings, nodes, common, clock, entropy), drivers))
+        Ok(Self::new(Cluster { common, nodes }, drivers))
     }
 }
 
@@ -148,8 +138,8 @@ fn is_tls(url: &str) -> bool {
 
 /// A caller that gives certificates expects encryption: nodes that would be reached without it are
 /// a mistake.
-fn check_tls(infos: &[ConnectionInfo], tls: &Tls) -> Result<(), ConfigError> {
-    match infos.iter().find(|info| matches!(info.addr(), ConnectionAddr::Tcp(..))) {
+fn check_tls(targets: &[Target], tls: &Tls) -> Result<(), ConfigError> {
+    match targets.iter().map(Target::first).find(|info| matches!(info.addr(), ConnectionAddr::Tcp(..))) {
         Some(plain) if tls.is_given() => Err(ConfigError::PlainNode { address: plain.addr().to_string() }),
         _ => Ok(()),
     }

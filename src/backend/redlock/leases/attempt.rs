@@ -31,9 +31,9 @@ impl Leases {
         mut note: impl FnMut(Owner),
     ) -> Result<LeaseHandle, AcquireError> {
         self.releases.have_left(&wanted.resource).await;
-        let first = self.cluster.clock().now();
+        let first = self.cluster.clock.now();
         loop {
-            let (began, owner) = (self.cluster.clock().now(), wanted.owner(self.cluster.entropy()));
+            let (began, owner) = (self.cluster.clock.now(), wanted.owner(&*self.cluster.entropy));
             let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
             note(owner);
             let failed = match self.vote(wanted, owner).await? {
@@ -41,7 +41,7 @@ impl Leases {
                 Err(failed) => failed,
             };
             let empty = failed.report.count(|answer| *answer == NodeAnswer::Empty) > 0;
-            let in_vain = failed.signs.forbid_a_win(self.cluster.settings.quorum);
+            let in_vain = failed.signs.forbid_a_win(self.cluster.quorum);
             let concerned = in_vain || (empty && self.is_outvoted(&failed));
             // A waiter's turn would expire while it waits for the join here.
             let queued = matches!(wanted.precedence, Precedence::Listed(_));
@@ -59,7 +59,7 @@ impl Leases {
         let out = |answer: &NodeAnswer| {
             matches!(answer, NodeAnswer::Empty | NodeAnswer::Failed(NodeError::Unreachable(_)))
         };
-        self.cluster.settings.quorum.is_blocked_by(failed.report.count(out))
+        self.cluster.quorum.is_blocked_by(failed.report.count(out))
     }
 
     async fn vote(
@@ -89,7 +89,7 @@ impl Leases {
                 let hold = |lease| LeaseHandle { lease, commands: Box::new(line), releases: Some(Arc::clone(&self.releases)) };
                 return Ok(verdict.map_err(|_| AcquireError::Shutdown)?.map(hold));
             }
-            () = until(self.cluster.clock(), wanted.deadline) => drop(line),
+            () = until(&*self.cluster.clock, wanted.deadline) => drop(line),
         }
         // The attempt is given up, and tells at once what the nodes have said. If it has won at this very
         // moment, it is being released.
@@ -104,7 +104,7 @@ impl Leases {
     fn error(&self, wanted: &Wanted, failed: Failed) -> AcquireError {
         let Failed { reason, elapsed, report, .. } = failed;
         let (resource, report) = (wanted.resource.clone(), self.joins.explain(report));
-        let quorum = self.cluster.settings.quorum;
+        let quorum = self.cluster.quorum;
         let (needed, nodes) = (quorum.needed(), quorum.nodes());
         let count = |test: fn(&NodeError) -> bool| {
             report.count(|answer| matches!(answer, NodeAnswer::Failed(error) if test(error)))

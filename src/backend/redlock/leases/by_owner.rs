@@ -10,9 +10,10 @@ use futures_util::stream::StreamExt;
 
 use super::call::{Decision, Patience, holder, stored};
 use super::client::Leases;
-use crate::backend::redlock::nodes::{Node, labels, listing};
+use crate::backend::redlock::nodes::listing;
 use crate::backend::redlock::recovery::Goal;
 use crate::backend::redlock::wire::ReleaseNotice;
+use crate::backend::redlock::wire::reply::text;
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::operation::Ending;
@@ -44,13 +45,10 @@ impl Leases {
     ) -> (Standing, Report) {
         let (standing, report) = self.round(Session::renew, resource, owner, ttl, patience).await;
         if let Standing::Held(_) = standing {
-            let (nodes, owner) = (Arc::clone(&self.cluster.nodes), stored(&self.cluster, owner));
-            self.cluster.tasks.spawn(async move {
-                match label {
-                    Some(label) => labels::sign(&nodes, owner, &label, ttl.as_duration()).await,
-                    None => labels::prolong(&nodes, owner, ttl.as_duration()).await,
-                }
-            });
+            let (cluster, owner) = (Arc::clone(&self.cluster), stored(&self.cluster, owner));
+            self.cluster
+                .tasks
+                .spawn(async move { cluster.sign(owner, label.as_ref(), ttl.as_duration()).await });
         }
         (standing, report)
     }
@@ -82,8 +80,7 @@ impl Leases {
         patience: Patience,
     ) -> Result<Owner, Report> {
         let (keys, mut report) = (Arc::new(self.cluster.keys(resource)), self.cluster.silence());
-        let mut answers =
-            self.cluster.ask(self.cluster.settings.quorum.all(), |node| holder(node, Arc::clone(&keys)));
+        let mut answers = self.cluster.ask(self.cluster.quorum.all(), |node| holder(node, Arc::clone(&keys)));
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(Some((owner, _))) if is_ours(owner) => return Ok(owner),
@@ -98,12 +95,12 @@ impl Leases {
     }
 
     fn is_refuted(&self, report: &Report) -> bool {
-        self.cluster.settings.quorum.is_blocked_by(report.count(|answer| *answer == NodeAnswer::NotMine))
+        self.cluster.quorum.is_blocked_by(report.count(|answer| *answer == NodeAnswer::NotMine))
     }
 
     /// Releases a portable lease. `token` is passed on to waiters as a hint.
     pub(crate) async fn release(&self, resource: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
-        let told = ReleaseNotice { best: token, process: self.cluster.common.notifications.process(owner) };
+        let told = ReleaseNotice { best: token, process: self.cluster.notifications.process(owner) };
         self.end(resource, owner, (Ending::Released, Some(ttl)), told, Patience::Quorum).await.0
     }
 
@@ -146,7 +143,7 @@ impl Leases {
                 result = Err(report);
             }
         }
-        labels::broken(nodes, &keys, reason).await;
+        self.cluster.note_break(&keys, reason).await;
         result
     }
 
@@ -154,18 +151,10 @@ impl Leases {
     pub(crate) async fn was_released(&self, owner: Owner, report: &Report) -> bool {
         let missing =
             report.iter().filter(|line| line.answer == NodeAnswer::NotMine).map(|line| line.node).collect();
-        let read = |node: Arc<Node>| async move {
-            let (layout, mut question) = (&node.common.layout, redis::pipe());
-            question
-                .cmd("GET")
-                .arg(layout.tombstone(owner))
-                .cmd("GET")
-                .arg(layout.tombstone(owner.converted()));
-            node.query::<Vec<Option<String>>>(&question).await
-        };
-        let answers: Vec<_> = self.cluster.ask(missing, read).collect().await;
-        let mut endings = answers.into_iter().filter_map(|(_, answer)| answer.ok()).flatten().flatten();
-        endings.any(|ending| ending == Ending::Released.as_str())
+        let tombstones = [owner, owner.converted()].map(|owner| self.cluster.layout.tombstone(owner));
+        let answers: Vec<_> = self.cluster.get(missing, tombstones).collect().await;
+        let mut endings = answers.into_iter().filter_map(|(_, answer)| answer.ok()).flatten();
+        endings.any(|ending| text(&ending) == Some(Ending::Released.as_str()))
     }
 
     /// One extension or check, which is repeated if the nodes must join first.
@@ -179,23 +168,16 @@ impl Leases {
     ) -> (Standing, Report) {
         let first = self.cluster.clock.now();
         let mut began = first;
+        let lost = |report, said| (Standing::Lost, self.uncounted(report, said, NodeAnswer::NotMine));
         loop {
             let call = self.call((resource, owner, ttl), ReleaseNotice::default(), patience, begin);
             let Decision { outcome, report, needs_join, .. } = call.await;
             match outcome {
                 Some(Event::Extended { valid_until, .. }) => return (Standing::Held(valid_until), report),
                 // No node was asked.
-                _ if owner == Owner::CONFLICT => {
-                    return (
-                        Standing::Lost,
-                        self.uncounted(report, &NodeAnswer::Silent, NodeAnswer::NotMine),
-                    );
-                }
+                _ if owner == Owner::CONFLICT => return lost(report, &NodeAnswer::Silent),
                 Some(Event::NotExtended { reason: ExtendFailure::Lost, .. }) => {
-                    return (
-                        Standing::Lost,
-                        self.uncounted(report, &NodeAnswer::Extended, NodeAnswer::NotMine),
-                    );
+                    return lost(report, &NodeAnswer::Extended);
                 }
                 _ if needs_join && self.joins.settled(Goal::Extend, first, began, None).await => {}
                 _ => return (Standing::Unknown, self.uncounted(report, &NodeAnswer::Extended, apart())),
@@ -228,7 +210,7 @@ impl Leases {
     fn uncounted(&self, mut report: Report, done: &NodeAnswer, instead: NodeAnswer) -> Report {
         let nodes: NodeSet =
             report.iter().filter(|line| line.answer == *done).map(|line| line.node).collect();
-        if self.cluster.settings.quorum.is_reached_by(nodes.len()) {
+        if self.cluster.quorum.is_reached_by(nodes.len()) {
             nodes.iter().for_each(|node| report.set(node, instead.clone()));
         }
         report

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::try_join3;
 use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Span;
@@ -11,6 +12,7 @@ use super::exchange::Exchange;
 use super::table::{Entry, Outbox, Signal, ask};
 use crate::backend::redlock::nodes::{Cluster, Node, Visit, Wait};
 use crate::backend::redlock::recovery::Joins;
+use crate::backend::redlock::transport::Connection;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::{Answer, Message, Precedence, Question, ReleaseNotice};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
@@ -230,10 +232,8 @@ async fn ask_alone(
     }
     // The classic extension does not return the key's life.
     let Operation::Request(Request::Extend { owner, ttl: Ttl::MIN }) = question.operation else {
-        return Ok(Visit::new(&node, &Message::new(vec![question]), node.common.clock.now())
-            .ask()
-            .await
-            .remove(0));
+        let visit = Visit::new(&node, &Message::new(vec![question]), node.common.clock.now());
+        return Ok(visit.ask().await.remove(0));
     };
     Ok(match holder(node, Arc::clone(&question.keys)).await?.filter(|(holder, _)| *holder == owner) {
         Some((_, life)) => {
@@ -250,10 +250,12 @@ pub(super) fn stored(cluster: &Cluster, owner: Owner) -> Owner {
 
 /// The owner of a lock key, and its remaining life in milliseconds.
 pub(super) async fn holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(Owner, u64)>, NodeError> {
-    let mut question = redis::pipe();
     // The second read shows that the TTL was this owner's.
-    question.cmd("GET").arg(&keys.lock).cmd("PTTL").arg(&keys.lock).cmd("GET").arg(&keys.lock);
-    let (before, life, after): (Option<Vec<u8>>, i64, Option<Vec<u8>>) = node.query(&question).await?;
+    let reading = |connection: Connection, _| async move {
+        let value = || connection.query::<Option<Vec<u8>>>(("GET", &keys.lock));
+        try_join3(value(), connection.query::<i64>(("PTTL", &keys.lock)), value()).await
+    };
+    let (before, life, after) = node.link.with_connection(reading).await?;
     let value = before.filter(|before| after.as_ref() == Some(before));
     let owner = value.and_then(|value| String::from_utf8(value).ok()?.parse().ok());
     Ok(owner.zip(u64::try_from(life).ok()))

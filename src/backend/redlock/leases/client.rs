@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::drivers::Drivers;
+use super::watch::Watch;
 use crate::backend::redlock::nodes::Cluster;
-use crate::backend::redlock::recovery::{Joins, Watch};
+use crate::backend::redlock::recovery::Joins;
 use crate::lease::Releases;
 use crate::proto::Ttl;
 use crate::proto::retry::Backoff;
@@ -24,20 +25,15 @@ impl Leases {
     pub(crate) fn new(cluster: Cluster, drivers: Arc<Drivers>) -> Arc<Self> {
         let cluster = Arc::new(cluster);
         let joins = Joins::new(Arc::clone(&cluster));
-        Arc::new(Self {
-            cluster,
-            watch: Watch::new(Arc::clone(&joins)),
-            joins,
-            drivers,
-            releases: Arc::default(),
-        })
+        let watch = Watch::new(Arc::clone(&joins), Arc::clone(&drivers));
+        Arc::new(Self { cluster, joins, watch, drivers, releases: Arc::default() })
     }
 
     /// The settings of a session that does not extend by itself.
     pub(super) fn config(&self, ttl: Ttl, release_rounds: u8) -> Config {
         let settings = &self.cluster.settings;
         Config {
-            quorum: settings.quorum,
+            quorum: self.cluster.quorum,
             mode: settings.mode,
             ttl,
             drift: settings.drift,

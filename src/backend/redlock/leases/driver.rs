@@ -10,12 +10,13 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::inbox::{Inbox, Post};
-use super::table::{Errand, Signal, Table, ask, signals};
+use super::table::{Entry, Errand, Signal, Table, ask, signals};
 use crate::backend::redlock::nodes::{Cluster, Visit};
 use crate::backend::redlock::transport::Pump;
 use crate::backend::redlock::wire::{Call, Message};
+use crate::lease::Command;
 use crate::lease::clock::{Clock, SleepFuture};
 use crate::proto::{NodeId, Timestamp};
 
@@ -23,8 +24,18 @@ use crate::proto::{NodeId, Timestamp};
 /// requests of the first callers while this process serves the others.
 const WAVE: usize = 32;
 
+pub(super) enum Post {
+    /// A new session, and the nodes that it asks.
+    Session(u64, Box<dyn Entry>, Arc<Cluster>),
+    Command(u64, Option<Box<Command>>),
+    /// A new connection, and its generation.
+    Pump(NodeId, u64, Box<Pump>),
+    NodeReturned,
+}
+
 pub(super) struct Driver {
-    inbox: Arc<Inbox>,
+    /// The client, its sessions and its connections keep it open.
+    inbox: UnboundedReceiver<Post>,
     posts: Vec<Post>,
     clock: Arc<dyn Clock>,
     /// Sessions keep it alive. The connections end when it is dropped, and this task with them.
@@ -48,7 +59,11 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
-        this.inbox.take(&mut this.posts, context.waker());
+        while let Poll::Ready(count) = this.inbox.poll_recv_many(context, &mut this.posts, usize::MAX) {
+            if count == 0 {
+                return Poll::Ready(());
+            }
+        }
         // Other callers that the last turn woke may be about to post. A lone request never waits.
         let woken = std::mem::take(&mut this.table.outbox.woken);
         if (1..woken).contains(&this.posts.len()) {
@@ -74,20 +89,12 @@ impl Future for Driver {
         if this.set_timer(context) || this.has_replies() {
             context.waker().wake_by_ref();
         }
-        let is_idle = this.table.is_empty() && this.sockets.is_empty() && this.errands.is_empty();
-        if is_idle && this.inbox.close_if_empty() { Poll::Ready(()) } else { Poll::Pending }
-    }
-}
-
-impl Drop for Driver {
-    /// With its runtime, the task ends at any point.
-    fn drop(&mut self) {
-        drop(self.inbox.close());
+        Poll::Pending
     }
 }
 
 impl Driver {
-    pub(super) fn new(inbox: Arc<Inbox>, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(inbox: UnboundedReceiver<Post>, clock: Arc<dyn Clock>) -> Self {
         let (posts, cluster, table, sockets, errands, timer) = Default::default();
         Self { inbox, posts, clock, cluster, table, sockets, errands, timer }
     }

@@ -1,73 +1,112 @@
-//! Finds or starts the driver.
+//! How callers and new connections reach the driver.
 //!
 //! A lock client has one for each runtime that uses it, so that a lease survives the shutdown of other
 //! runtimes. A connection is served by the driver of the runtime that opened it.
 
-use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::runtime::{Handle, Id};
+use redis::PushInfo;
+use tokio::runtime::{Handle, Id, RuntimeFlavor};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::driver::Driver;
-use super::inbox::{Inbox, Line, Post};
+use super::driver::{Driver, Post};
 use super::table::Entry;
-use crate::backend::redlock::nodes::{Cluster, Host};
-use crate::backend::redlock::transport::Pump;
-use crate::lease::clock::Clock;
+use crate::backend::redlock::nodes::{Cluster, Common};
+use crate::backend::redlock::transport::{Observer, Pump};
+use crate::lease::{Command, Commands};
 use crate::proto::NodeId;
+use crate::sync::Mutex;
 
+#[derive(Debug)]
 pub(crate) struct Drivers {
-    clock: Arc<dyn Clock>,
-    inboxes: Mutex<Vec<(Id, Arc<Inbox>)>>,
+    common: Arc<Common>,
+    inboxes: Mutex<Vec<(Id, UnboundedSender<Post>)>>,
     sessions: AtomicU64,
 }
 
-impl fmt::Debug for Drivers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Drivers")
-    }
-}
-
 impl Drivers {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { clock, inboxes: Mutex::default(), sessions: AtomicU64::new(0) })
+    pub(crate) fn new(common: Arc<Common>) -> Arc<Self> {
+        Arc::new(Self { common, inboxes: Mutex::default(), sessions: AtomicU64::new(0) })
     }
 
     pub(super) fn start(&self, entry: Box<dyn Entry>, cluster: &Arc<Cluster>) -> Line {
-        let session = self.sessions.fetch_add(1, Ordering::Relaxed);
-        let inbox = self.post(Post::Session(session, entry, Arc::clone(cluster)));
+        let (session, inbox) = (self.sessions.fetch_add(1, Ordering::Relaxed), self.inbox());
+        let _ = inbox.send(Post::Session(session, entry, Arc::clone(cluster)));
         Line { inbox, session, is_closed: AtomicBool::new(false) }
     }
 
-    fn inboxes(&self) -> MutexGuard<'_, Vec<(Id, Arc<Inbox>)>> {
-        self.inboxes.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Tells every session that a node which was away votes again.
+    pub(super) fn node_returned(&self) {
+        self.inboxes.lock().iter().for_each(|(_, inbox)| drop(inbox.send(Post::NodeReturned)));
     }
 
-    /// Posts to the driver of the current runtime.
-    fn post(&self, mut post: Post) -> Arc<Inbox> {
-        let runtime = Handle::current();
-        let mut inboxes = self.inboxes();
-        if let Some((_, inbox)) = inboxes.iter().find(|(id, _)| *id == runtime.id()) {
-            let Some(refused) = inbox.post(post) else { return Arc::clone(inbox) };
-            post = refused;
-        }
-        let inbox = Arc::<Inbox>::default();
-        inbox.post(post);
+    /// That of the current runtime's driver, which is started if need be.
+    fn inbox(&self) -> UnboundedSender<Post> {
+        let (runtime, mut inboxes) = (Handle::current(), self.inboxes.lock());
         inboxes.retain(|(_, inbox)| !inbox.is_closed());
-        inboxes.push((runtime.id(), Arc::clone(&inbox)));
+        if let Some((_, inbox)) = inboxes.iter().find(|(id, _)| *id == runtime.id()) {
+            return inbox.clone();
+        }
+        let (inbox, posts) = unbounded_channel();
+        inboxes.push((runtime.id(), inbox.clone()));
         drop(inboxes);
-        runtime.spawn(Driver::new(Arc::clone(&inbox), Arc::clone(&self.clock)));
+        runtime.spawn(Driver::new(posts, Arc::clone(&self.common.clock)));
         inbox
     }
 }
 
-impl Host for Drivers {
-    fn adopt(&self, node: NodeId, generation: u64, pump: Pump) {
-        self.post(Post::Pump(node, generation, Box::new(pump)));
+impl Observer for Drivers {
+    fn opened(&self, node: NodeId, generation: u64, pump: Pump) {
+        let _ = self.inbox().send(Post::Pump(node, generation, Box::new(pump)));
+        self.closed(node);
     }
 
-    fn node_returned(&self) {
-        self.inboxes().iter().for_each(|(_, inbox)| drop(inbox.post(Post::NodeReturned)));
+    fn pushed(&self, node: NodeId, push: &PushInfo) {
+        self.common.notifications.notify(node, push, &self.common.layout, &self.common.numbers);
+    }
+
+    fn closed(&self, node: NodeId) {
+        self.common.notifications.deaf(node);
+    }
+}
+
+/// A caller's line to its session. Dropping it gives up the attempt, or releases the lease.
+pub(super) struct Line {
+    inbox: UnboundedSender<Post>,
+    session: u64,
+    /// The session takes no further command.
+    is_closed: AtomicBool,
+}
+
+impl Commands for Line {
+    fn send(&self, command: Box<Command>) -> bool {
+        let is_last = !matches!(*command, Command::Extend { .. });
+        let is_awaited = matches!(*command, Command::Extend { .. } | Command::Release { .. });
+        let is_sent = !self.is_closed.fetch_or(is_last, Ordering::Relaxed)
+            && self.inbox.send(Post::Command(self.session, Some(command))).is_ok();
+        if !is_awaited {
+            share_the_driver();
+        }
+        is_sent
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        if !*self.is_closed.get_mut() {
+            let _ = self.inbox.send(Post::Command(self.session, None));
+            share_the_driver();
+        }
+    }
+}
+
+/// Tokio reserves the task woken last for the thread that woke it. A caller that goes on to block that thread
+/// would stop every lease of the driver, so an empty task takes the reservation.
+fn share_the_driver() {
+    if let Ok(runtime) = Handle::try_current()
+        && runtime.runtime_flavor() == RuntimeFlavor::MultiThread
+    {
+        runtime.spawn(async {});
     }
 }

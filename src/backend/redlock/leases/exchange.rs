@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use tracing::Span;
 
-use super::lane::{Lane, Ordered};
 use super::table::Outbox;
 use crate::backend::redlock::nodes::Cluster;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::{Answer, Precedence, Question, ReleaseNotice, Tag};
 use crate::lease::report::NodeAnswer;
+use crate::proto::lane::{Lane, Ordered};
 use crate::proto::session::Config;
 use crate::proto::{NodeId, NodeSet, Output, Request, Round, Session};
 use crate::spans;
@@ -22,7 +22,7 @@ pub(super) struct Exchange {
     /// What the session has asked for, and is not done yet.
     pub(super) outputs: Vec<Output>,
     pub(super) keys: Arc<Keys>,
-    pub(super) lanes: Vec<Lane<Sent>>,
+    pub(super) lanes: Vec<Lane<Sent, Answer>>,
     /// That of the latest request.
     pub(super) tag: Tag,
     /// Whether a release may be sent behind an unanswered request.
@@ -61,7 +61,7 @@ impl Exchange {
             config,
             outputs,
             keys: Arc::new(keys),
-            lanes: cluster.nodes.iter().map(|_| Lane::new()).collect(),
+            lanes: cluster.nodes.iter().map(|_| Lane::default()).collect(),
             tag: Tag { session: 0, serial: 0 },
             follows: true,
         }

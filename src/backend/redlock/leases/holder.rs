@@ -12,16 +12,16 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::client::Leases;
 use super::exchange::Exchange;
-use super::lane::{Lane, Ordered};
 use super::table::{Entry, Outbox, Signal};
-use crate::backend::redlock::nodes::labels;
-use crate::backend::redlock::recovery::{Goal, Watched};
+use super::watch::Watched;
+use crate::backend::redlock::recovery::Goal;
 use crate::backend::redlock::wire::{Answer, Precedence, ReleaseNotice};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::Step;
 use crate::lease::report::{NodeAnswer, Report};
 use crate::lease::{Attended, Command, Label, Lease, Leaving, ReleaseReport};
 use crate::proto::join::Signs;
+use crate::proto::lane::Lane;
 use crate::proto::session::{AcquireFailure, Config, Event, ExtendFailure, Input, LostReason, Output, Round};
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Reply, Request, Session, Timestamp, Ttl};
 use crate::spans::{self, Work};
@@ -125,10 +125,8 @@ impl Entry for Holder {
 
     fn is_over(&self) -> bool {
         // Releases also go to nodes that can have at most a copy, for which the session does not wait.
-        let is_releasing =
-            |lane: &Lane<_>| lane.first().is_some_and(|sent| Ordered::round(sent) == Round::Release);
         self.kept && self.exchange.is_idle()
-            || self.exchange.session.is_done() && !self.exchange.lanes.iter().any(is_releasing)
+            || self.exchange.session.is_done() && !self.exchange.lanes.iter().any(Lane::is_releasing)
     }
 }
 
@@ -141,7 +139,7 @@ impl Holder {
     ) -> Box<Self> {
         let (cluster, resource) = (&attempt.leases.cluster, attempt.resource.as_str());
         let (keys, start) = (cluster.keys(resource), cluster.clock.now());
-        let hint = cluster.common.numbers.hint(keys.slot);
+        let hint = cluster.numbers.hint(keys.slot);
         let exchange =
             Exchange::new(cluster, keys, config, |config, out| Session::new(config, owner, hint, start, out));
         if let Some(recorder) = &cluster.settings.recorder {
@@ -152,7 +150,7 @@ impl Holder {
             said: vec![NodeAnswer::Silent; cluster.nodes.len()],
             work: Work::new(spans::attempt(resource, owner)),
             _tracked: cluster.tasks.token(),
-            unheard: cluster.settings.quorum.all(),
+            unheard: cluster.quorum.all(),
             attempt,
             exchange,
             start,
@@ -191,7 +189,7 @@ impl Holder {
                 Output::Send { to, round, request } => {
                     self.begin(round, request);
                     let Exchange { cluster, session, .. } = &self.exchange;
-                    let process = cluster.common.notifications.process(session.owner());
+                    let process = cluster.notifications.process(session.owner());
                     let told = ReleaseNotice { best: session.best(), process };
                     // A holder that restores its key does not queue.
                     let precedence =
@@ -488,9 +486,9 @@ impl Holder {
     fn sign(&mut self, valid_until: Timestamp) {
         let Some(label) = self.label.clone() else { return };
         let Exchange { cluster, session, .. } = &self.exchange;
-        let (nodes, owner, validity) =
-            (Arc::clone(&cluster.nodes), session.owner(), valid_until.since(cluster.clock.now()));
-        self.signing = Some(tokio::spawn(async move { labels::sign(&nodes, owner, &label, validity).await }));
+        let (cluster, owner, validity) =
+            (Arc::clone(cluster), session.owner(), valid_until.since(cluster.clock.now()));
+        self.signing = Some(tokio::spawn(async move { cluster.sign(owner, Some(&label), validity).await }));
     }
 
     fn decide(&mut self, verdict: Verdict, outbox: &mut Outbox) {

@@ -11,10 +11,9 @@ mod driver;
 mod drivers;
 mod exchange;
 mod holder;
-mod inbox;
-mod lane;
 mod table;
 mod try_once;
+mod watch;
 
 pub(crate) use by_owner::Standing;
 pub(crate) use call::Patience;

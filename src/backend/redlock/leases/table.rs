@@ -83,10 +83,6 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
     pub(super) fn insert(&mut self, id: u64, entry: Box<dyn Entry>) {
         self.entries.insert(id, (entry, None));
         self.signal(id, Signal::Start(id));

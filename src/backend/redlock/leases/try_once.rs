@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join};
 use futures_util::stream::StreamExt;
 
 use super::client::Leases;
 use crate::backend::Wanted;
+use crate::backend::redlock::nodes::Node;
 use crate::lease::LeaseHandle;
 use crate::lease::error::AcquireError;
-use crate::lease::report::NodeAnswer;
-use crate::proto::session::Mode;
+use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::split::{Next, Shortfall, Sighting, TryOnce, Votes};
 use crate::proto::{NodeSet, Owner};
 
 impl Leases {
     pub(crate) async fn try_once(self: &Arc<Self>, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
-        let (clock, quorum) = (self.cluster.clock(), self.cluster.settings.quorum);
+        let (clock, quorum) = (&*self.cluster.clock, self.cluster.quorum);
         let (begun, mut call, mut owners, mut attempts) = (clock.now(), TryOnce::default(), Vec::new(), 0);
         loop {
             attempts += 1;
@@ -54,17 +54,12 @@ impl Leases {
                 let (seen, round_trip) = self.sight(&wanted.resource, &owners, skipped).await;
                 let (resource, waited) = (wanted.resource.clone(), clock.now().since(begun));
                 let (needed, nodes) = (quorum.needed(), quorum.nodes());
-                match call.judge(quorum, seen, round_trip, self.cluster.entropy().chance()) {
+                match call.judge(quorum, seen, round_trip, self.cluster.entropy.chance()) {
                     Next::Held => return Err(AcquireError::Contended { resource, waited, attempts, report }),
                     Next::Blocked => {
-                        return Err(AcquireError::NoQuorum {
-                            resource,
-                            needed,
-                            nodes,
-                            waited,
-                            attempts,
-                            report,
-                        });
+                        let error =
+                            AcquireError::NoQuorum { resource, needed, nodes, waited, attempts, report };
+                        return Err(error);
                     }
                     Next::Read(pause) => clock.sleep(pause).await,
                     Next::Attempt(pause) => break clock.sleep(pause).await,
@@ -82,40 +77,36 @@ impl Leases {
     ) -> BoxFuture<'a, (Vec<Sighting>, Duration)> {
         Box::pin(async move {
             let cluster = &self.cluster;
-            let (quorum, begun) = (cluster.settings.quorum, cluster.clock().now());
-            let mut read = redis::pipe();
-            read.cmd("GET").arg(cluster.keys(resource).lock);
-            if cluster.settings.mode == Mode::Fenced {
-                read.cmd("HMGET").arg(&cluster.common.layout.record).arg("vote");
-            }
-            let mut open = cluster.ask(quorum.all().without(skipped), |node| {
-                let read = read.clone();
-                async move { node.query::<Vec<redis::Value>>(&read).await }
-            });
+            let (quorum, begun) = (cluster.quorum, cluster.clock.now());
+            let key = cluster.keys(resource).lock;
+            let mut open = cluster.ask(quorum.all().without(skipped), |node| look(node, key.clone()));
             let (mut seen, mut answers, mut round_trip) =
                 (vec![Sighting::Unknown; quorum.nodes()], 0, Duration::ZERO);
             while !TryOnce::is_held(quorum, &seen)
                 && let Some((id, answer)) = open.next().await
             {
-                let Ok(values) = answer else { continue };
+                let Ok((value, votes)) = answer else { continue };
                 answers += 1;
                 if answers <= quorum.needed() {
-                    round_trip = cluster.clock().now().since(begun);
+                    round_trip = cluster.clock.now().since(begun);
                 }
-                seen[id.index()] = match values.as_slice() {
-                    [redis::Value::BulkString(value), ..]
-                        if own.iter().any(|own| own.to_string().as_bytes() == value) =>
-                    {
-                        Sighting::Own
-                    }
-                    [redis::Value::BulkString(value), ..] => Sighting::Other(rival(value)),
-                    [_, redis::Value::Array(epoch)] if epoch[..] == [redis::Value::Nil] => Sighting::Unknown,
-                    _ => Sighting::Free,
+                seen[id.index()] = match value {
+                    Some(value) if own.iter().any(|own| own.to_string().as_bytes() == value) => Sighting::Own,
+                    Some(value) => Sighting::Other(rival(&value)),
+                    None if votes => Sighting::Free,
+                    None => Sighting::Unknown,
                 };
             }
             (seen, round_trip)
         })
     }
+}
+
+/// The value of a lock key, and whether the node votes.
+async fn look(node: Arc<Node>, key: String) -> Result<(Option<Vec<u8>>, bool), NodeError> {
+    let layout = &node.common.layout;
+    let vote = || node.query::<(Option<String>,)>(("HMGET", &layout.record, "vote"));
+    try_join(node.query(("GET", key)), async { Ok(!layout.is_fenced || vote().await?.0.is_some()) }).await
 }
 
 /// While the nodes are upgraded, one lease has two values.

@@ -1,47 +1,27 @@
 //! All nodes of one lock: asking them, and waiting for their answers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt, join_all};
+use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio_util::task::TaskTracker;
+use redis::Value;
 
 use super::common::Common;
-use super::listing;
 use super::node::Node;
 use crate::backend::redlock::wire::layout::Keys;
-use crate::lease::Inspection;
-use crate::lease::clock::{Clock, Entropy};
-use crate::lease::recorder::Recorder;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::join::{Plan, Start};
 use crate::proto::message::MAX_NUMBER;
-use crate::proto::mutant::Mutants;
-use crate::proto::namespace::Namespace;
 use crate::proto::rejoin::{self, Survey};
 use crate::proto::semaphore::{channel_name, parse_permit};
-use crate::proto::session::Mode;
-use crate::proto::{Drift, NodeId, NodeSet, Quorum, Timestamp, Ttl};
+use crate::proto::{NodeId, NodeSet, Timestamp, Ttl};
 
 /// The shortest pause of a rejoin is drawn from around this.
 const COURTESY: Duration = Duration::from_millis(60);
 
-/// What all attempts share.
-#[derive(Clone, Debug)]
-pub(crate) struct Settings {
-    pub(crate) quorum: Quorum,
-    pub(crate) mode: Mode,
-    pub(crate) drift: Drift,
-    pub(crate) node_timeout: Duration,
-    pub(crate) prefix: String,
-    pub(crate) auto_join: bool,
-    pub(crate) start: Start,
-    pub(crate) cap: Ttl,
-    pub(crate) recorder: Option<Arc<dyn Recorder>>,
-    /// None, as shipped.
-    pub(crate) mutants: Mutants,
-}
+type Answers<'a, T> = FuturesUnordered<BoxFuture<'a, (NodeId, Result<T, NodeError>)>>;
 
 /// An operator's choices for a recovery.
 #[derive(Clone, Copy, Debug)]
@@ -56,47 +36,28 @@ pub(crate) struct Wish {
 
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    pub(crate) settings: Settings,
-    pub(crate) nodes: Arc<[Arc<Node>]>,
     pub(crate) common: Arc<Common>,
-    pub(crate) clock: Arc<dyn Clock>,
-    entropy: Arc<dyn Entropy>,
-    pub(crate) tasks: TaskTracker,
+    pub(crate) nodes: Vec<Arc<Node>>,
+}
+
+impl std::ops::Deref for Cluster {
+    type Target = Common;
+
+    fn deref(&self) -> &Common {
+        &self.common
+    }
 }
 
 impl Cluster {
-    pub(crate) fn new(
-        settings: Settings,
-        nodes: Vec<Arc<Node>>,
-        common: Arc<Common>,
-        clock: Arc<dyn Clock>,
-        entropy: Arc<dyn Entropy>,
-    ) -> Self {
-        let tasks = common.tasks.clone();
-        Self { settings, nodes: nodes.into(), common, clock, entropy, tasks }
-    }
-
     /// The addresses of the nodes, without credentials.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
-    pub(crate) fn namespace(&self) -> &Namespace {
-        &self.common.layout.namespace
-    }
-
-    pub(crate) fn clock(&self) -> &dyn Clock {
-        self.clock.as_ref()
-    }
-
-    pub(crate) fn entropy(&self) -> &dyn Entropy {
-        self.entropy.as_ref()
-    }
-
     pub(crate) fn keys(&self, resource: &str) -> Keys {
-        let mut keys = self.common.layout.keys(&self.settings.prefix, resource);
+        let mut keys = self.layout.keys(&self.settings.prefix, resource);
         if let Some((semaphore, _)) = parse_permit(resource) {
-            keys.channel = self.common.layout.keys(&self.settings.prefix, &channel_name(semaphore)).channel;
+            keys.channel = self.layout.keys(&self.settings.prefix, &channel_name(semaphore)).channel;
             keys.shares_channel = true;
         }
         keys
@@ -116,7 +77,7 @@ impl Cluster {
     pub(crate) fn rejoin(&self, wish: Wish) -> rejoin::Settings {
         let plan = Plan {
             epoch: self.fresh_id(),
-            longest: self.common.longest(),
+            longest: Ttl::from_millis(self.longest.load(Ordering::Relaxed)).unwrap_or(Ttl::MAX),
             drift: self.settings.drift,
             floor: wish.floor.unwrap_or(0),
             courtesy: COURTESY.mul_f64(0.5 + self.entropy.chance()),
@@ -125,13 +86,13 @@ impl Cluster {
             mutants: self.settings.mutants,
         };
         rejoin::Settings {
-            quorum: self.settings.quorum,
+            quorum: self.quorum,
             plan,
             cap: self.settings.cap,
             places: self.nodes.iter().map(|node| place(&node.address)).collect(),
             previous: 0,
             stragglers: NodeSet::EMPTY,
-            remembered: self.nodes.iter().map(|node| node.remembered()).max().unwrap_or(0),
+            remembered: self.nodes.iter().map(|node| node.greetings().remembered).max().unwrap_or(0),
             exact_floor: wish.floor.is_some(),
         }
     }
@@ -146,8 +107,11 @@ impl Cluster {
     /// The nodes that respond but have no vote.
     pub(crate) async fn without_vote(&self) -> NodeSet {
         let survey = self.survey().await;
-        let fenced = self.settings.mode == Mode::Fenced;
-        self.settings.quorum.all().iter().filter(|node| fenced && survey.remaining(*node).is_some()).collect()
+        self.quorum
+            .all()
+            .iter()
+            .filter(|node| self.layout.is_fenced && survey.remaining(*node).is_some())
+            .collect()
     }
 
     /// Raises the token floor of the voting nodes, and can declare their restarts safe.
@@ -155,12 +119,6 @@ impl Cluster {
         let amended = self.each(|node| async move { node.amend(floor, trust_restarts).await }).await;
         let voting = |votes| if votes { NodeAnswer::Ready } else { NodeAnswer::Empty };
         self.report(amended.iter().map(|line| line.answer.clone().map_or_else(NodeAnswer::Failed, voting)))
-    }
-
-    /// Asks every node for all its locks.
-    pub(crate) async fn list(&self) -> Report<Result<Vec<(String, Inspection)>, NodeError>> {
-        let locks = self.nodes.iter().map(|node| listing::locks(node, &self.settings.prefix));
-        self.report(join_all(locks).await)
     }
 
     /// Asks all nodes at once, and waits for all answers.
@@ -171,7 +129,7 @@ impl Cluster {
     where
         F: Future<Output = Result<T, NodeError>> + Send + 'static,
     {
-        let mut answers: Vec<_> = self.ask(self.settings.quorum.all(), ask).collect().await;
+        let mut answers: Vec<_> = self.ask(self.quorum.all(), ask).collect().await;
         answers.sort_by_key(|(node, _)| *node);
         self.report(answers.into_iter().map(|(_, answer)| answer))
     }
@@ -181,7 +139,7 @@ impl Cluster {
         &self,
         nodes: NodeSet,
         ask: impl Fn(Arc<Node>) -> F,
-    ) -> FuturesUnordered<BoxFuture<'_, (NodeId, Result<T, NodeError>)>>
+    ) -> Answers<'_, T>
     where
         F: Future<Output = Result<T, NodeError>> + Send + 'static,
     {
@@ -191,6 +149,19 @@ impl Cluster {
             async move { (id, self.within(node, asking).await.flatten()) }.boxed()
         };
         nodes.iter().map(one).collect()
+    }
+
+    /// [Asks](Self::ask) these nodes for the values of some keys.
+    pub(crate) fn get(
+        &self,
+        nodes: NodeSet,
+        keys: impl IntoIterator<Item = String>,
+    ) -> Answers<'_, Vec<Value>> {
+        let keys: Arc<[String]> = keys.into_iter().collect();
+        self.ask(nodes, |node| {
+            let keys = Arc::clone(&keys);
+            async move { node.get(&keys).await }
+        })
     }
 
     /// [Waits](Wait) for one node's answer. The question goes on when nobody waits any more: one that stays
@@ -233,11 +204,6 @@ impl Cluster {
         for node in self.nodes.iter() {
             drop(node.converting.lock().await);
         }
-    }
-
-    /// Waits until nothing is left to clear up.
-    pub(crate) async fn drain(&self) {
-        self.tasks.wait().await;
     }
 }
 

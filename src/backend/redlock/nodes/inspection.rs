@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 
 use super::cluster::Cluster;
-use super::labels;
 use super::node::Node;
+use super::{labels, listing};
 use crate::backend::redlock::transport::Connection;
 use crate::backend::redlock::wire::handshake::Greeting;
 use crate::backend::redlock::wire::layout::Keys;
@@ -14,9 +14,14 @@ use crate::backend::redlock::wire::reply;
 use crate::lease::Inspection;
 use crate::lease::report::{NodeError, NodeReport, Report};
 use crate::proto::rejoin::Survey;
-use crate::proto::session::Mode;
 
 impl Cluster {
+    /// Asks every node for all its locks.
+    pub(crate) async fn list(&self) -> Report<Result<Vec<(String, Inspection)>, NodeError>> {
+        let locks = self.nodes.iter().map(|node| listing::locks(node, &self.settings.prefix));
+        self.report(join_all(locks).await)
+    }
+
     /// Asks every node what it knows of a lock; `None` after `node_timeout`.
     pub(crate) async fn inspect(&self, resource: &str) -> Report<Result<Inspection, NodeError>> {
         self.examine(resource, false).await
@@ -40,7 +45,7 @@ impl Cluster {
         let answers = self.each(ask).await;
         let probes = answers.iter().map(|report| Some(report.answer.as_ref().ok()?.0.probe.clone()));
         let survey = Survey::new(self.rejoin(self.wish()), probes.collect());
-        let fenced = self.settings.mode == Mode::Fenced;
+        let fenced = self.layout.is_fenced;
         let mut all = Vec::new();
         for NodeReport { node, address, answer } in answers {
             let rejoin_in = survey.remaining(node).filter(|_| fenced);
@@ -49,7 +54,7 @@ impl Cluster {
                     return Err(NodeError::Replaced);
                 }
                 let seen = seen?;
-                if writable && fenced && seen.older_format && !self.common.layout.upgrades {
+                if writable && fenced && seen.older_format && !self.layout.upgrades {
                     return Err(NodeError::OlderFormat("node record before version 3".into()));
                 }
                 Ok(Inspection {
@@ -75,14 +80,14 @@ impl Node {
         let (record, restarts_seen, older_format) =
             (greeting.probe.record, greeting.life.is_some(), greeting.was_old());
         self.link.advance();
-        let looking = |mut connection: Connection, _| async move {
-            let seen = reply::inspect(&mut connection, keys).await?;
+        let looking = |connection: Connection, _| async move {
+            let seen = reply::inspect(&connection, keys).await?;
             let current = match connection.replicas() {
                 Some(replicas) => replicas.follow(&mut connection.clone()).await,
                 None => Ok(()),
             };
             let server = Some(self.link.server(&connection));
-            Ok(current.and(seen).map(|seen| Inspection {
+            Ok::<_, redis::RedisError>(current.and(seen).map(|seen| Inspection {
                 record,
                 restarts_seen,
                 older_format,

@@ -2,14 +2,15 @@
 //!
 //! No decision depends on it. A node that cannot keep it is left out, and nobody waits for long.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use redis::Pipeline;
+use redis::{ToRedisArgs, Value};
 
+use super::cluster::Cluster;
 use super::node::Node;
-use crate::backend::redlock::wire::layout::{Keys, Layout};
+use crate::backend::redlock::wire::layout::Keys;
+use crate::backend::redlock::wire::reply::text;
 use crate::lease::{Inspection, Label, Waiter};
 use crate::proto::Owner;
 
@@ -22,53 +23,55 @@ const REMEMBERED: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long to wait for the other nodes once a majority has answered.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Below the owner value, so that no holder writes over the label of another.
-pub(crate) fn of_owner(layout: &Layout, owner: &str) -> String {
-    layout.own(format_args!("label:{owner}"))
-}
-
 fn of_break(keys: &Keys) -> String {
     keys.layout.own(format_args!("broken:{}", keys.lock))
 }
 
-/// Writes down who holds a lock, for as long as its keys live.
-pub(crate) async fn sign(nodes: &[Arc<Node>], owner: Owner, label: &Label, validity: Duration) {
-    // The keys live a little longer than the holder may rely on.
-    let life = validity + validity / 50 + Duration::from_millis(100);
-    tell(nodes, &set(&of_owner(&nodes[0].common.layout, &owner.to_string()), label, life)).await;
-}
+impl Cluster {
+    /// Writes down who holds a lock, for as long as its keys live. Without a label, it prolongs the one
+    /// that another process has written.
+    pub(crate) async fn sign(&self, owner: Owner, label: Option<&Label>, validity: Duration) {
+        let key = self.layout.label(owner);
+        // The keys live a little longer than the holder may rely on.
+        let life = millis(validity + validity / 50 + Duration::from_millis(100));
+        match label {
+            Some(label) => self.tell(("SET", key, label.written(), "PX", life)).await,
+            None => self.tell(("PEXPIRE", key, life)).await,
+        }
+    }
 
-/// A holder whose lock was extended by somebody else still has its name there.
-pub(crate) async fn prolong(nodes: &[Arc<Node>], owner: Owner, ttl: Duration) {
-    let mut longer = redis::pipe();
-    longer.cmd("PEXPIRE").arg(of_owner(&nodes[0].common.layout, &owner.to_string())).arg(millis(ttl));
-    tell(nodes, &longer).await;
-}
+    /// Writes down why a lock was broken.
+    pub(crate) async fn note_break(&self, keys: &Keys, reason: &Label) {
+        self.tell(("SET", of_break(keys), reason.written(), "PX", millis(REMEMBERED))).await;
+    }
 
-/// Writes down why a lock was broken.
-pub(crate) async fn broken(nodes: &[Arc<Node>], keys: &Keys, reason: &Label) {
-    tell(nodes, &set(&of_break(keys), reason, REMEMBERED)).await;
+    async fn tell(&self, words: impl ToRedisArgs) {
+        let (words, limit) = (&words.to_redis_args(), self.limits.connect.max(PATIENCE));
+        let mut answers = FuturesUnordered::new();
+        for node in &self.nodes {
+            answers.push(async move {
+                if let Ok(Err(error)) = tokio::time::timeout(limit, node.query::<Value>(words)).await {
+                    tracing::debug!(node = %node.address, %error, "no label");
+                }
+            });
+        }
+        answers.by_ref().take(self.quorum.needed()).count().await;
+        let _ = tokio::time::timeout(PATIENCE, answers.count()).await;
+    }
 }
 
 /// Adds to what a node knows of a lock what stands there for people.
 pub(crate) async fn read(node: &Node, keys: &Keys, seen: &mut Inspection) {
-    let mut question = redis::pipe();
-    let holder = seen.holder.as_deref().unwrap_or_default();
-    question.cmd("GET").arg(of_owner(&keys.layout, holder)).cmd("GET").arg(of_break(keys));
-    match node.query::<(Option<String>, Option<String>)>(&question).await {
-        Ok((label, broken)) => {
-            seen.label = label.as_deref().and_then(Label::read);
-            seen.broken = broken.as_deref().and_then(Label::read);
-        }
-        Err(error) => tracing::debug!(node = %node.address, %error, "no labels"),
+    let holder = keys.layout.label(seen.holder.as_deref().unwrap_or_default());
+    if let Ok([label, broken]) = node.get(&[holder, of_break(keys)]).await.as_deref() {
+        (seen.label, seen.broken) = (text(label).and_then(Label::read), text(broken).and_then(Label::read));
     }
 }
 
 /// The waiters that this node lists, in order.
 pub(crate) async fn waiters(node: &Node, keys: &Keys) -> Vec<Waiter> {
-    let mut question = redis::pipe();
-    question.cmd("EVAL").arg(&*keys.layout.show.text).arg(1).arg(&keys.lock).arg(MAX_WAITERS);
-    let (listed,): (Vec<(String, u64)>,) = node.query(&question).await.unwrap_or_else(|error| {
+    let show = ("EVAL", &*keys.layout.show.text, 1, &keys.lock, MAX_WAITERS);
+    let listed: Vec<(String, u64)> = node.query(show).await.unwrap_or_else(|error| {
         tracing::debug!(node = %node.address, %error, "no wait list");
         Default::default()
     });
@@ -79,30 +82,6 @@ pub(crate) async fn waiters(node: &Node, keys: &Keys) -> Vec<Waiter> {
     listed.into_iter().filter_map(waiter).collect()
 }
 
-fn set(key: &str, label: &Label, life: Duration) -> Pipeline {
-    let mut set = redis::pipe();
-    set.cmd("SET").arg(key).arg(label.written()).arg("PX").arg(millis(life));
-    set
-}
-
 fn millis(life: Duration) -> u64 {
     u64::try_from(life.as_millis()).unwrap_or(u64::MAX).max(1)
-}
-
-async fn tell(nodes: &[Arc<Node>], what: &Pipeline) {
-    let tell = |node: &Arc<Node>| {
-        let node = Arc::clone(node);
-        async move {
-            let limit = node.common.limits.connect.max(PATIENCE);
-            let told = tokio::time::timeout(limit, node.query::<redis::Value>(what)).await;
-            if let Ok(Err(error)) = told {
-                tracing::debug!(node = %node.address, %error, "no label");
-            }
-        }
-    };
-    let mut answers: FuturesUnordered<_> = nodes.iter().map(tell).collect();
-    for _ in 0..=nodes.len() / 2 {
-        answers.next().await;
-    }
-    let _ = tokio::time::timeout(PATIENCE, answers.count()).await;
 }

@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::labels;
+use redis::{RedisError, Value};
+
 use super::node::Node;
-use crate::backend::redlock::wire::layout::Keys;
-use crate::backend::redlock::wire::reply::is_marked;
+use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::wire::layout::{Keys, Layout};
+use crate::backend::redlock::wire::reply::{is_marked, text};
 use crate::lease::report::NodeError;
 use crate::lease::{Inspection, Label};
 use crate::proto::Owner;
@@ -21,29 +23,23 @@ const STEP: usize = 250;
 type Found = BTreeMap<String, Inspection>;
 
 /// Key, value, and life in milliseconds.
-type Lock = (Vec<u8>, Vec<u8>, i64);
+type Lock = (String, Vec<u8>, i64);
 
 /// The locks behind this prefix, by resource.
 pub(crate) async fn locks(node: &Node, prefix: &str) -> Result<Vec<(String, Inspection)>, NodeError> {
     // A key may be told twice.
     let (mut found, mut cursor) = (Found::new(), 0_u64);
-    let (layout, pattern) = (&node.common.layout, node.common.layout.pattern(prefix));
+    let layout = &node.common.layout;
     if layout.is_clustered {
         // SCAN names no key, so a server that is losing or has lost the slot would answer it.
-        node.query::<redis::Value>(redis::pipe().cmd("PTTL").arg(layout.no_resource().lock)).await?;
+        node.query::<Value>(("PTTL", layout.no_resource().lock)).await?;
     }
     loop {
-        let mut scan = redis::pipe();
-        scan.cmd("SCAN")
-            .arg(cursor)
-            .arg("MATCH")
-            .arg(&pattern)
-            .arg("COUNT")
-            .arg(STEP)
-            .arg("TYPE")
-            .arg("string");
-        let ((next, keys),): ((u64, Vec<Vec<u8>>),) = node.query(&scan).await?;
-        look(node, prefix, keys, &mut found).await?;
+        let scanning = |connection, _| async move { scan(&connection, layout, prefix, (cursor, STEP)).await };
+        let (next, keys) = node.link.with_connection(scanning).await?;
+        if !keys.is_empty() {
+            look(node, prefix, &keys, &mut found).await?;
+        }
         if next == 0 {
             return Ok(found.into_iter().collect());
         }
@@ -51,31 +47,31 @@ pub(crate) async fn locks(node: &Node, prefix: &str) -> Result<Vec<(String, Insp
     }
 }
 
-async fn look(node: &Node, prefix: &str, mut keys: Vec<Vec<u8>>, found: &mut Found) -> Result<(), NodeError> {
+/// One step of a search for the keys that can be locks behind this prefix. Returns the next cursor.
+pub(super) async fn scan(
+    connection: &Connection,
+    layout: &Layout,
+    prefix: &str,
+    (cursor, count): (u64, usize),
+) -> Result<(u64, Vec<String>), RedisError> {
+    let scan = ("SCAN", cursor, "MATCH", layout.pattern(prefix), "COUNT", count, "TYPE", "string");
+    let (next, keys): (u64, Vec<Vec<u8>>) = connection.query(scan).await?;
+    let keys = keys.into_iter().filter_map(|key| String::from_utf8(key).ok());
+    Ok((next, keys.filter(|key| layout.namespace.lock_name(key).is_some()).collect()))
+}
+
+async fn look(node: &Node, prefix: &str, keys: &[String], found: &mut Found) -> Result<(), NodeError> {
     let layout = &node.common.layout;
-    keys.retain(|key| layout.is_lock(key));
-    if keys.is_empty() {
-        return Ok(());
-    }
-    let mut question = redis::pipe();
-    question.cmd("EVAL").arg(include_str!("locks.lua")).arg(keys.len()).arg(&keys);
-    let (locks,): (Vec<Lock>,) = node.query(&question).await?;
-    let mut held = Vec::new();
-    let mut question = redis::pipe();
-    for (key, owner, left) in locks {
-        let (Ok(key), Ok(owner)) = (String::from_utf8(key), String::from_utf8(owner)) else { continue };
-        if is_marked(&owner) || (left >= 0 && owner.parse::<Owner>().is_ok()) {
-            question.cmd("GET").arg(labels::of_owner(layout, &owner));
-            held.push((key, owner, left));
-        }
-    }
-    if held.is_empty() {
-        return Ok(());
-    }
-    let texts: Vec<Option<String>> = node.query(&question).await?;
-    for ((key, owner, left), text) in held.into_iter().zip(texts) {
+    let locks: Vec<Lock> = node.query(("EVAL", include_str!("locks.lua"), keys.len(), keys)).await?;
+    let held = locks.into_iter().filter_map(|(key, owner, left)| {
+        let owner = String::from_utf8(owner).ok()?;
+        (is_marked(&owner) || left >= 0 && owner.parse::<Owner>().is_ok()).then_some((key, owner, left))
+    });
+    let held: Vec<_> = held.collect();
+    let names: Vec<_> = held.iter().map(|(_, owner, _)| layout.label(owner)).collect();
+    for ((key, owner, left), label) in held.into_iter().zip(node.get(&names).await?) {
         let remaining = u64::try_from(left).ok().map(Duration::from_millis);
-        let label = text.as_deref().and_then(Label::read);
+        let label = text(&label).and_then(Label::read);
         let name = layout.namespace.lock_name(&key).unwrap_or(&key);
         let resource = name.strip_prefix(prefix).unwrap_or(name).to_owned();
         found.insert(resource, Inspection { holder: Some(owner), remaining, label, ..Inspection::free() });
@@ -85,15 +81,8 @@ async fn look(node: &Node, prefix: &str, mut keys: Vec<Vec<u8>>, found: &mut Fou
 
 /// Removes the lock key if another Redlock client has set it to this value, and wakes those who wait.
 pub(crate) async fn evict(node: &Node, keys: &Keys, value: &str) {
-    let mut release = redis::pipe();
-    release
-        .cmd("EVAL")
-        .arg(&*keys.layout.get(Script::Release).text)
-        .arg(1)
-        .arg(&keys.lock)
-        .arg(value)
-        .arg(&keys.channel);
-    if let Err(error) = node.query::<redis::Value>(&release).await {
+    let release = ("EVAL", &*keys.layout.get(Script::Release).text, 1, &keys.lock, value, &keys.channel);
+    if let Err(error) = node.query::<Value>(release).await {
         tracing::warn!(node = %node.address, %error, "the lock was not broken here");
     }
 }

@@ -3,7 +3,7 @@
 mod cluster;
 mod common;
 mod inspection;
-pub(crate) mod labels;
+mod labels;
 pub(crate) mod listing;
 mod node;
 mod notifications;
@@ -16,7 +16,7 @@ mod traffic;
 mod upgrade;
 mod visit;
 
-pub(crate) use cluster::{Cluster, Settings, Wait, Wish};
-pub(crate) use common::{Common, Host};
+pub(crate) use cluster::{Cluster, Wait, Wish};
+pub(crate) use common::Common;
 pub(crate) use node::Node;
 pub(crate) use visit::Visit;

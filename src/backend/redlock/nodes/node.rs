@@ -1,59 +1,58 @@
 //! One node, and what its latest handshake has said (`R10`).
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
-use redis::{FromRedisValue, Pipeline, RedisError};
-use tokio::sync::Mutex;
+use redis::{FromRedisValue, ToRedisArgs, Value};
 
 use super::common::Common;
 use super::traffic::Traffic;
-use crate::backend::redlock::transport::{Connection, Dialer, Link};
+use crate::backend::redlock::transport::{Connection, Dialer, Fault, Link, Observer};
 use crate::backend::redlock::wire::handshake::{self, Greeting};
 use crate::lease::report::NodeError;
 use crate::proto::{NodeId, Timestamp};
+use crate::sync::Mutex;
 
 /// How long a greeting is good for. A server that became a replica and a master again has other data
 /// in the same process, and keeps its connections: only a greeting sees it.
 const GREET_AGAIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct Node {
-    me: Weak<Self>,
+    pub(super) me: Weak<Self>,
     pub(crate) id: NodeId,
     /// Without credentials.
     pub(crate) address: String,
     pub(crate) link: Link,
     pub(crate) common: Arc<Common>,
-    greetings: Greetings,
+    greetings: Mutex<Greetings>,
     /// Held while the leases of older clients are converted.
-    pub(crate) converting: Mutex<()>,
-    pub(super) traffic: Traffic,
-    #[cfg(feature = "metrics")]
-    skew: super::skew::Skew,
+    pub(super) converting: tokio::sync::Mutex<()>,
+    pub(super) traffic: Mutex<Traffic>,
 }
 
 /// What is known from the last greeting.
 #[derive(Default)]
-struct Greetings {
+pub(super) struct Greetings {
     /// On this connection.
-    generation: AtomicU64,
-    /// False: greet the node first.
-    done: AtomicBool,
-    /// The longest TTL that the node is known to have granted, in milliseconds.
-    remembered: AtomicU64,
-    /// In microseconds.
-    at: AtomicU64,
+    pub(super) generation: u64,
+    /// False: the next request is preceded by a handshake.
+    pub(super) done: bool,
+    /// The longest TTL that the node has reported or granted, even if it has lost its data since.
+    pub(super) remembered: u64,
+    at: Timestamp,
     /// The node's epoch; 0 if it had none.
-    epoch: AtomicU64,
+    pub(super) epoch: u64,
     /// Why the node cannot be asked for locks.
-    objection: std::sync::Mutex<Option<NodeError>>,
-    objects: AtomicBool,
+    objection: Option<NodeError>,
     /// The log has told that restarts of the node cannot be seen.
-    unseen: AtomicBool,
+    unseen: bool,
     /// Its scripts could not see its incarnation.
-    blind: AtomicBool,
+    blind: bool,
+    /// It has refused to tell the time. It is not asked again, because Redis logs every denial.
+    #[cfg(feature = "metrics")]
+    pub(super) hides_time: bool,
 }
 
 impl fmt::Debug for Node {
@@ -63,61 +62,53 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    pub(crate) fn new(id: NodeId, dialer: Dialer, common: &Arc<Common>) -> Arc<Self> {
-        let address = dialer.target.address();
+    pub(crate) fn new(
+        id: NodeId,
+        dialer: Dialer,
+        common: &Arc<Common>,
+        observer: Arc<dyn Observer>,
+    ) -> Arc<Self> {
+        let (greetings, converting, traffic) = Default::default();
+        let (address, common) = (dialer.target.address(), Arc::clone(common));
+        let link = Link::new(id, dialer, common.limits, Arc::clone(&common.clock), observer);
         Arc::new_cyclic(|me| Self {
-            me: Weak::clone(me),
-            converting: Mutex::default(),
+            me: me.clone(),
             id,
             address,
-            link: Link::new(id, dialer, common.limits, Arc::clone(&common.clock), common.clone()),
-            common: Arc::clone(common),
-            greetings: Greetings::default(),
-            traffic: Traffic::default(),
-            #[cfg(feature = "metrics")]
-            skew: super::skew::Skew::default(),
+            link,
+            common,
+            greetings,
+            converting,
+            traffic,
         })
     }
 
-    /// The longest TTL that this node has reported, even if it has lost its data since.
-    pub(crate) fn remembered(&self) -> u64 {
-        self.greetings.remembered.load(Ordering::Relaxed)
+    pub(super) fn greetings(&self) -> MutexGuard<'_, Greetings> {
+        self.greetings.lock()
     }
 
-    pub(super) fn remember(&self, ttl: u64) {
-        self.greetings.remembered.fetch_max(ttl, Ordering::Relaxed);
-    }
-
-    /// The epoch at the latest handshake, or 0.
-    pub(super) fn epoch(&self) -> u64 {
-        self.greetings.epoch.load(Ordering::Acquire)
-    }
-
-    /// The connection of the latest handshake.
-    pub(super) fn generation(&self) -> u64 {
-        self.greetings.generation.load(Ordering::Acquire)
-    }
-
-    /// The next request is preceded by a handshake.
-    pub(super) fn doubt(&self) {
-        self.greetings.done.store(false, Ordering::Release);
+    pub(super) fn objection(&self) -> Option<NodeError> {
+        self.greetings().objection.clone()
     }
 
     /// Whether [`greet_if_due`](Self::greet_if_due) would do nothing, and the node can be used.
-    pub(super) fn is_greeted(&self, generation: u64, now: Timestamp) -> bool {
-        let Greetings { done, at, objects, .. } = &self.greetings;
-        self.common.greets.is_none()
-            || self.generation() == generation
-                && done.load(Ordering::Acquire)
-                && now.since(Timestamp::from_micros(at.load(Ordering::Relaxed))) < GREET_AGAIN
-                && !objects.load(Ordering::Acquire)
+    pub(super) fn is_greeted(&self, on: u64, now: Timestamp) -> bool {
+        let Greetings { generation, done, at, objection, .. } = &*self.greetings();
+        !self.common.layout.is_fenced
+            || *generation == on && *done && now.since(*at) < GREET_AGAIN && objection.is_none()
     }
 
-    /// Asks what has nothing to do with a vote.
-    pub(crate) async fn query<T: FromRedisValue>(&self, questions: &Pipeline) -> Result<T, NodeError> {
-        let asking =
-            |mut connection: Connection, _| async move { questions.query_async(&mut connection).await };
-        Ok(self.link.with_connection(asking).await?)
+    /// Sends a command that has nothing to do with a vote.
+    pub(crate) async fn query<T: FromRedisValue>(&self, words: impl ToRedisArgs) -> Result<T, NodeError> {
+        Ok(self.link.with_connection(|connection, _| async move { connection.query(words).await }).await?)
+    }
+
+    /// Reads these keys. One that cannot be read has an error as its value.
+    pub(crate) async fn get(&self, keys: &[String]) -> Result<Vec<Value>, NodeError> {
+        Ok(self
+            .link
+            .with_connection(|connection, _| async move { connection.ask_each("GET", keys).await })
+            .await?)
     }
 
     /// A node is greeted first on every connection. Later it is greeted now and then, and nobody waits for it.
@@ -126,84 +117,66 @@ impl Node {
         connection: &Connection,
         generation: u64,
         now: Timestamp,
-    ) -> Result<Result<(), NodeError>, RedisError> {
-        if self.common.greets.is_none() {
-            return Ok(Ok(()));
+    ) -> Result<(), Fault> {
+        if !self.common.layout.is_fenced {
+            return Ok(());
         }
-        let greetings = &self.greetings;
-        let is_new = greetings.generation.swap(generation, Ordering::AcqRel) != generation;
-        // Requests may queue behind a handshake only if it is a single script.
-        if is_new && greetings.blind.load(Ordering::Relaxed) {
-            greetings.done.store(false, Ordering::Release);
-        }
-        let done = !is_new && greetings.done.load(Ordering::Acquire);
-        let at = Timestamp::from_micros(greetings.at.load(Ordering::Relaxed));
-        let old = now.since(at) >= GREET_AGAIN;
+        let (is_new, is_old, waits) = {
+            let mut known = self.greetings();
+            let is_new = std::mem::replace(&mut known.generation, generation) != generation;
+            let is_old = now.since(known.at) >= GREET_AGAIN;
+            // Requests may queue behind a handshake only if it is a single script.
+            known.done &= !(is_new && known.blind);
+            // Whoever waits to hear that a mistake was corrected hears it on this connection, too.
+            (is_new, is_old, !known.done || is_old && known.objection.is_some())
+        };
         #[cfg(feature = "metrics")]
-        if is_new || old {
-            self.skew.measure(self.id, connection, &self.common.clock);
+        if is_new || is_old {
+            self.measure_skew(connection);
         }
-        // Whoever waits to hear that a mistake was corrected hears it on this connection, too.
-        let corrected = old && greetings.objects.load(Ordering::Acquire);
-        if !done || corrected {
-            if let Err(error) = Box::pin(self.greet(&mut connection.clone())).await? {
-                return Ok(Err(error));
-            }
+        if is_new || waits {
+            Box::pin(self.greet(connection)).await?;
             self.link.advance();
-        } else if old && let Some(node) = self.me.upgrade() {
+        } else if is_old && let Some(node) = self.me.upgrade() {
             // Queued before the question, on the same connection.
             let connection = connection.clone();
-            greetings.at.store(now.as_micros(), Ordering::Relaxed);
-            tokio::spawn(node.greet_in_passing(connection));
+            self.greetings().at = now;
+            tokio::spawn(async move {
+                if node.greet(&connection).await.is_err() {
+                    node.greetings().done = false;
+                }
+            });
             tokio::task::yield_now().await;
         }
-        Ok(Ok(()))
-    }
-
-    pub(crate) fn objection(&self) -> Option<NodeError> {
-        if !self.greetings.objects.load(Ordering::Acquire) {
-            return None;
-        }
-        self.greetings.objection.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
-    }
-
-    /// A node that fails this handshake is greeted again before the next question.
-    async fn greet_in_passing(self: Arc<Self>, mut connection: Connection) {
-        if !matches!(self.greet(&mut connection).await, Ok(Ok(_))) {
-            self.doubt();
-        }
+        Ok(())
     }
 
     /// Performs the handshake, and notes what the node is.
-    pub(crate) async fn greet(
-        &self,
-        connection: &mut Connection,
-    ) -> Result<Result<Greeting, NodeError>, RedisError> {
+    pub(super) async fn greet(&self, connection: &Connection) -> Result<Greeting, Fault> {
         let greeting = handshake::greet(connection, &self.common.layout, &self.address).await?;
-        if let Ok(greeting) = &greeting {
-            self.observe(greeting);
-            let greetings = &self.greetings;
-            greetings.at.store(self.common.clock.now().as_micros(), Ordering::Relaxed);
-            greetings.epoch.store(greeting.probe.record.epoch.unwrap_or(0), Ordering::Release);
-            greetings.blind.store(connection.sight().is_blind(), Ordering::Relaxed);
-            greetings.done.store(true, Ordering::Release);
-            if greeting.scan.is_some()
-                && self.converting.try_lock().is_ok()
-                && let Some(node) = self.me.upgrade()
-            {
-                self.common.tasks.spawn(node.convert_in_background());
-            }
+        self.observe(&greeting);
+        let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());
+        let mut known = self.greetings();
+        (known.at, known.blind, known.done) = (now, blind, true);
+        known.epoch = greeting.probe.record.epoch.unwrap_or(0);
+        drop(known);
+        if greeting.scan.is_some()
+            && self.converting.try_lock().is_ok()
+            && let Some(node) = self.me.upgrade()
+        {
+            self.common.tasks.spawn(node.convert_in_background());
         }
         Ok(greeting)
     }
 
     /// Notes what the node is, and whether it can be used.
-    pub(crate) fn observe(&self, Greeting { probe, life, .. }: &Greeting) {
-        let record = probe.record;
-        let Some(ours) = self.common.greets else { return };
-        let greetings = &self.greetings;
+    pub(super) fn observe(&self, Greeting { probe, life, .. }: &Greeting) {
+        if !self.common.layout.is_fenced {
+            return;
+        }
+        let (record, ours) = (probe.record, self.common.quorum.nodes());
         let theirs = record.terms.map_or(ours, |terms| usize::from(terms.nodes));
-        if life.is_none() && !greetings.unseen.swap(true, Ordering::Relaxed) {
+        if life.is_none() && !std::mem::replace(&mut self.greetings().unseen, true) {
             let bound = match self.common.layout.is_bounded_by_clock() {
                 true => "; its tokens are kept above its clock, if scripts may call TIME",
                 false => "",
@@ -220,15 +193,13 @@ impl Node {
             Some(other) => Some(NodeError::SameServer(Some(other))),
             None => (theirs != ours).then_some(NodeError::OtherSize { theirs, ours }),
         };
-        greetings.objects.store(objection.is_some(), Ordering::Release);
-        let mut known = greetings.objection.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        if let Some(objection) = objection.as_ref().filter(|objection| known.as_ref() != Some(*objection)) {
+        let before = std::mem::replace(&mut self.greetings().objection, objection.clone());
+        if let Some(objection) = objection.as_ref().filter(|_| before != objection) {
             tracing::error!(node = %self.address, %objection, "this node cannot be used");
         }
         if let (None, Some(terms), Some(high)) = (&objection, record.terms, record.high) {
-            greetings.remembered.store(terms.longest, Ordering::Relaxed);
+            self.greetings().remembered = terms.longest;
             self.common.highest.fetch_max(high, Ordering::Relaxed);
         }
-        *known = objection;
     }
 }

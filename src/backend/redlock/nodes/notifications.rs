@@ -4,8 +4,8 @@
 //! their lock. Both are hints: polling finds a release that nobody published or heard.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use redis::{PushInfo, PushKind, RedisError, Value};
 use tokio::sync::mpsc::UnboundedSender;
@@ -20,6 +20,7 @@ use crate::proto::tally::MAX_NODES;
 use crate::proto::waitlist::Notice;
 use crate::proto::waitlist::scripts::CHANNEL_PREFIX;
 use crate::proto::{NodeId, Owner};
+use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
@@ -44,10 +45,6 @@ struct State {
 }
 
 impl Notifications {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Named by the first of its owners, which are unique.
     pub(crate) fn process(&self, owner: Owner) -> u32 {
         *self.process.get_or_init(|| owner.to_bits() as u32)
@@ -60,7 +57,7 @@ impl Notifications {
         inputs: UnboundedSender<Input>,
         draw: impl FnOnce() -> u64,
     ) -> (u64, u64) {
-        let State { client, issued, waiters, .. } = &mut *self.state();
+        let State { client, issued, waiters, .. } = &mut *self.state.lock();
         *issued += 1;
         waiters.insert(*issued, (slot, inputs));
         (*client.get_or_insert_with(draw), *issued)
@@ -68,11 +65,11 @@ impl Notifications {
 
     /// Delivers the releases of `channel` to this waiter from now on.
     pub(crate) fn watch(&self, serial: u64, channel: &str) {
-        self.state().subscribers.entry(channel.to_owned()).or_default().push(serial);
+        self.state.lock().subscribers.entry(channel.to_owned()).or_default().push(serial);
     }
 
     pub(crate) fn close(&self, serial: u64, channel: &str) {
-        let State { waiters, subscribers, .. } = &mut *self.state();
+        let State { waiters, subscribers, .. } = &mut *self.state.lock();
         waiters.remove(&serial);
         if let Some(serials) = subscribers.get_mut(channel) {
             serials.retain(|other| *other != serial);
@@ -90,7 +87,7 @@ impl Notifications {
         channel: &str,
     ) -> Result<(), RedisError> {
         if self.listening[node.index()].load(Ordering::Relaxed) != generation {
-            connection.subscribe(&[channel.to_owned()]).await?;
+            connection.query::<Value>(("SUBSCRIBE", channel)).await?;
             self.listening[node.index()].fetch_max(generation, Ordering::Relaxed);
         }
         Ok(())
@@ -102,19 +99,15 @@ impl Notifications {
         node: NodeId,
         connection: &Connection,
         channel: &str,
-    ) -> Result<(), RedisError> {
-        let (_in_order, channels) = (self.changing[node.index()].lock().await, [channel.to_owned()]);
-        let is_watched = self.state().subscribers.contains_key(channel);
-        if is_watched {
-            connection.subscribe(&channels).await
-        } else {
-            connection.unsubscribe(&channels).await
-        }
+    ) -> Result<Value, RedisError> {
+        let _in_order = self.changing[node.index()].lock().await;
+        let is_watched = self.state.lock().subscribers.contains_key(channel);
+        connection.query((if is_watched { "SUBSCRIBE" } else { "UNSUBSCRIBE" }, channel)).await
     }
 
     /// The connection to a node has ended, and its subscriptions with it.
     pub(crate) fn deaf(&self, node: NodeId) {
-        for (_, inputs) in self.state().waiters.values() {
+        for (_, inputs) in self.state.lock().waiters.values() {
             let _ = inputs.send(Input::Disconnected(node));
         }
     }
@@ -127,7 +120,7 @@ impl Notifications {
             return;
         };
         let (channel, message) = (String::from_utf8_lossy(channel), String::from_utf8_lossy(message));
-        let state = self.state();
+        let state = self.state.lock();
         let deliver = |serial: u64, input, detail: &str| {
             let Some((slot, inputs)) = state.waiters.get(&serial) else { return };
             // Other clients publish something else, or nothing.

@@ -1,10 +1,10 @@
 //! The commands of a rejoin and of an operator, carried out on one Redis node.
 
-use redis::{Cmd, FromRedisValue, Value};
+use redis::{FromRedisValue, ToRedisArgs, Value};
 use tracing::Instrument;
 
 use super::node::Node;
-use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::transport::{Connection, Fault, Sight};
 use crate::backend::redlock::wire::handshake::{self, Greeting, TRUSTED};
 use crate::lease::report::NodeError;
 use crate::proto::Request;
@@ -31,8 +31,7 @@ impl Node {
             Command::Join { request, seating } => {
                 let (name, step) = join_step(request, seating);
                 let span = spans::request("redis", &self.address, name);
-                let value: Value =
-                    self.step(Script::Join, [vec![name.to_owned()], step].concat()).instrument(span).await?;
+                let value: Value = self.step(Script::Join, (name, step)).instrument(span).await?;
                 Ok(Response::Probed(Greeting::read(&value)?.probe))
             }
             Command::Read { epoch, claimed, after } => {
@@ -55,16 +54,13 @@ impl Node {
 
     /// Performs the handshake.
     pub(crate) async fn probe(&self) -> Result<Greeting, NodeError> {
-        let probing = |mut connection: Connection, _| async move { self.greet(&mut connection).await };
-        self.link.with_connection(probing).await?
+        Ok(self.link.with_connection(|connection, _| async move { self.greet(&connection).await }).await?)
     }
 
     /// What a probe would return, without writing anything.
     pub(crate) async fn peek(&self) -> Result<Greeting, NodeError> {
-        let peeking = |mut connection: Connection, _| async move {
-            handshake::peek(&mut connection, &self.common.layout).await
-        };
-        let greeting = self.link.with_connection(peeking).await??;
+        let peeking = |connection, _| async move { handshake::peek(&connection, &self.common.layout).await };
+        let greeting = self.link.with_connection(peeking).await?;
         self.observe(&greeting);
         self.objection().map_or(Ok(greeting), Err)
     }
@@ -73,14 +69,11 @@ impl Node {
     /// Changes nothing, because the key never exists. A user who may only read can still check readiness.
     pub(crate) async fn check_writable(&self) -> Result<(), NodeError> {
         let replicated = |connection: Connection, _| async move {
-            let Some(replicas) = connection.replicas() else { return Ok(Ok(())) };
-            Ok(replicas.acknowledge(&mut connection.clone()).await)
+            let Some(replicas) = connection.replicas() else { return Ok(()) };
+            replicas.acknowledge(&mut connection.clone()).await
         };
-        self.link.with_connection(replicated).await??;
-        match self
-            .call::<()>(redis::cmd("SET").arg(self.common.layout.no_resource().lock).arg("").arg("XX"))
-            .await
-        {
+        self.link.with_connection(replicated).await?;
+        match self.query::<()>(("SET", self.common.layout.no_resource().lock, "", "XX")).await {
             // The embedded node has no XX.
             Err(NodeError::Other(text)) if text.contains("syntax error") => Ok(()),
             Err(error) if !error.is_permanent() => Err(error),
@@ -90,46 +83,27 @@ impl Node {
 
     /// Raises the token floor, and can declare restarts safe. Returns false if the node has no vote.
     pub(crate) async fn amend(&self, floor: u64, trust_restarts: bool) -> Result<bool, NodeError> {
-        let mut command = redis::cmd("EVAL");
-        command
-            .arg(Script::Amend.text())
-            .arg(1)
-            .arg(&self.common.layout.record)
-            .arg(floor)
-            .arg(u8::from(trust_restarts));
+        let call =
+            ("EVAL", Script::Amend.text(), 1, &self.common.layout.record, floor, u8::from(trust_restarts));
         // The handshake first: a restart that has already happened must not become a trusted one.
-        let amending = |mut connection: Connection, _| async move {
-            match self.greet(&mut connection).await?.err().or_else(|| self.objection()) {
-                Some(error) => Ok(Err(error)),
-                None => command.query_async(&mut connection).await.map(Ok),
-            }
+        let amending = |connection, _| async move {
+            self.greet(&connection).await?;
+            self.objection().map_or(Ok(()), Err)?;
+            Ok::<_, Fault>(connection.query(call).await?)
         };
-        self.link.with_connection(amending).await?
-    }
-
-    async fn call<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, NodeError> {
-        let asking =
-            |mut connection: Connection, _| async move { command.query_async(&mut connection).await };
-        Ok(self.link.with_connection(asking).await?)
+        Ok(self.link.with_connection(amending).await?)
     }
 
     /// Runs a script that begins with the handshake.
-    async fn step<T: FromRedisValue>(
-        &self,
-        script: Script,
-        step: impl redis::ToRedisArgs,
-    ) -> Result<T, NodeError> {
-        let asking = |mut connection: Connection, _| async move {
+    async fn step<T: FromRedisValue>(&self, script: Script, step: impl ToRedisArgs) -> Result<T, NodeError> {
+        let asking = |connection: Connection, _| async move {
             // Where scripts cannot call INFO, the client must first read the incarnation on this connection.
-            if !connection.sight().is_clear()
-                && let Err(error) = self.greet(&mut connection).await?
-            {
-                return Ok(Err(error));
+            if *connection.sight() != Sight::Scripts {
+                self.greet(&connection).await?;
             }
-            let command = handshake::command(&connection, &self.common.layout, script, step);
-            command.query_async(&mut connection).await.map(Ok)
+            Ok::<_, Fault>(handshake::step(&connection, &self.common.layout, script, step).await?)
         };
-        self.link.with_connection(asking).await?
+        Ok(self.link.with_connection(asking).await?)
     }
 
     fn decode(&self, (quarantine, next, entries): RawPage) -> Result<Page, NodeError> {

@@ -1,6 +1,5 @@
 //! How many messages wait for a node, and for how long it has been silent.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::proto::Timestamp;
@@ -17,11 +16,12 @@ const MAX_PROBES: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Traffic {
-    open: AtomicUsize,
-    /// When it answered last, or was asked first after a time without requests; in microseconds.
-    heard: AtomicU64,
+    /// Messages under way.
+    pub(super) open: usize,
+    /// When it answered last, or was asked first after a time without requests.
+    heard: Option<Timestamp>,
     /// The last message that ended had no answer.
-    silent: AtomicBool,
+    silent: bool,
 }
 
 /// Whether to send a message.
@@ -35,34 +35,24 @@ pub(super) enum Admission {
 }
 
 impl Traffic {
-    /// Counts a message, until [`leave`](Self::leave).
-    pub(super) fn enter(&self, now: Timestamp, suspicion: Duration) -> Admission {
-        let open = self.open.fetch_add(1, Ordering::Relaxed);
+    /// Counts a message as open.
+    pub(super) fn enter(&mut self, now: Timestamp, suspicion: Duration) -> Admission {
         // A node that was never asked has not been silent.
-        let silence = match self.heard.load(Ordering::Relaxed) {
-            0 => Duration::ZERO,
-            heard => now.since(Timestamp::from_micros(heard)),
-        };
-        if open == 0 {
-            self.heard.fetch_max(now.as_micros(), Ordering::Relaxed);
+        let silence = self.heard.map_or(Duration::ZERO, |heard| now.since(heard));
+        self.open += 1;
+        if self.open == 1 {
+            self.heard = self.heard.max(Some(now));
         }
-        let many = if self.silent.load(Ordering::Relaxed) { MAX_PROBES } else { MAX_UNHEARD };
-        match open {
-            0 if silence > IDLE => Admission::AfterPause,
-            _ if open < many || silence < suspicion => Admission::Send,
+        let many = if self.silent { MAX_PROBES } else { MAX_UNHEARD };
+        match self.open {
+            1 if silence > IDLE => Admission::AfterPause,
+            open if open <= many || silence < suspicion => Admission::Send,
             _ => Admission::Refuse,
         }
     }
 
-    pub(super) fn leave(&self) {
-        self.open.fetch_sub(1, Ordering::Relaxed);
-    }
-
     /// Notes whether the node has answered.
-    pub(super) fn note(&self, answered: bool, now: Timestamp) {
-        self.silent.store(!answered, Ordering::Relaxed);
-        if answered {
-            self.heard.fetch_max(now.as_micros(), Ordering::Relaxed);
-        }
+    pub(super) fn note(&mut self, answered: bool, now: Timestamp) {
+        (self.silent, self.heard) = (!answered, self.heard.max(answered.then_some(now)));
     }
 }

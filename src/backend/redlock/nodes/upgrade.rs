@@ -8,9 +8,10 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use redis::{RedisError, ToRedisArgs, Value};
 
+use super::listing;
 use super::node::Node;
 use crate::backend::redis_error::explain;
-use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::report::NodeError;
 use crate::proto::Owner;
@@ -34,44 +35,35 @@ impl Node {
         let waited = self.converting.try_lock().is_err();
         let _alone = self.converting.lock().await;
         // A cursor is valid on one connection only, because the server may restart.
-        let converting = |mut connection: Connection, _| async move {
-            let mut cursor = match self.greet(&mut connection).await? {
-                Ok(greeting) => greeting.scan,
-                Err(error) => return Ok(Err(error)),
-            };
+        let converting = |connection, _| async move {
+            let mut cursor = self.greet(&connection).await?.scan;
             let incomplete = cursor.is_some();
             while let Some(from) = cursor {
-                cursor = self.convert_page(&mut connection, from).await?;
+                cursor = self.convert_page(&connection, from).await?;
             }
-            Ok(Ok(waited || incomplete))
+            Ok::<_, Fault>(waited || incomplete)
         };
-        self.link.with_connection(converting).await?
+        Ok(self.link.with_connection(converting).await?)
     }
 
     /// Converts one lease ahead of the scan, if the node has it.
     pub(crate) async fn convert_lease(&self, keys: &Keys, owner: Owner) -> Result<(), NodeError> {
-        let converting = |mut connection: Connection, _| async move {
-            if let Err(error) = self.greet(&mut connection).await? {
-                return Ok(Err(error));
-            }
-            self.convert_keys(&mut connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock))
-                .await?;
-            Ok(Ok(()))
+        let converting = |connection, _| async move {
+            self.greet(&connection).await?;
+            self.convert_keys(&connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock)).await?;
+            Ok::<_, Fault>(())
         };
-        self.link.with_connection(converting).await?
+        Ok(self.link.with_connection(converting).await?)
     }
 
-    async fn convert_page(&self, connection: &mut Connection, from: u64) -> Result<Option<u64>, RedisError> {
-        let (layout, mut scan) = (&self.common.layout, redis::cmd("SCAN"));
-        scan.arg(from).arg("COUNT").arg(PAGE).arg("TYPE").arg("string").arg("MATCH").arg(layout.pattern(""));
-        let converted = match scan.query_async::<(u64, Vec<Vec<u8>>)>(connection).await {
-            Ok((to, names)) => {
-                let names = names.into_iter().filter(|name| layout.is_lock(name));
-                let names: Vec<_> = names.filter_map(|name| String::from_utf8(name).ok()).collect();
+    async fn convert_page(&self, connection: &Connection, from: u64) -> Result<Option<u64>, RedisError> {
+        let converted = match listing::scan(connection, &self.common.layout, "", (from, PAGE)).await {
+            Ok((to, mut names)) => {
                 match self.convert_keys(connection, (from, to), &names).await {
                     // A user that is limited to a prefix sees the names of all keys.
                     Err(error) if matches!(explain(&error, true), NodeError::Denied(_)) => {
-                        let names = permitted(connection, names).await?;
+                        let mut lives = connection.ask_each("PTTL", &names).await?.into_iter();
+                        names.retain(|_| matches!(lives.next(), Some(Value::Int(_))));
                         self.convert_keys(connection, (from, to), &names).await
                     }
                     converted => converted,
@@ -97,33 +89,13 @@ impl Node {
 
     async fn convert_keys(
         &self,
-        connection: &mut Connection,
+        connection: &Connection,
         cursors: impl ToRedisArgs,
         names: &[String],
     ) -> Result<Option<u64>, RedisError> {
-        let (layout, mut command) = (&self.common.layout, redis::cmd("EVAL"));
-        command
-            .arg(&*layout.get(Script::Convert).text)
-            .arg(names.len() + 1)
-            .arg(&layout.record)
-            .arg(names)
-            .arg(cursors);
-        for name in names {
-            command.arg(Slot::of(layout.namespace.lock_name(name).unwrap_or(name)).to_string());
-        }
-        command.query_async(connection).await
+        let layout = &self.common.layout;
+        let slot = |name: &String| Slot::of(layout.namespace.lock_name(name).unwrap_or(name)).to_string();
+        let (script, slots) = (&*layout.get(Script::Convert).text, Vec::from_iter(names.iter().map(slot)));
+        connection.query(("EVAL", script, names.len() + 1, &layout.record, names, cursors, slots)).await
     }
-}
-
-/// The keys that this user may touch.
-async fn permitted(connection: &Connection, names: Vec<String>) -> Result<Vec<String>, RedisError> {
-    let commands: Vec<_> =
-        names.iter().flat_map(|name| redis::cmd("PTTL").arg(name).get_packed_command()).collect();
-    let answers = connection.ask_all(&commands, names.len()).await?;
-    Ok(names
-        .into_iter()
-        .zip(answers)
-        .filter(|(_, answer)| matches!(answer, Value::Int(_)))
-        .map(|(name, _)| name)
-        .collect())
 }

@@ -12,7 +12,7 @@ use redis::{RedisError, Value};
 use super::node::Node;
 use super::traffic::Admission;
 use crate::backend::redis_error::explain;
-use crate::backend::redlock::transport::{Connection, Failure};
+use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::{Answer, Call, Message, Question};
 use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::lua::Script;
@@ -31,7 +31,7 @@ pub(crate) struct Visit {
 
 impl Drop for Visit {
     fn drop(&mut self) {
-        self.node.traffic.leave();
+        self.node.traffic.lock().open -= 1;
     }
 }
 
@@ -39,7 +39,7 @@ impl Visit {
     pub(crate) fn new(node: &Arc<Node>, message: &Arc<Message>, now: Timestamp) -> Arc<Self> {
         let longest = message.questions.iter().filter_map(|question| question.ttl()).max();
         node.common.longest.fetch_max(longest.map_or(0, Ttl::as_millis), Ordering::Relaxed);
-        let admission = match node.traffic.enter(now, node.common.limits.suspicion) {
+        let admission = match node.traffic.lock().enter(now, node.common.limits.suspicion) {
             // A release is repeated by its session, which knows what the answers mean then.
             Admission::AfterPause if message.first().is_release() => Admission::Send,
             admission => admission,
@@ -59,8 +59,9 @@ impl Visit {
     /// The answers to one call of a direct message, unless they need [`conclude`](Self::conclude).
     pub(crate) fn read(&self, call: Call, reply: &Result<Value, RedisError>) -> Option<Vec<Answer>> {
         let answers = self.message.read(call, reply.as_ref().ok()?)?;
+        let epoch = self.node.greetings().epoch;
         let is_plain = self.node.objection().is_none()
-            && !answers.iter().any(|answer| self.is_unconfirmed(answer, self.node.epoch()));
+            && !answers.iter().any(|answer| self.is_unconfirmed(answer, epoch));
         is_plain.then(|| self.noted(self.message.members(call), answers))
     }
 
@@ -74,7 +75,7 @@ impl Visit {
             let members = self.message.members(call);
             let answers = async {
                 let answers = self.message.conclude(call, (self.node.id, &connection), reply?, None).await?;
-                self.confirm_grants(connection.clone(), answers).await
+                self.confirm_grants(&connection, answers).await
             };
             let failed = |error| vec![Answer::failed(explain(&error, true)); members.len()];
             self.noted(members, answers.await.unwrap_or_else(failed))
@@ -102,13 +103,13 @@ impl Visit {
 
     /// The connection may have died while nobody used it. Its silence is not waited for in full.
     async fn ask_after_a_pause(&self) -> Vec<Answer> {
-        let (node, again) = (&self.node, Some(self.node.epoch()));
+        let (node, again) = (&self.node, Some(self.node.greetings().epoch));
         let mut first = Box::pin(self.ask_once(None));
         let answers = match tokio::time::timeout(node.common.limits.suspicion, &mut first).await {
-            Ok(broken @ Err(Failure::Broken(_))) => broken,
+            Ok(Err(fault)) if fault.is_broken() => Err(fault),
             Ok(answers) => return answers.unwrap_or_else(|failure| self.failed(failure)),
             Err(_) => {
-                let generation = node.generation();
+                let generation = node.greetings().generation;
                 // Both go on together: the first may hold the link, because it is connecting.
                 let second = async {
                     node.link.close(generation, "unresponsive after a pause").await;
@@ -122,7 +123,7 @@ impl Visit {
             }
         };
         let answers = match answers {
-            Err(Failure::Broken(_)) => Box::pin(self.ask_once(again)).await,
+            Err(fault) if fault.is_broken() => Box::pin(self.ask_once(again)).await,
             answers => answers,
         };
         let answers = answers.unwrap_or_else(|failure| self.failed(failure));
@@ -132,18 +133,14 @@ impl Visit {
         }
     }
 
-    async fn ask_once(&self, again: Option<u64>) -> Result<Vec<Answer>, Failure> {
+    async fn ask_once(&self, again: Option<u64>) -> Result<Vec<Answer>, Fault> {
         let (node, first) = (&self.node, self.message.first());
         let asking = |connection: Connection, generation| async move {
-            let greeted = node.greet_if_due(&connection, generation, self.began).await?;
-            if let Some(error) = greeted.err().or_else(|| node.objection().filter(|_| !first.is_release())) {
-                return Ok(self.failed(error));
-            }
+            node.greet_if_due(&connection, generation, self.began).await?;
+            node.objection().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
             // Before the request, so that no key is left at a primary that cannot be confirmed.
-            if let Some(replicas) = connection.replicas().filter(|_| first.is_for_a_lock())
-                && let Err(error) = Box::pin(replicas.follow(&mut connection.clone())).await
-            {
-                return Ok(self.failed(error));
+            if let Some(replicas) = connection.replicas().filter(|_| first.is_for_a_lock()) {
+                Box::pin(replicas.follow(&mut connection.clone())).await?;
             }
             let (bytes, calls) = self.message.queue(node.id, &connection, generation);
             let replies = calls.iter().zip(connection.ask_all(bytes, calls.len()).await?);
@@ -151,8 +148,8 @@ impl Visit {
                 self.message.conclude(*call, (node.id, &connection), reply, again)
             };
             let answers = try_join_all(replies.map(conclude).collect::<Vec<_>>()).await?.concat();
-            let answers = self.confirm_grants(connection.clone(), answers).await?;
-            Ok(Box::pin(self.replicated(connection, answers)).await)
+            let answers = self.confirm_grants(&connection, answers).await?;
+            Ok::<_, Fault>(Box::pin(self.replicated(connection, answers)).await)
         };
         node.link.with_connection(asking).await
     }
@@ -165,10 +162,10 @@ impl Visit {
     /// A grant counts once the node has named its cluster, in the grant's own epoch.
     async fn confirm_grants(
         &self,
-        mut connection: Connection,
+        connection: &Connection,
         mut answers: Vec<Answer>,
     ) -> Result<Vec<Answer>, RedisError> {
-        let (node, known) = (&self.node, self.node.epoch());
+        let (node, known) = (&self.node, self.node.greetings().epoch);
         // The request may have been sent behind the handshake that raised it.
         if let Some(objection) = node.objection().filter(|_| self.message.first().is_for_a_lock()) {
             let grants = answers.iter_mut().filter(|answer| matches!(answer.reply, Reply::Mine(_)));
@@ -177,12 +174,13 @@ impl Visit {
         if !answers.iter().any(|answer| self.is_unconfirmed(answer, known)) {
             return Ok(answers);
         }
-        let greeting = match Box::pin(node.greet(&mut connection)).await {
-            Err(error) if error.code().is_some() => Err(explain(&error, true)),
-            greeting => greeting?,
+        let greeting = match Box::pin(node.greet(connection)).await {
+            Err(Fault::Redis(error)) if error.code().is_none() => return Err(error),
+            greeting => greeting.map_err(NodeError::from),
         };
+        let empty_votes = node.common.settings.mutants.name() == Some("empty-votes");
         for answer in answers.iter_mut().filter(|answer| self.is_unconfirmed(answer, known)) {
-            let agrees = |epoch| node.common.empty_votes || !self.is_unconfirmed(answer, epoch);
+            let agrees = |epoch| empty_votes || !self.is_unconfirmed(answer, epoch);
             let refused = match &greeting {
                 Ok(greeting) if agrees(greeting.probe.record.epoch.unwrap_or(0)) => node.objection(),
                 Ok(_) => Some(NodeError::Other("the node changed its epoch during the grant".into())),
@@ -208,8 +206,10 @@ impl Visit {
         let acknowledged = async {
             if writes {
                 let key = self.node.common.layout.own(format_args!("replicated:{{{NODE_RECORD}}}"));
-                let set = redis::Cmd::new().arg("SET").arg(key).arg(1).arg("PX").arg(1_000).clone();
-                set.exec_async(&mut connection.clone()).await.map_err(|error| explain(&error, true))?;
+                connection
+                    .query::<()>(("SET", key, 1, "PX", 1_000))
+                    .await
+                    .map_err(|error| explain(&error, true))?;
             }
             replicas.acknowledge(&mut connection.clone()).await
         };
@@ -224,7 +224,7 @@ impl Visit {
 
     /// Notes what the answers say about the node.
     fn noted(&self, questions: &[Arc<Question>], answers: Vec<Answer>) -> Vec<Answer> {
-        let (node, now, mut answered) = (&self.node, self.node.common.clock.now(), false);
+        let (node, now, mut answered, mut granted) = (&self.node, self.node.common.clock.now(), false, 0);
         for (question, Answer { reply, answer }) in questions.iter().zip(&answers) {
             #[cfg(feature = "metrics")]
             // A panic of the user's recorder must not end the driver.
@@ -238,16 +238,18 @@ impl Visit {
             ) = answer
             {
                 // When it serves again, it may have other data.
-                node.doubt();
+                node.greetings().done = false;
             }
             if matches!(reply, Reply::Mine(_)) {
-                node.remember(question.ttl().map_or(0, Ttl::as_millis));
+                granted = granted.max(question.ttl().map_or(0, Ttl::as_millis));
                 if question.sweeps() && node.common.layout.is_fenced {
                     node.common.tasks.spawn(sweep(Arc::clone(node)));
                 }
             }
         }
-        node.traffic.note(answered, now);
+        node.traffic.lock().note(answered, now);
+        let mut known = node.greetings();
+        known.remembered = known.remembered.max(granted);
         answers
     }
 
@@ -270,9 +272,9 @@ impl Visit {
 }
 
 async fn sweep(node: Arc<Node>) {
-    let (layout, mut sweep) = (&node.common.layout, redis::pipe());
-    sweep.cmd("EVAL").arg(&*layout.get(Script::Sweep).text).arg(1).arg(&layout.record).arg(SWEEP);
-    if let Err(error) = node.query::<Value>(&sweep).await {
+    let layout = &node.common.layout;
+    let sweep = ("EVAL", &*layout.get(Script::Sweep).text, 1, &layout.record, SWEEP);
+    if let Err(error) = node.query::<Value>(sweep).await {
         tracing::debug!(node = %node.address, %error, "the index was not swept");
     }
 }

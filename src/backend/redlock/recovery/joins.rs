@@ -4,13 +4,12 @@
 //! lock, and its outcome is kept for those who want to know why nobody can win.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use tracing::Instrument;
 
 use super::rejoin::{JoinStep, Progress, Runs};
 use crate::backend::redlock::nodes::{Cluster, Wish};
@@ -18,9 +17,8 @@ use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::JoinOutcome;
 use crate::proto::rejoin::{Availability, POLL};
 use crate::proto::retry::Backoff;
-use crate::proto::session::Mode;
 use crate::proto::{NodeId, NodeSet, Timestamp};
-use crate::spans;
+use crate::sync::Mutex;
 
 /// Pauses between runs that came to nothing.
 const AGAIN: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) };
@@ -82,7 +80,7 @@ struct Running(Arc<Joins>);
 impl Drop for Running {
     fn drop(&mut self) {
         // Together, or somebody would wait for the end of a run that has just ended.
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.running = false;
         self.0.news.notify_waiters();
     }
@@ -97,21 +95,10 @@ impl State {
     }
 }
 
-/// How a run ended, and what every node said last.
-struct Ran {
-    outcome: JoinOutcome,
-    refused: BTreeMap<NodeId, NodeError>,
-    stragglers: NodeSet,
-}
-
 impl Joins {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Arc<Self> {
-        Arc::new(Self {
-            cluster,
-            state: Mutex::default(),
-            news: Notify::new(),
-            stop: CancellationToken::new(),
-        })
+        let (state, news, stop) = Default::default();
+        Arc::new(Self { cluster, state, news, stop })
     }
 
     /// Nobody needs these nodes any more: a run that stops half-way does no harm.
@@ -119,23 +106,18 @@ impl Joins {
         self.stop.cancel();
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn may_run(&self) -> bool {
-        let settings = &self.cluster.settings;
-        settings.auto_join && settings.mode == Mode::Fenced && !self.stop.is_cancelled()
+        self.cluster.settings.auto_join && self.cluster.layout.is_fenced && !self.stop.is_cancelled()
     }
 
     /// Some nodes must join: sees to it in the background, unless it is being done, or has just come
     /// to nothing. Returns whether it is being done.
     pub(crate) fn call(self: &Arc<Self>) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.running {
             return true;
         }
-        let now = self.cluster.clock().now();
+        let now = self.cluster.clock.now();
         let early = state.not_before.is_some_and(|at| now < at);
         if early || !self.may_run() {
             return false;
@@ -160,14 +142,14 @@ impl Joins {
         began: Timestamp,
         deadline: Option<Timestamp>,
     ) -> bool {
-        let (clock, node_timeout) = (self.cluster.clock(), self.cluster.settings.node_timeout);
+        let (clock, node_timeout) = (&*self.cluster.clock, self.cluster.settings.node_timeout);
         if goal == Goal::Extend && !self.may_run() {
             // Another client's raise may have met the round.
             return first == began;
         }
         loop {
             let news = self.news.notified();
-            let State { seen, united, .. } = *self.state();
+            let State { seen, united, .. } = *self.state.lock();
             let ready = match goal {
                 Goal::Grant => seen.is_some_and(|(seen, at)| seen == Availability::Ready && at > began),
                 Goal::Extend => united.is_some_and(|at| at > began),
@@ -181,7 +163,7 @@ impl Joins {
             if !self.call() {
                 // Clients that start the same nodes at once stand in each other's way: the next look
                 // shows who was first.
-                let Some(at) = self.state().again(goal, began).filter(|_| self.may_run()) else {
+                let Some(at) = self.state.lock().again(goal, began).filter(|_| self.may_run()) else {
                     return false;
                 };
                 limit = limit.min(at.since(clock.now()));
@@ -196,7 +178,7 @@ impl Joins {
 
     /// Restores a quorum where that needs no operator. Returns whether it did.
     pub(crate) async fn recover_if_due(self: &Arc<Self>, seen: Option<Availability>) -> bool {
-        let now = self.cluster.clock().now();
+        let now = self.cluster.clock.now();
         let is_due = matches!(seen, Some(Availability::Recovering(_))) && self.may_run();
         is_due && self.settled(Goal::Extend, now, now, None).await
     }
@@ -205,11 +187,11 @@ impl Joins {
     pub(crate) fn monitor(self: &Arc<Self>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             while self.may_run() {
-                let running = self.state().running;
+                let running = self.state.lock().running;
                 if !running && self.cluster.survey().await.needs_rejoin() {
                     self.call();
                 }
-                self.cluster.clock().sleep(POLL).await;
+                self.cluster.clock.sleep(POLL).await;
             }
         })
     }
@@ -218,7 +200,7 @@ impl Joins {
     pub(crate) async fn drain(&self) {
         loop {
             let news = self.news.notified();
-            if matches!(*self.state(), State { running: false, .. } | State { idle: true, .. }) {
+            if matches!(*self.state.lock(), State { running: false, .. } | State { idle: true, .. }) {
                 return;
             }
             news.await;
@@ -228,17 +210,18 @@ impl Joins {
     async fn join(&self) {
         let progress = |progress| {
             if let Progress::Seen { availability, united, idle } = progress {
-                let (mut state, now) = (self.state(), self.cluster.clock().now());
+                let (mut state, now) = (self.state.lock(), self.cluster.clock.now());
                 (state.seen, state.idle) = (Some((availability, now)), idle);
                 state.united = united.then_some(now);
                 self.news.notify_waiters();
             }
         };
-        let began = self.cluster.clock().now();
-        let excused = self.state().stragglers.filter(|(_, until)| began < *until);
+        let began = self.cluster.clock.now();
+        let excused = self.state.lock().stragglers.filter(|(_, until)| began < *until);
         let known = excused.map_or(NodeSet::EMPTY, |(nodes, _)| nodes);
-        let Ran { outcome, refused, stragglers } = self.run(self.cluster.wish(), known, progress).await;
-        let (mut state, now) = (self.state(), self.cluster.clock().now());
+        let (outcome, Runs { refused, stragglers, .. }) =
+            Runs::all(&self.cluster, self.cluster.wish(), known, progress).await;
+        let (mut state, now) = (self.state.lock(), self.cluster.clock.now());
         for (node, error) in refused
             .iter()
             .filter(|(node, error)| **error == NodeError::Replaced && !state.refused.contains_key(node))
@@ -249,15 +232,10 @@ impl Joins {
             let (seen, united) = (Some((Availability::Ready, now)), Some(now));
             // Nodes that stay apart would call for a run with every reply.
             let apart = !stragglers.is_empty() || refused.values().any(|error| *error == NodeError::Replaced);
-            *state = State {
-                running: true,
-                seen,
-                united,
-                not_before: apart.then(|| now + POLL),
-                ..State::default()
-            };
+            let not_before = apart.then(|| now + POLL);
+            *state = State { running: true, seen, united, not_before, ..State::default() };
         } else {
-            let chance = self.cluster.entropy().chance();
+            let chance = self.cluster.entropy.chance();
             state.not_before = Some(now + AGAIN.delay(state.failures, chance));
             state.failures = state.failures.saturating_add(1);
             state.seen = Some((Availability::Blocked(outcome), now));
@@ -284,26 +262,19 @@ impl Joins {
                 step(taken);
             }
         };
-        let ran = self.run(wish.unwrap_or_else(|| self.cluster.wish()), NodeSet::EMPTY, progress).await;
+        let wish = wish.unwrap_or_else(|| self.cluster.wish());
+        let (outcome, ran) = Runs::all(&self.cluster, wish, NodeSet::EMPTY, progress).await;
         let mut report = self.cluster.silence();
         for (node, error) in ran.refused {
             report.set(node, NodeAnswer::Failed(error));
         }
-        (ran.outcome, report)
-    }
-
-    async fn run(&self, wish: Wish, stragglers: NodeSet, progress: impl FnMut(Progress)) -> Ran {
-        let mut rejoin = Runs::new(&self.cluster, wish, stragglers, progress);
-        let span = spans::join();
-        let outcome = Box::pin(rejoin.finish()).instrument(span.clone()).await;
-        span.record("outcome", tracing::field::display(outcome));
-        Ran { outcome, refused: rejoin.refused, stragglers: rejoin.stragglers }
+        (outcome, report)
     }
 
     /// An empty node that could not join says why: a replica, a right that is missing, another
     /// cluster.
     pub(crate) fn explain(&self, mut report: Report) -> Report {
-        let state = self.state();
+        let state = self.state.lock();
         let lasting = state.refused.iter().filter(|(_, error)| state.failures > 0 || error.is_permanent());
         let refused = lasting.map(|(node, error)| (*node, error.clone()));
         let foreign = match state.told {
@@ -318,7 +289,7 @@ impl Joins {
         }
         let availability = state.seen.and_then(|(seen, at)| match seen {
             Availability::Recovering(wait) => {
-                Some(Availability::Recovering((at + wait).since(self.cluster.clock().now())))
+                Some(Availability::Recovering((at + wait).since(self.cluster.clock.now())))
             }
             Availability::Ready => None,
             blocked => Some(blocked),

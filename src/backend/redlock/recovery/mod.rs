@@ -2,8 +2,6 @@
 
 mod joins;
 mod rejoin;
-mod watch;
 
 pub(crate) use joins::{Goal, Joins};
 pub use rejoin::JoinStep;
-pub(crate) use watch::{Watch, Watched};

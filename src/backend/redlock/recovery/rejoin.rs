@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use tracing::Instrument;
 
 use crate::backend::redlock::nodes::{Cluster, Wish};
 use crate::lease::report::NodeError;
@@ -13,6 +15,7 @@ use crate::proto::join::{JoinOutcome, Step};
 use crate::proto::rejoin::{self, Availability, Command, Rejoin, Response, Survey};
 use crate::proto::retry::Backoff;
 use crate::proto::{NodeId, NodeSet, Request};
+use crate::spans;
 
 /// Pauses between runs that were interrupted.
 const AGAIN: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_millis(250) };
@@ -89,22 +92,22 @@ pub(crate) struct Runs<'a, F> {
 }
 
 impl<'a, F: FnMut(Progress)> Runs<'a, F> {
-    pub(crate) fn new(cluster: &'a Cluster, wish: Wish, stragglers: NodeSet, progress: F) -> Self {
-        let (stand_ins, refused) = (BTreeMap::new(), BTreeMap::new());
-        Self {
-            cluster,
-            wish,
-            progress,
-            previous: 0,
-            reported: JoinStep::Look,
-            stand_ins,
-            refused,
-            stragglers,
-        }
+    /// Returns the failure of the last run, or what all runs achieved together.
+    pub(crate) async fn all(
+        cluster: &'a Cluster,
+        wish: Wish,
+        stragglers: NodeSet,
+        progress: F,
+    ) -> (JoinOutcome, Self) {
+        let ((previous, stand_ins, refused), reported) = (Default::default(), JoinStep::Look);
+        let mut runs = Self { cluster, wish, progress, previous, reported, stand_ins, refused, stragglers };
+        let span = spans::join();
+        let outcome = Box::pin(runs.finish()).instrument(span.clone()).await;
+        span.record("outcome", tracing::field::display(outcome));
+        (outcome, runs)
     }
 
-    /// Returns the failure of the last run, or what all runs achieved together.
-    pub(crate) async fn finish(&mut self) -> JoinOutcome {
+    async fn finish(&mut self) -> JoinOutcome {
         (self.progress)(Progress::Step(JoinStep::Look));
         let (mut achieved, mut stops) = (JoinOutcome::NotNeeded, 0);
         for run in 1.. {
@@ -128,7 +131,7 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
                 }
                 // Every run changes the epoch, so one that a node refused is not repeated at once.
                 JoinOutcome::Stopped { at } if stops < MAX_STOPS && !self.is_refused_at(at) => {
-                    self.cluster.clock().sleep(AGAIN.delay(stops, self.cluster.entropy().chance())).await;
+                    self.cluster.clock.sleep(AGAIN.delay(stops, self.cluster.entropy.chance())).await;
                     stops += 1;
                 }
                 JoinOutcome::Unanswered { silent } if silent.without(self.wish.without).is_empty() => {
@@ -145,7 +148,7 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
     }
 
     async fn run(&mut self, stops: u32) -> JoinOutcome {
-        let (clock, mut settings) = (self.cluster.clock(), self.cluster.rejoin(self.wish));
+        let (clock, mut settings) = (&*self.cluster.clock, self.cluster.rejoin(self.wish));
         // Runs that keep interrupting each other give way for longer.
         settings.plan.courtesy *= stops + 1;
         settings.previous = std::mem::replace(&mut self.previous, settings.plan.epoch);
@@ -196,7 +199,7 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
 
     /// The run gives way to another, or waits for a quarantine.
     fn waiting(&mut self, survey: &Survey) {
-        let all = self.cluster.settings.quorum.all();
+        let all = self.cluster.quorum.all();
         let left =
             all.iter().filter_map(|node| survey.remaining(node)).max().filter(|_| !survey.needs_rejoin());
         self.seen(survey, left.is_some());
@@ -206,11 +209,8 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
     }
 
     fn seen(&mut self, survey: &Survey, idle: bool) {
-        (self.progress)(Progress::Seen {
-            availability: survey.availability(),
-            united: survey.is_united(),
-            idle,
-        });
+        let (availability, united) = (survey.availability(), survey.is_united());
+        (self.progress)(Progress::Seen { availability, united, idle });
     }
 
     fn report(&mut self, step: JoinStep) {
@@ -250,8 +250,8 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
                 self.refused.insert(id, error);
                 Response::Failed
             });
-            rejoin.observe(cluster.clock().unix_micros(), cluster.common.highest());
-            if let Some(step) = rejoin.handle(cluster.clock().now(), id, response) {
+            rejoin.observe(cluster.clock.unix_micros(), cluster.highest.load(Ordering::Relaxed));
+            if let Some(step) = rejoin.handle(cluster.clock.now(), id, response) {
                 return Some(step);
             }
         }

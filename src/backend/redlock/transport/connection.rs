@@ -6,17 +6,18 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 
 use redis::aio::ConnectionLike;
-use redis::{Cmd, Pipeline, RedisError, RedisFuture, ServerError, Value};
+use redis::{Cmd, FromRedisValue, Pipeline, RedisError, RedisFuture, ServerError, ToRedisArgs, Value};
 use tokio::sync::oneshot;
 
 use super::sight::Sight;
 use crate::backend::topology::Replicas;
 use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
+use crate::sync::Mutex;
 
 /// Where requests are queued.
 #[derive(Clone, Debug)]
@@ -27,7 +28,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     queue: Mutex<Queue>,
     superseded: AtomicBool,
-    sight: Sight,
+    sight: Mutex<Sight>,
     /// Only where failovers are expected.
     replicas: Option<Replicas>,
 }
@@ -58,7 +59,7 @@ impl Connection {
     }
 
     pub(super) fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.queue.lock()
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -70,8 +71,8 @@ impl Connection {
         self.0.superseded.load(Ordering::Relaxed) || self.replicas().is_some_and(Replicas::has_failed)
     }
 
-    pub(crate) fn sight(&self) -> &Sight {
-        &self.0.sight
+    pub(crate) fn sight(&self) -> MutexGuard<'_, Sight> {
+        self.0.sight.lock()
     }
 
     pub(crate) fn replicas(&self) -> Option<&Replicas> {
@@ -92,14 +93,14 @@ impl Connection {
 
     pub(super) fn queue_one(&self, command: &[u8]) -> oneshot::Receiver<Value> {
         let (told, answer) = oneshot::channel();
-        self.send(command, [told]);
+        self.enqueue(command, [told]);
         answer
     }
 
     /// Sends several commands in one piece, and waits for all answers.
     pub(crate) async fn ask_all(&self, commands: &[u8], count: usize) -> Result<Vec<Value>, RedisError> {
         let (told, answers): (Vec<_>, Vec<_>) = (0..count).map(|_| oneshot::channel()).unzip();
-        self.send(commands, told);
+        self.enqueue(commands, told);
         let mut values = Vec::with_capacity(count);
         for answer in answers {
             values.push(answer.await.map_err(|_| self.reason())?);
@@ -107,26 +108,20 @@ impl Connection {
         Ok(values)
     }
 
-    /// Hears these channels, or no longer.
-    pub(crate) async fn subscribe(&self, channels: &[String]) -> Result<(), RedisError> {
-        self.change("SUBSCRIBE", channels).await
-    }
-
-    pub(crate) async fn unsubscribe(&self, channels: &[String]) -> Result<(), RedisError> {
-        self.change("UNSUBSCRIBE", channels).await
-    }
-
-    /// One command for each channel: so each has one answer, be it an error.
-    async fn change(&self, name: &str, channels: &[String]) -> Result<(), RedisError> {
+    /// Sends the command `name` once for each key. An error of the server is that key's answer.
+    pub(crate) async fn ask_each(&self, name: &str, keys: &[String]) -> Result<Vec<Value>, RedisError> {
         let mut commands = Vec::new();
-        channels.iter().for_each(|channel| redis::cmd(name).arg(channel).write_packed_command(&mut commands));
-        for answer in self.ask_all(&commands, channels.len()).await? {
-            answer.extract_error()?;
-        }
-        Ok(())
+        keys.iter().for_each(|key| redis::cmd(name).arg(key).write_packed_command(&mut commands));
+        self.ask_all(&commands, keys.len()).await
     }
 
-    fn send(&self, commands: &[u8], answers: impl IntoIterator<Item = oneshot::Sender<Value>>) {
+    /// Sends the command with these words. An error of the server is an error.
+    pub(crate) async fn query<T: FromRedisValue>(&self, words: impl ToRedisArgs) -> Result<T, RedisError> {
+        let command = Cmd::new().arg(words).get_packed_command();
+        Ok(redis::from_redis_value(self.ask(&command).await?.extract_error()?)?)
+    }
+
+    fn enqueue(&self, commands: &[u8], answers: impl IntoIterator<Item = oneshot::Sender<Value>>) {
         let now = self.0.clock.now();
         let mut queue = self.queue();
         if queue.end.is_none() {

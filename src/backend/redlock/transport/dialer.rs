@@ -13,24 +13,11 @@ use crate::lease::report::NodeError;
 pub(crate) struct Dialer {
     pub(crate) target: Target,
     pub(crate) group: Option<Arc<Group>>,
-    connector: Option<Arc<dyn Connector>>,
-    access: Access,
+    pub(crate) connector: Option<Arc<dyn Connector>>,
+    pub(crate) access: Access,
 }
 
 impl Dialer {
-    pub(crate) fn new(
-        target: Target,
-        group: Option<Arc<Group>>,
-        connector: Option<Arc<dyn Connector>>,
-        access: Access,
-    ) -> Self {
-        Self { target, group, connector, access }
-    }
-
-    fn encrypts(&self) -> bool {
-        matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. })
-    }
-
     /// The server that is the node now.
     pub(crate) async fn locate(&self) -> Result<Server, NodeError> {
         match &self.group {
@@ -46,34 +33,28 @@ impl Dialer {
             None => self.access.open(&self.target, server).await,
         };
         let explain = |error| tls_error(&error).unwrap_or_else(|| redis_error::explain(&error, false));
-        self.log_in(server, stream.map_err(RedisError::from).map_err(explain)?).await
-    }
-
-    /// What else a connection timeout can mean.
-    pub(crate) fn timeout_hint(&self) -> String {
-        // A server without TLS waits for the end of what it takes for a command.
-        let tls = self.encrypts().then_some("; if it does not use TLS, write redis:// instead of rediss://");
-        let provider = self.access.credentials.as_ref().map(|_| " (including the time to get credentials)");
-        provider.into_iter().chain(tls).collect()
-    }
-
-    /// The client library knows how: by version, user and database. Then it gives the stream back.
-    async fn log_in(
-        &self,
-        server: &ConnectionAddr,
-        stream: Box<dyn ByteStream>,
-    ) -> Result<Box<dyn ByteStream>, NodeError> {
+        let stream = stream.map_err(RedisError::from).map_err(explain)?;
         // RESP3: releases are heard on the same connection.
         let mut settings = self.target.first().redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
         if let Some(provider) = &self.access.credentials {
             let failed = |error| NodeError::Unreachable(format!("cannot get credentials: {error}"));
             settings = provider.credentials(&server.to_string()).await.map_err(failed)?.apply(settings);
         }
+        // The client library logs in, and gives the stream back.
         let mut lent = Lent::new(stream);
         let login = lent.log_in(server, &settings, AsyncConnectionConfig::new()).await.map(drop);
         login.map_err(|error| tls_error(&error).unwrap_or_else(|| login_error(&error)))?;
         let kept = || NodeError::Unreachable("the client library has kept the connection".to_owned());
         lent.take_back().ok_or_else(kept)
+    }
+
+    /// What else a connection timeout can mean.
+    pub(crate) fn timeout_hint(&self) -> String {
+        let encrypts = matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. });
+        // A server without TLS waits for the end of what it takes for a command.
+        let tls = encrypts.then_some("; if it does not use TLS, write redis:// instead of rediss://");
+        let provider = self.access.credentials.as_ref().map(|_| " (including the time to get credentials)");
+        provider.into_iter().chain(tls).collect()
     }
 }
 

@@ -1,7 +1,5 @@
 //! The connection to one node: opened when it is needed, opened again by itself.
 
-use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -94,19 +92,29 @@ impl Drop for Open {
 }
 
 /// Why a request has no answer.
-pub(crate) enum Failure {
-    /// It never left.
-    Unsent(NodeError),
-    /// The connection broke under it.
-    Broken(NodeError),
-    /// The node answered with an error, or with nothing.
-    Failed(NodeError),
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Fault {
+    /// An error of the server or of the connection.
+    #[error(transparent)]
+    Redis(#[from] RedisError),
+    /// There is no connection, or the node cannot be used.
+    #[error(transparent)]
+    Node(#[from] NodeError),
 }
 
-impl From<Failure> for NodeError {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Unsent(error) | Failure::Broken(error) | Failure::Failed(error) => error,
+impl Fault {
+    /// Whether the connection broke under the request. One that timed out has ended by itself.
+    pub(crate) fn is_broken(&self) -> bool {
+        let Self::Redis(error) = self else { return false };
+        !error.is_timeout() && (error.is_unrecoverable_error() || error.is_connection_dropped())
+    }
+}
+
+impl From<Fault> for NodeError {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Redis(error) => explain(&error, true),
+            Fault::Node(error) => error,
         }
     }
 }
@@ -160,32 +168,21 @@ impl Link {
 
     /// Does some work on the connection, in the order of the calls. `work` receives its number, which
     /// is new when the connection is.
-    pub(crate) async fn with_connection<T, F>(
+    pub(crate) async fn with_connection<T, E: Into<Fault>, F: Future<Output = Result<T, E>>>(
         &self,
         work: impl FnOnce(Connection, u64) -> F,
-    ) -> Result<T, Failure>
-    where
-        F: Future<Output = Result<T, RedisError>>,
-    {
+    ) -> Result<T, Fault> {
         // No await between taking the connection and queueing on it: the order of requests is that
         // of the lock.
-        let (connection, generation) = self.connection().await.map_err(Failure::Unsent)?;
-        // Pinned here, and not moved: the futures of requests stay small.
-        let work = pin!(work(connection, generation));
-        let error = match work.await {
+        let (connection, generation) = self.connection().await?;
+        let fault: Fault = match work(connection, generation).await {
             Ok(value) => return Ok(value),
-            Err(error) => error,
+            Err(error) => error.into(),
         };
-        let explained = explain(&error, true);
-        // A connection that has ended is found out by whoever comes next.
-        if error.is_timeout() {
-            return Err(Failure::Failed(explained));
+        if fault.is_broken() {
+            Box::pin(self.close(generation, &fault.to_string())).await;
         }
-        if error.is_unrecoverable_error() || error.is_connection_dropped() {
-            Box::pin(self.close(generation, &error.to_string())).await;
-            return Err(Failure::Broken(explained));
-        }
-        Err(Failure::Failed(explained))
+        Err(fault)
     }
 
     async fn connection(&self) -> Result<(Connection, u64), NodeError> {
@@ -257,14 +254,10 @@ impl Link {
         discovering();
         let server = self.dialer.locate().await?;
         discovering();
-        let stream = match tokio::time::timeout(limit, self.dialer.dial(&server.address)).await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Err(error),
-            Err(_) => {
-                let hint = self.dialer.timeout_hint();
-                return Err(NodeError::Unreachable(format!("no connection within {limit:?}{hint}")));
-            }
+        let late = |_| {
+            NodeError::Unreachable(format!("no connection within {limit:?}{}", self.dialer.timeout_hint()))
         };
+        let stream = tokio::time::timeout(limit, self.dialer.dial(&server.address)).await.map_err(late)??;
         let (id, observer, clock) = (self.id, Arc::clone(&self.observer), Arc::clone(&self.clock));
         let hear = move |push: PushInfo| match push.kind {
             PushKind::Disconnection => observer.closed(id),

@@ -9,5 +9,6 @@ mod sight;
 
 pub(crate) use connection::Connection;
 pub(crate) use dialer::Dialer;
-pub(crate) use link::{Failure, Limits, Link, Observer};
+pub(crate) use link::{Fault, Limits, Link, Observer};
 pub(crate) use pump::Pump;
+pub(crate) use sight::Sight;

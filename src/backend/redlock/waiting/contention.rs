@@ -1,11 +1,11 @@
 //! What this client has learned from waiting: which locks are busy, and whether it can use wait lists.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::proto::Timestamp;
 use crate::proto::acquisition::Wakeup;
+use crate::sync::Mutex;
 
 /// Forgetting a busy lock costs one refused attempt.
 const MAX_BUSY: usize = 1024;
@@ -23,19 +23,15 @@ struct State {
 }
 
 impl Contention {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// How a new waiter is woken, and whether the last acquisition of this lock waited behind others.
     pub(crate) fn outlook(&self, resource: &str, now: Timestamp) -> (Wakeup, bool) {
-        let state = self.state();
+        let state = self.0.lock();
         let is_denied = state.denied.is_some_and(|at| now.since(at) < RECHECK);
         (if is_denied { Wakeup::Release } else { Wakeup::Turn }, state.busy.contains(resource))
     }
 
     pub(crate) fn set_busy(&self, resource: &str, busy: bool) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if !busy {
             state.busy.remove(resource);
         } else if !state.busy.contains(resource) {
@@ -47,7 +43,7 @@ impl Contention {
     }
 
     pub(crate) fn deny(&self, now: Timestamp) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.busy.clear();
         if state.denied.replace(now).is_none() {
             tracing::warn!(

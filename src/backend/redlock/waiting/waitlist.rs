@@ -1,6 +1,6 @@
 //! Carries one waiter's requests to the nodes' wait lists and release channels (`R17`).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -17,6 +17,7 @@ use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::acquisition::Input;
 use crate::proto::waitlist::{Config, Obstacle, Reply, Standing, scripts};
 use crate::proto::{NodeId, NodeSet};
+use crate::sync::Mutex;
 
 #[derive(Clone, Copy, Debug)]
 enum Request {
@@ -39,10 +40,6 @@ struct Entry {
 }
 
 impl Entry {
-    fn entered(&self) -> MutexGuard<'_, NodeSet> {
-        self.entered.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn send(&self, nodes: NodeSet, request: Request) {
         for node in nodes.iter() {
             let _ = self.lanes[node.index()].send((request, self.tasks.token()));
@@ -56,7 +53,7 @@ impl Listing for Entry {
     }
 
     fn leave(self: Arc<Self>, nodes: NodeSet) {
-        let mut entered = self.entered();
+        let mut entered = self.entered.lock();
         self.send(entered.intersection(nodes), Request::Leave);
         *entered = entered.without(nodes);
     }
@@ -89,7 +86,7 @@ impl Courier {
                         }
                         Request::Leave => layout.wait.call(&connection, lock, &self.member).await,
                         Request::Update => {
-                            notifications.update(node.id, &connection, &self.keys.channel).await.map(|()| Value::Nil)
+                            notifications.update(node.id, &connection, &self.keys.channel).await
                         }
                     }
                 };
@@ -152,18 +149,17 @@ pub(crate) struct Queued {
 impl Queued {
     pub(crate) fn new(cluster: &Arc<Cluster>, resource: &str, config: Config, label: Option<&str>) -> Self {
         let (keys, (sender, inputs)) = (cluster.keys(resource), unbounded_channel());
-        let (client, serial) =
-            cluster.common.notifications.open(keys.slot, sender.clone(), || cluster.fresh_id());
+        let (client, serial) = cluster.notifications.open(keys.slot, sender.clone(), || cluster.fresh_id());
         let label = Label::new(label.unwrap_or_default(), cluster.clock.unix_micros()).written();
         let courier = Arc::new(Courier {
             member: format!("{client:x} {serial} {} {label}", config.turn_timeout().as_millis()),
             keys,
-            channel: cluster.namespace().own(&format!("{}{client:x}", scripts::CHANNEL_PREFIX)),
+            channel: cluster.layout.namespace.own(&format!("{}{client:x}", scripts::CHANNEL_PREFIX)),
             life: u64::try_from(config.list_life().as_millis()).unwrap_or(u64::MAX),
             inputs: sender,
         });
         let (lanes, requests): (Vec<_>, Vec<_>) = cluster.nodes.iter().map(|_| unbounded_channel()).unzip();
-        let (serving, nodes) = (Arc::clone(&courier), Arc::clone(&cluster.nodes));
+        let (serving, nodes) = (Arc::clone(&courier), cluster.nodes.clone());
         tokio::spawn(async move {
             join_all(nodes.iter().zip(requests).map(|(node, lane)| serving.serve(node, lane))).await;
         });
@@ -178,7 +174,7 @@ impl Queued {
     }
 
     pub(crate) fn enter(&self, nodes: NodeSet, ticket: Option<u64>) {
-        let mut entered = self.entry.entered();
+        let mut entered = self.entry.entered.lock();
         *entered = entered.union(nodes);
         self.entry.send(nodes, Request::Enter(ticket.unwrap_or(0)));
     }
@@ -189,7 +185,7 @@ impl Queued {
 
     pub(crate) fn subscribe(&mut self, nodes: NodeSet) {
         if !nodes.is_empty() && !std::mem::replace(&mut self.is_subscribed, true) {
-            self.cluster.common.notifications.watch(self.serial, &self.entry.courier.keys.channel);
+            self.cluster.notifications.watch(self.serial, &self.entry.courier.keys.channel);
         }
         self.entry.send(nodes, Request::Update);
     }
@@ -200,23 +196,20 @@ impl Queued {
             Reply::Listed(standing) => standing.obstacle,
             Reply::Denied | Reply::Failed => None,
         };
-        self.cluster.settings.quorum.is_blocked_by(self.obstacles.iter().flatten().count()).then(|| {
-            let mut report = self.cluster.silence();
-            for (node, obstacle) in self.cluster.nodes.iter().zip(&self.obstacles) {
-                if let Some(Obstacle::Held(left) | Obstacle::Turn(left)) = obstacle {
-                    report.set(node.id, NodeAnswer::Taken { remaining: Some(*left) });
-                }
-            }
-            report
+        self.cluster.quorum.is_blocked_by(self.obstacles.iter().flatten().count()).then(|| {
+            let taken =
+                |(Obstacle::Held(left) | Obstacle::Turn(left))| NodeAnswer::Taken { remaining: Some(left) };
+            self.cluster
+                .report(self.obstacles.iter().map(|obstacle| obstacle.map_or(NodeAnswer::Silent, taken)))
         })
     }
 }
 
 impl Drop for Queued {
     fn drop(&mut self) {
-        self.cluster.common.notifications.close(self.serial, &self.entry.courier.keys.channel);
+        self.cluster.notifications.close(self.serial, &self.entry.courier.keys.channel);
         if self.is_subscribed {
-            self.entry.send(self.cluster.settings.quorum.all(), Request::Update);
+            self.entry.send(self.cluster.quorum.all(), Request::Update);
         }
     }
 }

@@ -54,8 +54,7 @@ impl Kind {
         });
         let record = (self != Self::Release).then_some(&layout.record);
         let mut cmd = Cmd::with_capacity(5 + 4 * members.len(), 128 + 96 * members.len());
-        cmd.arg(if loads { ["EVAL", &*script.text] } else { ["EVALSHA", script.digest()] }.as_slice());
-        cmd.arg(members.len() + record.iter().len());
+        cmd.arg(script.name(loads)).arg(members.len() + record.iter().len());
         members.iter().fold(&mut cmd, |cmd, member| cmd.arg(&member.keys.lock)).arg(record);
         members.iter().fold(&mut cmd, |cmd, member| cmd.arg(member.operation.owner().map(Shown)));
         match self {

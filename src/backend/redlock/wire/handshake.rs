@@ -6,15 +6,16 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use redis::{Cmd, RedisError, ToRedisArgs, Value};
+use redis::{FromRedisValue, InfoDict, RedisError, ToRedisArgs, Value};
 
 use super::layout::Layout;
 use super::reply::{self, array, text};
-use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::transport::{Connection, Fault, Sight};
 use crate::lease::report::NodeError;
 use crate::proto::lua::Script;
 use crate::proto::message::{Record, Terms};
 use crate::proto::rejoin::Probe;
+use crate::proto::scripts::info_prelude;
 
 /// What the node record says where a restart does not take the node's vote.
 pub(crate) const TRUSTED: &str = "trusted";
@@ -92,77 +93,81 @@ impl Greeting {
     }
 }
 
-type Greeted = Result<Result<Greeting, NodeError>, RedisError>;
-
 /// Greets a node: first on every connection, before anything else is asked of it.
 pub(crate) async fn greet(
-    connection: &mut Connection,
+    connection: &Connection,
     layout: &Arc<Layout>,
     node: &(dyn Display + Sync),
-) -> Greeted {
-    let command = |connection: &Connection| command(connection, layout, Script::Join, None::<&str>);
-    handshake(connection, layout, command, |greeting| greeting.log(node)).await
+) -> Result<Greeting, Fault> {
+    handshake(connection, layout, layout.conversion(), |greeting| greeting.log(node)).await
 }
 
 /// What a greeting would return, without its writes.
-pub(crate) async fn peek(connection: &mut Connection, layout: &Arc<Layout>) -> Greeted {
-    let command = |connection: &Connection| {
-        let mut command = redis::cmd("EVAL");
-        let script = connection.sight().script(&layout.get(Script::Join).text);
-        command.arg(&*script).arg(1).arg(&layout.record).arg("peek");
-        command
-    };
-    handshake(connection, layout, command, |_| {}).await
+pub(crate) async fn peek(connection: &Connection, layout: &Arc<Layout>) -> Result<Greeting, Fault> {
+    handshake(connection, layout, "peek", |_| {}).await
 }
 
-/// The call of a script that begins with the handshake.
-pub(crate) fn command(
+/// Runs one step of a script that begins with the handshake.
+pub(crate) async fn step<T: FromRedisValue>(
     connection: &Connection,
     layout: &Arc<Layout>,
     script: Script,
     step: impl ToRedisArgs,
-) -> Cmd {
-    let mut command = redis::cmd("EVAL");
-    command.arg(&*connection.sight().script(&layout.get(script).text));
+) -> Result<T, RedisError> {
+    let text = connection.sight().script(&layout.get(script).text);
     // With a missing key among its own, a script is refused during a slot migration instead of failing halfway.
-    match layout.is_clustered && !step.to_redis_args().is_empty() {
-        true => command.arg(2).arg(&layout.record).arg(layout.no_resource().lock),
-        false => command.arg(1).arg(&layout.record),
-    };
-    command.arg(if layout.upgrades { "upgrade" } else { "keep" }).arg(step);
-    command
+    let missing = layout.is_clustered.then(|| layout.no_resource().lock);
+    let keys = (1 + missing.iter().len(), &layout.record, missing);
+    connection.query(("EVAL", &*text, keys, layout.conversion(), step)).await
 }
 
 async fn handshake(
-    connection: &mut Connection,
+    connection: &Connection,
     layout: &Arc<Layout>,
-    command: impl Fn(&Connection) -> Cmd,
+    mode: &str,
     note: impl Fn(&Greeting),
-) -> Greeted {
-    let own = connection.clone();
-    let sight = own.sight();
-    if !sight.is_blind() {
-        let greeting = run(connection, layout, command(&own)).await?.inspect(&note);
-        sight.set_clear(matches!(greeting, Ok(Greeting { life: Some(_), .. })));
-        if !matches!(greeting, Ok(Greeting { life: None, .. })) {
+) -> Result<Greeting, Fault> {
+    let run = || async {
+        let text = connection.sight().script(&layout.get(Script::Join).text);
+        let value = match connection.query(("EVAL", &*text, 1, &layout.record, mode)).await {
+            Err(error) if reply::is_wrong_type(&error) => {
+                return Err(reply::which_key(connection, &layout.no_resource(), &error).await.into());
+            }
+            value => value?,
+        };
+        Ok::<_, Fault>(Greeting::read(&value).inspect(&note)?)
+    };
+    if !connection.sight().is_blind() {
+        let greeting = run().await?;
+        if greeting.life.is_some() {
+            connection.sight().note(Sight::Scripts);
             return Ok(greeting);
         }
-        sight.set_blind();
-        if !sight.read(own.clone()).await? {
+        connection.sight().note(Sight::Client(String::new()));
+        if !read_info(connection).await? {
             return Ok(greeting);
         }
     } else {
         // Behind a proxy, the server can change while the connection stays.
-        sight.read(own.clone()).await?;
+        read_info(connection).await?;
     }
-    Ok(run(connection, layout, command(&own)).await?.inspect(&note))
+    run().await
 }
 
-async fn run(connection: &mut Connection, layout: &Arc<Layout>, command: Cmd) -> Greeted {
-    match connection.ask(&command.get_packed_command()).await.and_then(Value::extract_error) {
-        Err(error) if reply::is_wrong_type(&error) => {
-            Ok(Err(reply::which_key(connection, &layout.no_resource(), &error).await))
-        }
-        answer => Ok(Greeting::read(&answer?)),
+/// Reads the incarnation outside a script. Returns whether it can be seen there.
+async fn read_info(connection: &Connection) -> Result<bool, RedisError> {
+    if *connection.sight() == Sight::Hidden {
+        return Ok(false);
     }
+    // The default sections, because some services reject the names of others.
+    let info: Option<InfoDict> = match connection.query("INFO").await {
+        Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => None,
+        info => Some(info?),
+    };
+    let field = |name| info.as_ref()?.get::<String>(name);
+    let is_replica = field("role").is_some_and(|role| role == "slave");
+    let prelude = info_prelude(field("run_id").as_deref(), field("master_replid").as_deref(), is_replica);
+    let seen = prelude.is_some();
+    *connection.sight() = prelude.map_or(Sight::Hidden, Sight::Client);
+    Ok(seen)
 }

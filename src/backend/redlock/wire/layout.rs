@@ -85,9 +85,9 @@ impl Layout {
         self.namespace.lock(prefix.chars().flat_map(escape).chain(['*']).collect())
     }
 
-    /// Whether a key can be one of this namespace's locks.
-    pub(crate) fn is_lock(&self, key: &[u8]) -> bool {
-        std::str::from_utf8(key).is_ok_and(|key| self.namespace.lock_name(key).is_some())
+    /// Below the owner value, so that no holder writes over the label of another.
+    pub(crate) fn label(&self, owner: impl std::fmt::Display) -> String {
+        self.own(format_args!("label:{owner}"))
     }
 
     pub(crate) fn tombstone(&self, owner: Owner) -> String {
@@ -101,6 +101,11 @@ impl Layout {
 
     pub(crate) fn get(&self, script: Script) -> &Loadable {
         &self.scripts[script as usize]
+    }
+
+    /// What a handshake that writes does with an older node record.
+    pub(super) const fn conversion(&self) -> &'static str {
+        if self.upgrades { "upgrade" } else { "keep" }
     }
 
     pub(crate) fn is_bounded_by_clock(&self) -> bool {

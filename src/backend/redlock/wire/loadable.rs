@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 use std::sync::OnceLock;
 
-use redis::{ErrorKind, RedisError, ServerErrorKind, ToRedisArgs, Value};
+use redis::{RedisError, ToRedisArgs, Value};
 
 use crate::backend::redlock::transport::Connection;
+
+const UNKNOWN: &str = "NOSCRIPT";
 
 #[derive(Debug)]
 pub(crate) struct Loadable {
@@ -18,8 +20,10 @@ impl Loadable {
         Self { text, digest: OnceLock::new() }
     }
 
-    pub(crate) fn digest(&self) -> &str {
-        self.digest.get_or_init(|| redis::Script::new(&self.text).get_hash().to_owned())
+    /// The first two words of a call. `loads`: the node lacks the script.
+    pub(super) fn name(&self, loads: bool) -> (&'static str, &str) {
+        let digest = || self.digest.get_or_init(|| redis::Script::new(&self.text).get_hash().to_owned());
+        if loads { ("EVAL", &self.text) } else { ("EVALSHA", digest()) }
     }
 
     /// Calls it with one key, and sends its text if the node does not know it.
@@ -29,18 +33,15 @@ impl Loadable {
         key: &str,
         arguments: impl ToRedisArgs,
     ) -> Result<Value, RedisError> {
-        let command = |name, script: &str| {
-            redis::cmd(name).arg(script).arg(1).arg(key).arg(&arguments).get_packed_command()
-        };
-        match connection.ask(&command("EVALSHA", self.digest())).await?.extract_error() {
-            Err(error) if is_unknown_script(&error) => {
-                connection.ask(&command("EVAL", &self.text)).await?.extract_error()
+        match connection.query((self.name(false), 1, key, &arguments)).await {
+            Err(error) if error.code() == Some(UNKNOWN) => {
+                connection.query((self.name(true), 1, key, &arguments)).await
             }
             answer => answer,
         }
     }
 }
 
-pub(crate) fn is_unknown_script(error: &RedisError) -> bool {
-    error.kind() == ErrorKind::Server(ServerErrorKind::NoScript)
+pub(super) fn lacks_script(reply: &Value) -> bool {
+    matches!(reply, Value::ServerError(error) if error.code() == UNKNOWN)
 }

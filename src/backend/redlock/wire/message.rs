@@ -6,11 +6,11 @@ use futures_util::future::try_join_all;
 use redis::{ErrorKind, RedisError, Value};
 
 use super::batch::{Kind, Outcome, outcomes};
-use super::loadable::is_unknown_script;
+use super::loadable::lacks_script;
 use super::question::Question;
 use super::reply::{Answer, strange};
 use crate::backend::redis_error::explain;
-use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::transport::{Connection, Fault};
 use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::batch::{DECLINED, MAX_MEMBERS};
 use crate::proto::{NodeId, NodeSet};
@@ -75,8 +75,8 @@ impl Message {
             };
             for members in self.questions.chunk_by(together).flat_map(|run| run.chunks(MAX_MEMBERS)) {
                 let batch = Kind::of(&members[0]).filter(|_| members.len() > 1);
-                let command =
-                    batch.map_or_else(|| members[0].command(blind), |kind| kind.command(members, false));
+                let command = batch
+                    .map_or_else(|| members[0].command(blind, false), |kind| kind.command(members, false));
                 command.write_packed_command(&mut encoding.bytes);
                 encoding.calls.push(Call { from, to: from + members.len(), batch });
                 from += members.len();
@@ -114,13 +114,13 @@ impl Message {
     ) -> Result<Vec<Answer>, RedisError> {
         let members = self.members(call);
         let conclude =
-            |member, outcome, failure| conclude(member, (node, connection.clone()), outcome, failure, again);
+            |member, outcome, failure| conclude(member, (node, connection), outcome, failure, again);
         let Some(kind) = call.batch else {
             return Ok(vec![conclude(&members[0], Outcome::Reply(&reply), None).await?]);
         };
-        if matches!(&reply, Value::ServerError(error) if is_unknown_script(&error.clone().into())) {
+        if lacks_script(&reply) {
             members.iter().for_each(|member| member.scatter(node));
-            match members[0].greet_before_loading(node, &mut connection.clone()).await {
+            match members[0].greet_before_loading(node, connection).await {
                 Ok(()) => reply = connection.ask(&kind.command(members, true).get_packed_command()).await?,
                 Err(error) => return Ok(vec![refusal(error)?; members.len()]),
             }
@@ -144,7 +144,7 @@ impl Message {
 /// `failure`: the error of the member's batch.
 async fn conclude(
     member: &Question,
-    (node, mut connection): (NodeId, Connection),
+    (node, connection): (NodeId, &Connection),
     outcome: Outcome<'_>,
     failure: Option<&RedisError>,
     again: Option<u64>,
@@ -152,13 +152,10 @@ async fn conclude(
     let reply = match outcome {
         Outcome::Usual(answer) => return Ok(answer),
         Outcome::Reply(reply) => reply.clone(),
-        Outcome::Declined => {
-            member.scatter(node);
-            connection.ask(&member.command(connection.sight().is_blind()).get_packed_command()).await?
-        }
+        Outcome::Declined => member.ask(node, connection, false).await?,
     };
     let again = again.filter(|_| failure.is_none());
-    let answer = member.conclude(node, &mut connection, reply, again).await.or_else(refusal)?;
+    let answer = member.conclude((node, connection), reply, again).await.or_else(refusal)?;
     Ok(match (failure, &answer.answer) {
         // The batch stopped after it had set this key, and possibly before it had raised the number.
         (Some(failure), NodeAnswer::Failed(NodeError::SameServer(None))) => {
@@ -169,9 +166,9 @@ async fn conclude(
 }
 
 /// An error of the server is an answer. One of the connection stays an error.
-fn refusal(error: RedisError) -> Result<Answer, RedisError> {
-    match error.kind() {
-        ErrorKind::Io | ErrorKind::Parse => Err(error),
-        _ => Ok(Answer::failed(explain(&error, true))),
+fn refusal(fault: Fault) -> Result<Answer, RedisError> {
+    match fault {
+        Fault::Redis(error) if matches!(error.kind(), ErrorKind::Io | ErrorKind::Parse) => Err(error),
+        fault => Ok(Answer::failed(fault.into())),
     }
 }

@@ -3,16 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use redis::{Cmd, ErrorKind, RedisError, RedisWrite, ToRedisArgs, Value};
+use redis::{Cmd, RedisError, RedisWrite, ToRedisArgs, Value};
 
 use super::handshake::greet;
 use super::layout::Keys;
-use super::loadable::is_unknown_script;
+use super::loadable::lacks_script;
 use super::precedence::{Precedence, ReleaseNotice};
-use super::reply::{
-    Answer, granted, holder, is_own_key, is_wrong_type, send, understand, which_key, why_taken,
-};
-use crate::backend::redlock::transport::Connection;
+use super::reply::{Answer, granted, is_wrong_type, own_key, understand, which_key, why_taken};
+use crate::backend::redlock::transport::{Connection, Fault};
 use crate::proto::lua::Script;
 use crate::proto::tally::MAX_NODES;
 use crate::proto::{NodeId, Operation, Reply, Request, Stand, Ttl};
@@ -121,13 +119,60 @@ impl Question {
         }
     }
 
-    /// `blind`: scripts cannot see the server's incarnation.
-    pub(super) fn command(&self, blind: bool) -> Cmd {
+    /// `blind`: scripts cannot see the server's incarnation. `loads`: the node lacks the script.
+    pub(super) fn command(&self, blind: bool, loads: bool) -> Cmd {
         let Self { keys, operation, told, precedence, .. } = self;
-        match keys.layout.script(operation, precedence, blind) {
-            Some(script) => call("EVALSHA", script.digest(), keys, operation, *told, precedence.argument()),
-            None => set(keys, operation),
-        }
+        let (mut cmd, entry) = (Cmd::with_capacity(16, 320), precedence.argument());
+        let (owner, slot) = (operation.owner().map(Shown), Shown(keys.slot));
+        let Some(script) = keys.layout.script(operation, precedence, blind) else {
+            // The key and its TTL in one step (`R2`).
+            if let Operation::Request(Request::AcquireClassic { ttl, .. }) = operation {
+                cmd.arg(("SET", &keys.lock, owner, "NX", "PX", ttl.as_millis()));
+            }
+            return cmd;
+        };
+        cmd.arg(script.name(loads));
+        match operation {
+            Operation::Request(
+                Request::Extend { .. } | Request::Release { .. } | Request::AcquireClassic { .. },
+            ) => cmd.arg((1, &keys.lock, owner)),
+            Operation::End { .. } if !keys.layout.is_fenced => cmd.arg((1, &keys.lock, owner)),
+            _ => cmd.arg((2, &keys.lock, &keys.layout.record, owner)),
+        };
+        match *operation {
+            Operation::Request(Request::Acquire { ttl, hint, .. }) => {
+                cmd.arg((ttl.as_millis(), slot, hint, entry))
+            }
+            Operation::Restore { ttl, .. } => cmd.arg((ttl.as_millis(), slot, -1, entry)),
+            Operation::Request(Request::Confirm { number, .. }) => cmd.arg((number, slot)),
+            Operation::Request(Request::Extend { ttl, .. }) | Operation::Renew { ttl, .. } => {
+                cmd.arg(ttl.as_millis())
+            }
+            Operation::Request(Request::AcquireClassic { ttl, .. }) => {
+                cmd.arg((ttl.as_millis(), "", "", entry))
+            }
+            Operation::Request(_) => cmd.arg((&keys.channel, Shown(told))),
+            Operation::End { tombstone, .. } => {
+                cmd.arg((&keys.channel, Shown(told), tombstone.ttl.as_millis(), tombstone.ending.as_str()));
+                match tombstone.unless {
+                    Some(epoch) => cmd.arg(epoch),
+                    None => cmd.arg(if keys.layout.is_fenced { "always" } else { "classic" }),
+                }
+            }
+        };
+        cmd
+    }
+
+    /// Sends it by itself, out of its place on the connection.
+    pub(super) async fn ask(
+        &self,
+        node: NodeId,
+        connection: &Connection,
+        loads: bool,
+    ) -> Result<Value, RedisError> {
+        self.scatter(node);
+        let command = self.command(connection.sight().is_blind(), loads);
+        connection.ask(&command.get_packed_command()).await
     }
 
     /// The answer in this reply, unless finding it takes another command. `again`: the node was asked
@@ -135,9 +180,9 @@ impl Question {
     pub(super) fn read(&self, value: &Value, again: Option<u64>) -> Option<Answer> {
         let asks_more = match self.operation {
             _ if matches!(value, Value::ServerError(_)) => true,
-            Operation::Request(Request::Acquire { .. }) => again.is_some() && is_own_key(value),
+            Operation::Request(Request::Acquire { .. }) => again.is_some() && own_key(value).is_some(),
             // The grant that a restoration makes up for may have been done after all.
-            Operation::Restore { .. } => is_own_key(value),
+            Operation::Restore { .. } => own_key(value).is_some(),
             Operation::Request(Request::AcquireClassic { .. }) => *value == Value::Nil,
             _ => false,
         };
@@ -147,63 +192,48 @@ impl Question {
     /// The answer, by as many further commands as it takes.
     pub(super) async fn conclude(
         &self,
-        node: NodeId,
-        connection: &mut Connection,
-        value: Value,
+        (node, connection): (NodeId, &Connection),
+        mut value: Value,
         again: Option<u64>,
-    ) -> Result<Answer, RedisError> {
+    ) -> Result<Answer, Fault> {
         if let Some(answer) = self.read(&value, again) {
             return Ok(answer);
         }
         self.scatter(node);
-        let value = match self.or_by_text(node, connection, value.extract_error()).await {
-            Err(error) if is_wrong_type(&error) => {
-                return Ok(Answer::failed(which_key(connection, &self.keys, &error).await));
-            }
-            answer => answer?,
+        // Script caches are flushed, and nodes are restarted (B74).
+        if lacks_script(&value) {
+            self.greet_before_loading(node, connection).await?;
+            value = self.ask(node, connection, true).await?;
+        }
+        let (keys, value) = match value.extract_error() {
+            Err(error) if is_wrong_type(&error) => Err(which_key(connection, &self.keys, &error).await)?,
+            value => (&self.keys, value?),
         };
         if let Some(answer) = self.read(&value, again) {
             return Ok(answer);
         }
         match self.operation {
-            // The first copy has set the key: what is left to ask is where the node stands.
+            // The first copy has set the key. It may have failed before it raised the counter.
             Operation::Request(Request::Acquire { owner, .. }) | Operation::Restore { owner, .. } => {
-                let confirm = Operation::Request(Request::Confirm { owner, number: 0 });
-                let command = call("EVAL", Script::Confirm.text(), &self.keys, &confirm, self.told, None);
-                let answer = understand(&confirm, &send(connection, &command).await?);
-                // In a later epoch the key may be a rejoin's copy, which is no grant.
                 let restores = matches!(self.operation, Operation::Restore { .. });
+                let number = own_key(&value).filter(|_| !restores).map_or(0, |number| number + 1);
+                let call = (2, &keys.lock, &keys.layout.record, Shown(owner), number, Shown(keys.slot));
+                let value = connection.query(("EVAL", Script::Confirm.text(), call)).await?;
+                let answer = understand(&Operation::Request(Request::Confirm { owner, number }), &value);
+                // In a later epoch the key may be a rejoin's copy, which is no grant.
                 let counts =
                     matches!(answer.reply, Reply::Mine(stand) if restores || Some(stand.epoch) == again);
                 Ok(if counts { answer } else { Answer { reply: Reply::Unknown, ..answer } })
             }
             Operation::Request(Request::AcquireClassic { owner, .. })
-                if again.is_some() && holder(connection, &self.keys).await? == Some(owner.to_string()) =>
+                if again.is_some()
+                    && connection.query::<Value>(("GET", &keys.lock)).await?
+                        == Value::BulkString(owner.to_string().into()) =>
             {
                 Ok(granted(Stand::CLASSIC))
             }
-            _ => why_taken(connection, &self.keys).await,
+            _ => Ok(why_taken(connection, keys).await?),
         }
-    }
-
-    /// The answer to EVALSHA, or to EVAL where the node does not know the script (B74: caches are
-    /// flushed, nodes are restarted).
-    async fn or_by_text(
-        &self,
-        node: NodeId,
-        connection: &mut Connection,
-        answer: Result<Value, RedisError>,
-    ) -> Result<Value, RedisError> {
-        let error = match answer {
-            Err(error) if is_unknown_script(&error) => error,
-            answer => return answer,
-        };
-        self.greet_before_loading(node, connection).await?;
-        let script =
-            self.keys.layout.script(&self.operation, &self.precedence, connection.sight().is_blind());
-        let entry = self.precedence.argument();
-        let command = call("EVAL", &script.ok_or(error)?.text, &self.keys, &self.operation, self.told, entry);
-        send(connection, &command).await
     }
 
     /// A server that lacks a script may be another incarnation, behind a connection that a proxy has kept.
@@ -211,15 +241,14 @@ impl Question {
     pub(super) async fn greet_before_loading(
         &self,
         node: NodeId,
-        connection: &mut Connection,
-    ) -> Result<(), RedisError> {
-        if !self.keys.layout.is_fenced
-            || matches!(self.operation, Operation::Request(Request::Release { .. }))
+        connection: &Connection,
+    ) -> Result<(), Fault> {
+        if self.keys.layout.is_fenced
+            && !matches!(self.operation, Operation::Request(Request::Release { .. }))
         {
-            return Ok(());
+            greet(connection, &self.keys.layout, &node).await?;
         }
-        let greeting = greet(connection, &self.keys.layout, &node).await?;
-        greeting.map(drop).map_err(|error| (ErrorKind::Extension, "not greeted", error.to_string()).into())
+        Ok(())
     }
 }
 
@@ -230,59 +259,4 @@ impl<T: std::fmt::Display> ToRedisArgs for Shown<T> {
     fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
         out.write_arg_fmt(&self.0);
     }
-}
-
-/// The key and its TTL in one step (`R2`).
-fn set(keys: &Keys, operation: &Operation) -> Cmd {
-    let mut cmd = Cmd::with_capacity(6, 128);
-    cmd.arg("SET");
-    if let Operation::Request(Request::AcquireClassic { owner, ttl }) = operation {
-        cmd.arg(&keys.lock).arg(Shown(owner)).arg("NX").arg("PX").arg(ttl.as_millis());
-    }
-    cmd
-}
-
-fn call(
-    name: &str,
-    script: &str,
-    keys: &Keys,
-    operation: &Operation,
-    told: ReleaseNotice,
-    entry: Option<&str>,
-) -> Cmd {
-    let mut cmd = Cmd::with_capacity(16, 256 + script.len());
-    cmd.arg(name).arg(script);
-    match operation {
-        Operation::Request(
-            Request::Extend { .. } | Request::Release { .. } | Request::AcquireClassic { .. },
-        ) => cmd.arg(1).arg(&keys.lock),
-        Operation::End { .. } if !keys.layout.is_fenced => cmd.arg(1).arg(&keys.lock),
-        _ => cmd.arg(2).arg(&keys.lock).arg(&keys.layout.record),
-    };
-    cmd.arg(operation.owner().map(Shown));
-    match *operation {
-        Operation::Request(Request::Acquire { ttl, hint, .. }) => {
-            cmd.arg(ttl.as_millis()).arg(Shown(keys.slot)).arg(hint).arg(entry)
-        }
-        Operation::Restore { ttl, .. } => cmd.arg(ttl.as_millis()).arg(Shown(keys.slot)).arg(-1).arg(entry),
-        Operation::Request(Request::Confirm { number, .. }) => cmd.arg(number).arg(Shown(keys.slot)),
-        Operation::Request(Request::Extend { ttl, .. }) | Operation::Renew { ttl, .. } => {
-            cmd.arg(ttl.as_millis())
-        }
-        Operation::Request(Request::AcquireClassic { ttl, .. }) => {
-            cmd.arg(ttl.as_millis()).arg("").arg("").arg(entry)
-        }
-        Operation::Request(_) => cmd.arg(&keys.channel).arg(Shown(told)),
-        Operation::End { tombstone, .. } => {
-            cmd.arg(&keys.channel)
-                .arg(Shown(told))
-                .arg(tombstone.ttl.as_millis())
-                .arg(tombstone.ending.as_str());
-            match tombstone.unless {
-                Some(epoch) => cmd.arg(epoch),
-                None => cmd.arg(if keys.layout.is_fenced { "always" } else { "classic" }),
-            }
-        }
-    };
-    cmd
 }

@@ -1,15 +1,16 @@
 //! What the replies of a node mean, and the further reads that explain some of them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{Cmd, RedisError, Value};
+use futures_util::future::try_join;
+use redis::{RedisError, Value};
 
 use super::layout::Keys;
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::Connection;
 use crate::lease::Inspection;
 use crate::lease::report::{NodeAnswer, NodeError};
+use crate::proto::lane::{Effect, Outcome};
 use crate::proto::lua::Script;
 use crate::proto::scripts::NODE_RECORD;
 use crate::proto::{Operation, Reply, Request, Stand, Ttl};
@@ -45,23 +46,28 @@ impl Answer {
     }
 }
 
+impl Outcome for Answer {
+    fn effect(&self) -> Effect {
+        match self.answer {
+            NodeAnswer::Released => Effect::Removed,
+            NodeAnswer::NotMine => Effect::Absent,
+            NodeAnswer::Failed(_) => Effect::Failed,
+            _ => Effect::Other,
+        }
+    }
+}
+
 /// Asks what a node knows of a lock.
 pub(crate) async fn inspect(
-    connection: &mut Connection,
-    keys: &Arc<Keys>,
+    connection: &Connection,
+    keys: &Keys,
 ) -> Result<Result<Inspection, NodeError>, RedisError> {
-    let mut cmd = redis::cmd("EVAL");
-    cmd.arg(Script::Inspect.text())
-        .arg(2)
-        .arg(&keys.lock)
-        .arg(&keys.layout.record)
-        .arg(keys.slot.to_string());
-    let value = match send(connection, &cmd).await {
+    let call = ("EVAL", Script::Inspect.text(), 2, &keys.lock, &keys.layout.record, keys.slot.to_string());
+    let value: Value = match connection.query(call).await {
         Err(error) if is_wrong_type(&error) => return Ok(Err(which_key(connection, keys, &error).await)),
         answer => answer?,
     };
-    let Value::Array(parts) = &value else { return Ok(Err(strange(&value))) };
-    let [holder, Value::Int(left), number] = parts.as_slice() else { return Ok(Err(strange(&value))) };
+    let Some([holder, Value::Int(left), number]) = array(&value) else { return Ok(Err(strange(&value))) };
     // Every Redlock client sets a TTL. Only an owner value of ours is a lock without one.
     if *left == -1 && !text(holder).is_some_and(is_marked) {
         return Ok(Err(NodeError::NotALock("it holds other data and has no TTL".into())));
@@ -79,17 +85,11 @@ pub(crate) fn is_marked(value: &str) -> bool {
     value.parse().is_ok_and(|owner: crate::proto::Owner| owner.mark().is_some())
 }
 
-/// One command; an error answer is an error.
-pub(super) async fn send(connection: &mut Connection, cmd: &Cmd) -> Result<Value, RedisError> {
-    connection.ask(&cmd.get_packed_command()).await?.extract_error()
-}
-
 /// Classic SET NX tells only "no". The reasons that waiting cannot cure are worth one more
 /// question.
-pub(super) async fn why_taken(connection: &mut Connection, keys: &Keys) -> Result<Answer, RedisError> {
-    let mut question = redis::pipe();
-    question.cmd("TYPE").arg(&keys.lock).cmd("PTTL").arg(&keys.lock);
-    let (kind, left): (String, i64) = question.query_async(connection).await?;
+pub(super) async fn why_taken(connection: &Connection, keys: &Keys) -> Result<Answer, RedisError> {
+    let (kind, left): (String, i64) =
+        try_join(connection.query(("TYPE", &keys.lock)), connection.query(("PTTL", &keys.lock))).await?;
     let not_a_lock = |what: &str| Answer::failed(NodeError::NotALock(what.to_owned()));
     Ok(match (kind.as_str(), left) {
         ("string", -1) => not_a_lock("it has no TTL"),
@@ -105,12 +105,9 @@ pub(crate) fn is_wrong_type(error: &RedisError) -> bool {
 
 /// "Wrong type" does not say of which key, and the next step depends on it: that is worth one more
 /// question.
-pub(crate) async fn which_key(connection: &mut Connection, keys: &Keys, error: &RedisError) -> NodeError {
-    let mut question = redis::pipe();
-    for key in [&keys.lock, &keys.layout.record] {
-        question.cmd("TYPE").arg(key);
-    }
-    let kinds: Result<(String, String), _> = question.query_async(connection).await;
+pub(crate) async fn which_key(connection: &Connection, keys: &Keys, error: &RedisError) -> NodeError {
+    let kind = |key| connection.query::<String>(("TYPE", key));
+    let kinds = try_join(kind(&keys.lock), kind(&keys.layout.record)).await;
     let holds = |what: &str, kind: &str| format!("{what} holds a {kind}");
     match &kinds {
         Ok((lock, _)) if !matches!(lock.as_str(), "string" | "none") => {
@@ -127,14 +124,10 @@ pub(super) fn granted(stand: Stand) -> Answer {
     Answer { reply: Reply::Mine(stand), answer: NodeAnswer::Granted { number: stand.number } }
 }
 
-/// Whether an acquisition found the key set under its own owner.
-pub(super) fn is_own_key(value: &Value) -> bool {
-    matches!(array(value), Some([Value::Int(0), _, _, Value::Int(1)]))
-}
-
-pub(super) async fn holder(connection: &mut Connection, keys: &Keys) -> Result<Option<String>, RedisError> {
-    let mut cmd = redis::cmd("GET");
-    Ok(text(&send(connection, cmd.arg(&keys.lock)).await?).map(str::to_owned))
+/// The node's counter, if an acquisition found the key set under its own owner.
+pub(super) fn own_key(value: &Value) -> Option<u64> {
+    let [Value::Int(0), Value::Int(number), _, Value::Int(1)] = array(value)? else { return None };
+    u64::try_from(*number).ok()
 }
 
 fn taken(number: u64, left: i64) -> Answer {
@@ -171,7 +164,7 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
         }
         Value::Int(0) => (Reply::NotMine, NodeAnswer::NotMine),
         // The key is set under this very owner, which asks each server once.
-        _ if is_own_key(value) => return Some(Answer::failed(NodeError::SameServer(None))),
+        _ if own_key(value).is_some() => return Some(Answer::failed(NodeError::SameServer(None))),
         _ => match array(value)? {
             [Value::Int(0), _, _, _] if matches!(operation, Operation::Renew { .. }) => {
                 (Reply::Taken { number: 0 }, NodeAnswer::NotMine)

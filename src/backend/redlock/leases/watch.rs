@@ -10,27 +10,29 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures_util::future::{BoxFuture, join_all};
 
-use super::joins::Joins;
+use super::drivers::Drivers;
 use crate::backend::redlock::nodes::Node;
+use crate::backend::redlock::recovery::Joins;
 use crate::proto::rejoin::POLL;
 
 /// The held leases of one lock client.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(super) struct Watch {
     joins: Arc<Joins>,
+    drivers: Arc<Drivers>,
     leases: AtomicUsize,
     is_running: AtomicBool,
 }
 
 /// One held lease.
-pub(crate) struct Watched(Arc<Watch>);
+pub(super) struct Watched(Arc<Watch>);
 
 impl Watch {
-    pub(crate) fn new(joins: Arc<Joins>) -> Arc<Self> {
-        Arc::new(Self { joins, leases: AtomicUsize::new(0), is_running: AtomicBool::new(false) })
+    pub(super) fn new(joins: Arc<Joins>, drivers: Arc<Drivers>) -> Arc<Self> {
+        Arc::new(Self { joins, drivers, leases: AtomicUsize::new(0), is_running: AtomicBool::new(false) })
     }
 
-    pub(crate) fn add(self: &Arc<Self>) -> Watched {
+    pub(super) fn add(self: &Arc<Self>) -> Watched {
         self.leases.fetch_add(1, Ordering::SeqCst);
         if !self.is_running.load(Ordering::SeqCst)
             && self.joins.may_run()
@@ -60,10 +62,10 @@ impl Drop for Running {
 fn run(running: Running) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let watch = Arc::clone(&running.0);
-        let (joins, cluster) = (&watch.joins, &watch.joins.cluster);
+        let cluster = &watch.joins.cluster;
         let mut known: Vec<_> = cluster.nodes.iter().map(|node| Known::Voting(node.link.current())).collect();
         loop {
-            cluster.clock().sleep(POLL).await;
+            cluster.clock.sleep(POLL).await;
             if watch.leases.load(Ordering::SeqCst) == 0 {
                 drop(running);
                 // A lease that began just now has found this task still running.
@@ -72,7 +74,7 @@ fn run(running: Running) -> BoxFuture<'static, ()> {
                 }
                 return;
             }
-            let checks = cluster.nodes.iter().zip(&mut known).map(|(node, known)| check(joins, node, known));
+            let checks = cluster.nodes.iter().zip(&mut known).map(|(node, known)| check(&watch, node, known));
             join_all(checks.collect::<Vec<_>>()).await;
         }
     })
@@ -85,7 +87,7 @@ enum Known {
     Away,
 }
 
-async fn check(joins: &Arc<Joins>, node: &Arc<Node>, known: &mut Known) {
+async fn check(Watch { joins, drivers, .. }: &Watch, node: &Arc<Node>, known: &mut Known) {
     if node.link.current().is_some_and(|current| *known == Known::Voting(Some(current))) {
         return;
     }
@@ -94,7 +96,7 @@ async fn check(joins: &Arc<Joins>, node: &Arc<Node>, known: &mut Known) {
     match greeting.map(|greeting| greeting.probe.record.epoch) {
         Ok(Some(_)) => {
             if std::mem::replace(known, Known::Voting(node.link.current())) != Known::Voting(None) {
-                node.common.host.node_returned();
+                drivers.node_returned();
             }
         }
         Ok(None) => {

@@ -1,4 +1,4 @@
-//! The order of one session's requests to one node (`R12`). This type does no I/O.
+//! The order of one session's requests to one node (`R12`).
 //!
 //! A request starts when the one before it has been answered, so none overtakes another. A release may
 //! follow an unanswered request, so that the next client does not find the old key at a slow node. Its answer
@@ -6,56 +6,86 @@
 
 use std::collections::VecDeque;
 
-use crate::backend::redlock::wire::Answer;
-use crate::lease::report::NodeAnswer;
-use crate::proto::Round;
+use crate::Round;
 
 /// What a lane must know of a request.
-pub(super) trait Ordered {
+pub trait Ordered {
+    /// The round that it belongs to.
     fn round(&self) -> Round;
 
     /// The connection on which the node executes it. `None` if it has not left, or has left more than once.
     fn connection(&self) -> Option<u64>;
 }
 
-pub(super) struct Lane<R> {
+/// What a lane must know of an answer.
+pub trait Outcome {
+    /// What it says of the owner's key.
+    fn effect(&self) -> Effect;
+}
+
+/// What an answer says of the owner's key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// The node has removed it.
+    Removed,
+    /// The node did not have it.
+    Absent,
+    /// The request failed, and may or may not have been executed.
+    Failed,
+    /// Anything else, such as a grant.
+    Other,
+}
+
+/// The requests `R` of one session to one node, whose answers are `A`.
+#[derive(Debug)]
+pub struct Lane<R, A> {
     /// Under way.
     first: Option<R>,
-    second: Option<Box<Second<R>>>,
+    second: Option<Box<Second<R, A>>>,
     /// The answer of an early release that removed the key. The repetition can only find it missing.
-    removed: Option<Box<Answer>>,
+    removed: Option<Box<A>>,
     waiting: VecDeque<R>,
 }
 
 /// A release that was sent behind an unanswered request.
-struct Second<R> {
+#[derive(Debug)]
+struct Second<R, A> {
     release: R,
     /// Its answer, if that came first.
-    answer: Option<Answer>,
+    answer: Option<A>,
     /// The connection on which the request before it was executed, once that is answered.
     behind: Option<u64>,
 }
 
-impl<R: Ordered> Lane<R> {
-    pub(super) const fn new() -> Self {
+impl<R, A> Default for Lane<R, A> {
+    fn default() -> Self {
         Self { first: None, second: None, removed: None, waiting: VecDeque::new() }
     }
+}
 
-    pub(super) const fn first(&self) -> Option<&R> {
+impl<R: Ordered, A: Outcome> Lane<R, A> {
+    /// The earliest request under way.
+    pub const fn first(&self) -> Option<&R> {
         self.first.as_ref()
     }
 
-    pub(super) fn is_idle(&self) -> bool {
+    /// Whether that is a release.
+    pub fn is_releasing(&self) -> bool {
+        self.first.as_ref().is_some_and(|first| first.round() == Round::Release)
+    }
+
+    /// Whether no request is under way.
+    pub fn is_idle(&self) -> bool {
         self.first.is_none() && self.second.is_none()
     }
 
     /// Drops the extensions that a slow node has kept from leaving.
-    pub(super) fn forget_extensions(&mut self) {
+    pub fn forget_extensions(&mut self) {
         self.waiting.retain(|request| !matches!(request.round(), Round::Extend(_)));
     }
 
     /// Adds a request. Returns the one to send now, if any. `follows`: a release need not wait.
-    pub(super) fn push(&mut self, request: R, follows: bool) -> Option<&mut R> {
+    pub fn push(&mut self, request: R, follows: bool) -> Option<&mut R> {
         if matches!(request.round(), Round::Extend(_) | Round::Release) {
             self.forget_extensions();
         }
@@ -67,7 +97,7 @@ impl<R: Ordered> Lane<R> {
     }
 
     /// The request to send after an answer, if any.
-    pub(super) fn next(&mut self, follows: bool) -> Option<&mut R> {
+    pub fn next(&mut self, follows: bool) -> Option<&mut R> {
         let is_due = self.admits(self.waiting.front()?, follows);
         let request = self.waiting.pop_front_if(|_| is_due)?;
         Some(self.start(request))
@@ -75,11 +105,11 @@ impl<R: Ordered> Lane<R> {
 
     /// Takes the answer to the request that `is_it`. Returns the answers that count now, in the order of
     /// their requests.
-    pub(super) fn answer(&mut self, is_it: impl Fn(&R) -> bool, answer: Answer) -> [Option<(R, Answer)>; 2] {
+    pub fn answer(&mut self, is_it: impl Fn(&R) -> bool, answer: A) -> [Option<(R, A)>; 2] {
         let mut earlier = None;
         if let Some(first) = self.first.take_if(|first| is_it(first)) {
             self.second.iter_mut().for_each(|second| second.behind = first.connection());
-            let removed = self.removed.take().filter(|_| answer.answer == NodeAnswer::NotMine);
+            let removed = self.removed.take().filter(|_| answer.effect() == Effect::Absent);
             earlier = Some((first, removed.map_or(answer, |removed| *removed)));
         } else if let Some(second) = self.second.as_mut().filter(|second| is_it(&second.release)) {
             second.answer = Some(answer);
@@ -88,14 +118,11 @@ impl<R: Ordered> Lane<R> {
         let Some(Second { release, answer: Some(answer), behind }) = second.map(|second| *second) else {
             return [earlier, None];
         };
-        if behind.is_some()
-            && behind == release.connection()
-            && !matches!(answer.answer, NodeAnswer::Failed(_))
-        {
+        if behind.is_some() && behind == release.connection() && answer.effect() != Effect::Failed {
             return [earlier, Some((release, answer))];
         }
         // It may have been executed too early, or not at all.
-        self.removed = (answer.answer == NodeAnswer::Released).then(|| Box::new(answer));
+        self.removed = (answer.effect() == Effect::Removed).then(|| Box::new(answer));
         self.waiting.push_front(release);
         [earlier, None]
     }

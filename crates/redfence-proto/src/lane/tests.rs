@@ -2,8 +2,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use super::*;
-use crate::lease::report::NodeError;
-use crate::proto::Reply;
 
 /// Its round, and the connection on which it has left.
 #[derive(Clone)]
@@ -19,25 +17,31 @@ impl Ordered for Request {
     }
 }
 
+impl Outcome for Effect {
+    fn effect(&self) -> Self {
+        *self
+    }
+}
+
 /// Adds a request, which leaves on this connection if it starts.
-fn push(lane: &mut Lane<Request>, round: Round, connection: Option<u64>) -> bool {
+fn push(lane: &mut Lane<Request, Effect>, round: Round, connection: Option<u64>) -> bool {
     lane.push(Request(round, Rc::default()), true).map(|started| started.1.set(connection)).is_some()
 }
 
-fn answer(lane: &mut Lane<Request>, round: Round, answer: NodeAnswer) -> Vec<(Round, NodeAnswer)> {
-    let counted = lane.answer(|request| request.0 == round, Answer { reply: Reply::Unknown, answer });
-    counted.into_iter().flatten().map(|(request, answer)| (request.0, answer.answer)).collect()
+fn answer(lane: &mut Lane<Request, Effect>, round: Round, answer: Effect) -> Vec<(Round, Effect)> {
+    let counted = lane.answer(|request| request.0 == round, answer);
+    counted.into_iter().flatten().map(|(request, answer)| (request.0, answer)).collect()
 }
 
-fn next(lane: &mut Lane<Request>) -> Option<Round> {
+fn next(lane: &mut Lane<Request, Effect>) -> Option<Round> {
     lane.next(true).map(|request| request.0)
 }
 
-const GRANTED: NodeAnswer = NodeAnswer::Granted { number: 1 };
+const GRANTED: Effect = Effect::Other;
 
 #[test]
 fn a_request_waits_for_the_one_before_it_and_replaces_a_waiting_extension() {
-    let mut lane = Lane::new();
+    let mut lane = Lane::default();
     assert!(push(&mut lane, Round::Grant, Some(1)));
     for round in [Round::Confirm, Round::Extend(1), Round::Extend(2), Round::Restore(2)] {
         assert!(!push(&mut lane, round, Some(1)));
@@ -55,7 +59,7 @@ fn a_request_waits_for_the_one_before_it_and_replaces_a_waiting_extension() {
 #[test]
 fn a_release_follows_only_a_request_that_has_left_once() {
     for (left, follows, starts) in [(Some(1), true, true), (None, true, false), (Some(1), false, false)] {
-        let mut lane = Lane::new();
+        let mut lane = Lane::default();
         push(&mut lane, Round::Grant, left);
         assert_eq!(lane.push(Request(Round::Release, Rc::default()), follows).is_some(), starts);
     }
@@ -63,38 +67,38 @@ fn a_release_follows_only_a_request_that_has_left_once() {
 
 #[test]
 fn an_early_release_counts_only_if_the_node_executed_it_after_the_grant() {
-    let failed = NodeAnswer::Failed(NodeError::NoAnswer(String::new()));
-    let answers = [NodeAnswer::Released, NodeAnswer::NotMine, failed.clone()];
+    let failed = Effect::Failed;
+    let answers = [Effect::Removed, Effect::Absent, failed];
     let cases = [Some(1), Some(2), None].map(|on| [(on, false), (on, true)]).concat();
     for ((on, grant_repeated), early) in
         cases.iter().flat_map(|case| answers.iter().map(|early| (*case, early)))
     {
         for release_first in [false, true] {
-            let mut lane = Lane::new();
+            let mut lane = Lane::default();
             push(&mut lane, Round::Grant, Some(1));
             assert!(push(&mut lane, Round::Release, on));
             if grant_repeated {
                 lane.first().unwrap().1.set(None);
             }
-            let mut arriving = [(Round::Grant, GRANTED), (Round::Release, early.clone())];
+            let mut arriving = [(Round::Grant, GRANTED), (Round::Release, *early)];
             arriving.rotate_left(usize::from(release_first));
             let counted = arriving.map(|(round, said)| answer(&mut lane, round, said)).concat();
             if on == Some(1) && !grant_repeated && *early != failed {
-                assert_eq!(counted, [(Round::Grant, GRANTED), (Round::Release, early.clone())]);
+                assert_eq!(counted, [(Round::Grant, GRANTED), (Round::Release, *early)]);
                 assert_eq!(next(&mut lane), None);
                 continue;
             }
             assert_eq!((counted, next(&mut lane)), (vec![(Round::Grant, GRANTED)], Some(Round::Release)));
-            let expected = if *early == failed { NodeAnswer::NotMine } else { early.clone() };
-            assert_eq!(answer(&mut lane, Round::Release, NodeAnswer::NotMine), [(Round::Release, expected)]);
+            let expected = if *early == failed { Effect::Absent } else { *early };
+            assert_eq!(answer(&mut lane, Round::Release, Effect::Absent), [(Round::Release, expected)]);
         }
     }
 }
 
 #[test]
 fn an_answer_to_a_request_that_was_given_up_is_dropped() {
-    let mut lane = Lane::new();
+    let mut lane = Lane::default();
     push(&mut lane, Round::Release, Some(1));
-    assert_eq!(answer(&mut lane, Round::Extend(1), NodeAnswer::Extended), []);
+    assert_eq!(answer(&mut lane, Round::Extend(1), Effect::Other), []);
     assert!(!lane.is_idle());
 }
