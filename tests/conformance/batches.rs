@@ -99,7 +99,7 @@ fn draw_batch(rng: &mut Rng, locks: usize) -> Call {
         line.extend(members.iter().map(|(_, slot, _)| slot.clone()));
     }
     if script != Script::RenewMany {
-        line.extend((0..count).map(|_| pick(rng, &numbers).to_owned()));
+        line.push(pick(rng, &numbers).to_owned());
     }
     if script != Script::ReleaseMany {
         let odd = if script == Script::RenewMany { pick(rng, &["1", "abc"]) } else { "abc" };
@@ -169,12 +169,12 @@ impl Server {
             let (lock, owner) = (&keys[at], &argv[at]);
             let (line, usual) = match script {
                 Script::AcquireMany => {
-                    let (slot, hint) = (&argv[count + at], &argv[2 * count + at]);
+                    let (slot, hint) = (&argv[count + at], &argv[2 * count]);
                     (format!("2 {lock} {NODE_RECORD} {owner} {ttl} {slot} {hint}"), stand(hint))
                 }
                 Script::RenewMany => (format!("2 {lock} {NODE_RECORD} {owner} {ttl}"), stand(ttl)),
                 _ => {
-                    let (channel, notice) = (Keys::new("", lock).channel, &argv[count + at]);
+                    let (channel, notice) = (Keys::new("", lock).channel, &argv[count]);
                     (format!("1 {lock} {owner} {channel} {notice}"), Answer::Int(1))
                 }
             };
@@ -275,12 +275,9 @@ fn a_batch_declines_only_its_unusual_members_and_needs_no_new_permission() {
         Call::Command(
             ["ZADD", &format!("{LIST_PREFIX}res3"), "1", "c1 1 600000 w"].map(str::to_owned).into(),
         ),
-        Call::script(
-            Script::AcquireMany,
-            &format!("5 {locks} {NODE_RECORD} {owners} n0 n0 n0 n0 9 9 9 0 600000"),
-        ),
+        Call::script(Script::AcquireMany, &format!("5 {locks} {NODE_RECORD} {owners} n0 n0 n0 n0 9 600000")),
         Call::script(Script::RenewMany, &format!("5 {locks} {NODE_RECORD} {owners} 1200000")),
-        Call::script(Script::ReleaseMany, &format!("4 {locks} {owners} 9 9 9 10")),
+        Call::script(Script::ReleaseMany, &format!("4 {locks} {owners} 10")),
     ]);
     let effects = server.run(&calls, None);
     let answers: Vec<_> = effects.iter().map(|(answers, ..)| format!("{answers:?}")).collect();

@@ -6,9 +6,12 @@
 //!
 //! | Script | KEYS | ARGV | Usual outcome |
 //! |---|---|---|---|
-//! | [`Script::AcquireMany`] | n locks, node record | n owners, n slot fields, n hints, TTL | Granted; the number is the hint |
+//! | [`Script::AcquireMany`] | n locks, node record | n owners, n slot fields, hint, TTL | Granted; the number is the hint |
 //! | [`Script::RenewMany`] | n locks, node record | n owners, TTL above 1 | Extended; the life is the TTL |
-//! | [`Script::ReleaseMany`] | n locks | n owners, n notices | Released |
+//! | [`Script::ReleaseMany`] | n locks | n owners, notice | Released |
+//!
+//! The members share the largest of their hints, so that a node parses one number. A hint is only a proposal,
+//! and tokens are compared within one lock. Their notices are hints too.
 //!
 //! The reply is `{epoch, index, answer, index, answer, ..}`. The epoch is a text, `'0'` for releases.
 //! Indexes ascend from 1, and name the members that did not have the usual outcome. An answer is that of the
@@ -44,9 +47,9 @@ pub fn members<'a, W: AsRef<[u8]>>(
     argv: &'a [W],
 ) -> Option<Vec<Member<'a, W>>> {
     let (locks, columns, shared) = match script {
-        Script::AcquireMany => (keys.split_last()?.1, 3, 1),
+        Script::AcquireMany => (keys.split_last()?.1, 2, 2),
         Script::RenewMany => (keys.split_last()?.1, 1, 1),
-        Script::ReleaseMany => (keys, 2, 0),
+        Script::ReleaseMany => (keys, 1, 1),
         _ => return None,
     };
     let count = locks.len();
@@ -55,17 +58,22 @@ pub fn members<'a, W: AsRef<[u8]>>(
     }
     let text = |at: usize| str::from_utf8(argv[at].as_ref()).ok();
     let number = |at| text(at)?.parse().ok().filter(|number: &u64| Some(&*number.to_string()) == text(at));
-    let ttl = || Ttl::from_millis(number(count * columns)?);
+    let ttl = || Ttl::from_millis(number(argv.len() - 1)?);
     let member = |(at, lock)| {
         let owner = text(at)?.parse().ok()?;
         let operation = match script {
             Script::AcquireMany => {
-                Operation::Request(Request::Acquire { owner, ttl: ttl()?, hint: number(2 * count + at)? })
+                Operation::Request(Request::Acquire { owner, ttl: ttl()?, hint: number(2 * count)? })
             }
             Script::RenewMany => Operation::Renew { owner, ttl: ttl().filter(|ttl| *ttl != Ttl::MIN)? },
             _ => Operation::Request(Request::Release { owner }),
         };
-        Some(Member { lock, operation, detail: (columns > 1).then(|| &argv[count + at]) })
+        let detail = match script {
+            Script::AcquireMany => argv.get(count + at),
+            Script::ReleaseMany => argv.last(),
+            _ => None,
+        };
+        Some(Member { lock, operation, detail })
     };
     locks.iter().enumerate().map(member).collect()
 }
@@ -97,14 +105,9 @@ mod tests {
     fn members_are_read_by_column_and_have_the_usual_replies_on_a_free_lock() {
         let mut node = Node::new(NodeState::member(3, 0));
         for (script, keys, argv, detail) in [
-            (
-                Script::AcquireMany,
-                &["x", "y", "record"][..],
-                &[A, B, "n1", "n2", "5", "6", "90"][..],
-                Some("n2"),
-            ),
+            (Script::AcquireMany, &["x", "y", "record"][..], &[A, B, "n1", "n2", "6", "90"][..], Some("n2")),
             (Script::RenewMany, &["x", "y", "record"], &[A, B, "100"], None),
-            (Script::ReleaseMany, &["x", "y"], &[A, B, "5", "6"], Some("6")),
+            (Script::ReleaseMany, &["x", "y"], &[A, B, "6"], Some("6")),
         ] {
             let second = members(script, keys, argv).unwrap().remove(1);
             let Member { lock, operation, .. } = second;

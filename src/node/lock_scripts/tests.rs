@@ -52,11 +52,11 @@ fn the_reference_answers_batches() {
         assert_eq!(ask(&mut state, script, keys, argv), Some(Ok(Reply::Array(expected.to_vec()))));
     };
     let (keys, epoch) = (["x", "y", NODE_RECORD], Reply::bulk("7"));
-    let grants = [OWNER, OWNER, "n1", "n1", "6", "6", "100"];
+    let grants = [OWNER, OWNER, "n1", "n1", "6", "100"];
     check(Script::AcquireMany, &keys, &grants, &[epoch.clone(), Reply::Int(2), Reply::bulk("7 7")]);
     check(Script::RenewMany, &keys, &[OWNER, OWNER, "200"], &[epoch]);
     let second_missed = [Reply::bulk("0"), Reply::Int(2), Reply::Int(0)];
-    check(Script::ReleaseMany, &["x", "x"], &[OWNER, OWNER, "6", "6"], &second_missed);
+    check(Script::ReleaseMany, &["x", "x"], &[OWNER, OWNER, "6"], &second_missed);
 }
 
 #[test]

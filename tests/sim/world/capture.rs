@@ -334,7 +334,7 @@ mod tests {
     #[test]
     fn each_member_of_a_batch_gets_its_own_answer() {
         let owner = Owner::from_bits(7).to_string();
-        let line = format!("4 x y z record {owner} {owner} {owner} n1 n2 n3 5 6 7 900");
+        let line = format!("4 x y z record {owner} {owner} {owner} n1 n2 n3 6 900");
         let words = ["EVAL", Script::AcquireMany.text()].into_iter().chain(line.split(' '));
         let members = call::parse(&words.map(str::to_owned).collect::<Vec<_>>()).expect("a batch");
         let served = |(at, Parsed { resource, script, call })| Served {

@@ -1,5 +1,5 @@
 -- Follows the function `single`, which is the script for one release. The `batch` module describes the reply.
--- KEYS: n locks. ARGV: n owners, n notices.
+-- KEYS: n locks. ARGV: n owners, notice.
 local n, lists = #KEYS, {unpack(KEYS)}
 for i = 1, n do lists[i] = 'redfence:waiters:' .. KEYS[i] end
 local holders, is_clear = values(n), are_absent(lists, n)
@@ -19,14 +19,14 @@ if size > 0 then
 end
 
 -- A namespace lengthens this literal. It then begins every lock key, and is no part of the channel.
-local prefix, reply = #'redfence:lock:', {'0'}
+local prefix, try, notice, reply = #'redfence:lock:', redis.pcall, ARGV[n + 1], {'0'}
 for i = 1, n do
   local key = KEYS[i]
   local channel = 'redfence:released:' .. (prefix > 14 and string.sub(key, prefix + 1) or key)
   if deleter[key] == i then
-    redis.pcall('PUBLISH', channel, ARGV[n + i])
+    try('PUBLISH', channel, notice)
   else
-    local answer = type(redis.pcall('GET', key)) == 'table' and -3 or single({key}, {ARGV[i], channel, ARGV[n + i]})
+    local answer = type(try('GET', key)) == 'table' and -3 or single({key}, {ARGV[i], channel, notice})
     if answer ~= 1 then reply[#reply + 1], reply[#reply + 2] = i, answer end
   end
 end

@@ -10,7 +10,7 @@ use super::reply::{Answer, array, granted, text};
 use crate::lease::report::NodeAnswer;
 use crate::proto::batch::{DECLINED, usual};
 use crate::proto::lua::Script;
-use crate::proto::{Operation, Reply, Request, Ttl};
+use crate::proto::{Operation, Reply, Request, Stand, Ttl};
 
 /// What the members of a batch have in common.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -58,11 +58,11 @@ impl Kind {
         members.iter().fold(&mut cmd, |cmd, member| cmd.arg(&member.keys.lock)).arg(record);
         members.iter().fold(&mut cmd, |cmd, member| cmd.arg(member.operation.owner().map(Shown)));
         match self {
-            Self::Release => members.iter().fold(&mut cmd, |cmd, member| cmd.arg(Shown(member.told))),
+            Self::Release => cmd.arg(members.iter().map(|member| member.told).max().map(Shown)),
             Self::Renew(ttl) => cmd.arg(ttl.as_millis()),
             Self::Acquire(ttl) => {
                 members.iter().fold(&mut cmd, |cmd, member| cmd.arg(Shown(member.keys.slot)));
-                members.iter().fold(&mut cmd, |cmd, member| cmd.arg(hint(member))).arg(ttl.as_millis())
+                cmd.arg((hint(members), ttl.as_millis()))
             }
         };
         cmd
@@ -82,13 +82,14 @@ pub(super) fn outcomes<'a>(
         _ => None,
     };
     let last = usize::try_from(listed.iter().try_fold(0, in_order)?).ok()?;
+    let number = hint(members);
     let outcome = move |(index, member): (i64, &Arc<Question>)| match listed {
         [[Value::Int(at), reply], later @ ..] if *at == index => {
             listed = later;
             if *reply == Value::Int(DECLINED) { Outcome::Declined } else { Outcome::Reply(reply) }
         }
         _ => Outcome::Usual(match usual(member.operation, epoch) {
-            Some(Reply::Mine(stand)) if member.is_for_a_lock() => granted(stand),
+            _ if member.is_for_a_lock() => granted(Stand { number, epoch }),
             Some(reply @ Reply::Mine(_)) => Answer { reply, answer: NodeAnswer::Extended },
             _ => Answer { reply: Reply::Released, answer: NodeAnswer::Released },
         }),
@@ -96,11 +97,13 @@ pub(super) fn outcomes<'a>(
     (rest.is_empty() && last <= members.len()).then(|| (1..).zip(members).map(outcome))
 }
 
-const fn hint(member: &Question) -> u64 {
-    match member.operation {
+/// The largest hint of the members.
+fn hint(members: &[Arc<Question>]) -> u64 {
+    let own = |member: &Arc<Question>| match member.operation {
         Operation::Request(Request::Acquire { hint, .. }) => hint,
         _ => 0,
-    }
+    };
+    members.iter().map(own).fold(0, u64::max)
 }
 
 #[cfg(test)]
@@ -109,8 +112,8 @@ mod tests {
     use super::super::precedence::ReleaseNotice;
     use super::super::question::Tag;
     use super::*;
+    use crate::proto::Owner;
     use crate::proto::namespace::Namespace;
-    use crate::proto::{Owner, Stand};
 
     #[test]
     fn a_reply_with_a_misplaced_exception_grants_nothing() {

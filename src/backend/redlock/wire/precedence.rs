@@ -39,7 +39,7 @@ impl Precedence {
 }
 
 /// What a release tells whoever waits.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct ReleaseNotice {
     /// The largest number that its owner has heard of.
     pub(crate) best: u64,
