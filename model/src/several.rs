@@ -3,7 +3,7 @@
 //! Each lock is assumed to be exclusive, which the other models check. Any lease can end at any moment,
 //! and a client can give up at any step.
 
-use redfence_proto::several::{Chain, Step, order};
+use redfence_proto::several::{Chain, Step, ended, order};
 use stateright::{Model, Property};
 
 /// The property that waiting never depends on an expiry or a timeout: some waiter can go on, or waits for
@@ -72,9 +72,11 @@ impl Host {
         Some(self.locks(index)[position])
     }
 
-    fn ended(self, state: &State, index: usize) -> Option<usize> {
-        let acquired = state.clients[index]?.acquired;
-        self.locks(index)[..acquired].iter().position(|lock| state.locks[*lock] != Some(index))
+    /// Whether the client takes each lease that it has acquired for valid.
+    fn valid(self, state: &State, index: usize) -> Vec<bool> {
+        let acquired = state.clients[index].map_or(0, |client| client.acquired);
+        let is_valid = |lock: &usize| self == Self::Unchecked || state.locks[*lock] == Some(index);
+        self.locks(index)[..acquired].iter().map(is_valid).collect()
     }
 
     /// Whether following the holders of the awaited locks leads into a cycle.
@@ -100,7 +102,7 @@ impl Model for Host {
             if self.wanted(state, index).is_some_and(|lock| state.locks[lock].is_none()) {
                 actions.push(Action::Acquire(index));
             }
-            let is_interrupted = *self != Self::Unchecked && self.ended(state, index).is_some();
+            let is_interrupted = ended(self.valid(state, index)).is_some();
             if client.pending || is_interrupted || client.chain.step() == Step::Refresh {
                 actions.push(Action::Advance(index));
             }
@@ -123,9 +125,9 @@ impl Model for Host {
                 (client.acquired, client.pending) = (client.acquired + 1, true);
             }
             Action::Advance(index) => {
-                let (client, ended) = (next.clients[index].as_mut()?, self.ended(state, index));
+                let client = next.clients[index].as_mut()?;
                 let was_granted = client.chain.step() == Step::Grant;
-                client.chain.advance(ended.filter(|_| *self != Self::Unchecked));
+                client.chain.advance(self.valid(state, index).into_iter());
                 client.pending = false;
                 let holds_all = NAMED[index].iter().all(|lock| state.locks[*lock] == Some(index));
                 next.misled |= !was_granted && client.chain.step() == Step::Grant && !holds_all;

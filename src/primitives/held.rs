@@ -49,9 +49,9 @@ impl Held {
         self.guards.get(position).map(|(guard, _)| &**guard)
     }
 
-    /// The position of a lease that has ended.
-    pub(super) fn ended(&self) -> Option<usize> {
-        self.guards.iter().position(|(guard, _)| !guard.is_held())
+    /// Whether each lease is valid now.
+    pub(super) fn valid(&self) -> impl ExactSizeIterator<Item = bool> {
+        self.guards.iter().map(|(guard, _)| guard.is_held())
     }
 
     pub(super) fn into_guards(self) -> Vec<LockGuard> {

@@ -13,7 +13,7 @@ use crate::lease::error::{AcquireError, ConfigError, ExtendError};
 use crate::lock::{DistributedLock, Lease, LockGuard, LostReason, PortableLease, ReleaseReport, RunError};
 use crate::proto::FencingToken;
 use crate::proto::memory::Fence;
-use crate::proto::several::{Chain, Step, order};
+use crate::proto::several::{Chain, Step, ended, order};
 
 /// The names of a [`LockAllRequest`].
 #[derive(Clone, Debug)]
@@ -67,7 +67,7 @@ impl Request<All> {
                 Step::Grant => return Ok(MultiGuard::new(held.into_guards())),
                 Step::Fail(position) => break lost(&names[position], held.get(position)),
             }
-            chain.advance(held.ended());
+            chain.advance(held.valid());
         };
         held.release().await;
         Err(error)
@@ -102,13 +102,13 @@ impl Request<All> {
         F: Future<Output = T>,
     {
         let guard = self.auto_extend(true).acquire().await?;
-        let ended = tokio::select! {
+        let outcome = tokio::select! {
             biased;
             lost = guard.lost() => Err(lost),
             // Work that blocks its thread can outlast a lease within a single poll.
             done = work(guard.set.clone()) => guard.lost_reason().map_or(Ok(done), Err),
         };
-        let done = ended.map_err(|(lease, reason)| RunError::Lost {
+        let done = outcome.map_err(|(lease, reason)| RunError::Lost {
             resource: lease.resource().to_owned(),
             reason,
             report: lease.refusals().unwrap_or_default(),
@@ -167,14 +167,18 @@ impl LeaseSet {
 
     /// A lease that is lost and the reason, or `None` while all are held.
     pub fn lost_reason(&self) -> Option<(&Lease, LostReason)> {
-        self.leases.iter().find_map(|lease| Some((lease, lease.lost_reason()?)))
+        let lease = &self.leases[ended(self.leases.iter().map(Lease::is_held))?];
+        Some((lease, lease.lost_reason()?))
     }
 
     /// Waits until a lease is lost; see [`Lease::lost`].
     pub async fn lost(&self) -> (&Lease, LostReason) {
-        select_all(self.leases.iter().map(|lease| Box::pin(async move { (lease, lease.lost().await) })))
-            .await
-            .0
+        loop {
+            if let Some(lost) = self.lost_reason() {
+                return lost;
+            }
+            select_all(self.leases.iter().map(|lease| Box::pin(lease.lost()))).await;
+        }
     }
 
     /// One lease that follows the set, for code that supervises a single lock or needs a

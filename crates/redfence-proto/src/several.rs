@@ -13,6 +13,12 @@ pub fn order<T: Ord>(mut names: Vec<T>) -> Vec<T> {
     names
 }
 
+/// The position of the lease whose end makes the set lost, given whether each is valid. `None` while the
+/// set is held.
+pub fn ended(valid: impl IntoIterator<Item = bool>) -> Option<usize> {
+    valid.into_iter().position(|valid| !valid)
+}
+
 /// What the host does next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Step {
@@ -44,13 +50,14 @@ impl Chain {
         self.step
     }
 
-    /// Reports that the step has finished, or was interrupted by a loss. `ended` is the position of a
-    /// lease that is no longer valid, as read *after* the step.
-    pub const fn advance(&mut self, ended: Option<usize>) {
-        self.step = match (self.step, ended) {
+    /// Reports whether each lease acquired so far is valid, as read *after* the step. An acquisition that
+    /// was interrupted adds no lease, and so never counts as finished.
+    pub fn advance(&mut self, valid: impl ExactSizeIterator<Item = bool>) {
+        let acquired = valid.len();
+        self.step = match (self.step, ended(valid)) {
             (Step::Grant | Step::Fail(_), _) => self.step,
             (_, Some(position)) => Step::Fail(position),
-            (Step::Acquire(position), None) if position + 1 < self.locks => Step::Acquire(position + 1),
+            _ if acquired < self.locks => Step::Acquire(acquired),
             (Step::Acquire(_), None) => Step::Refresh,
             (Step::Refresh, None) => Step::Grant,
         };
@@ -78,21 +85,31 @@ impl Renewal {
 
 #[cfg(test)]
 mod tests {
+    use core::iter::repeat_n;
+
     use super::*;
 
     #[test]
     fn a_loss_after_any_step_fails_the_chain() {
-        let steps = [Step::Acquire(0), Step::Acquire(1), Step::Refresh];
         let mut chain = Chain::new(2).unwrap();
-        for step in steps {
+        for (step, acquired) in [(Step::Acquire(0), 1), (Step::Acquire(1), 2), (Step::Refresh, 2)] {
             assert_eq!(chain.step(), step);
             let mut failed = chain;
-            failed.advance(Some(0));
-            failed.advance(None);
+            failed.advance((0..acquired).map(|position| position > 0));
+            failed.advance(repeat_n(true, acquired));
             assert_eq!(failed.step(), Step::Fail(0));
-            chain.advance(None);
+            chain.advance(repeat_n(true, acquired));
         }
         assert_eq!((chain.step(), Chain::new(0)), (Step::Grant, None));
+    }
+
+    #[test]
+    fn an_interrupted_acquisition_is_repeated() {
+        let mut chain = Chain::new(2).unwrap();
+        for _ in 0..2 {
+            chain.advance(repeat_n(true, 1));
+            assert_eq!(chain.step(), Step::Acquire(1));
+        }
     }
 
     #[test]
