@@ -2,12 +2,13 @@
 //!
 //! Each lock is assumed to be exclusive, which the other models check. Any lease can end at any moment,
 //! which covers pauses, lost replies and lost nodes. A slot can be refused although it is free, and a
-//! client can give up at any step.
+//! client can give up at any step. A break frees a lock at any moment, and its holder learns of that later.
 
 use redfence_proto::rwlock::{Access, Entry, Input, Step, Valid};
 use stateright::{Model, Property};
 
-/// The property that no writer is valid beside another reader or writer.
+/// The property that no writer is valid beside another reader or writer, unless the lease that one of them
+/// was given has been broken.
 pub const WRITER_ALONE: &str = "writer-alone";
 
 const SLOTS: u32 = 2;
@@ -19,22 +20,30 @@ const ROLES: [&[Access]; CLIENTS] = [&[Access::Write], &[Access::Read], &[Access
 /// The position of the gate, after the slots.
 const GATE: usize = SLOTS as usize;
 
-/// How the host treats the machine.
+/// How the host treats the machine. As a model, it allows one unnoticed break at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Host {
     /// As the library does.
     Shipped,
-    /// It assumes that a reader still has the gate when its slot is granted.
+    /// It assumes that a reader still has the gate when its slot is granted, and when it releases the gate.
     GateUnchecked,
     /// A writer reports the last slot as cleared without acquiring it.
     SlotSkipped,
+    /// It ignores the outcome of the gate's release.
+    ReleaseUnchecked,
 }
+
+/// The model of this host without a limit on unnoticed breaks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AnyBreaks(pub Host);
 
 /// The locks and the clients.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct State {
     /// The client with a valid lease on each slot, and on the gate.
     locks: [Option<usize>; GATE + 1],
+    /// The leases of each client that were broken, and that it still takes for valid.
+    broken: [[bool; GATE + 1]; CLIENTS],
     clients: [Option<Client>; CLIENTS],
 }
 
@@ -46,7 +55,7 @@ struct Client {
     pending: Option<Input>,
 }
 
-/// One step. Except for `Expire`, the first number is the client.
+/// One step. Except for `Expire` and `Break`, the first number is the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// It begins an entry.
@@ -55,23 +64,42 @@ pub enum Action {
     Downgrade(usize, u32),
     /// Its step ends with this result, and has acquired this lock.
     Finish(usize, Input, Option<usize>),
-    /// It reads the validity of its leases, and advances its machine.
+    /// It reads the validity of its leases, and advances its machine. If that abandons the entry, it leaves.
     Advance(usize),
     /// It releases everything.
     Leave(usize),
     /// The lease on this lock ends.
     Expire(usize),
+    /// This lock is freed, and its holder does not know.
+    Break(usize),
+    /// Its broken lease on this lock ends, at an extension or at its deadline.
+    Notice(usize, usize),
 }
 
 impl State {
-    fn valid(&self, client: usize) -> Valid {
+    fn unbroken(&self, client: usize) -> Valid {
         Valid { gate: self.locks[GATE] == Some(client), slot: self.locks[..GATE].contains(&Some(client)) }
     }
 
-    /// The number of callers that have a valid lease of this kind.
+    /// What the client believes.
+    fn valid(&self, client: usize) -> Valid {
+        let (Valid { gate, slot }, broken) = (self.unbroken(client), self.broken[client]);
+        Valid { gate: gate || broken[GATE], slot: slot || broken[..GATE].contains(&true) }
+    }
+
+    /// The number of callers that have a valid and unbroken lease of this kind.
     pub fn holders(&self, access: Access) -> usize {
+        self.callers(access, Self::unbroken)
+    }
+
+    /// Whether a caller with a broken lease of this kind is valid beside an unbroken one of the other kind.
+    fn has_intruder(&self, broken: Access, other: Access) -> bool {
+        self.callers(broken, Self::valid) > self.holders(broken) && self.holders(other) > 0
+    }
+
+    fn callers(&self, access: Access, leases: fn(&Self, usize) -> Valid) -> usize {
         let holds = |index: &usize| {
-            let Valid { gate, slot } = self.valid(*index);
+            let Valid { gate, slot } = leases(self, *index);
             self.clients[*index]
                 .is_some_and(|client| client.access == access && client.entry.step() == Step::Grant)
                 && if access == Access::Write { gate } else { slot }
@@ -93,8 +121,10 @@ impl Host {
         let take = |slot: u32| Action::Finish(index, Input::Done, Some(slot as usize));
         match client.entry.step() {
             Step::AcquireGate if is_free(SLOTS) => {
-                actions
-                    .extend((0..SLOTS).map(|random| Action::Finish(index, Input::Gate(random), Some(GATE))));
+                let choices = if client.access == Access::Read { SLOTS } else { 1 };
+                actions.extend(
+                    (0..choices).map(|random| Action::Finish(index, Input::Gate(random), Some(GATE))),
+                );
             }
             Step::TrySlot(slot) => {
                 actions.push(finish(Input::Refused));
@@ -105,6 +135,11 @@ impl Host {
                 let clears = |slot: &u32| is_free(*slot) || (self == Self::SlotSkipped && *slot == SLOTS - 1);
                 actions
                     .extend(client.entry.uncleared().filter(clears).map(|slot| finish(Input::Cleared(slot))));
+            }
+            Step::ReleaseGate if !matches!(self, Self::GateUnchecked | Self::ReleaseUnchecked) => {
+                // The reply to a successful release can be lost.
+                actions.push(finish(Input::Refused));
+                actions.extend(state.unbroken(index).gate.then(|| finish(Input::Done)));
             }
             Step::ReleaseGate | Step::Refresh => actions.push(finish(Input::Done)),
             Step::Grant if client.access == Access::Write && ROLES[index].contains(&Access::Read) => {
@@ -136,8 +171,11 @@ impl Model for Host {
                 Some(client) => self.steps(state, index, *client, actions),
             }
             actions.extend(client.map(|_| Action::Leave(index)));
+            let broken = (0..=GATE).filter(|lock| state.broken[index][*lock]);
+            actions.extend(broken.map(|lock| Action::Notice(index, lock)));
         }
-        actions.extend((0..=GATE).filter(|lock| state.locks[*lock].is_some()).map(Action::Expire));
+        let held = (0..=GATE).filter(|lock| state.locks[*lock].is_some());
+        actions.extend(held.flat_map(|lock| [Action::Expire(lock), Action::Break(lock)]));
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
@@ -155,29 +193,72 @@ impl Model for Host {
                 }
                 if client.entry.step() == Step::ReleaseGate {
                     next.locks[GATE].take_if(|holder| *holder == index);
+                    next.broken[index][GATE] = false;
                 }
             }
             Action::Advance(index) => {
                 let (client, mut valid) = (next.clients[index].as_mut()?, state.valid(index));
                 valid.gate |= *self == Self::GateUnchecked && valid.slot;
                 client.entry.advance(client.pending.take()?, valid);
+                // Until it releases them, its leases could only keep others waiting.
+                if client.entry.step() == Step::Abandon {
+                    return self.next_state(&next, Action::Leave(index));
+                }
             }
             Action::Leave(index) => {
-                next.clients[index] = None;
+                (next.clients[index], next.broken[index]) = Default::default();
                 next.locks = state.locks.map(|holder| holder.filter(|holder| *holder != index));
             }
             Action::Expire(lock) => next.locks[lock] = None,
+            Action::Break(lock) => next.broken[next.locks[lock].take()?][lock] = true,
+            Action::Notice(index, lock) => next.broken[index][lock] = false,
         }
         Some(next)
     }
 
-    fn properties(&self) -> Vec<Property<Self>> {
-        vec![
-            Property::always(WRITER_ALONE, |_, state: &State| {
-                matches!((state.holders(Access::Write), state.holders(Access::Read)), (0, _) | (1, 0))
-            }),
-            Property::sometimes("a-writer", |_, state: &State| state.holders(Access::Write) == 1),
-            Property::sometimes("two-readers", |_, state: &State| state.holders(Access::Read) == 2),
-        ]
+    fn within_boundary(&self, state: &State) -> bool {
+        state.broken.iter().flatten().filter(|broken| **broken).count() <= 1
     }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        properties()
+    }
+}
+
+impl Model for AnyBreaks {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        self.0.init_states()
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        self.0.actions(state, actions);
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        self.0.next_state(state, action)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        properties()
+    }
+}
+
+fn properties<M: Model<State = State>>() -> Vec<Property<M>> {
+    use Access::{Read, Write};
+    vec![
+        Property::always(WRITER_ALONE, |_, state: &State| {
+            matches!((state.holders(Write), state.holders(Read)), (0, _) | (1, 0))
+        }),
+        Property::sometimes("a-writer", |_, state: &State| state.holders(Write) == 1),
+        Property::sometimes("two-readers", |_, state: &State| state.holders(Read) == 2),
+        Property::sometimes("a-broken-writer-beside-a-reader", |_, state: &State| {
+            state.has_intruder(Write, Read)
+        }),
+        Property::sometimes("a-broken-reader-beside-a-writer", |_, state: &State| {
+            state.has_intruder(Read, Write)
+        }),
+    ]
 }

@@ -220,14 +220,6 @@ pub enum ConfigError {
         /// The read-write lock.
         resource: String,
     },
-    /// The guard to downgrade belongs to another lock.
-    #[error("cannot downgrade a guard of {given:?} to a read lock on {expected:?}: use the same name")]
-    OtherLock {
-        /// The name of the read lock.
-        expected: String,
-        /// The name of the guard's lock.
-        given: String,
-    },
     /// A semaphore has no permits, or too many.
     #[error("{given} permits: use 1 to {max}")]
     Permits {

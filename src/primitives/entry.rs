@@ -6,7 +6,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use super::held::{Held, lost};
 use super::request::{Deadline, Settings};
 use crate::lease::error::AcquireError;
-use crate::lock::LockGuard;
+use crate::lease::report::NodeAnswer;
+use crate::lock::{LockGuard, ReleaseReport};
 use crate::proto::memory::Fence;
 use crate::proto::rwlock::{Access, Entry, GRACE, Input, MAX_READERS, Step, Valid, reader_name};
 
@@ -87,8 +88,8 @@ impl Host<'_> {
                     Input::Done
                 }
                 Step::ReleaseGate => {
-                    std::mem::take(gate).release().await;
-                    Input::Done
+                    let released = std::mem::take(gate).release().await;
+                    released.first().map_or(Input::Refused, |released| self.confirmation(released))
                 }
                 Step::ClearSlots => {
                     if clearing.is_empty() {
@@ -113,7 +114,8 @@ impl Host<'_> {
                     return Ok((guard.ok_or_else(|| lost(self.name, None))?, fence));
                 }
                 Step::Abandon => {
-                    let ended = gate.get(0).filter(|guard| !guard.is_held()).or(slot.as_ref());
+                    let ended =
+                        [gate.get(0), slot.as_ref()].into_iter().flatten().find(|guard| !guard.is_held());
                     return Err(lost(self.name, ended));
                 }
             };
@@ -131,6 +133,12 @@ impl Host<'_> {
             }
             acquired => acquired,
         }
+    }
+
+    fn confirmation(&self, ReleaseReport { outcome, report }: &ReleaseReport) -> Input {
+        // A back end with a queue lists no nodes after a successful release.
+        let deletions = (!report.is_empty()).then(|| report.count(|answer| *answer == NodeAnswer::Released));
+        Input::of_release(*outcome, deletions, self.settings.locks.quorum())
     }
 
     fn try_slot(&self, index: u32) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {

@@ -7,7 +7,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::request::Settings;
 use crate::lease::error::{AcquireError, ConfigError, ExtendError};
-use crate::lock::{DistributedLock, LockGuard};
+use crate::lock::{DistributedLock, LockGuard, LostReason, ReleaseReport};
 use crate::proto::several::Renewal;
 
 /// Dropping it releases the locks and ends their renewal.
@@ -61,14 +61,14 @@ impl Held {
     }
 
     /// Releases the locks, so that the caller's next attempt does not meet them.
-    pub(super) async fn release(self) {
-        join_all(self.into_guards().into_iter().map(LockGuard::release)).await;
+    pub(super) async fn release(self) -> Vec<ReleaseReport> {
+        join_all(self.into_guards().into_iter().map(LockGuard::release)).await
     }
 }
 
-/// The error for a lease that has ended during an acquisition.
+/// The error for a lease that has ended during an acquisition. Without a guard, only its release has shown that.
 pub(super) fn lost(resource: &str, guard: Option<&LockGuard>) -> AcquireError {
-    let reason = guard.and_then(|guard| guard.lost_reason()).unwrap_or(crate::lock::LostReason::Expired);
+    let reason = guard.and_then(|guard| guard.lost_reason()).unwrap_or(LostReason::QuorumGone);
     AcquireError::LostWhileWaiting { resource: resource.to_owned(), reason }
 }
 

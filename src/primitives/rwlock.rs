@@ -36,7 +36,7 @@ tokio::task_local! {
 
 impl DistributedLock {
     /// Prepares the acquisition of a read lock. Up to [`MAX_READERS`] readers hold it at once, and no
-    /// [writer](Self::write) beside them. Readers and writers are served in order of arrival.
+    /// [writer](Self::write) beside them. Readers and writers wait in one queue, in order of arrival.
     ///
     /// Each reader has an ordinary lock of its own, named `NAME/reader-INDEX`. A plain
     /// [`lock`](Self::lock) of the same name does not wait for readers.
@@ -79,21 +79,6 @@ impl Request<Read> {
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(self) -> Result<ReadGuard, AcquireError> {
         self.timeout(Duration::ZERO).acquire().await
-    }
-
-    /// Like [`WriteGuard::downgrade`], with this request's settings, for the result of
-    /// [`WriteGuard::into_inner`].
-    ///
-    /// # Errors
-    /// As [`WriteGuard::downgrade`]. [`ConfigError::OtherLock`] if `writer` has another name.
-    pub async fn downgrade(self, writer: LockGuard) -> Result<ReadGuard, AcquireError> {
-        if writer.resource() != self.kind.0 {
-            return Err(
-                ConfigError::OtherLock { expected: self.kind.0, given: writer.resource().into() }.into()
-            );
-        }
-        let (guard, barrier) = enter(&self.settings, &self.kind.0, Access::Read, Some(writer)).await?;
-        Ok(ReadGuard { guard, barrier })
     }
 
     /// Runs work under the read lock; see [`DistributedLock::run`].
@@ -185,7 +170,8 @@ fn refuse_nesting(settings: &Settings, name: &str, access: Access) -> Result<(),
 
 /// A held read lock. It dereferences to the [`LockGuard`] of the reader's own lock, and so to its [`Lease`].
 ///
-/// A store keeps each reader's [`fence`](Lease::fence) apart, so readers do not fence each other out.
+/// Its [`fence`](Lease::fence) belongs to that lock, so in a store that keeps one token per lock, concurrent
+/// readers do not fence each other out.
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct ReadGuard {
@@ -225,12 +211,12 @@ impl WriteGuard {
     /// Exchanges the write lock for a read lock with the same settings. No other writer comes in between.
     ///
     /// # Errors
-    /// [`AcquireError::LostWhileWaiting`] if the write lock was lost first, or as [`ReadRequest::acquire`].
-    /// The write lock is released in every case.
+    /// [`AcquireError::LostWhileWaiting`] if the write lock was lost or broken first, or if its release is
+    /// not confirmed. Otherwise as [`ReadRequest::acquire`]. The write lock is released in every case.
     pub async fn downgrade(self) -> Result<ReadGuard, AcquireError> {
-        Request { kind: Read(self.guard.resource().to_owned()), settings: self.settings }
-            .downgrade(self.guard)
-            .await
+        let name = self.guard.resource().to_owned();
+        let (guard, barrier) = enter(&self.settings, &name, Access::Read, Some(self.guard)).await?;
+        Ok(ReadGuard { guard, barrier })
     }
 
     /// Releases the lock; see [`LockGuard::release`].

@@ -2,21 +2,33 @@
 
 use redfence_model::{rwlock, several};
 use redfence_proto::rwlock::Access;
-use stateright::{Checker, Model};
+use stateright::{Checker, HasDiscoveries, Model};
 
 #[test]
 fn no_writer_is_valid_beside_another_lease() {
     let checker = rwlock::Host::Shipped.checker().spawn_bfs().join();
     checker.assert_properties();
-    eprintln!("{} states", checker.unique_state_count());
+    assert_eq!(checker.unique_state_count(), 623_262);
 }
 
 #[test]
-fn an_unchecked_gate_or_a_skipped_slot_puts_a_reader_beside_a_writer() {
-    for host in [rwlock::Host::GateUnchecked, rwlock::Host::SlotSkipped] {
-        let checker = host.checker().spawn_bfs().join();
+#[ignore = "a larger search"]
+fn no_writer_is_valid_beside_another_lease_after_any_number_of_breaks() {
+    let checker = rwlock::AnyBreaks(rwlock::Host::Shipped).checker().spawn_bfs().join();
+    checker.assert_properties();
+    assert_eq!(checker.unique_state_count(), 1_183_074);
+}
+
+#[test]
+fn each_wrong_host_puts_a_reader_beside_a_writer() {
+    use rwlock::Host::{GateUnchecked, ReleaseUnchecked, SlotSkipped};
+    for host in [GateUnchecked, SlotSkipped, ReleaseUnchecked] {
+        let violated = HasDiscoveries::AnyOf([rwlock::WRITER_ALONE].into());
+        let checker = host.checker().finish_when(violated).spawn_bfs().join();
         let path = checker.assert_any_discovery(rwlock::WRITER_ALONE);
         assert_eq!([Access::Read, Access::Write].map(|access| path.last_state().holders(access)), [1, 1]);
+        let has_break = path.into_actions().iter().any(|action| matches!(action, rwlock::Action::Break(_)));
+        assert!(has_break || host != ReleaseUnchecked);
     }
 }
 

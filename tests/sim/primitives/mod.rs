@@ -1,5 +1,6 @@
 //! Several locks at once (`R23`) and the read-write lock (`R24`), in virtual time.
 
+mod breaks;
 mod manual;
 mod rwlock;
 mod several;

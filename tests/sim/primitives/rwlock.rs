@@ -124,10 +124,8 @@ fn an_upgrade_is_refused_at_once() {
         locks.read(NAME).run(upgrade).await.unwrap();
         assert_eq!(locks.write(NAME).run(async |_| locks.read(NAME).await.unwrap_err()).await, Ok(nested));
 
-        let reader = locks.read(NAME).await.unwrap();
+        let _reader = locks.read(NAME).await.unwrap();
         assert_contended(&locks.write(NAME).try_acquire().await, NAME);
-        let error = locks.read(NAME).downgrade(reader.into_inner()).await.unwrap_err();
-        assert!(matches!(error, AcquireError::Config(ConfigError::OtherLock { .. })));
     });
 }
 

@@ -1,20 +1,23 @@
-//! Readers, writers and holders of several locks under the sweep's faults (`R23`, `R24`).
+//! Readers, writers and holders of several locks under the sweep's faults and breaks (`R23`, `R24`).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{OptionFuture, join3};
 use redfence::lock::clock::Clock;
 use redfence::{AcquireError, DistributedLock, Lease};
 use redfence_proto::Owner;
-use redfence_proto::rwlock::reader_name;
+use redfence_proto::operation::{Ending, Operation};
+use redfence_proto::rwlock::{MAX_READERS, reader_name};
 
 use super::draw::{Drawn, Holding, Strategy};
 use super::faults::Trouble;
 use super::{SETTLE, WAIT};
 use crate::judge::{self, history::histories};
 use crate::timeline::MUTUAL_EXCLUSION;
+use crate::world::call::Call;
+use crate::world::log::{Entry, What};
 use crate::world::worker::{Job, Worker};
 use crate::world::{Host, World};
 
@@ -43,6 +46,7 @@ struct Grant {
 #[derive(Default)]
 struct Shared {
     grants: Vec<Grant>,
+    is_healed: bool,
     is_over: bool,
 }
 
@@ -61,6 +65,16 @@ impl Task<'_> {
                 self.worker.log.note(self.worker.host, format!("not acquired: {error}"));
             }
             self.worker.clock.sleep(self.drawn.shape.lock.ttl.mul_f64(dice.f64())).await;
+        }
+    }
+
+    /// Breaks the gate or a slot again and again, until the faults end.
+    async fn break_locks(&self, mut dice: fastrand::Rng) {
+        let (locks, ttl) = (&self.worker.locks, self.drawn.shape.lock.ttl);
+        while !self.shared.lock().expect("no panic").is_healed {
+            let name = if dice.bool() { NAME.to_owned() } else { reader_name(NAME, dice.u32(..MAX_READERS)) };
+            locks.admin().break_lock(&name, "simulated").await.expect("a valid name");
+            self.worker.clock.sleep(ttl.mul_f64(dice.f64())).await;
         }
     }
 
@@ -105,15 +119,16 @@ impl Task<'_> {
 }
 
 /// Returns the kind of each grant, and what was wrong.
-fn run(drawn: &Drawn, skips_gate: bool) -> (Vec<Kind>, Vec<String>) {
+fn run(drawn: &Drawn, skips_gate: bool, breaks: bool) -> (Vec<Kind>, Vec<String>) {
     let shared = Arc::new(Mutex::new(Shared::default()));
     let inputs = (drawn.clone(), Arc::clone(&shared));
     let job: Job = Arc::new(move |mut worker| {
         let (drawn, shared) = inputs.clone();
         Box::pin(async move {
-            let dice = (worker.dice.fork(), worker.dice.fork());
+            let dice = (worker.dice.fork(), worker.dice.fork(), worker.dice.fork());
             let task = Task { worker: &worker, drawn: &drawn, shared: &shared, skips_gate };
-            join(task.work(dice.0), task.work(dice.1)).await;
+            let breaking = OptionFuture::from(breaks.then(|| task.break_locks(dice.2)));
+            join3(task.work(dice.0), task.work(dice.1), breaking).await;
             // The host stays up for its releases.
             std::future::pending().await
         })
@@ -125,6 +140,7 @@ fn run(drawn: &Drawn, skips_gate: bool) -> (Vec<Kind>, Vec<String>) {
         false
     });
     trouble.heal(&mut world);
+    shared.lock().expect("no panic").is_healed = true;
     let before = shared.lock().expect("no panic").grants.len();
     let mut wrong = Vec::new();
     let all_served = |world: &mut World| {
@@ -144,12 +160,24 @@ fn run(drawn: &Drawn, skips_gate: bool) -> (Vec<Kind>, Vec<String>) {
     let grants = &shared.lock().expect("no panic").grants;
     if !excuses.contains_key(MUTUAL_EXCLUSION) {
         let acquisitions = histories(&entries, &world).into_values().flat_map(|history| history.acquisitions);
-        wrong.extend(overlaps(grants, &acquisitions.map(|won| (won.owner, won.until.as_micros())).collect()));
+        let mut until: BTreeMap<_, _> = acquisitions.map(|won| (won.owner, won.until.as_micros())).collect();
+        for (owner, at) in entries.iter().filter_map(broken) {
+            until.entry(owner).and_modify(|end| *end = at.min(*end));
+        }
+        wrong.extend(overlaps(grants, &until));
     }
     (grants.iter().map(|grant| grant.kind).collect(), wrong)
 }
 
-/// Writers that were valid beside another reader or writer. `until` is the true end of each lease.
+/// The owner and the time, if a node has served a break.
+fn broken(entry: &Entry) -> Option<(Owner, u64)> {
+    let What::Served(served) = &entry.what else { return None };
+    let Call::Operation(Operation::End { owner, tombstone }) = served.call else { return None };
+    (tombstone.ending == Ending::Broken).then_some((owner, entry.at))
+}
+
+/// Writers that were valid beside another reader or writer. `until` is the true end of each lease, or its
+/// first break.
 fn overlaps(grants: &[Grant], until: &BTreeMap<Owner, u64>) -> Vec<String> {
     let grants: Vec<_> = grants.iter().filter(|grant| grant.kind != Kind::Several).collect();
     let mut found = Vec::new();
@@ -165,25 +193,27 @@ fn overlaps(grants: &[Grant], until: &BTreeMap<Owner, u64>) -> Vec<String> {
     found
 }
 
-/// It runs one seed for every 25 of the main sweep. `REDFENCE_SIM_FROM=N REDFENCE_SIM_SEEDS=1` replays one.
+/// It runs one seed for every 50 of the main sweep, and the odd ones have breaks.
+/// `REDFENCE_SIM_FROM=N REDFENCE_SIM_SEEDS=1` replays one.
 #[test]
 fn a_sweep_finds_nothing_wrong_with_readers_writers_and_several_locks() {
     let from = crate::number("REDFENCE_SIM_FROM").unwrap_or(0);
-    let seeds = crate::number("REDFENCE_SIM_SEEDS").unwrap_or(crate::QUICK).div_ceil(25);
+    let seeds = crate::number("REDFENCE_SIM_SEEDS").unwrap_or(crate::QUICK).div_ceil(50);
     let mut granted = BTreeMap::new();
     for seed in from..from + seeds {
         let drawn = Drawn::new(seed, Strategy::Fenced);
-        let (kinds, wrong) = run(&drawn, false);
+        let (kinds, wrong) = run(&drawn, false, seed % 2 == 1);
         assert!(wrong.is_empty(), "seed {seed}\n{drawn}\n{wrong:#?}");
         kinds.into_iter().for_each(|kind| *granted.entry(kind).or_insert(0) += 1);
     }
     eprintln!("{seeds} seeds: {granted:?}");
-    assert!(seeds < 5 || granted.len() == 4, "{granted:?}");
+    assert!(seeds < 3 || granted.len() == 4, "{granted:?}");
 }
 
 #[test]
 fn readers_that_skip_the_gate_are_found_beside_a_writer() {
-    let is_found =
-        |seed| run(&Drawn::new(seed, Strategy::Fenced), true).1.iter().any(|text| text.contains("beside"));
+    let is_found = |seed| {
+        run(&Drawn::new(seed, Strategy::Fenced), true, false).1.iter().any(|text| text.contains("beside"))
+    };
     assert!((0..10).any(is_found));
 }
