@@ -35,9 +35,20 @@ pub(crate) fn tests() -> Vec<Live> {
     });
     let others = [
         Live::sync("postgres_restarted", postgres_restarted).needing(require_postgres),
-        Live::sync("a_plain_lock_has_two_leaders", control),
+        Live::sync("a_plain_lock_has_two_leaders_on_redis", || {
+            let nodes = Cluster::with(3, &Options::new().in_memory());
+            control(DistributedLock::builder().nodes(nodes.urls()));
+        }),
     ];
-    on_redis.chain(others).map(|live| live.in_suite("election")).collect()
+    let second_control = Live::sync("a_plain_lock_has_two_leaders_on_postgres", || {
+        let server = PostgresServer::start();
+        control(DistributedLock::builder().url(PostgresServer::url_at(server.addr(), "postgres")));
+    });
+    on_redis
+        .chain(others)
+        .chain(soak(None, Some(second_control.needing(require_postgres))))
+        .map(|live| live.in_suite("election"))
+        .collect()
 }
 
 /// What the candidates share with the test.
@@ -70,9 +81,10 @@ impl Drop for Tenure<'_> {
 impl Board {
     /// The work of one term. Some terms last long enough for an extension.
     async fn work(&self, lease: Option<Lease>, crashed: &CancellationToken, length: Duration) {
-        let _tenure = Tenure { board: self, start: now(), lease };
+        let tenure = Tenure { board: self, start: now(), lease };
         if self.pause.swap(false, Ordering::AcqRel) {
-            std::thread::sleep(TTL * 2);
+            // This blocks the candidate's only thread, until another has had a term.
+            wait_until(LIMIT, || self.has_led_since(tenure.start));
         } else if self.crash.swap(false, Ordering::AcqRel) {
             crashed.cancel();
             std::future::pending::<()>().await;
@@ -163,10 +175,9 @@ impl Drop for Candidates {
 
 fn under(fault: &Fault) {
     let mut plan = fault.plan(Strategy::Fenced);
-    // The workers only time the strikes.
-    (plan.operations, plan.pace) = (150, ms(10));
+    // The workers only time the strikes, and never run out of work.
+    (plan.operations, plan.pace) = (u32::MAX.into(), ms(60));
     let (run, mut dice) = (Run::start(plan), Rng::with_seed(7));
-    (0..plan.workers).for_each(|worker| run.worker(worker).reserve_work(true));
     let candidates = Candidates::start(|index| {
         let links = run.links[index % plan.workers].iter().map(Proxy::url);
         let nodes = links.chain(run.nodes.urls().into_iter().skip(plan.links));
@@ -195,9 +206,8 @@ fn postgres_restarted() {
 }
 
 /// Each candidate acquires an ordinary lock once, and then acts as the leader without looking at its lease.
-fn control() {
-    let (nodes, board) = (Cluster::with(3, &Options::new().in_memory()), Board::default());
-    let builder = DistributedLock::builder().nodes(nodes.urls()).ttl(TTL);
+fn control(builder: LockBuilder) {
+    let (builder, board) = (builder.ttl(TTL), Board::default());
     board.pause.store(true, Ordering::Release);
     std::thread::scope(|scope| {
         for _ in 0..CANDIDATES {

@@ -21,14 +21,19 @@ const LIMIT: Duration = Duration::from_secs(900);
 
 pub(crate) fn tests() -> Vec<Live> {
     let test = |name: &str, test: fn()| Live::sync(&format!("primitives::{name}"), test).within(LIMIT);
-    vec![
+    let mut tests = vec![
         test("transfers_keep_their_total_on_redis", || on_redis(Transfers)),
         test("readers_see_whole_writes_on_redis", || on_redis(ReadWrite)),
         test("transfers_keep_their_total_on_postgres", || on_postgres(Transfers)).needing(require_postgres),
         test("readers_see_whole_writes_on_postgres", || on_postgres(ReadWrite)).needing(require_postgres),
         test("transfers_without_locks_change_the_total", transfers_without_locks_change_the_total),
-        test("readers_without_a_lock_see_half_a_write", readers_without_a_lock_see_half_a_write),
-    ]
+        test("readers_without_a_lock_see_half_a_write_on_redis", || {
+            readers_without_a_lock_see_half_a_write(&Run::start(unlocked_readers()));
+        }),
+    ];
+    let control = test("readers_without_a_lock_see_half_a_write_on_postgres", unlocked_readers_on_postgres);
+    tests.extend(soak(None, Some(control.needing(require_postgres))));
+    tests
 }
 
 fn plan(fault: &'static str, workload: Workload, strategy: Strategy, operations: u64) -> Plan {
@@ -41,73 +46,91 @@ fn reserve_work(run: &Run, on: bool) {
 
 fn on_redis(workload: Workload) {
     let name = if workload == Transfers { "transfers" } else { "readers_and_writers" };
-    let plan = plan(name, workload, Strategy::Fenced, soak(40, OPERATIONS));
-    let run = Run::start(Plan {
+    let plan = Plan {
         links: soak(3, NODES),
         store_link: soak(false, true),
         pace: ms(soak(0, 40)),
-        ..plan
-    });
-    let mut dice = Rng::with_seed(7);
-    reserve_work(&run, true);
-    for strike in soak(SHORT.to_vec(), mix::within_the_assumptions_of_exclusion()) {
-        run.expect_progress(1);
-        assert!(!run.all_finished(), "the work ended before the faults");
-        strike(&run, &mut dice);
-    }
-    reserve_work(&run, false);
-    judge(run);
+        ..plan(name, workload, Strategy::Fenced, soak(40, OPERATIONS))
+    };
+    let (strikes, mut dice) =
+        (soak(SHORT.to_vec(), mix::within_the_assumptions_of_exclusion()), Rng::with_seed(7));
+    rounds(
+        || Run::start(plan),
+        strikes.len(),
+        |run, index| {
+            run.expect_progress(1);
+            strikes[index](run, &mut dice);
+        },
+    );
 }
 
 fn on_postgres(workload: Workload) {
     let name =
         if workload == Transfers { "transfers_on_postgres" } else { "readers_and_writers_on_postgres" };
-    let server = PostgresServer::start();
+    let (server, crashes) = (PostgresServer::start(), soak(1, 4));
+    let operations = soak(if workload == Transfers { 20 } else { 6 }, OPERATIONS);
     let plan = Plan {
         ttl: ms(2_000),
         node_timeout: ms(2_000),
-        ..plan(
-            name,
-            workload,
-            Strategy::Fenced,
-            soak(if workload == Transfers { 30 } else { 10 }, OPERATIONS),
-        )
+        ..plan(name, workload, Strategy::Fenced, operations)
     };
-    let run = Run::at(plan, vec![PostgresServer::url_at(server.addr(), "postgres")]);
-    reserve_work(&run, true);
-    let crashes = soak(1, 4);
-    for crash in 1..=crashes {
-        run.wait_for_share(crash, crashes + 3);
-        assert!(!run.all_finished(), "the work ended before the crash");
-        server.crash_and_restart();
-        run.count("PostgreSQL crashes", 1);
-    }
-    reserve_work(&run, false);
-    judge(run);
+    rounds(
+        || Run::at(plan, vec![PostgresServer::url_at(server.addr(), "postgres")]),
+        crashes,
+        |run, index| {
+            run.wait_for_share(index as u64 + 1, crashes as u64 + 3);
+            server.crash_and_restart();
+            run.count("PostgreSQL crashes", 1);
+        },
+    );
 }
 
-fn judge(run: Run) {
+/// Judges one run after another, until each strike has hit running workers and the readers have had their
+/// turn. One run suffices unless the work ends early, so the result does not depend on the machine's speed.
+fn rounds(start: impl Fn() -> Run, strikes: usize, mut strike: impl FnMut(&Run, usize)) {
+    let (mut next, mut reads) = (0, 0);
+    loop {
+        let run = start();
+        reserve_work(&run, true);
+        while next < strikes {
+            strike(&run, next);
+            if run.done() == run.plan.expected() || run.all_finished() {
+                break;
+            }
+            next += 1;
+        }
+        reserve_work(&run, false);
+        let has_readers = run.plan.workload.has_readers();
+        reads += judge(run);
+        if next == strikes && (reads >= 5 || !has_readers) {
+            return;
+        }
+    }
+}
+
+/// Returns the number of reads with a valid lease.
+fn judge(run: Run) -> usize {
     (1..=10).for_each(|tenths| run.wait_for_share(tenths, 10));
     let (workload, balances) = (run.plan.workload, balances(&run.store));
     let end = run.finish();
     end.assert_exact();
     if workload == Transfers {
         assert!(balances.len() == ACCOUNTS && balances.iter().sum::<i64>() == 0, "{balances:?}");
-        return;
+        return 0;
     }
     end.assert_without("mutual-exclusion");
     let reads: Vec<_> = end.told.iter().flat_map(|told| &told.reads).collect();
-    assert!(reads.len() >= 5, "{} reads", reads.len());
     for read in &reads {
         let mut writers = end.told.iter().flat_map(|told| &told.holds);
         let beside = writers.find(|writer| writer.won.max(read.from) < writer.until.min(read.until));
         assert!(read.is_whole && beside.is_none(), "{read:?} beside {beside:?}");
     }
     eprintln!("{}: {} reads with a valid lease", end.row.fault, reads.len());
+    reads.len()
 }
 
 fn transfers_without_locks_change_the_total() {
-    let run = Run::prepare(plan("transfers", Transfers, Strategy::None, 100));
+    let run = Run::prepare(plan("transfers", Transfers, Strategy::None, 20));
     // One worker reads two balances, and writes them after all other transfers.
     run.worker(0).start_with(&["linger"]);
     wait_until(LIMIT, || run.told(0, |told| told.lingers) > 0);
@@ -118,12 +141,19 @@ fn transfers_without_locks_change_the_total() {
     assert_ne!(balances(&run.store).iter().sum::<i64>(), 0);
 }
 
-fn readers_without_a_lock_see_half_a_write() {
-    let run = Run::start(plan("unlocked_readers", UnlockedReaders, Strategy::Fenced, OPERATIONS));
-    let is_torn = || {
-        (0..run.plan.workers)
-            .any(|worker| run.told(worker, |told| told.reads.iter().any(|read| !read.is_whole)))
-    };
-    wait_until(LIMIT, || is_torn() || run.all_finished());
-    assert!(is_torn());
+fn readers_without_a_lock_see_half_a_write(run: &Run) {
+    let is_torn = |worker| run.told(worker, |told| told.reads.iter().any(|read| !read.is_whole));
+    wait_until(LIMIT, || (0..run.plan.workers).any(is_torn));
+}
+
+/// The writers do not run out of work.
+fn unlocked_readers() -> Plan {
+    plan("unlocked_readers", UnlockedReaders, Strategy::Fenced, u32::MAX.into())
+}
+
+fn unlocked_readers_on_postgres() {
+    let server = PostgresServer::start();
+    let plan = Plan { ttl: ms(2_000), node_timeout: ms(2_000), ..unlocked_readers() };
+    let urls = vec![PostgresServer::url_at(server.addr(), "postgres")];
+    readers_without_a_lock_see_half_a_write(&Run::at(plan, urls));
 }

@@ -42,7 +42,12 @@ async fn once(store: &mut Store, locks: Option<&DistributedLock>) {
     let _ = store.read(guard.as_ref().and_then(|guard| Some(guard.barrier()?.token))).await;
     let value = store.read(None).await.expect("no token to refuse").value;
     tokio::time::sleep(ms(10)).await;
-    let version = store.read(None).await.expect("no token to refuse").version;
+    let mut version = store.read(None).await.expect("no token to refuse").version;
+    // The control does not depend on luck: it stays between its requests until a write has come.
+    while guard.is_none() && version == value {
+        tokio::time::sleep(ms(10)).await;
+        version = store.read(None).await.expect("no token to refuse").version;
+    }
     let until = clock.now().as_micros();
     if guard.as_ref().is_none_or(|guard| guard.is_held()) {
         println!("read {from} {until} {value} {version} .");

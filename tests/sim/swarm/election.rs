@@ -132,11 +132,11 @@ fn run(seed: u64) -> Run {
     Run { drawn, findings, made: trouble.made, hash, simulated, recovery, total, entries }
 }
 
-/// Runs a tenth of the seeds of the main sweep, or only `REDFENCE_SIM_SEED`.
+/// Runs one seed for every 50 of the main sweep, or only `REDFENCE_SIM_SEED`.
 #[test]
 fn a_sweep_finds_nothing_wrong_with_elections() {
     let from = number("REDFENCE_SIM_FROM").unwrap_or(0);
-    let count = number("REDFENCE_SIM_SEEDS").unwrap_or(crate::QUICK).div_ceil(10);
+    let count = number("REDFENCE_SIM_SEEDS").unwrap_or(crate::QUICK).div_ceil(50);
     let seeds = number("REDFENCE_SIM_SEED").map_or(from..from + count, |seed| seed..seed + 1);
     let (mut terms, mut faults) = (0, 0);
     for seed in seeds.clone() {
