@@ -76,6 +76,8 @@ pub(crate) struct Wanted {
     pub(crate) news: News,
     /// Who holds the lock then, for people.
     pub(crate) label: Option<Arc<str>>,
+    /// It is the term of a leader, whose label also has its token.
+    pub(crate) is_term: bool,
     /// Its relation to the wait list of Redis nodes.
     pub(crate) precedence: Precedence,
     /// The semaphore that this lock belongs to has this size.

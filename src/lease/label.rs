@@ -18,7 +18,7 @@ pub struct Label {
     pub text: String,
     /// When it was written, by the writer's wall clock.
     pub since: SystemTime,
-    /// The holder's token, on Redis nodes, whose lock keys do not have it.
+    /// A leader's token, on Redis nodes, whose lock keys do not have it. Other holders write none.
     pub(crate) token: Option<FencingToken>,
 }
 

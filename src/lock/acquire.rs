@@ -43,6 +43,7 @@ pub struct LockRequest {
     /// The hold belongs to a [`PortableLease`], not to the guard.
     portable: bool,
     label: Option<Arc<str>>,
+    is_term: bool,
     /// The resource is a semaphore with this many permits.
     permits: Option<u32>,
     /// The resource is the queue of a semaphore of this size.
@@ -72,6 +73,7 @@ impl LockRequest {
             extend: false,
             portable: false,
             label,
+            is_term: false,
             permits: None,
             size: None,
         }
@@ -123,6 +125,11 @@ impl LockRequest {
         self
     }
 
+    /// Publishes the token with the label, for an election's observers.
+    pub(crate) fn for_term(self) -> Self {
+        Self { is_term: true, ..self }
+    }
+
     /// Overrides [`LockBuilder::label`](super::LockBuilder::label).
     pub fn label(mut self, text: &str) -> Self {
         self.label = Some(one_line(text).into());
@@ -166,7 +173,7 @@ impl LockRequest {
         self.portable = true;
         let guard = self.observed(self.wait_for_lock()).await?;
         let ttl = checked_ttl(self.defaults.ttl, self.locks.inner.backend.drift())?;
-        Ok(PortableLease::new(self.locks, guard, ttl, self.label.as_deref()))
+        Ok(PortableLease::new(self.locks, guard, ttl, self.label.as_deref(), self.is_term))
     }
 
     async fn wait_for_lock(&self) -> Result<LockGuard, AcquireError> {
@@ -258,6 +265,7 @@ impl LockRequest {
             return Err(ConfigError::NoRuntime);
         }
         let (label, precedence, size) = (self.label.clone(), Default::default(), self.size);
-        Ok(Wanted { resource, ttl, extend, deadline: None, news: News::default(), label, precedence, size })
+        let (news, is_term) = (News::default(), self.is_term);
+        Ok(Wanted { resource, ttl, extend, deadline: None, news, label, is_term, precedence, size })
     }
 }

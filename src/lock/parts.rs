@@ -33,6 +33,8 @@ impl DistributedLock {
             return Err(ConfigError::Unsupported { what: "a portable lease", backend: self.backend_name() });
         }
         let ttl = checked_ttl(ttl, self.inner.backend.drift())?;
-        Ok(move |guard| PortableLease::new(self.clone(), guard, ttl, label.or(self.inner.label.as_deref())))
+        Ok(move |guard| {
+            PortableLease::new(self.clone(), guard, ttl, label.or(self.inner.label.as_deref()), false)
+        })
     }
 }

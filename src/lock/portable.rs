@@ -80,7 +80,13 @@ impl DistributedLock {
 }
 
 impl PortableLease {
-    pub(super) fn new(locks: DistributedLock, guard: LockGuard, ttl: Ttl, label: Option<&str>) -> Self {
+    pub(super) fn new(
+        locks: DistributedLock,
+        guard: LockGuard,
+        ttl: Ttl,
+        label: Option<&str>,
+        is_term: bool,
+    ) -> Self {
         // Ending the guard's own view lets its tasks end now, and not after the TTL.
         guard.lease().lose(LostReason::Released);
         let (lease, clock) = (guard.keep(), locks.inner.backend.clock());
@@ -90,7 +96,9 @@ impl PortableLease {
             token: lease.token(),
             ttl,
             valid_until: AtomicU64::new(lease.valid_until().as_micros()),
-            label: label.map(|text| Label::new(text, clock.unix_micros()).with_token(lease.token())),
+            label: label.map(|text| {
+                Label::new(text, clock.unix_micros()).with_token(lease.token().filter(|_| is_term))
+            }),
             #[cfg(feature = "metrics")]
             hold: Some(crate::metrics::Hold::new(
                 locks.backend_name(),

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use redfence::lock::Mode;
 use redfence::lock::clock::Clock;
+use redfence::lock::{Mode, Overview};
 use redfence::primitives::{Leader, Term};
 use redfence::{AcquireError, ConfigError, FencingToken};
 use tokio_util::sync::CancellationToken;
@@ -257,6 +257,28 @@ fn a_portable_term_keeps_its_value_when_another_process_extends_it() {
         caller.locks.election(NAME).leader().await.expect("a quorum").expect("a leader")
     });
     assert_eq!((Some(leader.token), leader.value.as_str()), (token, ""));
+}
+
+/// The label of any other holder is stored as in release 0.3.0, without a token.
+#[test]
+fn only_a_term_publishes_its_token() {
+    let mut scene = Scene::new(1);
+    scene.stage.call(&scene.clients[0], async |caller| {
+        let (locks, election) = (&caller.locks, caller.locks.election(NAME));
+        for (request, leads) in [(locks.lock(NAME), false), (election.request("").expect("valid"), true)] {
+            let lease = request.label("a").acquire_portable().await.expect("free");
+            // The grant writes the label, and so does an extension.
+            for _ in 0..2 {
+                caller.clock.sleep(ROUND_TRIP * 2).await;
+                let seen = Overview::of(&locks.inspect(NAME).await.expect("valid"), locks.quorum());
+                assert_eq!(seen.label.expect("a label").text, "a");
+                let leader = election.leader().await.expect("a quorum");
+                assert_eq!(leader.map(|leader| leader.token), lease.token().filter(|_| leads));
+                lease.extend(TTL).await.expect("held");
+            }
+            lease.release().await;
+        }
+    });
 }
 
 #[test]

@@ -221,6 +221,7 @@ impl Stage {
             deadline: None,
             news: News::default(),
             label: None,
+            is_term: false,
         };
         self.locks.attempt(&wanted, wait).await.map(LockGuard::new)
     }

@@ -14,8 +14,8 @@ use crate::lock::{DistributedLock, LockRequest, Mode};
 
 /// An election in which at most one candidate leads at a time. [`DistributedLock::election`] returns it.
 ///
-/// The leader holds the ordinary lock of the same name, with the same guarantees. Candidates lead in order of
-/// arrival. Each term has a larger fencing token than all earlier terms, and has no maximum length.
+/// The leader holds the ordinary lock of the same name, with the same guarantees. Candidates wait in that
+/// lock's queue. Each term has a larger fencing token than all earlier terms, and has no maximum length.
 ///
 /// ```no_run
 /// # async fn schedule(token: redfence::FencingToken) {}
@@ -35,7 +35,7 @@ pub struct Election {
 impl DistributedLock {
     /// Prepares to take part in, or to observe, the election of this name. Sends no request.
     pub fn election(&self, name: &str) -> Election {
-        let request = self.lock(name).auto_extend(true).without_max_hold();
+        let request = self.lock(name).auto_extend(true).without_max_hold().for_term();
         Election {
             locks: self.clone(),
             name: name.to_owned(),
@@ -96,6 +96,7 @@ impl Election {
 
     /// Returns the request for a single term, for services that hold a
     /// [`PortableLease`](crate::lock::PortableLease) on behalf of a candidate. Its holder is the leader.
+    /// A late extension can revive a portable term that has expired, with its old token.
     ///
     /// # Errors
     /// [`ConfigError::LeaderValue`] unless `value` is one line of at most 200 bytes without surrounding

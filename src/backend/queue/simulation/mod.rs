@@ -205,6 +205,7 @@ async fn try_update<const SESSIONS: bool>(
         deadline: None,
         news: News::default(),
         label: None,
+        is_term: false,
     };
     let gives_up = process.draw(|rng| (rng.u8(0..10) == 0).then(|| ttl.mul_f64(rng.f64())));
     let acquired = tokio::select! {

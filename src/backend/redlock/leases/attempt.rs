@@ -72,6 +72,7 @@ impl Leases {
             leases: Arc::clone(self),
             resource: resource.clone(),
             label: label.clone(),
+            is_term: wanted.is_term,
             precedence: precedence.clone(),
         };
         let config = Config {

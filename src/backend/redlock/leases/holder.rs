@@ -43,6 +43,7 @@ pub(super) struct Attempt {
     pub(super) resource: String,
     /// Who holds the lock then, for people.
     pub(super) label: Option<Arc<str>>,
+    pub(super) is_term: bool,
     pub(super) precedence: Precedence,
 }
 
@@ -346,6 +347,7 @@ impl Holder {
                 self.watched = Some(self.attempt.leases.watch.add());
                 self.work.end("acquired");
                 self.decide(Ok(lease), outbox);
+                let token = token.filter(|_| self.attempt.is_term);
                 let label = |text| Label::new(text, self.exchange.cluster.clock.unix_micros());
                 self.label = self.attempt.label.as_deref().map(|text| label(text).with_token(token).into());
                 self.sign(valid_until);
