@@ -54,7 +54,7 @@ impl Fault {
 
 use Needs::{Clocks, CounterLink, Keepers, Links, Nothing, TotalLoss};
 
-pub(crate) const FAULTS: [Fault; 33] = [
+pub(crate) const FAULTS: [Fault; 34] = [
     fault("nothing", 0, Nothing, |_, _| {}, &[]),
     fault("nodes_killed_and_restarted_with_data", 5, Nothing, nodes::killed, &[("node kills", 5)]),
     fault(
@@ -97,6 +97,13 @@ pub(crate) const FAULTS: [Fault; 33] = [
     )
     .on(Persistence::Snapshots),
     fault("nodes_restarted_empty", 3, Nothing, nodes::emptied, &[("nodes emptied", 3)]),
+    fault(
+        "a_node_emptied_beside_a_silent_one",
+        3,
+        Links,
+        nodes::emptied_beside_a_silent_one,
+        &[("nodes emptied", 3)],
+    ),
     fault("a_node_flushed", 2, Nothing, nodes::flushed, &[("FLUSHALL", 2)]),
     fault("joiners_killed", 3, Nothing, nodes::joiners_killed, &[("joiners killed", 3)]),
     fault("clients_paused", 5, Nothing, nodes::paused, &[("CLIENT PAUSE", 5)]),

@@ -96,6 +96,22 @@ pub(crate) fn emptied(run: &Run, dice: &mut Rng) {
     without_data(run, &which, watch);
 }
 
+/// A node comes back empty while another is silent. Each worker has its own addresses for both, so it
+/// cannot tell their seats apart by them.
+pub(crate) fn emptied_beside_a_silent_one(run: &Run, dice: &mut Rng) {
+    let (mut which, watch) = ([0, 1, 2, 3], Stopwatch::start());
+    dice.shuffle(&mut which[..3]);
+    let (empty, silent, others) = (&run.nodes[which[0]], &run.nodes[which[1]], &which[2..]);
+    silent.stop();
+    empty.restart(Restart::Empty);
+    run.count("nodes emptied", 1);
+    run.expect_votes(watch, [empty]);
+    others.iter().for_each(|&node| run.nodes[node].kill());
+    silent.cont();
+    run.expect_progress(10);
+    restart(run, others, Restart::KeepData);
+}
+
 /// FLUSHALL on one node: as empty as after a restart.
 pub(crate) fn flushed(run: &Run, dice: &mut Rng) {
     let (which, watch) = (some(dice, 1), Stopwatch::start());

@@ -8,7 +8,7 @@ use crate::live::clock::TestClock;
 use crate::live::setup::{
     LONG, NAME, Proxied, SOON, builder, hold_everywhere, measured, ms, soon, timed, warm,
 };
-use crate::live::support::{Cluster, Live, Proxy, Restart, live_tests};
+use crate::live::support::{Cluster, Live, Proxy, Restart, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
@@ -16,6 +16,7 @@ pub(crate) fn tests() -> Vec<Live> {
             one_handle_serves_one_runtime_after_the_other;
         current_thread:
             connections_that_died_while_idle_cost_no_acquisition,
+            a_repeated_grant_has_a_new_token_although_the_first_failed_halfway,
             the_lock_works_soon_after_the_last_new_node_is_up,
             a_balancer_before_two_servers_is_found_out
     ]
@@ -37,6 +38,25 @@ async fn connections_that_died_while_idle_cost_no_acquisition() {
         assert!(locks.drain(SOON).await);
     }
     measured("links", "an acquisition on connections that were dropped silently took", &times);
+}
+
+async fn a_repeated_grant_has_a_new_token_although_the_first_failed_halfway() {
+    let (cluster, clock) = (Proxied::start(1), TestClock::start());
+    let builder = cluster.builder().allow_weak_quorum(true).node_timeout(ms(60_000)).ttl(ms(600_000));
+    let (locks, node) = (builder.clock(clock.clone()).build().expect("a lock"), &cluster.nodes[0]);
+    let guard = locks.acquire_timeout(NAME, SOON).await.expect("free");
+    let earlier = guard.token();
+    guard.release().await;
+
+    // The grant sets its key, cannot raise the counter, and its error is lost with the connection.
+    node.ask::<()>(&["ACL", "SETUSER", "default", "-hset"]);
+    cluster.all(Proxy::drop_replies);
+    clock.skip(ms(1_200));
+    let acquiring = tokio::spawn(async move { locks.acquire_timeout(NAME, LONG).await });
+    eventually(SOON, || node.exists(NAME)).await;
+    node.ask::<()>(&["ACL", "SETUSER", "default", "+hset"]);
+    cluster.all(Proxy::pass);
+    assert!(soon(acquiring).await.expect("no panic").expect("free").token() > earlier);
 }
 
 fn one_handle_serves_one_runtime_after_the_other() {
