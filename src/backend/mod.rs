@@ -33,6 +33,7 @@ pub(crate) mod redlock;
 #[cfg(any(feature = "tls", feature = "etcd", feature = "postgres"))]
 pub(crate) mod tls;
 pub(crate) mod topology;
+pub(crate) mod url;
 mod waiting;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;

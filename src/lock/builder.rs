@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use super::check::{Defaults, HOUR, checked_ttl, in_range};
 use super::handle::DistributedLock;
-use super::url;
-use crate::backend::{Backend, BackendConfig, Connector, Endpoint};
+use crate::backend::{Backend, BackendConfig, Connector, Endpoint, url};
 use crate::credentials::CredentialsProvider;
 use crate::lease::clock::{Clock, Entropy, SystemClock, SystemEntropy};
 use crate::lease::error::ConfigError;
@@ -122,8 +121,8 @@ impl LockBuilder {
     ///
     /// ZooKeeper serves waiters in order. The token is the `czxid` of the lock's znode. The TTL is
     /// the timeout of a session, which the servers round into 2 to 20 of their ticks; a third of it
-    /// does not count as validity. The session outlives the lock, so the guard ends a lock that is
-    /// not extended. TLS is not supported. See `docs/backends.md`.
+    /// does not count as validity. The client keeps its session alive by itself, so the guard
+    /// releases a lock whose lease has ended. TLS is not supported. See `docs/backends.md`.
     pub fn zookeeper(mut self, connect: impl Into<String>) -> Self {
         self.backend.zookeeper = Some(Endpoint(connect.into()));
         self
@@ -271,10 +270,10 @@ impl LockBuilder {
     /// With automatic extension: the time from one extension to the next. Default: a third of the
     /// validity.
     ///
-    /// If no node answers an extension, the next one is sent after `node_timeout + interval / 4`. A
-    /// silent node is reconnected after `max(2 * node_timeout, 1 s)`. To survive one lost round,
-    /// keep `interval + max(of both)` below the validity. With the default interval and a node
-    /// timeout of 500 ms, TTLs above 1.6 s do; with 5 s, TTLs above 16 s.
+    /// If no node answers an extension, the next one is sent after `node_timeout + interval / 4`, and an
+    /// unresponsive node is reconnected after `max(2 * node_timeout, 1 s)`. To survive one lost round, the
+    /// interval plus the longer of these delays must be less than the validity. With the default interval,
+    /// that needs a TTL above 1.6 s for a node timeout of 500 ms, and above 16 s for 5 s.
     pub fn extend_interval(mut self, interval: Duration) -> Self {
         self.defaults.extend_interval = Some(interval);
         self
@@ -346,7 +345,7 @@ impl LockBuilder {
         self
     }
 
-    /// A mutant of the protocol, for the tests of this repository's tests.
+    /// Activates deliberately wrong variants of the protocol, for this repository's tests.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
     pub fn mutants(mut self, mutants: crate::proto::mutant::Mutants) -> Self {

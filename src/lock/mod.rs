@@ -1,13 +1,7 @@
-//! The public face of the lock, the same for every back end.
+//! The lock client, its settings and its guards, which are the same for every back end.
 //!
-//! `handle` is the client itself, `builder` collects the settings, `check` rejects arguments that cannot
-//! work, `acquire` makes attempts until one succeeds, `turns` orders the waiters of one process,
-//! `guard` is the handle of the holder, `run` runs work under a lock,
-//! `overview` sums up what the nodes say of a lock, `admin` has the operator's methods,
-//! `portable` lets other processes continue a lease.
-//! Some modules come from the ground floor, because back ends use them too: [`clock`] is the only
-//! place that reads a clock, [`recorder`] records attempts for a later replay, [`report`] and
-//! [`error`] say what each node answered.
+//! Start with [`DistributedLock::builder`]. [`error`] and [`report`] describe failures, with each node's reply.
+//! [`clock`] has the sources of time and randomness, and [`recorder`] records attempts for a later replay.
 
 mod acquire;
 mod admin;
@@ -24,7 +18,6 @@ mod postgres;
 mod recovery;
 mod run;
 mod turns;
-mod url;
 
 use std::time::Duration;
 
@@ -218,7 +211,7 @@ impl DistributedLock {
 
     /// Extends a lock by its owner value: for scripts. Prefer [`LockGuard::extend`].
     ///
-    /// The lock lives on only if a quorum of nodes answers [`report::NodeAnswer::Extended`].
+    /// The extension has succeeded only if a quorum of nodes answers [`report::NodeAnswer::Extended`].
     ///
     /// # Errors
     /// If the resource name is not valid, or the TTL leaves no validity. On PostgreSQL and etcd, if

@@ -39,8 +39,8 @@ pub struct PortableLease {
 }
 
 impl DistributedLock {
-    /// Continues a [`PortableLease`] that was granted with this `ttl` and `token`. `is_ours` picks its owner
-    /// value from those on the nodes, and must accept no other. Does not change the lease.
+    /// Continues a [`PortableLease`] that was granted with this `ttl` and `token`, without changing it.
+    /// `is_ours` receives the owner values that the nodes have, and must accept only that of this lease.
     ///
     /// # Errors
     /// [`ExtendError::Lost`] if that owner does not hold the lock, [`ExtendError::NoQuorum`] if too few
@@ -205,8 +205,8 @@ impl PortableLease {
         });
     }
 
-    /// Reports the end of the lease to the log and the metrics. This is left to the caller, because on
-    /// etcd a loss looks like a release by another process. A lease that is only dropped counts as kept.
+    /// Reports the end of the lease to the log and the metrics. The caller says why, because on etcd a loss
+    /// cannot be told from a release by another process. Without this call, the lease is counted as kept.
     pub fn record_end(&self, reason: LostReason) {
         if reason != LostReason::Released {
             tracing::warn!(resource = self.resource, owner = self.owner.short(), %reason, "lost");

@@ -36,13 +36,13 @@ pub type Nodes = NodeSet;
 
 impl Admin<'_> {
     /// Bootstraps the nodes, also after a majority has lost its token counters. Clients bootstrap new
-    /// nodes by themselves; an operator adds what they cannot know.
+    /// nodes by themselves; call this to supply `first`, which only an operator can know.
     ///
     /// Where a quorum of nodes votes already, this is the same as [`join`](Self::join); use
     /// [`amend`](Self::amend) to apply `first` there.
     ///
     /// # Errors
-    /// [`ConfigError::Floor`] if the floor leaves no numbers: tokens end at 2^53 - 1.
+    /// [`ConfigError::Floor`] if the floor leaves too few tokens, which end at 2^53 - 1.
     /// [`ConfigError::Unsupported`] if the back end is not Redlock.
     pub async fn init(self, first: FirstStart) -> Result<Joined, ConfigError> {
         self.init_without(first, Nodes::EMPTY, |_| {}).await
@@ -83,7 +83,7 @@ impl Admin<'_> {
         self.locks.inner.backend.amend(floor, trust_restarts).await
     }
 
-    /// Restores the vote of nodes that are new, restarted or lost their data (`R10`). `step` is called
+    /// Restores the vote of nodes that are new, restarted or lost their data. `step` is called
     /// before each step. Nodes that do not respond are listed in [`Joined::report`].
     ///
     /// Clients do this in the background, unless [`auto_join`](super::LockBuilder::auto_join) is off. It
@@ -92,8 +92,7 @@ impl Admin<'_> {
     /// cancelling one is safe.
     ///
     /// # Errors
-    /// [`ConfigError::Unsupported`] if the back end is not Redlock: others bring their own members
-    /// back.
+    /// [`ConfigError::Unsupported`] if the back end is not Redlock. Others recover by themselves.
     pub async fn join(self, step: impl FnMut(JoinStep)) -> Result<Joined, ConfigError> {
         self.joined(None, step).await
     }

@@ -1,10 +1,10 @@
 //! Reads one URL as the address of any back end.
 
-use crate::backend::{BackendConfig, Endpoint};
+use super::config::{BackendConfig, Endpoint};
 use crate::lease::error::ConfigError;
 
 /// Replaces the back end of `config` with the one that `url` names.
-pub(super) fn apply(url: &str, config: &mut BackendConfig) -> Result<(), ConfigError> {
+pub(crate) fn apply(url: &str, config: &mut BackendConfig) -> Result<(), ConfigError> {
     (config.nodes, config.node_infos, config.etcd) = Default::default();
     (config.postgres, config.zookeeper) = (None, None);
     let (written, rest) = url.trim().split_once("://").ok_or(ConfigError::UnknownScheme)?;
