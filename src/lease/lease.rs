@@ -34,6 +34,7 @@ struct State {
     /// Set before a caller receives the lease.
     backend: OnceLock<BackendId>,
     clock: Arc<dyn Clock>,
+    granted: Timestamp,
     valid_until: AtomicU64,
     /// The end of the longest hold, if there is one: no extension moves validity beyond it.
     cap: Option<Timestamp>,
@@ -62,6 +63,7 @@ impl Lease {
             owner,
             token,
             backend: OnceLock::new(),
+            granted: clock.now(),
             clock,
             valid_until,
             cap,
@@ -116,6 +118,15 @@ impl Lease {
     /// `None` in classic mode, and for the lease of a task's claim.
     pub fn fence(&self) -> Option<Fence> {
         Some(Fence::new(self.state.backend.get()?.clone(), self.token()?).for_lock(self.resource()))
+    }
+
+    /// The time since the lock was granted. For one of several locks, it includes the wait for later ones.
+    pub fn age(&self) -> Duration {
+        self.state.clock.now().since(self.state.granted)
+    }
+
+    pub(crate) fn granted(&self) -> Timestamp {
+        self.state.granted
     }
 
     pub(crate) fn issued_by(&self, backend: BackendId) {

@@ -54,9 +54,13 @@ pub(crate) struct ServeArgs {
     /// Maximum TTL that a client may request.
     #[arg(long, value_parser = positive, default_value = "5m", value_name = "DURATION")]
     pub(super) max_ttl: Duration,
-    /// Maximum total time for which a client may hold a lock.
-    #[arg(long, value_parser = positive, default_value = "24h", value_name = "DURATION")]
-    pub(super) max_hold: Duration,
+    /// Maximum total time for which a client may hold a lock [default: 24h].
+    #[arg(long, value_parser = positive, value_name = "DURATION")]
+    pub(super) max_hold: Option<Duration>,
+    /// Exempt the leaders of elections from --max-hold. Any client can then hold any lock that it may
+    /// acquire without a limit [default: on, unless --max-hold or --tokens is given].
+    #[arg(long)]
+    pub(super) unlimited_terms: bool,
     /// Maximum size of a request body, in bytes.
     #[arg(long, value_parser = bytes, default_value_t = 16 << 20, value_name = "BYTES")]
     pub(super) max_body: usize,

@@ -27,6 +27,8 @@ pub(super) const LEASE: &str = "redfence-lease";
 pub(super) struct Limits {
     pub(super) ttl: Duration,
     pub(super) hold: Duration,
+    /// The maximum hold of a leader.
+    pub(super) term: Duration,
     pub(super) body: usize,
 }
 

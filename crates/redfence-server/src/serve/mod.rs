@@ -53,7 +53,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often measured times are put together.
 const METRICS_UPKEEP: Duration = Duration::from_secs(5);
 
-/// The settings of a [`Server`]. The defaults are those of `redfence serve`.
+/// Stands for no maximum hold.
+const CENTURY: Duration = Duration::from_hours(24 * 365 * 100);
+
+/// The settings of a [`Server`]. The default limits are those of `redfence serve`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
@@ -63,6 +66,9 @@ pub struct Options {
     pub max_ttl: Duration,
     /// Maximum total time that a client may hold a lock.
     pub max_hold: Duration,
+    /// Whether leaders are exempt from `max_hold`. Any client that may acquire a lock can then hold it for
+    /// as long as it likes. Default: false.
+    pub unlimited_terms: bool,
     /// Maximum size of a request body, in bytes.
     pub max_body: usize,
     /// Maximum number of open connections, at least 8. Half may wait for locks or events, and a quarter is
@@ -91,6 +97,7 @@ impl Default for Options {
             max_leases: 20_000,
             max_ttl: Duration::from_mins(5),
             max_hold: Duration::from_hours(24),
+            unlimited_terms: false,
             max_body: 16 << 20,
             max_connections: 10_000,
             max_buffered: 64 << 20,
@@ -171,7 +178,12 @@ impl Server {
             #[cfg(feature = "mcp")]
             max_retained: options.max_buffered,
             join_trace: options.join_trace,
-            limits: Limits { ttl: options.max_ttl, hold: options.max_hold, body: options.max_body },
+            limits: Limits {
+                ttl: options.max_ttl,
+                hold: options.max_hold,
+                term: if options.unlimited_terms { CENTURY } else { options.max_hold },
+                body: options.max_body,
+            },
             access: self.access,
             metrics: options.metrics,
             hosts: options.hosts,

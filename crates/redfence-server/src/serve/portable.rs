@@ -127,7 +127,8 @@ impl Registry {
         terms: &Terms,
     ) -> Option<Arc<Portable>> {
         let short = terms.max_hold < terms.ttl;
-        let hold = if short { terms.max_hold.min(lease.remaining()) } else { terms.max_hold };
+        let left = terms.max_hold.saturating_sub(lease.age());
+        let hold = if short { left.min(lease.remaining()) } else { left };
         let (ttl, hold_until) = (clipped(terms.ttl, terms.max_hold), self.wall_clock().saturating_add(hold));
         let claims = Claims { resource: lease.resource().to_owned(), token: lease.token()?, ttl, hold_until };
         let portable = self.portable(claims.seal(lease.owner(), &client.name), lease);

@@ -94,7 +94,7 @@ impl Leases {
         let held = Arc::new(Held {
             id: format!("{:032x}", redfence::memory::new_operation().0),
             lease: guard.lease().clone(),
-            until: self.clock.now() + terms.max_hold,
+            until: self.clock.now() + terms.max_hold.saturating_sub(guard.age()),
             overdue: AtomicBool::new(false),
             client,
             terms,

@@ -17,6 +17,9 @@ use super::leases::{Held, Renewal, Terms};
 /// The longest description of a holder.
 pub(crate) const MAX_NOTE_BYTES: usize = 4096;
 
+/// The longest maximum hold that the library accepts.
+const YEAR: Duration = Duration::from_hours(24 * 365);
+
 /// A lock that a client may acquire and inspect.
 pub(crate) struct Resource<'a> {
     pub(crate) service: &'a Service,
@@ -51,12 +54,13 @@ impl Kind {
     }
 }
 
-/// Applies a client's terms to any of the library's request types.
+/// Applies a client's terms to any of the library's request types. With heartbeats, the library's maximum hold
+/// bounds only a lock that is held during the wait for another.
 macro_rules! on_terms {
     ($request:expr, $terms:expr, $wait:expr) => {{
         let request = $request.ttl($terms.ttl).timeout($wait).label(&$terms.holder);
         match $terms.renewal {
-            Renewal::Heartbeat => request.auto_extend(false),
+            Renewal::Heartbeat => request.auto_extend(false).max_hold($terms.max_hold.min(YEAR)),
             Renewal::Automatic => request.auto_extend(true).max_hold($terms.max_hold),
         }
     }};

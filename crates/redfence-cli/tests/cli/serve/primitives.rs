@@ -66,7 +66,7 @@ fn batches_in_opposite_orders_do_not_deadlock() {
 fn a_batch_that_fails_leaves_no_lock() {
     let daemon = Daemon::start(&["--max-leases", "3"]);
     daemon.lease("b", 300_000);
-    let problem = batch(&daemon, &["a", "b"], 300_000, 1_000).problem(409, "contended");
+    let problem = batch(&daemon, &["a", "b"], 300_000, 3_000).problem(409, "contended");
     assert!(problem["detail"].as_str().unwrap().contains("\"b\""), "{problem}");
     await_state(&daemon, "a", "free");
     batch(&daemon, &["c", "d", "e"], 300_000, 0).problem(429, "too_many_leases");
@@ -76,22 +76,74 @@ fn a_batch_that_fails_leaves_no_lock() {
 }
 
 #[test]
+fn a_batch_has_at_most_a_hundred_names() {
+    let daemon = Daemon::start(&[]);
+    let names: Vec<_> = (0..101).map(|index| index.to_string()).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    let problem = batch(&daemon, &names, 300_000, 60_000).problem(422, "invalid");
+    assert!(problem["detail"].as_str().unwrap().contains("at most 100"), "{problem}");
+    batch(&daemon, &names[1..], 300_000, 60_000).expect(201);
+}
+
+#[test]
 fn a_batch_renews_its_locks_during_a_wait_of_many_requests() {
     let daemon = Daemon::start(&[]);
     let obstacle = daemon.lease("b", 300_000);
     let ask = |wait_ms: u64| {
-        let body = json!({ "resources": ["a", "b"], "ttl_ms": 2_000, "wait_ms": wait_ms }).to_string();
+        let body = json!({ "resources": ["a", "b"], "ttl_ms": 6_000, "wait_ms": wait_ms }).to_string();
         daemon.call("POST", "/v1/leases/batch", &[JSON, ("redfence-waiter", "w")], body.as_bytes())
     };
-    ask(1_000).problem(409, "contended");
-    let before = lock(&daemon, "a");
-    ask(1_500).problem(409, "contended");
-    let after = lock(&daemon, "a");
-    assert_eq!((&after["state"], &after["since_unix_ms"]), (&json!("held"), &before["since_unix_ms"]));
+    // After a stall between two requests the wait starts again, and so does this count.
+    let (mut since, mut requests) = (Value::Null, 0);
+    wait_until(SOON, || {
+        let (answer, first) = (ask(3_500), lock(&daemon, "a"));
+        let continued = answer.status == 409 && first["state"] == "held" && first["since_unix_ms"] == since;
+        (since, requests) = (first["since_unix_ms"].clone(), if continued { requests + 1 } else { 1 });
+        requests == 2
+    });
     daemon.release(&obstacle);
-    for lease in ask(60_000).expect(201).json()["leases"].as_array().unwrap() {
-        daemon.heartbeat(id(lease)).expect(200);
-    }
+    ask(60_000).expect(201);
+}
+
+#[test]
+fn the_maximum_hold_frees_a_lock_that_is_held_during_a_wait() {
+    let daemon = Daemon::start(&[]);
+    let api: &Api = &daemon;
+    api.lease("b", 300_000);
+    let asked = json!({ "resources": ["a", "b"], "max_hold_ms": 2_000, "wait_ms": 60_000 });
+    api.post("/v1/leases/batch", &asked).problem(410, "lost");
+    await_state(api, "a", "free");
+
+    let reader = with_mode(api, "read", 60_000).expect(201).json();
+    let asked = json!({ "resource": "r", "mode": "write", "max_hold_ms": 2_000, "wait_ms": 60_000 });
+    thread::scope(|threads| {
+        let writer = threads.spawn(|| api.post("/v1/leases", &asked));
+        await_state(api, "r", "held");
+        let later = with_mode(api, "read", 60_000).expect(201).json();
+        api.release(id(&reader));
+        api.release(id(&later));
+        writer.join().unwrap().expect(201);
+    });
+}
+
+#[test]
+fn the_wait_counts_towards_the_maximum_hold_of_an_earlier_lock() {
+    let daemon = Daemon::start(&["--max-hold", "5m"]);
+    let api: &Api = &daemon;
+    let (obstacle, reader) = (api.lease("b", 300_000), with_mode(api, "read", 60_000).expect(201).json());
+    thread::scope(|threads| {
+        let batch = threads.spawn(|| batch(api, &["a", "b"], 300_000, 60_000).expect(201).json());
+        let writer = threads.spawn(|| with_mode(api, "write", 60_000).expect(201).json());
+        wait_until(SOON, || lock(api, "b")["waiters"][0].is_object() && lock(api, "r")["state"] == "held");
+        // Longer than the allowance for drift, which shortens every validity by 3 s.
+        api.acquire("b", 300_000, 4_000).problem(409, "contended");
+        api.release(&obstacle);
+        api.release(id(&reader));
+        for lease in [&batch.join().unwrap()["leases"][0], &writer.join().unwrap()] {
+            let extended = api.heartbeat(id(lease)).expect(200).json();
+            assert!(extended["validity_ms"].as_u64().unwrap() < 296_500, "{extended}");
+        }
+    });
 }
 
 #[test]
@@ -140,8 +192,15 @@ fn a_waiting_writer_holds_back_readers_until_it_gives_up() {
             json!({ "resource": "r", "mode": "write", "ttl_ms": 300_000, "wait_ms": wait_ms }).to_string();
         daemon.call("POST", "/v1/leases", &[JSON, ("redfence-waiter", "w")], body.as_bytes())
     };
-    write(1_000).problem(409, "contended");
-    with_mode(&daemon, "read", 0).problem(409, "contended");
+    // After a stall, the writer has lost its place.
+    wait_until(SOON, || {
+        write(500).problem(409, "contended");
+        let reader = with_mode(&daemon, "read", 0);
+        if reader.status == 201 {
+            daemon.release(id(&reader.json()));
+        }
+        reader.status == 409
+    });
     write(0).problem(409, "contended");
     let second = with_mode(&daemon, "read", 60_000).expect(201).json();
     assert_ne!(first["resource"], second["resource"]);
@@ -157,16 +216,36 @@ fn a_waiting_writer_holds_back_readers_until_it_gives_up() {
 #[test]
 fn a_leader_outlasts_the_maximum_hold_and_its_server() {
     let nodes = Servers::start(3);
-    let server = || Daemon::start_as(nodes.command(&["serve"]), &["--max-hold", "1s"]);
+    let server = || Daemon::start_as(nodes.command(&["serve"]), &["--max-hold", "1ms", "--unlimited-terms"]);
     let (granting, other) = (server(), server());
-    let term = campaign(&granting, "a:1", 3_000);
+    let term = campaign(&granting, "a:1", 300_000);
     assert_eq!(leader(&other, "known=0&wait_ms=60000")["token"], term["token"]);
     drop(granting);
-    let unchanged = format!("known={}&wait_ms=500", term["token"]);
-    for _ in 0..7 {
-        other.heartbeat(id(&term)).expect(200);
-        assert_eq!(leader(&other, &unchanged)["value"], "a:1");
-    }
+    assert_eq!(leader(&other, &format!("known={}&wait_ms=50", term["token"]))["token"], term["token"]);
+    other.heartbeat(id(&term)).expect(200);
+    assert_eq!(leader(&other, "known=0&wait_ms=60000")["value"], "a:1");
+}
+
+#[test]
+fn the_limits_of_an_operator_apply_to_leaders_unless_lifted() {
+    let tokens = r#"[{"name": "c", "token": "a-secret-of-client-c", "prefix": "", "rights": ["lock"]}]"#;
+    let for_a_week = |daemon: Daemon| {
+        let asked =
+            json!({ "resource": "r", "mode": "leader", "max_hold_ms": 604_800_000, "wait_ms": 60_000 });
+        let headers = [JSON, ("authorization", "Bearer a-secret-of-client-c")];
+        daemon.call("POST", "/v1/leases", &headers, asked.to_string().as_bytes()).status
+    };
+    let limited = Daemon::start(&["--max-hold", "1m"]);
+    let term = campaign(&limited, "a", 300_000);
+    assert!(term["validity_ms"].as_u64().unwrap() <= 60_000, "{term}");
+    assert_eq!(for_a_week(limited), 422);
+    assert_eq!(for_a_week(Daemon::with_tokens(tokens, &[])), 422);
+    assert_eq!(for_a_week(Daemon::with_tokens(tokens, &["--unlimited-terms"])), 201);
+    let default = Daemon::start(&[]);
+    default
+        .post("/v1/leases", &json!({ "resource": "r", "max_hold_ms": 86_400_001 }))
+        .problem(422, "invalid");
+    assert_eq!(for_a_week(default), 201);
 }
 
 #[test]

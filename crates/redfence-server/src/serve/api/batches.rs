@@ -14,12 +14,14 @@ use super::acquisition::{acquire, terms};
 use super::leases::{Holder, Lease, default_ttl};
 use crate::service::client::Client;
 
+const MAX_NAMES: usize = 100;
+
 /// A request to acquire several locks. The terms are those of `POST /v1/leases`, and apply to each lock.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewLeases {
     /// Names of the locks, in any order. A repeated name counts once.
-    #[schema(value_type = Vec<String>, min_items = 1, example = json!(["accounts/1", "accounts/2"]))]
+    #[schema(value_type = Vec<String>, min_items = 1, max_items = 100, example = json!(["accounts/1", "accounts/2"]))]
     resources: BTreeSet<String>,
     /// Milliseconds until a lock expires without a heartbeat.
     #[serde(default = "default_ttl")]
@@ -31,7 +33,8 @@ pub(super) struct NewLeases {
     wait_ms: u64,
     /// Shown to other clients. Default: the name of the client.
     holder: Option<Holder>,
-    /// Maximum total hold time in milliseconds. Default: the server's `--max-hold`.
+    /// Maximum total hold time of each lock in milliseconds, including the wait for later locks. Default: the
+    /// server's `--max-hold`.
     max_hold_ms: Option<u64>,
 }
 
@@ -63,6 +66,9 @@ pub(super) async fn create(
     Json(asked): Json<NewLeases>,
 ) -> Result<(StatusCode, Json<Leases>), Problem> {
     let begun = daemon.clock.now();
+    if asked.resources.len() > MAX_NAMES {
+        return Err(Problem::invalid(format_args!("resources: at most {MAX_NAMES} names")));
+    }
     let resource = daemon.resources(&client, &asked.resources)?;
     let holder = Holder::in_words(asked.holder, &client);
     let terms = terms(holder, asked.ttl_ms, asked.max_hold_ms, daemon.limits)?;

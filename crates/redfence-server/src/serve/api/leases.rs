@@ -22,9 +22,6 @@ use super::{Shared, claims, millis};
 use crate::service::client::Client;
 use crate::service::locks::{Kind, Resource};
 
-/// Stands for no maximum hold.
-const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-
 /// Identifies the holder of a lock to other clients. The combined text is limited to 4,096 bytes, of which
 /// the first 200 are shown.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, ToSchema)]
@@ -84,7 +81,7 @@ pub(super) struct NewLease {
     /// Shown to other clients. Default: the name of the client.
     holder: Option<Holder>,
     /// Maximum total hold time in milliseconds, regardless of heartbeats. Default: the server's
-    /// `--max-hold`, or none for a leader.
+    /// `--max-hold`, or none for a leader if the server allows unlimited terms.
     max_hold_ms: Option<u64>,
 }
 
@@ -196,10 +193,8 @@ pub(super) async fn create(
     let is_leader = resource.kind == Kind::Leader;
     let holder =
         if is_leader { asked.value.unwrap_or_default() } else { Holder::in_words(asked.holder, &client) };
-    let mut terms = terms(holder, asked.ttl_ms, asked.max_hold_ms, daemon.limits)?;
-    if is_leader && asked.max_hold_ms.is_none() {
-        terms.max_hold = CENTURY;
-    }
+    let limits = if is_leader { Limits { hold: daemon.limits.term, ..daemon.limits } } else { daemon.limits };
+    let terms = terms(holder, asked.ttl_ms, asked.max_hold_ms, limits)?;
     let held = acquire(&daemon, &resource, terms, asked.wait_ms, &headers).await?;
     // From here to the answer nothing waits: a client that has gone away leaves a lock for one TTL at most.
     let lease = Lease::of(held.first().ok_or_else(no_token)?, &resource, begun, &daemon)?;
