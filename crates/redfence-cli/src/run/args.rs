@@ -39,7 +39,7 @@ pub(crate) struct RunArgs {
     pub(super) write: bool,
     /// Treat RESOURCE as an election: run the command while this process leads, and after a loss stop it,
     /// campaign again and restart it. Ends when the command exits by itself.
-    #[arg(long, group = "kind", conflicts_with_all = ["nowait", "min_hold", "label"])]
+    #[arg(long, group = "kind", conflicts_with_all = ["nowait", "outage_timeout", "min_hold", "label"])]
     pub(super) leader: bool,
     /// With --leader: what observers see, such as an address; one line of at most 200 bytes [default: user,
     /// host and PID].

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use redfence::Lease;
 use redfence::lock::LockGuard;
-use redfence::primitives::MultiGuard;
+use redfence::primitives::{MultiGuard, Term};
 
 /// Dereferences to a lease that stands for the whole.
 pub(super) enum Held {
     One(LockGuard),
     All(MultiGuard, Lease),
+    /// Its candidate extends, keeps and releases the lock.
+    Term(Term),
 }
 
 impl Held {
@@ -22,7 +24,7 @@ impl Held {
     /// Never empty.
     pub(super) fn leases(&self) -> &[Lease] {
         match self {
-            Self::One(guard) => std::slice::from_ref(guard.lease()),
+            Self::One(_) | Self::Term(_) => std::slice::from_ref(&**self),
             Self::All(guard, _) => guard.leases(),
         }
     }
@@ -37,6 +39,7 @@ impl Held {
         let _ = match self {
             Self::One(guard) => guard.extend(ttl).await,
             Self::All(guard, _) => guard.extend(ttl).await,
+            Self::Term(_) => return,
         };
     }
 
@@ -45,6 +48,7 @@ impl Held {
         match self {
             Self::One(guard) => vec![guard.keep()],
             Self::All(guard, _) => guard.keep().leases().to_vec(),
+            Self::Term(term) => vec![term.lease().clone()],
         }
     }
 
@@ -52,6 +56,7 @@ impl Held {
         match self {
             Self::One(guard) => drop(guard.release().await),
             Self::All(guard, _) => drop(guard.release().await),
+            Self::Term(_) => {}
         }
     }
 }
@@ -63,6 +68,7 @@ impl Deref for Held {
         match self {
             Self::One(guard) => guard.lease(),
             Self::All(_, whole) => whole,
+            Self::Term(term) => term.lease(),
         }
     }
 }

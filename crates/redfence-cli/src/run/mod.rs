@@ -25,6 +25,7 @@ mod terminal;
 mod tree;
 mod waiting;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use redfence::DistributedLock;
@@ -66,7 +67,7 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     }
     let outage = OutageWait::start(args.outage_timeout);
     let schedule = Schedule::new(&args)?;
-    let mut busy_address = metrics::serve(global, &args).await?;
+    let busy_address = metrics::serve(global, &args).await?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let locks = nodes::lock_with(global, |builder| {
         OutageWait::observe(outage.as_ref(), builder.clock(Arc::clone(&clock)))
@@ -75,35 +76,17 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     waiting::refuse_deadlock(&locks, &args).await?;
     // From now on, so that no signal is missed between the lock and the command.
     let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Internal, error))?;
-    let ended = loop {
-        let guard = match acquire(global, &locks, &args, &hold, outage.as_ref(), &mut signals).await {
-            Ok(guard) => guard,
-            Err(NoLock::Stopped(signal)) => break Ok(Exit::killed_by(signal.as_raw())),
-            Err(NoLock::Error(error)) => break not_acquired(&locks, error, &args).await,
-        };
-        if let Some(address) = busy_address.take() {
-            note!("warning: this run serves no metrics, because {address} was in use when it started");
-        }
-        let state = State::new(&guard, &args.resource, locks.backend_id(), Arc::clone(&clock));
-        let (clock, schedule) = (Arc::clone(&clock), schedule.clone());
-        let supervisor = Supervisor {
-            guard,
-            clock,
-            schedule,
-            state,
-            told_to_end: false,
-            interrupted: false,
-            overdue: false,
-        };
-        match supervisor.run(&args, &hold, &mut signals).await {
-            Ended { can_restart: true, .. } if args.leader => {
-                note!(
-                    "the term as leader of {:?} has ended and the command has stopped; campaigning again",
-                    args.resource
-                );
-            }
-            Ended { outcome, .. } => break outcome,
-        }
+    let mut run = Run { locks: &locks, clock, args: &args, hold: &hold, schedule, busy_address };
+    let request = Request::new(&locks, &args, &hold);
+    let ended = if args.leader {
+        run.lead(&request, &mut signals).await
+    } else {
+        run.once(acquire(global, &locks, &args, &request, outage.as_ref()), &mut signals).await
+    };
+    let ended = match ended {
+        Ok(ended) => ended.outcome,
+        Err(NoLock::Stopped(signal)) => Ok(Exit::killed_by(signal.as_raw())),
+        Err(NoLock::Error(error)) => not_acquired(&locks, error, &args).await,
     };
     locks.drain(nodes::drain_timeout(global)).await;
     let ended = ended.map(|exit| signals.finish(exit));
@@ -129,29 +112,71 @@ enum NoLock {
     Stopped(Signal),
 }
 
+/// What each start of the command needs.
+struct Run<'a> {
+    locks: &'a DistributedLock,
+    clock: Arc<dyn Clock>,
+    args: &'a RunArgs,
+    hold: &'a MinHold,
+    schedule: Schedule,
+    /// The address of `--metrics`, if it was in use.
+    busy_address: Option<SocketAddr>,
+}
+
+impl Run<'_> {
+    /// Runs the command in each term, until it ends for a reason other than a loss.
+    async fn lead(&mut self, request: &Request<'_>, signals: &mut Signals) -> Result<Ended, NoLock> {
+        let mut candidate = request.candidate().map_err(|error| NoLock::Error(error.into()))?;
+        loop {
+            let ended = self.once(async { candidate.campaign().await.map(Held::Term) }, signals).await?;
+            if !ended.gone {
+                candidate.keep();
+                return Ok(ended);
+            }
+            // Also before a restart: a late extension may have saved the term whose command was stopped.
+            candidate.resign().await;
+            if !ended.can_restart {
+                return Ok(ended);
+            }
+            let resource = &self.args.resource;
+            note!(
+                "the term as leader of {resource:?} has ended and the command has stopped; campaigning again"
+            );
+        }
+    }
+
+    /// Waits for the lock, and runs the command to its end.
+    async fn once(
+        &mut self,
+        acquiring: impl Future<Output = Result<Held, AcquireError>>,
+        signals: &mut Signals,
+    ) -> Result<Ended, NoLock> {
+        let guard = tokio::select! {
+            biased;
+            signal = signals.stop() => return Err(NoLock::Stopped(signal)),
+            acquired = acquiring => acquired.map_err(NoLock::Error)?,
+            never = waiting::explain(self.locks, self.args) => match never {},
+        };
+        if let Some(address) = self.busy_address.take() {
+            note!("warning: this run serves no metrics, because {address} was in use when it started");
+        }
+        let state = State::new(&guard, &self.args.resource, self.locks.backend_id(), Arc::clone(&self.clock));
+        let supervisor = Supervisor::new(guard, Arc::clone(&self.clock), self.schedule.clone(), state);
+        Ok(supervisor.run(self.args, self.hold, signals).await)
+    }
+}
+
 async fn acquire(
     global: &Global,
     locks: &DistributedLock,
     args: &RunArgs,
-    hold: &MinHold,
+    request: &Request<'_>,
     outage: Option<&OutageWait>,
-    signals: &mut Signals,
-) -> Result<Held, NoLock> {
-    let request = Request::new(locks, args, hold);
-    let acquired = async {
-        match outage {
-            Some(wait) => wait.repeat(locks, &args.resource, || request.try_acquire()).await,
-            None if args.nowait => {
-                nowait::acquire(locks, || request.try_acquire(), global.max_rejoin_wait).await
-            }
-            None => request.acquire().await,
-        }
-    };
-    tokio::select! {
-        biased;
-        signal = signals.stop() => Err(NoLock::Stopped(signal)),
-        acquired = acquired => acquired.map_err(NoLock::Error),
-        never = waiting::explain(locks, args) => match never {},
+) -> Result<Held, AcquireError> {
+    match outage {
+        Some(wait) => wait.repeat(locks, &args.resource, || request.try_acquire()).await,
+        None if args.nowait => nowait::acquire(locks, || request.try_acquire(), global.max_rejoin_wait).await,
+        None => request.acquire().await,
     }
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::lock::clock::{Clock, SystemClock};
-use redfence::lock::error::AcquireError;
+use redfence::lock::error::{AcquireError, ConfigError};
+use redfence::primitives::Candidate;
 
 use super::args::RunArgs;
 use super::held::Held;
@@ -29,6 +30,15 @@ impl<'a> Request<'a> {
         let program = program.filter(|_| !args.leader).unwrap_or_default().to_string_lossy();
         let label = args.value.as_ref().or(args.label.as_ref());
         Self { locks, args, hold, label: label.cloned().unwrap_or_else(|| holder::this_process(&program)) }
+    }
+
+    /// For `--leader`, instead of the two methods below.
+    pub(super) fn candidate(&self) -> Result<Candidate, ConfigError> {
+        let mut election = self.locks.election(&self.args.resource).ttl(self.args.ttl);
+        if let Some(timeout) = self.args.timeout {
+            election = election.timeout(timeout);
+        }
+        election.candidate(&self.label)
     }
 
     pub(super) async fn try_acquire(&self) -> Result<Held, AcquireError> {
@@ -71,7 +81,6 @@ impl<'a> Request<'a> {
             Some(permits) => acquire!(locks.semaphore(name, permits).max_hold(MAX_HOLD)),
             None if args.read => acquire!(locks.read(name).max_hold(MAX_HOLD)).into_inner(),
             None if args.write => acquire!(locks.write(name).max_hold(MAX_HOLD)).into_inner(),
-            None if args.leader => acquire!(locks.election(name).request(label)?),
             None => acquire!(locks.lock(name).max_hold(MAX_HOLD)),
         }))
     }

@@ -26,22 +26,24 @@ use crate::output::note;
 
 /// A lock, and what is needed to run a command under it.
 pub(super) struct Supervisor {
-    pub(super) guard: Held,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) schedule: Schedule,
-    pub(super) state: State,
+    guard: Held,
+    clock: Arc<dyn Clock>,
+    schedule: Schedule,
+    state: State,
     /// By a signal.
-    pub(super) told_to_end: bool,
+    told_to_end: bool,
     /// That signal came before the command ended, and the command did not succeed.
-    pub(super) interrupted: bool,
+    interrupted: bool,
     /// `--max-hold` stopped the command.
-    pub(super) overdue: bool,
+    overdue: bool,
 }
 
 /// How a command under a lock ended.
 pub(super) struct Ended {
     pub(super) outcome: Result<Exit, Failure>,
-    /// It was stopped only because the lock ended, and all of its processes are gone.
+    /// All of its processes are gone.
+    pub(super) gone: bool,
+    /// It was stopped only because the lock ended.
     pub(super) can_restart: bool,
 }
 
@@ -63,6 +65,10 @@ enum Woken {
 }
 
 impl Supervisor {
+    pub(super) const fn new(guard: Held, clock: Arc<dyn Clock>, schedule: Schedule, state: State) -> Self {
+        Self { guard, clock, schedule, state, told_to_end: false, interrupted: false, overdue: false }
+    }
+
     /// Runs the command to its end, and releases the lock.
     pub(super) async fn run(mut self, args: &RunArgs, hold: &MinHold, signals: &mut Signals) -> Ended {
         let end = hold.end();
@@ -79,7 +85,7 @@ impl Supervisor {
             Err(failure) => (Err(failure), true, false),
         };
         let is_lost = ended.as_ref().is_err_and(|failure| failure.exit == Exit::Lost);
-        let can_restart = is_lost && gone && !self.told_to_end && !self.overdue;
+        let can_restart = is_lost && !self.told_to_end && !self.overdue;
         if !gone {
             self.guard.keep();
         } else if started && !self.interrupted {
@@ -87,7 +93,7 @@ impl Supervisor {
         } else {
             self.guard.release().await;
         }
-        Ended { outcome: ended, can_restart }
+        Ended { outcome: ended, gone, can_restart }
     }
 
     async fn start(&mut self, args: &RunArgs) -> Result<Running<'_>, Failure> {
@@ -120,11 +126,16 @@ impl Supervisor {
         if lease.remaining() < ttl / 4 {
             tokio::select! {
                 _ = lease.extended(lease.valid_until()) => {}
-                reason = lease.lost() => {
-                    let what = format!("the lock was lost ({reason}) before the command was started");
-                    return Err(Failure::new(Exit::Lost, what).next("use a longer --ttl"));
-                }
+                _ = lease.lost() => {}
             }
+        }
+        // The lease for several locks learns of a loss later than they do.
+        let weakest = lease.weakest();
+        if let Some(reason) = weakest.lost_reason().or_else(|| lease.lost_reason()) {
+            let resource = weakest.resource();
+            let what = format!("the lock on {resource:?} was lost ({reason}) before the command was started");
+            let next = if reason == LostReason::Expired { "use a longer --ttl" } else { "try again" };
+            return Err(Failure::new(Exit::Lost, what).next(next));
         }
         self.schedule.fit_into(lease.remaining());
         Ok(())
@@ -332,5 +343,35 @@ impl Running<'_> {
             ),
         };
         Err(Failure::new(Exit::Lost, what).next(next))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, Command, FromArgMatches};
+    use redfence::DistributedLock;
+    use redfence::lock::clock::SystemClock;
+    use redfence::node::EmbeddedCluster;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_command_starts_while_the_loss_of_one_lock_is_on_its_way() {
+        let ttl = Duration::from_hours(1);
+        let cluster = EmbeddedCluster::start(3).await.unwrap();
+        let locks = DistributedLock::builder().nodes(cluster.urls()).ttl(ttl).build().unwrap();
+        let guard = locks.lock_all(["a", "b"]).await.unwrap();
+        locks.release_owner("b", guard.leases()[1].owner()).await.unwrap();
+        guard.extend(ttl).await.unwrap_err();
+        // It stands in for a lease for the whole that has not heard of the loss.
+        let unaware = locks.lock("c").await.unwrap();
+        let guard = Held::All(guard, unaware.lease().clone());
+
+        let line = RunArgs::augment_args(Command::new("run")).get_matches_from(["run", "a", "--", "true"]);
+        let schedule = Schedule::new(&RunArgs::from_arg_matches(&line).unwrap()).unwrap();
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+        let state = State::new(&guard, "a", locks.backend_id(), Arc::clone(&clock));
+        let started = Supervisor::new(guard, clock, schedule, state).wait_for_time(ttl).await;
+        assert_eq!(started.unwrap_err().exit, Exit::Lost);
     }
 }

@@ -79,17 +79,33 @@ fn several_locks_are_held_together_or_not_at_all() {
     let jobs = Jobs::new();
     let _obstacle = jobs.start("x", &["b"]);
     jobs.log(1);
-    for limit in ["--nowait", "--timeout=1s"] {
+    for limit in ["--nowait", "--timeout=3s"] {
         jobs.nodes.redfence(&["run", "a", "--also", "b", limit, "--ttl=1h", "--", "true"]).expect(75);
         assert_eq!(jobs.status("a")["state"], "free");
     }
-    let mut both = jobs.start("y", &["a", "--also", "b", "--ttl=4s"]);
+    let mut both = jobs.start("y", &["a", "--also", "b", "--ttl=12s", "--grace=4s"]);
     wait_until(SOON, || jobs.status("b")["waiters"][0].is_object());
     jobs.end("x");
     jobs.log(2);
     jobs.break_lock("b");
     assert_eq!(exit_code(&mut both), Some(79));
     assert_eq!((jobs.log(3)[2].as_str(), &jobs.status("a")["state"]), ("y stopped", &"free".into()));
+}
+
+#[test]
+fn a_loss_that_the_minimum_hold_reveals_starts_no_command() {
+    let jobs = Jobs::new();
+    let _obstacle = jobs.start("x", &["b"]);
+    jobs.log(1);
+    let run = ["run", "a", "--also", "b", "--ttl=1h", "--min-hold=2h", "--", "true"];
+    std::thread::scope(|threads| {
+        let run = threads.spawn(|| jobs.nodes.redfence(&run));
+        wait_until(SOON, || jobs.status("b")["waiters"][0].is_object());
+        jobs.break_lock("a");
+        jobs.end("x");
+        run.join().unwrap().expect(79).reports("\"a\" was lost (quorum gone) before the command was started");
+    });
+    assert_eq!(jobs.status("b")["state"], "free");
 }
 
 #[test]
@@ -124,7 +140,7 @@ fn a_nested_run_that_would_wait_for_its_parent_is_refused() {
 #[test]
 fn a_leader_restarts_its_command_after_a_loss_and_hands_over_when_it_ends() {
     let jobs = Jobs::new();
-    let mut first = jobs.start("a", &["r", "--leader", "--value=a:1", "--ttl=4s", "--grace=1s"]);
+    let mut first = jobs.start("a", &["r", "--leader", "--value=a:1", "--ttl=12s", "--grace=4s"]);
     jobs.log(1);
     wait_until(SOON, || jobs.status("r")["holder"] == "a:1");
     jobs.break_lock("r");
@@ -148,6 +164,7 @@ fn a_leader_ends_at_its_maximum_hold_and_contradictory_options_are_refused() {
         ["--also=a", "--permits=2"],
         ["--leader", "--nowait"],
         ["--leader", "--on-lost=ignore"],
+        ["--leader", "--outage-timeout=1s"],
         ["--leader", "--value=two\nlines"],
         ["--read", "--value=v"],
         ["--ttl=5s", "--value=v"],
