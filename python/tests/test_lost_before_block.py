@@ -40,7 +40,7 @@ def test_an_earlier_lock_is_lost_during_the_wait_for_a_later_one(
     names = lost, kept, awaited = [f"{key}/{name}" for name in "abc"]
     with ThreadPoolExecutor(1) as thread:
         with rf.lock(awaited, ttl=300):
-            ran = thread.submit(block_runs, rf, asynchronous, lambda client: client.lock_in_order(names, ttl=3))
+            ran = thread.submit(block_runs, rf, asynchronous, lambda client: client.lock_in_order(names, ttl=9))
             eventually(lambda: waiters(rf, awaited))
             command = [redfence.server.binary(), "break", lost, "--nodes", nodes, "--reason=test", "--yes"]
             subprocess.run(command, check=True)

@@ -9,14 +9,15 @@ from support import LIMIT, eventually, waiters
 
 import redfence
 
-# Each pair takes a client and a name. The inner one would wait without a limit.
+HOUR = 3600
+
+# Each pair takes a client and a name.
 PAIRS = {
-    "lock": (lambda rf, key: rf.lock(key), lambda rf, key: rf.lock(key, wait=None)),
-    "permit": (lambda rf, key: rf.semaphore(key, 1), lambda rf, key: rf.semaphore(key, 1, wait=None)),
-    "in a set": (lambda rf, key: rf.lock_in_order([key, key + "2"]), lambda rf, key: rf.lock(key + "2", wait=None)),
-    "a set": (lambda rf, key: rf.lock(key + "2"), lambda rf, key: rf.lock_in_order([key, key + "2"], wait=None)),
+    "lock": (lambda rf, key: rf.lock(key), lambda rf, key: rf.lock(key, wait=HOUR)),
+    "permit": (lambda rf, key: rf.semaphore(key, 1), lambda rf, key: rf.semaphore(key, 1, wait=HOUR)),
+    "a set": (lambda rf, key: rf.lock(key + "2"), lambda rf, key: rf.lock_in_order([key, key + "2"], wait=HOUR)),
     "upgrade": (lambda rf, key: rf.read_lock(key), lambda rf, key: rf.write_lock(key, wait=None)),
-    "read in write": (lambda rf, key: rf.write_lock(key), lambda rf, key: rf.read_lock(key, wait=None)),
+    "read in write": (lambda rf, key: rf.write_lock(key), lambda rf, key: rf.read_lock(key, wait=HOUR)),
     "campaign": (lambda rf, key: rf.election(key).campaign(), lambda rf, key: rf.election(key).campaign()),
 }
 
@@ -35,8 +36,8 @@ def test_a_nested_block_is_refused_at_once(rf, key, pair):
         asyncio.run(asyncio.wait_for(nest(rf.asynchronous), LIMIT))
 
 
-def test_nesting_is_seen_through_decorators_stacks_and_wrappers(rf, key):
-    lock = rf.lock(key, wait=None)
+def test_nesting_is_seen_through_decorators_variables_and_wrappers(rf, key):
+    lock = rf.lock(key, wait=HOUR)
 
     @lock
     def recurse():
@@ -51,9 +52,56 @@ def test_nesting_is_seen_through_decorators_stacks_and_wrappers(rf, key):
         recurse()
     with pytest.raises(redfence.AlreadyHeld), wrapped(), wrapped():
         pass
-    with pytest.raises(redfence.AlreadyHeld), ExitStack() as stack:
-        stack.enter_context(lock)
-        stack.enter_context(lock)
+    with lock as lease:
+        rf.memory.write(key, 1, lease=lease)
+        with pytest.raises(redfence.AlreadyHeld), lock:
+            pass
+
+    async def nest(arf):
+        async with arf.lock(key) as lease, arf.lock(key, wait=HOUR):
+            return lease
+
+    with pytest.raises(redfence.AlreadyHeld):
+        asyncio.run(asyncio.wait_for(nest(rf.asynchronous), LIMIT))
+
+
+def test_a_nested_block_waits_if_another_thread_can_release_the_outer_lease(rf, key, caplog):
+    def once_awaited(release):
+        eventually(lambda: waiters(rf, key))
+        release()
+
+    with ThreadPoolExecutor(1) as thread:
+        with rf.lock(key) as passed:
+            thread.submit(once_awaited, passed.release)
+            rf.acquire(key).release()
+        with rf.lock(key) as captured:
+            thread.submit(once_awaited, lambda: captured.release())
+            rf.acquire(key).release()
+        with rf.lock_in_order([key, key + "2"]) as leases:
+            thread.submit(once_awaited, lambda: leases[key].release())
+            rf.acquire(key).release()
+        with ExitStack() as stack:
+            stack.enter_context(rf.lock(key))
+            thread.submit(once_awaited, stack.close)
+            rf.acquire(key).release()
+    assert caplog.text.count("already holds in an enclosing block") == 4
+
+
+@pytest.mark.anyio
+async def test_a_nested_block_waits_if_another_task_can_release_the_outer_lease(arf, key):
+    async def release(lease):
+        await asyncio.to_thread(eventually, lambda: waiters(arf, key))
+        return await lease.release()
+
+    async with arf.lock(key) as outer:
+        releasing = asyncio.create_task(release(outer))
+        async with arf.lock(key) as inner:
+            assert inner.token > outer.token and await releasing == "released"
+
+
+def test_a_wait_inside_a_set_names_the_callers_lease_when_it_ends(rf, key):
+    with rf.lock_in_order([key, key + "2"]), pytest.raises(redfence.AlreadyHeld):
+        rf.acquire(key + "2", wait=0.05)
 
 
 def test_a_nested_try_is_still_busy(rf, key):

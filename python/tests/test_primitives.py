@@ -33,6 +33,11 @@ def test_a_server_without_the_route_is_asked_for_one_lock_at_a_time(flaky, proxy
         assert all(flaky.locked(name) for name in leases) and len(leases) == 2
 
 
+def test_more_names_than_one_request_takes_are_acquired_one_at_a_time(rf, key):
+    with rf.lock_in_order([f"{key}/{index}" for index in range(101)], ttl=300) as leases:
+        assert sum(lease.held for lease in leases.values()) == 101
+
+
 def test_losing_one_lock_loses_the_set_and_releases_the_rest(rf, key):
     lost, kept = names = [f"{key}/a", f"{key}/b"]
     with ThreadPoolExecutor(1) as thread, pytest.raises(redfence.LeaseLost), rf.lock_in_order(names, ttl=300) as leases:
@@ -106,6 +111,28 @@ def test_a_leader_campaigns_again_only_after_its_work_has_ended(rf, key):
         finish.release(2)
         assert leading.result(LIMIT) > between.token > first.token
     assert election.leader() is None
+
+
+def test_a_term_that_has_expired_on_arrival_starts_no_work(flaky, proxy, key):
+    expired = []
+
+    def without_validity(forward):
+        expired.append(json.loads(forward().partition(b"\r\n\r\n")[2]))
+        return response(201, json.dumps({**expired[0], "elapsed_ms": 0, "validity_ms": 0}).encode())
+
+    proxy.once("POST /v1/leases", without_validity)
+    terms = []
+    flaky.election(key, ttl=300).lead(terms.append)
+    assert len(terms) == 1 and terms[0].token > expired[0]["token"]
+
+
+def test_the_blocking_client_refuses_work_that_would_run_after_its_term(rf, key):
+    async def work(term):
+        pytest.fail("it ran")
+
+    with pytest.raises(TypeError, match="asynchronous client"):
+        rf.election(key).lead(work)
+    assert not rf.locked(key)
 
 
 @pytest.mark.anyio

@@ -76,7 +76,7 @@ class AsyncClient(Twins):
 
         Waits for at most `wait` seconds if somebody else holds it, then raises `Busy`; 0 tries once, `None` has no
         limit. If this process dies, others wait for `ttl` seconds. With `renew=False` only `lease.extend` extends it.
-        The lock is not reentrant: a nested block raises `AlreadyHeld` at once. It can also decorate a function.
+        The lock is not reentrant: a caller that waits for its own lease gets `AlreadyHeld`. It can decorate a function.
         """
         return AsyncLock(self, resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
 

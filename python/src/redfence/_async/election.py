@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -38,7 +39,7 @@ class AsyncCampaign(AsyncLock):
 
 
 class AsyncElection:
-    """At most one candidate leads at a time. A term is a lease with a fencing token and no maximum hold."""
+    """At most one candidate leads at a time. A term is a lease with a fencing token."""
 
     def __init__(self, client: AsyncClient, name: str, ttl: float) -> None:
         self._client = client
@@ -63,7 +64,11 @@ class AsyncElection:
             term = await self.campaign(value).acquire()
             try:
                 async with _Granted(self._client, term):
-                    return await settled(work(term))
+                    result = await settled(work(term))
+                    if inspect.iscoroutine(result):
+                        result.close()
+                        raise TypeError("the returned coroutine would run after the term; use the asynchronous client")
+                    return result
             except LeaseLost:
                 if term.lost_reason in (*VOLUNTARY, "forked"):
                     raise

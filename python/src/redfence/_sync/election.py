@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -39,7 +40,7 @@ class Campaign(Lock):
 
 
 class Election:
-    """At most one candidate leads at a time. A term is a lease with a fencing token and no maximum hold."""
+    """At most one candidate leads at a time. A term is a lease with a fencing token."""
 
     def __init__(self, client: Client, name: str, ttl: float) -> None:
         self._client = client
@@ -64,7 +65,11 @@ class Election:
             term = self.campaign(value).acquire()
             try:
                 with _Granted(self._client, term):
-                    return work(term)
+                    result = work(term)
+                    if inspect.iscoroutine(result):
+                        result.close()
+                        raise TypeError("the returned coroutine would run after the term; use the asynchronous client")
+                    return result
             except LeaseLost:
                 if term.lost_reason in (*VOLUNTARY, "forked"):
                     raise

@@ -31,6 +31,9 @@ RELEASE_FOR = 5.0
 # The number of reader slots of a read-write lock.
 MAX_READERS = 16
 
+# The most names that a server accepts in one request.
+MAX_BATCH = 100
+
 
 class Lease(Waitable):
     """A lock that is held, and extended in the background until it is released."""
@@ -169,7 +172,7 @@ class Lock(Scope):
     def _acquire(self, terms: dict[str, Any], expire_if_dropped: bool) -> Lease:
         wanted = Wanted(self._resource, self._client.name, **terms)
         heartbeats = self._client.transport.heartbeats.get()
-        nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"))
+        nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"), terms["wait"] is None)
         [lease] = _acquired(self._client, wanted, [nesting], terms, self._renew)
         lease._tenure.expire_if_dropped = expire_if_dropped
         return lease
@@ -182,6 +185,8 @@ def _acquired(
     leases: list[Lease] = []
     answer = None
     wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
+    for name in names if wait != 0 else ():
+        name.warn()
     try:
         with turn(client.transport.endpoint, names[0].resource, wait):
             sent, answer = request(client.transport, wanted, names)
@@ -308,13 +313,13 @@ class Locks:
         self._blocks.exit().__exit__(kind, error, trace)
 
     def _request(self) -> list[Lease]:
-        """All leases; or none, if there is only one lock or the server is older than 0.4.0."""
-        if len(self._resources) < 2:
+        """All leases; or none, if there is one lock, there are too many, or the server is older than 0.4.0."""
+        if not 2 <= len(self._resources) <= MAX_BATCH:
             return []
         wanted = Wanted(self._resources, self._client.name, max_hold=None, **self._terms)
         heartbeats = self._client.transport.heartbeats.get()
         try:
-            names = [Nesting(heartbeats, resource) for resource in self._resources]
+            names = [Nesting(heartbeats, resource, endless=self._terms["wait"] is None) for resource in self._resources]
             return _acquired(self._client, wanted, names, self._terms)
         except Rejected as error:
             if error.problem.get("code") != "no_such_call":
