@@ -392,6 +392,7 @@ async def test_wrong_arguments_are_named(either: Start, key: str) -> None:
             ("lock_list", "prefx", "prefix", {"prefx": "a"}),
             *(("memory_update", name, "claim_id", {**write, name: "x"}) for name in ("claimId", "claim", "cliam_id")),
             *(("memory_update", name, "lock_id", {**write, name: "x"}) for name in ("lock-id", "lok_id", "lease")),
+            ("task_add", "task", "empty", {"queue": "q", "task": ""}),
             ("task_add", "payload", "a string", {"queue": "q", "task": "t", "payload": {"a": 1}}),
             ("task_add", "max_attempts", "from 1", {"queue": "q", "task": "t", "max_attempts": 0}),
             ("task_complete", "number", "whole number", {"queue": "q", "task": "t", "number": "1"}),

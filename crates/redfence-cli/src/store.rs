@@ -45,8 +45,7 @@ pub(crate) fn options(global: &Global, url: &StoreUrl) -> Result<StoreOptions, F
         // The nodes may have a private authority while the store has a public one.
         options = options.tls_system_authorities();
     }
-    let backend = global.backend.as_deref().and_then(crate::nodes::postgres_url);
-    if is_redis || backend.is_some_and(|backend| StoreUrl::Postgres(backend) == *url) {
+    if is_redis || is_of_backend(global, url) {
         // A pipe can be read only once, and the lock reads it.
         let is_file = |path: &std::path::Path| !path.metadata().is_ok_and(|file| !file.is_file());
         if let Some(file) = global.node_ca.as_deref().filter(|file| is_file(file)) {
@@ -59,6 +58,21 @@ pub(crate) fn options(global: &Global, url: &StoreUrl) -> Result<StoreOptions, F
         }
     }
     Ok(options)
+}
+
+fn is_of_backend(global: &Global, url: &StoreUrl) -> bool {
+    let backend = global.backend.as_deref().and_then(crate::nodes::postgres_url);
+    backend.is_some_and(|backend| StoreUrl::Postgres(backend) == *url)
+}
+
+/// What to do if the store of a server cannot be opened.
+#[cfg(any(feature = "serve", feature = "mcp"))]
+pub(crate) fn advice(global: &Global, url: &StoreUrl) -> &'static str {
+    if is_of_backend(global, url) {
+        "check the database and the schema that --backend names; if you use only locks, pass --store in-process"
+    } else {
+        "check --store, and that its server is running"
+    }
 }
 
 /// The database of a PostgreSQL `--backend` as a store. Unless it has its own credentials, it uses the back end's.

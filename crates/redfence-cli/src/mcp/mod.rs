@@ -33,7 +33,7 @@ pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure>
     let (store_url, options) = crate::store::of_server(global, args.store, &locks)?;
     let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
     let store = store_url.open_with(&redis_prefix, &options).await.map_err(|error| {
-        Failure::new(Exit::Configuration, error).next("check --store, and that its server is running")
+        Failure::new(Exit::Configuration, error).next(crate::store::advice(global, &store_url))
     })?;
     if store_url == StoreUrl::InProcess {
         note!("the shared memory is in this process only and is lost on exit; --store persists it");

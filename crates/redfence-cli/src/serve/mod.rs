@@ -66,7 +66,9 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     let mut options = Options::default();
     options.max_leases = args.max_leases;
     options.max_ttl = args.max_ttl;
-    options.max_hold = args.max_hold;
+    options.max_hold = args.max_hold.unwrap_or(options.max_hold);
+    // An operator who restricts clients may rely on the maximum hold, even on its default.
+    options.unlimited_terms = args.unlimited_terms || (args.max_hold.is_none() && args.tokens.is_none());
     options.max_body = args.max_body;
     options.max_connections = connections_that_fit(args.max_connections.into()) as usize;
     options.max_buffered = args.max_buffered;
@@ -94,7 +96,7 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
             }
             Err(error) => {
                 let failure = Failure::new(Exit::Configuration, error.with_causes());
-                return Err(failure.next("check --store, and that its server is running"));
+                return Err(failure.next(crate::store::advice(global, &store_url)));
             }
         }
         #[cfg(unix)]

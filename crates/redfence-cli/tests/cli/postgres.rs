@@ -200,6 +200,11 @@ fn advice_about_a_store_names_the_flag_to_change() {
     let url = PostgresServer::url_at(server.addr(), "postgres");
     let report = on(&format!("{url}?schema=typo"), "doctor").expect(2).stdout;
     assert!(report.contains("--backend names") && !report.contains("check --store"), "{report}");
+    server.sql("CREATE SCHEMA closed; GRANT USAGE ON SCHEMA closed TO PUBLIC; CREATE USER guest");
+    let guest = format!("postgres://guest@{}/postgres?schema=closed", server.addr());
+    for command in ["mcp", "serve --listen=127.0.0.1:0 --stop-with-stdin"] {
+        on(&guest, command).expect(78).reports("--backend names");
+    }
 
     on(&url, "memory put k v").expect(0);
     on(&url, "memory vector-index --m 64").expect(2).reports("--ef-construction 128");

@@ -57,7 +57,7 @@ pub(super) fn mismatch(tool: &Tool, arguments: &JsonObject) -> Option<Refusal> {
     })
 }
 
-fn rejected(name: &str, problem: &str) -> Refusal {
+pub(super) fn rejected(name: &str, problem: &str) -> Refusal {
     let hint = format!("The argument {name:?} {problem}. This call did nothing. Correct it and call again.");
     Refusal::new("rejected", hint).with(json!({ "argument": name }))
 }

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::answer::Refusal;
+use super::arguments::rejected;
 use super::caller::REPEATED;
 use super::claims::{MAX_RENEWED, Renewed, claim_id};
 use super::recipes::{failed, key_reused};
@@ -110,6 +111,10 @@ impl Session {
     async fn task_add(&self, Parameters(add): Parameters<Add>) -> CallToolResult {
         let added = async {
             let mut queue = self.queue_call(&add.queue, add.idempotency_key.as_deref())?;
+            // The library and the HTTP route accept an empty name, as their releases did.
+            if add.task.is_empty() {
+                return Err(rejected("task", "must not be empty"));
+            }
             if let Some(attempts) = add.max_attempts {
                 queue = queue.max_attempts(attempts.get());
             }
