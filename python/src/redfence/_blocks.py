@@ -88,7 +88,10 @@ class Site:
         if frame is None:
             return False
         # A pool's loop can call `__enter__` for one job, and then start an unrelated job from the same line.
-        was_call = dis.opname[frame.f_code.co_code[self._instruction]].startswith(("CALL", "PRECALL", "CACHE"))
+        names = (dis.opname[code] for code in frame.f_code.co_code[self._instruction :: -2])
+        instructions = (name for name in names if name != "CACHE")
+        # From Python 3.14, a `with` statement is a call too.
+        was_call = next(instructions, "").startswith(("CALL", "PRECALL")) and next(instructions, "") != "LOAD_SPECIAL"
         return frame.f_lineno != self._line or not was_call
 
     def confines(self, frame: FrameType | None, lease: Callable[[], object]) -> bool:
