@@ -31,6 +31,7 @@ pub struct PortableLease {
     owner: Owner,
     token: Option<FencingToken>,
     ttl: Ttl,
+    since: Timestamp,
     valid_until: AtomicU64,
     /// Known only to the process that acquired the lease.
     label: Option<Label>,
@@ -68,6 +69,7 @@ impl DistributedLock {
                 owner,
                 token,
                 ttl,
+                since: self.inner.backend.clock().now(),
                 valid_until: AtomicU64::new(until.as_micros()),
                 label: None,
                 #[cfg(feature = "metrics")]
@@ -92,6 +94,7 @@ impl PortableLease {
         let (lease, clock) = (guard.keep(), locks.inner.backend.clock());
         Self {
             resource: lease.resource().to_owned(),
+            since: lease.granted(),
             owner: lease.owner(),
             token: lease.token(),
             ttl,
@@ -228,6 +231,11 @@ impl PortableLease {
             Standing::Lost => Err(ExtendError::Lost(LostReason::QuorumGone)),
             Standing::Unknown => Err(ExtendError::NoQuorum { remaining: self.remaining(), report }),
         }
+    }
+
+    /// The time since this process acquired or resumed the lease; see [`Lease::age`](super::Lease::age).
+    pub fn age(&self) -> Duration {
+        self.now().since(self.since)
     }
 
     fn now(&self) -> Timestamp {

@@ -7,7 +7,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::request::Settings;
 use crate::lease::error::{AcquireError, ConfigError, ExtendError};
-use crate::lock::{DistributedLock, LockGuard, LostReason, ReleaseReport};
+use crate::lock::{LockGuard, LostReason, ReleaseReport};
 use crate::proto::several::Renewal;
 
 /// Dropping it releases the locks and ends their renewal.
@@ -24,7 +24,7 @@ impl Held {
     pub(super) fn push(&mut self, guard: LockGuard, settings: &Settings) {
         let renewal = (!settings.auto_extend).then_some(Renewal { ttl: settings.ttl });
         let guard = Arc::new(guard);
-        self.keepers.push(Box::pin(keep(Arc::clone(&guard), renewal, settings.locks.clone())));
+        self.keepers.push(Box::pin(keep(Arc::clone(&guard), renewal, settings.clone())));
         self.guards.push((guard, renewal));
     }
 
@@ -72,7 +72,8 @@ pub(super) fn lost(resource: &str, guard: Option<&LockGuard>) -> AcquireError {
     AcquireError::LostWhileWaiting { resource: resource.to_owned(), reason }
 }
 
-async fn keep(guard: Arc<LockGuard>, renewal: Option<Renewal>, locks: DistributedLock) {
+async fn keep(guard: Arc<LockGuard>, renewal: Option<Renewal>, settings: Settings) {
+    let Settings { locks, max_hold, .. } = settings;
     let renewing = async {
         let Some(renewal) = renewal else { return std::future::pending().await };
         while guard.is_held() {
@@ -80,7 +81,12 @@ async fn keep(guard: Arc<LockGuard>, renewal: Option<Renewal>, locks: Distribute
             renew(&guard, renewal).await;
         }
     };
-    let _ = guard.protect(renewing).await;
+    let overdue = async {
+        let Some(max_hold) = renewal.and(max_hold) else { return std::future::pending().await };
+        locks.clock().sleep(max_hold).await;
+        guard.lose(LostReason::MaxHold);
+    };
+    let _ = guard.protect(futures_util::future::join(overdue, renewing)).await;
 }
 
 /// After a failure the previous deadline applies.

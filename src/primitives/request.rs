@@ -21,7 +21,7 @@ pub(super) struct Settings {
     pub(super) ttl: Duration,
     pub(super) auto_extend: bool,
     timeout: Option<Duration>,
-    max_hold: Option<Duration>,
+    pub(super) max_hold: Option<Duration>,
     backoff: Option<(Duration, Duration)>,
     pub(super) label: Option<String>,
 }
@@ -60,7 +60,8 @@ impl<K> Request<K> {
     }
 
     /// Overrides [`LockBuilder::max_hold`](crate::LockBuilder::max_hold). It counts from each lock's own
-    /// grant, and so includes the wait for later locks, or a writer's wait for readers.
+    /// grant, and so includes the wait for later locks, or a writer's wait for readers. Without
+    /// `auto_extend`, it limits only that wait.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.settings.max_hold = Some(max_hold);
         self

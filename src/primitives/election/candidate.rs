@@ -78,6 +78,14 @@ impl Candidate {
         released
     }
 
+    /// Ends the term without a release, for work that cannot be stopped. The lock stays held until its TTL ends.
+    pub fn keep(self) {
+        if let Some((guard, term)) = self.held {
+            term.stop.cancel();
+            guard.keep();
+        }
+    }
+
     async fn acquire(&mut self) -> Result<Input, AcquireError> {
         let guard = self.request.clone().acquire().await?;
         let (token, fence) = guard.token().zip(guard.fence()).ok_or(NO_TOKENS)?;
