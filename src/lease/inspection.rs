@@ -26,8 +26,8 @@ pub struct Inspection {
     pub label: Option<Label>,
     /// The reason given when the lock was last broken. Only Redis nodes keep it, for a week.
     pub broken: Option<Label>,
-    /// For a Redis node that grants no locks, the time until it does if it rejoins now. This is zero
-    /// unless the node is, or will be, in quarantine.
+    /// How long a Redis node that grants no locks would still refuse them if it rejoined now. This is zero
+    /// unless a quarantine is in force or is needed.
     pub rejoin_in: Option<Duration>,
     /// Whether the node's rejoin or quarantine has begun.
     pub rejoining: bool,
@@ -69,18 +69,18 @@ pub enum Topology {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Incarnation {
-    /// The lock's scripts read them on the server.
+    /// The lock's scripts read both IDs on the server.
     ReadByScripts,
-    /// The client reads them, because scripts may not call `INFO`. If there is only one node, its
-    /// tokens also stay above its clock's time in microseconds.
+    /// The client reads both IDs, because scripts may not call `INFO`. If there is only one node, its tokens
+    /// also stay above its clock's time in microseconds.
     ReadByClient,
-    /// They cannot be read. If there is only one node, its tokens stay above its clock's time in
+    /// The IDs cannot be read. If there is only one node, its tokens stay above its clock's time in
     /// microseconds.
     Hidden,
 }
 
-/// An entry in the wait list of a lock. The tasks of one [`DistributedLock`](crate::DistributedLock) share
-/// one.
+/// An entry in the wait list of a lock. All tasks of one [`DistributedLock`](crate::DistributedLock) share
+/// one entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Waiter {

@@ -40,7 +40,7 @@ pub struct Put<'a> {
     pub receipt: &'a [u8],
     /// See [`stamped`](Self::stamped()).
     pub stamped: bool,
-    /// Whether the put gives way to a [reservation](super::Fetch::reserving).
+    /// Whether the commit fails while a lock holder has [reserved](super::Fetch::reserving) the key.
     pub yields: bool,
     pub(super) origin: Origin,
 }
@@ -144,9 +144,10 @@ impl<'a> Put<'a> {
 
     /// Requires that the key has seen no larger token.
     ///
-    /// Tokens of differently [named](Fence::for_lock) locks are not compared. But if the holder of
-    /// another lock has written since this token last read or wrote the key, a write without an
-    /// expected version is rejected, and so is the token from then on.
+    /// Each [named](Fence::for_lock) lock has its own order of tokens, so tokens of different locks are not
+    /// compared. Instead, a write by another lock's holder makes this token's last read or write of the key
+    /// outdated. A write without an expected version is then rejected, and the key rejects this token from
+    /// then on.
     pub const fn under(self, fence: &'a Fence) -> Self {
         Self { fence: Some(fence), ..self }
     }
@@ -171,12 +172,14 @@ impl<'a> Put<'a> {
         Self { receipt, ..self }
     }
 
-    /// Appends to the receipt the next version of the commit's last key, as 8 big-endian bytes.
+    /// Makes the store append a version to the receipt, as 8 big-endian bytes: the next version of the key in
+    /// the commit's last put.
     pub const fn stamped(self) -> Self {
         Self { stamped: true, ..self }
     }
 
-    /// Gives way to a [reservation](super::Fetch::reserving).
+    /// Makes the commit fail with [`Committed::Reserved`] while a lock holder has
+    /// [reserved](super::Fetch::reserving) the key.
     pub const fn yielding(self) -> Self {
         Self { yields: true, ..self }
     }
@@ -187,8 +190,8 @@ impl<'a> Put<'a> {
 pub enum Committed {
     /// Every put was applied, now or earlier under the same operation.
     Applied {
-        /// The version that each put created. It is 0 for a check, a forget, and a key that no
-        /// longer remembers a replayed operation.
+        /// The version that each put created, in the order of the puts. It is 0 for [`Action::Check`] and
+        /// [`Action::Forget`], and on a replay if the put's key no longer remembers the operation.
         versions: Vec<u64>,
         /// Whether the operation had been applied before.
         replayed: bool,

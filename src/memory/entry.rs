@@ -71,8 +71,9 @@ impl<'a> Fetch<'a> {
         Self { embeddings: true, ..self }
     }
 
-    /// If the fence is admitted, holds off [yielding](super::Put::yielding) writers for `span` or
-    /// until the next fenced write. Zero ends a reservation. Has no effect without a fence.
+    /// Reserves the key for the lock holder: the store refuses [yielding](super::Put::yielding) writes for
+    /// `span`, or until the next fenced write. Zero ends a reservation. This has an effect only if the read
+    /// has a fence that the store accepts.
     ///
     /// A reservation only helps a lock holder make progress; safety does not depend on it.
     pub const fn reserving(self, span: Duration) -> Self {

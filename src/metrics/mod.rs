@@ -1,6 +1,6 @@
-//! What locks and shared memory measure, for Prometheus and others.
+//! Metrics of locks and shared memory, for Prometheus and other monitoring systems.
 //!
-//! The library speaks to the facade of the crate `metrics`. Install a recorder of the same version,
+//! The library records them through the `metrics` crate. Install a recorder for the same version of it,
 //! such as `metrics-exporter-prometheus`, and call [`describe`] once:
 //!
 //! ```

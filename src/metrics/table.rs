@@ -26,7 +26,7 @@ pub enum Kind {
     Counter,
     /// A value that can increase and decrease.
     Gauge,
-    /// Counts observations in buckets. The field has suitable upper bounds.
+    /// Counts observations in buckets. The field lists suitable upper bounds for them.
     Histogram(&'static [f64]),
 }
 

@@ -51,8 +51,8 @@ impl NodeHandle {
         &self.node
     }
 
-    /// Returns when it no longer listens and every connection has ended: after a shutdown, or when
-    /// its log has failed.
+    /// Waits until the node no longer listens and every connection has ended. That happens after a shutdown,
+    /// or when a write to its append-only file has failed.
     pub async fn stopped(&self) {
         self.tasks.wait().await;
     }

@@ -128,7 +128,7 @@ impl NodeOptions {
         self
     }
 
-    /// A mutant of the protocol, for the tests of this repository's tests.
+    /// Activates deliberately wrong variants of the protocol, for this repository's tests.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
     #[must_use]

@@ -12,9 +12,9 @@
 /// Which replicas must acknowledge a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Wait {
-    /// This many, which may be none. With fewer, the write does not count.
+    /// This many replicas, which may be zero. If fewer acknowledge the write, it does not count.
     Replicas(u32),
-    /// All that are attached. Fewer are enough once the primary has been confirmed.
+    /// All attached replicas. Fewer are enough if the server is afterwards confirmed to be still the primary.
     All,
 }
 

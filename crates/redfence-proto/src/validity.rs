@@ -45,7 +45,7 @@ impl fmt::Display for Ttl {
     }
 }
 
-/// Clock error allowed for: a share of the TTL plus a constant.
+/// The allowance for clock drift: a share of the TTL plus a constant.
 ///
 /// The default is that of the Redis page's reference client: 1 % of the TTL plus 2 ms (Redis
 /// expires keys with a granularity of about a millisecond). It covers a node's and a client's error
@@ -55,7 +55,7 @@ impl fmt::Display for Ttl {
 pub struct Drift {
     /// Relative clock error in parts per million of the TTL.
     pub rate_ppm: u32,
-    /// Constant part.
+    /// The constant part of the allowance.
     pub fixed: Duration,
 }
 

@@ -34,7 +34,7 @@ pub struct PostgresDeployment {
     pub version: String,
     /// Whether commits are flushed to disk.
     pub fsync: bool,
-    /// The setting for this role. The lock's own transactions raise `off` to `on`.
+    /// The value of `synchronous_commit` for the lock's role. The lock's own transactions raise `off` to `on`.
     pub synchronous_commit: String,
     /// The number of connected standbys.
     pub standbys: usize,
@@ -58,9 +58,9 @@ pub struct PostgresTransaction {
     pub user: String,
     /// Its `application_name`, which may be empty.
     pub application: String,
-    /// The number of writing transactions that have started on the server since.
+    /// The number of writing transactions that have started on the server since this one began.
     pub age: u64,
-    /// `None` if this role may not see when it began.
+    /// How long it has been open; `None` if the lock's role may not see its start time.
     pub open_for: Option<Duration>,
 }
 

@@ -21,11 +21,11 @@ const MAX_WORDS: usize = 256;
 #[non_exhaustive]
 #[must_use]
 pub struct Query {
-    /// Only keys that start with this.
+    /// Restricts the results to keys with this prefix.
     pub prefix: String,
-    /// Only larger keys.
+    /// Restricts the results to keys that sort after this one.
     pub after: Option<String>,
-    /// Only smaller keys.
+    /// Restricts the results to keys that sort before this one.
     pub before: Option<String>,
     /// The number of results to skip.
     pub offset: usize,
@@ -74,12 +74,12 @@ impl Query {
         }
     }
 
-    /// Starts after this key.
+    /// Returns only keys that sort after this one.
     pub fn after(self, key: impl Into<String>) -> Self {
         Self { after: Some(key.into()), ..self }
     }
 
-    /// Ends before this key.
+    /// Returns only keys that sort before this one.
     pub fn before(self, key: impl Into<String>) -> Self {
         Self { before: Some(key.into()), ..self }
     }

@@ -45,9 +45,9 @@ pub enum UpdateError<E = Infallible> {
         /// The number of attempts.
         attempts: u32,
     },
-    /// The lock issues smaller tokens than the store has seen, and the store rejects them all. The
-    /// lock's nodes were rebuilt, or started with a clock that was set back, or another lock guarded
-    /// this key before. Nothing was written.
+    /// The lock issues smaller tokens than the store has seen, so the store rejects them all, and nothing was
+    /// written. This happens if the lock's nodes were rebuilt or were started with a clock that was set back,
+    /// or if another lock guarded this key before.
     ///
     /// On Redis nodes, run `redfence init --floor` with the token that was seen. On any back end, stop the
     /// old holders and call [`Store::reset_tokens`](crate::memory::Store::reset_tokens).

@@ -166,8 +166,8 @@ impl ClaimGuard {
         self.queue.give_back_after(&self.claim, delay).await
     }
 
-    /// Gives the task back unless a later guard [holds](TaskQueue::hold) the claim, as dropping the guard does,
-    /// and waits for the result.
+    /// Does what dropping the guard does, but waits for the result. It gives the task back, unless a later
+    /// guard has taken over the claim with [`TaskQueue::hold`].
     ///
     /// # Errors
     /// [`TaskError::Stale`] if the claim has ended or a later guard holds it. Otherwise as

@@ -79,9 +79,9 @@ pub struct Claim {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct TaskCounts {
-    /// Waiting or claimed.
+    /// The number of tasks that are waiting or claimed.
     pub open: usize,
-    /// Out of attempts.
+    /// The number of tasks that have used up their attempts.
     pub dead: usize,
 }
 
@@ -146,7 +146,7 @@ pub enum TaskError {
         task: String,
         /// The claim's number.
         number: u32,
-        /// Why.
+        /// Why the claim was lost.
         reason: LostReason,
     },
 }
