@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::{INTRODUCTION, LEGEND, Lesson, Run, Scene, TITLE, explanation, lessons, numbers};
+use super::{INTRODUCTION, Lesson, Run, Scene, TITLE, explanation, legend, lessons, numbers};
 use crate::draw::{Options, svg};
 use crate::trace::Error;
 
@@ -48,7 +48,7 @@ fn page(number: usize, lesson: &Lesson, runs: &[Run; 2]) -> String {
     if let Some(Lesson { name, title, .. }) = lessons().nth(number) {
         let _ = write!(text, "Next: [{title}]({name}.md). ");
     }
-    let _ = write!(text, "[All lessons](README.md).\n\n## Every step\n\n{LEGEND}\n");
+    let _ = write!(text, "[All lessons](README.md).\n\n## Every step\n\n{}\n", legend(runs));
     for (suffix, side) in SIDES.iter().zip(sides) {
         let _ = write!(
             text,
@@ -66,7 +66,8 @@ fn table(run: &Run) -> String {
     for (Scene(caption, ..), steps) in &run.scenes {
         let cells: String =
             columns.iter().map(|(_, cell)| format!(" {} |", cell(&run.trace, *steps.end()))).collect();
-        let _ = writeln!(text, "| {} | {caption} |{cells}", numbers(steps));
+        let bold = if run.violates(steps) { "**" } else { "" };
+        let _ = writeln!(text, "| {} | {bold}{caption}{bold} |{cells}", numbers(steps));
     }
     text
 }

@@ -20,21 +20,19 @@ pub const TITLE: &str = "A tour of Redlock's failures";
 
 /// What a reader needs to know before the first lesson. Code is between backticks.
 pub const INTRODUCTION: [&str; 3] = [
-    "A Redlock client holds a lock when a majority of the Redis nodes, here two of three, have stored a key \
-     for it. The keys expire after a time to live (TTL). The client relies on the lock for the TTL minus a \
-     margin for clock drift; this is its lease.",
+    "A Redlock client holds a lock when a majority of the Redis nodes, here two of three, have granted it by \
+     storing a key for that client. The keys expire after a time to live (TTL). The client relies on the lock \
+     for the TTL minus a margin for clock drift; this is its lease. The lock protects a resource, such as a \
+     database. Here the resource stores one value, and clients read it, add 1 and write it back.",
     "Each lesson runs one schedule twice: through a design that fails, and through its repair. The runs are \
-     executions of redfence's protocol code in a model, where time passes in ticks. Clients that use the \
-     stored value read it, add 1 and write it back.",
-    "In short: a lease cannot protect data by itself, so the resource must check a fencing token on reads and \
-     writes. redfence's tokens need no clocks. They assume that a majority of the nodes keeps its data, that \
+     executions of redfence's protocol code in a model, where time passes in ticks. Each lesson also links to \
+     a search, in which a model checker tries every schedule of the repair within small bounds.",
+    "In short: a lease cannot protect data by itself. Each holder needs a fencing token, a number larger than \
+     that of every earlier holder, and the resource must check it on reads and writes. redfence's tokens need no \
+     clocks. They assume that a majority of the nodes keeps its data, that \
      restarts are detected, and that clients share one list of nodes. Leases also never overlap if, in addition, \
      no key is evicted or removed by force, no clock jumps, and each clock stays within about 0.5% of the true rate.",
 ];
-
-/// How to read a drawing.
-pub const LEGEND: &str = "Time runs downward, and arrows are messages. A bar on a node is a key. A bar on a \
-                          client is its lease, which is repeated as a dashed frame around its keys.";
 
 /// The lessons, in order.
 pub fn lessons() -> impl Iterator<Item = &'static Lesson> {
@@ -130,6 +128,12 @@ impl Lesson {
 }
 
 impl Run {
+    /// Whether these steps add a violation.
+    pub fn violates(&self, steps: &RangeInclusive<usize>) -> bool {
+        let violated = |at| self.trace.moment(at).violated.len();
+        violated(*steps.end()) > violated(steps.start() - 1)
+    }
+
     /// The parts of the state that matter in this run.
     pub fn columns(&self) -> Vec<Column> {
         let trace = &self.trace;
@@ -161,12 +165,39 @@ pub fn explanation(runs: &[Run; 2]) -> String {
     let parts = [
         ("Keys", " Keys shows whose key nodes 0, 1 and 2 have."),
         ("TTLs", " TTLs are the ticks that those keys have left."),
-        ("Epochs", " A node without an epoch does not vote."),
+        ("Counters", " Counters are those of the same nodes."),
+        ("Epochs", " A node without an epoch does not vote: it grants nothing."),
+        ("Tokens", " Tokens are those that the clients have taken."),
         ("Holders", " Holders are the clients whose lease is considered valid."),
+        ("Value", " Value is what the resource stores."),
         ("Fence", " Fence is the largest token that the resource has recorded."),
     ];
     let parts: String = parts.into_iter().filter(|(name, _)| has(name)).map(|(_, text)| text).collect();
     format!("Each row ends with the state after its steps.{parts}")
+}
+
+/// Explains a lesson's drawings, and the terms that their steps use.
+pub fn legend(runs: &[Run; 2]) -> String {
+    let uses =
+        |word: &str| runs.iter().flat_map(|run| &run.trace.steps).any(|step| step.sentence.contains(word));
+    let terms = [
+        (
+            "counter",
+            " In redfence, each grant raises a counter on its node, and a token is a counter that a \
+             majority has returned.",
+        ),
+        ("confirm", " If the counters differ, the client asks the nodes to confirm the largest."),
+        (
+            "joiner",
+            " A joiner probes the nodes, claims the restarted one, raises the others to a new epoch, and copies \
+             their keys. It then admits the node, which gives it a vote and a floor for its counter.",
+        ),
+    ];
+    let terms: String = terms.into_iter().filter(|(word, _)| uses(word)).map(|(_, text)| text).collect();
+    format!(
+        "Time runs downward, and arrows are messages. A bar on a node is a key. A bar on a client is its lease, \
+         which is repeated as a dashed frame around its keys.{terms}"
+    )
 }
 
 /// Formats the numbers of a scene's steps.

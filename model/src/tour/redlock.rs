@@ -24,8 +24,10 @@ const PAUSE: Lesson = Lesson {
     name: "pause",
     title: "A pause loses an update",
     setting: "This is Martin Kleppmann's example. No node fails, and every clock is exact. Clients A and B \
-              each add 1 to a stored value, and A stalls, as it might in garbage collection. The repair \
-              gives each holder a fencing token: a number that is larger than that of every earlier holder.",
+              each add 1 to a value in a shared resource, and A stalls, as it might in garbage collection. \
+              In the repair, each holder receives a fencing token with the lock: a number that is larger \
+              than that of every earlier holder. A receives token 1, and B token 2. They send it with each \
+              read and write. The resource records the largest token that it has seen, and rejects smaller ones.",
     property: NoLostUpdate,
     opening: &[
         Scene("A acquires the lock.", &[A_BEGINS, Serve(A, ALL)], &[Holders("A"), Keys("AAA")]),
@@ -237,16 +239,17 @@ const CLOCK_DRIFT: Lesson = Lesson {
         },
     ],
     conclusion: "The errors of a fast node and a slow client add up. redfence's default margin is 1% of the \
-                 TTL plus 2 ms, so each clock must stay within about 0.5% of the true rate. Slewing a clock \
-                 instead of stepping it does not ensure this: by default, chrony changes the rate by up to \
-                 8.3%. Set `maxslewrate 1000` on nodes and clients, which limits that to 0.1%.",
+                 TTL plus 2 ms, so each clock must stay within about 0.5% of the true rate. A time service \
+                 can exceed that, because it corrects a clock by changing its rate: chrony does so by up to \
+                 8.3% by default. Set `maxslewrate 1000` in `chrony.conf` on nodes and clients, which limits that to 0.1%.",
 };
 
 const EMPTY_RESTART: Lesson = Lesson {
     name: "empty-restart",
     title: "A restart creates two holders",
     setting: "Every clock is exact, but one node restarts without its data. Unless Redis writes every key \
-              to disk before it replies, a crash can have this effect.",
+              to disk before it replies, a crash can have this effect. In the repair, a node that has \
+              restarted loses its vote: it grants no lock.",
     property: MutualExclusion,
     opening: &[
         Scene(
@@ -270,7 +273,7 @@ const EMPTY_RESTART: Lesson = Lesson {
             title: "A restarted node does not vote",
             scenario: "s3-empty-restart-fenced",
             ending: &[Scene(
-                "Node 0 may not grant after its restart, and node 1 has A's key. Only node 2 grants B, so B fails.",
+                "Node 0 has no vote, and node 1 has A's key. Only node 2 grants B, so B fails.",
                 &[B_BEGINS, Serve(B, &[0, 2, 1])],
                 &[Epochs([0, 1, 1]), Step("node 2 grants B"), Step("B fails"), Keys("-A-"), Holders("A")],
             )],
@@ -286,8 +289,8 @@ const COUNTERS: Lesson = Lesson {
     title: "The largest counter is not a token",
     setting: "Redlock has no fencing token. An obvious addition is a counter of grants on each node, with \
               the largest counter in the majority as the token. Counters differ when requests reach only \
-              some nodes; here they begin at 3, 0 and 0. These runs have no clocks, so A never notices that \
-              its lease ends.",
+              some nodes; here they begin at 3, 0 and 0. These runs have no clocks: a key can expire at \
+              any moment, and its holder does not notice.",
     property: TokenOrder,
     opening: &[],
     sides: [
@@ -326,7 +329,7 @@ const COUNTERS: Lesson = Lesson {
             ],
         },
     ],
-    conclusion: "With a smaller token, the resource would reject the new holder and accept the old one. \
+    conclusion: "With a smaller token for B, the resource would reject the new holder and accept the old one. \
                  redfence issues a token only when a majority has returned the same counter, so every later \
                  majority includes a node that knows it. If the grants already agree, this costs no extra \
                  round trip.",

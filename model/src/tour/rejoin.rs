@@ -44,7 +44,7 @@ const EXTENSION_BEGINS: Scene = Scene(
 );
 
 const EXTENSION_WINS: Scene = Scene(
-    "Node 1 accepts the extension in epoch 2. C counts two nodes, and reports 4 ticks of validity.",
+    "Node 1 accepts the extension in epoch 2. With node 0, that is a majority, so C relies on A's lease for 4 ticks.",
     &[Serve(C, &[1])],
     &[Step("from node 1: extended, epoch 2; C reports A's lease valid for 4")],
 );
@@ -112,7 +112,7 @@ const EARLY_COPY: Lesson = Lesson {
         },
     ],
     conclusion: "A rejoin changes the epoch before it reads. A key set before the change on a surviving node is \
-                 copied, and one made after it cannot complete an old majority. Neither case depends on a \
+                 copied, and a grant made after it cannot complete an old majority. Neither case depends on a \
                  clock.",
 };
 
@@ -120,7 +120,8 @@ const LONGER_TTL: Lesson = Lesson {
     name: "longer-ttl",
     title: "An extension spans a rejoin",
     setting: "Any process that knows a lease's owner value, the random content of its keys, can extend it. \
-              Here process C extends A's lease to a longer TTL, while a node restarts and rejoins.",
+              A client can thus pass its lease to another process. Here process C extends A's lease to a \
+              longer TTL, while a node restarts and rejoins.",
     property: MutualExclusion,
     opening: &[
         Scene(
@@ -134,7 +135,11 @@ const LONGER_TTL: Lesson = Lesson {
             &[Do(Wipe(0)), Join(0)],
             &[Keys("AAA"), Lives([2, 2, 2]), Epochs([2, 2, 2])],
         ),
-        Scene("A crashes, so it will not repair its keys.", &[Do(Die(A))], &[Step("A CRASHES")]),
+        Scene(
+            "A crashes. Its keys remain, and only C can still use the lease.",
+            &[Do(Die(A))],
+            &[Step("A CRASHES"), Keys("AAA")],
+        ),
     ],
     sides: [
         Side {
@@ -155,7 +160,7 @@ const LONGER_TTL: Lesson = Lesson {
             scenario: "r2-longer-ttl-repaired",
             ending: &[
                 Scene(
-                    "Node 1 accepts the extension in epoch 2. The epochs differ, so C reports no validity.",
+                    "Node 1 accepts the extension in epoch 2. The epochs differ, so the extension does not count.",
                     &[Serve(C, &[1])],
                     &[Step("from node 1: extended, epoch 2"), Holders("")],
                 ),
@@ -175,9 +180,11 @@ const LONGER_TTL: Lesson = Lesson {
 const OLD_DUMP: Lesson = Lesson {
     name: "old-dump",
     title: "An old dump revives a broken lease",
-    setting: "A portable lease is kept alive by heartbeats, which any process that knows its owner value \
-              can send. A break ends a lease by force, and leaves a record called a tombstone on each node \
-              that it reaches. Here C stands for both the operator who breaks the lease and the process \
+    setting: "A lease is called portable if it belongs to no running process, as when one command acquires \
+              it and later commands use it. Any process that knows its owner value keeps it alive with \
+              extensions, which are called heartbeats. A break ends a lease by force, and leaves a record \
+              called a tombstone on each node that it reaches. A dump is a snapshot of a node's data, which \
+              Redis loads when it restarts. Here C stands for both the operator who breaks the lease and the process \
               that sends a heartbeat.",
     property: MutualExclusion,
     opening: &[
@@ -229,8 +236,10 @@ const OLD_DUMP: Lesson = Lesson {
 const LATE_DELETION: Lesson = Lesson {
     name: "late-deletion",
     title: "A slow rejoin deletes a valid key",
-    setting: "A rejoin also deletes those keys of the restarted node that no other node has. Any client can \
-              rejoin a node, so two may do it at once. Each begins by recording a claim on the node, which \
+    setting: "A node loses its vote even if it restarts with its data, which may be out of date. Its \
+              rejoin deletes those of its keys that no other node has, because they belong to no held \
+              lease. Any client can be a joiner, so two may rejoin a node at once. \
+              Each begins by recording a claim on the node, which \
               replaces any earlier claim.",
     property: MutualExclusion,
     opening: &[
@@ -299,8 +308,8 @@ const LATE_DELETION: Lesson = Lesson {
 const SLOW_HEARTBEAT: Lesson = Lesson {
     name: "slow-heartbeat",
     title: "A heartbeat overtakes the copy",
-    setting: "Between heartbeats, nothing watches the keys of a portable lease. Its user relies on the \
-              validity that the last heartbeat reported. Here process C sends a heartbeat with a longer \
+    setting: "No process watches a portable lease between its heartbeats. Its user relies on it for as \
+              long as the last successful heartbeat promised. Here process C sends a heartbeat with a longer \
               TTL, which reaches one node just after a joiner has read it.",
     property: MutualExclusion,
     opening: &[
@@ -351,7 +360,7 @@ const SLOW_HEARTBEAT: Lesson = Lesson {
         },
     ],
     conclusion: "A heartbeat is an extension, and needs a majority of one epoch too. One that spans a \
-                 rejoin promises nothing new, and the validity that was reported before still holds.",
+                 rejoin promises nothing new, and the lease lasts as long as was promised before.",
 };
 
 const COPY_ARRIVES: Scene = Scene(

@@ -44,7 +44,7 @@ pub(in super::super) fn lesson(name: &str) -> Result<Markup, PageError> {
             }
             @if let Some(next) = tour::lessons().nth(number) { p { "Next: " (link(next)) } }
             h2 { "Every step" }
-            p { (tour::LEGEND) }
+            p { (tour::legend(&runs)) }
             div class="drawings" { @for (side, run) in sides() {
                 section {
                     h3 { (side.title) }
@@ -76,8 +76,7 @@ fn table(side: &Side, run: &Run) -> Markup {
                     @for (heading, _) in &columns { th scope="col" { (heading) } }
                 } }
                 tbody { @for (Scene(caption, ..), steps) in &run.scenes {
-                    @let (before, after) = (trace.moment(steps.start() - 1), trace.moment(*steps.end()));
-                    tr class=[(after.violated.len() > before.violated.len()).then_some("violated")] {
+                    tr class=[run.violates(steps).then_some("violated")] {
                         th scope="row" { a href=(at(*steps.end())) { (tour::numbers(steps)) } }
                         td { (caption) }
                         @for (_, cell) in &columns { td { (cell(trace, *steps.end())) } }
@@ -93,7 +92,7 @@ fn address(run: &Run, export: &str) -> String {
 }
 
 /// Text with code between backticks.
-fn prose(text: &str) -> Markup {
+pub(super) fn prose(text: &str) -> Markup {
     html! { @for (index, part) in text.split('`').enumerate() {
         @if index % 2 == 1 { code { (part) } } @else { (part) }
     } }
