@@ -30,6 +30,7 @@
 //! registry   the scenarios of every model, behind one interface
 //! failover   one replicated Redis whose replica is promoted (the shipped rule for WAIT): a stateright model
 //! general    clients without any policy, around the same nodes
+//! leadership candidates and an observer (the shipped machines of an election): a stateright model
 //! queue      contenders in a queue of etcd or ZooKeeper (the shipped machine), and an abstract service
 //! rwlock     readers and writers on a gate and two slots (the shipped entry): a stateright model
 //! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model

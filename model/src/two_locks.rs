@@ -13,6 +13,8 @@ use redfence_proto::memory::fencing::{
 use redfence_proto::{FencingToken, invariants};
 use stateright::{Model, Property};
 
+use crate::world::client;
+
 /// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct TwoLocksModel {
@@ -260,5 +262,31 @@ impl Model for TwoLocksModel {
                 state.holders.iter().any(recovered)
             }),
         ]
+    }
+}
+
+/// A step in words.
+pub fn describe(before: &State, action: Action, after: &State) -> String {
+    let write = |who: usize, kind: &str| {
+        let (name, base) = (client(who), before.holders[who].base.unwrap_or_default());
+        if after.version == before.version {
+            format!("{name}'s {kind}, computed from version {base}, is refused")
+        } else {
+            format!("{name}'s {kind}, computed from version {base}, is applied as version {}", after.version)
+        }
+    };
+    match action {
+        Action::Read(who) if after.holders[who].base != Some(after.version) || after.needless_refusal => {
+            format!("{}'s read is refused", client(who))
+        }
+        Action::Read(who) => format!("{} reads version {}", client(who), after.version),
+        Action::Check(who) => format!("{} checks its token, without reading the value", client(who)),
+        Action::Renew(who) => format!("{} renews its reservation, without reading the value", client(who)),
+        Action::Write(who) => write(who, "write"),
+        Action::VersionedWrite(who) => write(who, "conditional write"),
+        Action::Late(who) if after.refused_write_applied => {
+            format!("a copy of {}'s refused write arrives, and is accepted", client(who))
+        }
+        Action::Late(who) => format!("a copy of {}'s refused write arrives", client(who)),
     }
 }

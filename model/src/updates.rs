@@ -264,3 +264,59 @@ impl Model for UpdateModel {
         ]
     }
 }
+
+/// A step in words. `window` is the number of operations that the store remembers.
+pub fn describe(before: &State, action: Action, after: &State, window: u64) -> String {
+    let step = before.update.step();
+    let answer = |event| match event {
+        Event::Applied(version) if after.version > before.version => {
+            format!("is applied as version {version}")
+        }
+        Event::Applied(version) => format!("is recognized as already applied in version {version}"),
+        Event::Version(version) => format!("is refused, because the version is {version}"),
+        _ => format!("is refused, because the store has seen token {}", before.seen),
+    };
+    let request = match step {
+        Step::Acquire => "the client's acquisition".into(),
+        Step::Read => "the client's read".into(),
+        Step::Verify => "the client's read to settle its unanswered write".into(),
+        Step::Write { expected } => format!("the client's write that expects version {expected}"),
+        _ => "the client's function".to_owned(),
+    };
+    let sentence = match (action, step) {
+        (Action::Perform, Step::Acquire) => {
+            format!("the client acquires the lock with token {}", after.issued)
+        }
+        (Action::Perform, Step::Compute) => "the client's function computes a new value".into(),
+        (Action::Perform, Step::Release) => "the client releases the lock".into(),
+        (Action::Perform, Step::Pause { .. } | Step::Done(_)) => "the client waits before it retries".into(),
+        (Action::Perform, _) => match (step, before.clone().perform(window)) {
+            (Step::Read | Step::Verify, Event::Version(version)) => {
+                format!("{request} returns version {version}")
+            }
+            (_, event) => format!("{request} {}", answer(event)),
+        },
+        (Action::Fault(Event::Unanswered), _) => format!("{request} gets no reply"),
+        (Action::Fault(Event::Unavailable), _) => format!("{request} finds the store unavailable"),
+        (Action::Fault(Event::Reserved), _) => format!("{request} is refused, because the key is reserved"),
+        (Action::Fault(Event::LeaseEnded), _) => format!("{request} is interrupted by the end of the lease"),
+        (Action::Fault(Event::Kept), _) => format!("{request} leaves the value as it is"),
+        (Action::Fault(_), _) => format!("{request} fails"),
+        (Action::Arrive(write), _) => {
+            let answer = answer(before.clone().write(write, window));
+            format!("the unanswered write that expects version {} arrives, and {answer}", write.expected)
+        }
+        (Action::OtherWrite, _) => format!("another client writes version {}", after.version),
+        (Action::EndLease, _) => format!("the lease ends, and another client gets token {}", after.issued),
+        (Action::ShowToken, _) => format!("the new holder reads with token {}", after.seen),
+        (Action::Expire, _) => {
+            "so much time passes that the store forgets the applied write's operation ID".into()
+        }
+    };
+    match after.outcome().filter(|_| before.outcome().is_none()) {
+        None => sentence,
+        Some(Outcome::Applied(version)) => format!("{sentence}; the update reports version {version}"),
+        Some(Outcome::Unknown) => sentence + "; the update reports an unknown outcome",
+        Some(_) => sentence + "; the update reports that nothing was written",
+    }
+}

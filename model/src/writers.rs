@@ -9,6 +9,7 @@ use redfence_proto::invariants;
 use redfence_proto::memory::{Guarded, Operation, Read, Written};
 
 use crate::check::System;
+use crate::world::client;
 
 /// What writers show to the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -210,5 +211,32 @@ impl System for Writers {
             }
         }
         next
+    }
+}
+
+/// A step in words.
+pub fn describe(before: &State, action: Action, after: &State) -> String {
+    let result = |base: Option<u64>| {
+        let (base, version) = (base.unwrap_or_default(), after.value.version());
+        if version == before.value.version() {
+            format!("computed from version {base} changes nothing")
+        } else {
+            format!("computed from version {base} is applied as version {version}")
+        }
+    };
+    let write = |who: usize| format!("{}'s write {}", client(who), result(before.writers[who].base));
+    match action {
+        Action::Read(who) | Action::Write(who) if after.writers[who].fenced => {
+            format!("the store rejects {}'s token", client(who))
+        }
+        Action::Read(who) => format!("{} reads version {}", client(who), after.value.version()),
+        Action::Write(who) => write(who),
+        Action::Unheard(who) => write(who) + ", and the reply is lost",
+        Action::GiveUp(who) => format!("{} abandons its write, which may still arrive", client(who)),
+        Action::Late(who) => {
+            let base = before.writers[who].stale.map(|(_, base)| base);
+            format!("{}'s abandoned write {}", client(who), result(base))
+        }
+        Action::Forget => "the store evicts the value, and with it the version and the largest token".into(),
     }
 }

@@ -3,11 +3,11 @@
 use redfence_proto::memory::update::Bounds;
 
 use super::search::{Described, Named, adapt};
-use super::{Entry, Finding, Model, client, wrong_rule};
+use super::{Entry, Finding, Model, only, wrong_rule};
 use crate::check::Specification;
 use crate::two_locks::{self, TwoLocksModel};
 use crate::updates::{self, UpdateModel};
-use crate::world::Kind;
+use crate::world::{Kind, client};
 use crate::writers::{self, Settings, Shown, Writers};
 
 const WRITERS: Model = Model {
@@ -92,7 +92,6 @@ pub(super) fn writers() -> Vec<Entry> {
 }
 
 fn writers_entry(title: (&'static str, &'static str), settings: Settings, loses_in: Option<usize>) -> Entry {
-    use writers::Action;
     let all: [Named<Writers, writers::State>; 4] = [
         (LOST, Kind::Always, |_, state| !state.update_lost),
         ("at-most-once", Kind::Always, |_, state| !state.done_twice),
@@ -103,13 +102,8 @@ fn writers_entry(title: (&'static str, &'static str), settings: Settings, loses_
     ];
     let has_fence = settings.shown.iter().any(|shown| shown.reads);
     let properties = all.into_iter().filter(|(name, ..)| has_fence || *name != "fence-refuses").collect();
-    let system = Described::new(Writers(settings), properties, |_, action, _| match *action {
-        Action::Read(who) => format!("{} reads the value", client(who)),
-        Action::Write(who) => format!("{} writes", client(who)),
-        Action::Unheard(who) => format!("{} writes, and the reply is lost", client(who)),
-        Action::GiveUp(who) => format!("{} abandons its write, which may still arrive", client(who)),
-        Action::Late(who) => format!("{}'s abandoned write arrives", client(who)),
-        Action::Forget => "the store evicts the value".into(),
+    let system = Described::new(Writers(settings), properties, |before, action, after| {
+        writers::describe(before, *action, after)
     });
     let expect =
         if loses_in.is_some() { vec![Finding::violated(LOST, loses_in)] } else { system.satisfied() };
@@ -191,15 +185,7 @@ fn two_locks_entry(
     model: TwoLocksModel,
     violated: &[&'static str],
 ) -> Entry {
-    use two_locks::Action;
-    let system = adapt(model, |_, action, _| match *action {
-        Action::Read(who) => format!("{} reads the value", client(who)),
-        Action::Check(who) => format!("{} checks its token", client(who)),
-        Action::Renew(who) => format!("{} renews its reservation", client(who)),
-        Action::Write(who) => format!("{} writes with its token", client(who)),
-        Action::VersionedWrite(who) => format!("{} writes with its token and a version", client(who)),
-        Action::Late(who) => format!("a copy of {}'s refused write arrives", client(who)),
-    });
+    let system = adapt(model, |before, action, after| two_locks::describe(before, *action, after));
     let expect = only(violated).unwrap_or_else(|| system.satisfied());
     let holder = |(who, &(lock, token)): (usize, &(&str, u64))| match lock {
         "" => format!("{}: unnamed token {token}", client(who)),
@@ -210,13 +196,14 @@ fn two_locks_entry(
     Entry::new(TWO_LOCKS, title, assumes, system, expect)
 }
 
-/// `tests/model/updates.rs` pins the state counts, and tries the wrong rules with each strategy.
+/// `tests/model/updates.rs` tries the wrong rules with the other strategies too.
 pub(super) fn updates() -> Vec<Entry> {
     use updates::Mutant;
+    const WINDOW: u64 = 2;
     let entry = |title, lock_after: Option<u32>, mutant: Option<Mutant>, violated: &[&'static str]| {
-        let bounds = Bounds { attempts: 2, resends: 1, lock_after, window: 2 };
+        let bounds = Bounds { attempts: 2, resends: 1, lock_after, window: WINDOW };
         let model = UpdateModel { bounds, writes: 3, faults: 2, mutant };
-        let system = adapt(model, |_, action, _| update_step(*action));
+        let system = adapt(model, |before, action, after| updates::describe(before, *action, after, WINDOW));
         let expect = only(violated).unwrap_or_else(|| system.satisfied());
         let assumes = "2 attempts, 1 resend, 2 remembered operations; 3 writes by others, 2 failed requests";
         Entry::new(UPDATES, title, format!("{assumes}{}", wrong_rule(mutant)), system, expect)
@@ -227,9 +214,11 @@ pub(super) fn updates() -> Vec<Entry> {
             None,
             None,
             &[],
-        ),
-        entry(("update-locked", "the same under a lock"), Some(0), None, &[]),
-        entry(("update-adaptive", "the same when it takes the lock after a conflict"), Some(1), None, &[]),
+        )
+        .with_states(2_041),
+        entry(("update-locked", "the same under a lock"), Some(0), None, &[]).with_states(118_160),
+        entry(("update-adaptive", "the same when it takes the lock after a conflict"), Some(1), None, &[])
+            .with_states(91_713),
         entry(
             ("update-trusts-refusal", "a refused resend counts as proof that the write was not applied"),
             None,
@@ -242,28 +231,26 @@ pub(super) fn updates() -> Vec<Entry> {
             Some(Mutant::DropWrite),
             &["true-outcome"],
         ),
+        entry(
+            ("update-window-too-wide", "the client assumes that the store remembers one more operation"),
+            None,
+            Some(Mutant::WindowTooWide),
+            &["at-most-once"],
+        ),
+        entry(
+            ("update-ignores-age", "the client assumes that the store remembers operations of any age"),
+            None,
+            Some(Mutant::IgnoreAge),
+            &["at-most-once"],
+        ),
+        entry(
+            (
+                "update-reservation-as-conflict",
+                "a reservation counts as proof that a write will not be applied",
+            ),
+            None,
+            Some(Mutant::ReservationAsConflict),
+            &["true-outcome"],
+        ),
     ]
-}
-
-fn update_step(action: updates::Action) -> String {
-    use updates::Action;
-    [
-        (Action::Perform, "the client's next step succeeds"),
-        (Action::OtherWrite, "another client writes"),
-        (Action::EndLease, "the lease ends, and another client acquires the lock"),
-        (Action::ShowToken, "the new holder shows its token to the store"),
-    ]
-    .into_iter()
-    .find_map(|(known, sentence)| (known == action).then(|| sentence.to_owned()))
-    .unwrap_or_else(|| match action {
-        Action::Fault(event) => format!("the client's next step ends with {event:?}"),
-        Action::Arrive(_) => "an unanswered write reaches the store".into(),
-        other => format!("{other:?}"),
-    })
-}
-
-/// Expects these violations and nothing else, if there are any.
-fn only(violated: &[&'static str]) -> Option<Vec<Finding>> {
-    (!violated.is_empty())
-        .then(|| violated.iter().map(|&property| Finding::violated(property, None)).collect())
 }

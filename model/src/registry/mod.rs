@@ -6,7 +6,9 @@
 mod check;
 mod failover;
 mod locks;
+mod meaning;
 mod memory;
+mod primitives;
 mod search;
 mod waitlist;
 
@@ -17,6 +19,7 @@ use crate::scenario::{self, Scenario, Size, Verdict, similar};
 use crate::trace::{self, Clock, Error, Moment, SCHEMA, Step, Trace, Unit};
 use crate::world::Kind;
 pub use check::Outcome;
+pub use meaning::meaning;
 use search::Searchable;
 
 /// One of the models in this crate.
@@ -87,12 +90,15 @@ pub struct Finding {
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 9] = [
+    let models: [Vec<Entry>; 12] = [
         main,
         locks::queues(),
         locks::any_client(),
         waitlist::entries(),
         locks::semaphores(),
+        primitives::several(),
+        primitives::rwlock(),
+        primitives::leadership(),
         failover::entries(),
         memory::writers(),
         memory::two_locks(),
@@ -250,12 +256,13 @@ impl From<Scenario> for Entry {
     }
 }
 
-/// The name of a client in the sentences of a trace.
-fn client(index: usize) -> char {
-    crate::world::name(u8::try_from(index).unwrap_or(0))
-}
-
 /// The assumption that names a model's wrong rule.
 fn wrong_rule(mutant: Option<impl std::fmt::Debug>) -> String {
     mutant.map_or(String::new(), |mutant| format!("; wrong rule `{mutant:?}`"))
+}
+
+/// Expects these violations and nothing else, if there are any.
+fn only(violated: &[&'static str]) -> Option<Vec<Finding>> {
+    (!violated.is_empty())
+        .then(|| violated.iter().map(|&property| Finding::violated(property, None)).collect())
 }

@@ -122,7 +122,8 @@ impl<Y: Specification> Searchable for Described<Y> {
     }
 }
 
-/// A stateright model with one initial state, as a [`System`]. An ignored action leaves the state as it is.
+/// A stateright model with one initial state, as a [`System`]. An action that is ignored, or that
+/// crosses the model's boundary, leaves the state as it is.
 pub(super) struct Adapter<M>(M);
 
 /// Prepares a stateright model for the registry.
@@ -159,7 +160,10 @@ where
     }
 
     fn step(&self, state: &M::State, action: M::Action) -> M::State {
-        self.0.next_state(state, action).unwrap_or_else(|| state.clone())
+        self.0
+            .next_state(state, action)
+            .filter(|next| self.0.within_boundary(next))
+            .unwrap_or_else(|| state.clone())
     }
 }
 

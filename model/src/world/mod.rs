@@ -132,3 +132,8 @@ impl<const N: usize, const C: usize> crate::check::Specification for World<N, C>
         property.is_true(&self.settings, state)
     }
 }
+
+/// The name of the client with this index, in the traces of the smaller models.
+pub(crate) fn client(index: usize) -> char {
+    name(u8::try_from(index).unwrap_or(0))
+}

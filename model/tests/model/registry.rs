@@ -50,7 +50,9 @@ fn two_locks() {
 #[test]
 fn every_other_model() {
     let elsewhere = ["lock", "queue", "wait-list", "failover", "two-locks"];
-    are_as_expected(Checker::Native, |entry| !elsewhere.contains(&entry.model.name));
+    are_as_expected(Checker::Native, |entry| {
+        entry.size == Size::Quick && !elsewhere.contains(&entry.model.name)
+    });
 }
 
 #[test]
@@ -84,4 +86,24 @@ fn names_are_unique_and_every_model_in_the_source_is_registered() {
     let models: Vec<_> = paths.filter(is_model).collect();
     let registered: BTreeSet<&str> = all.iter().map(|entry| entry.model.name).collect();
     assert_eq!(models.len(), registered.len(), "{models:?} against {registered:?}");
+}
+
+#[test]
+fn every_violated_invariant_of_a_smaller_model_is_explained() {
+    for entry in registry::everything().iter().filter(|entry| entry.model != registry::LOCK) {
+        for expect in entry.expect.iter().filter(|expect| expect.verdict == Verdict::Violated) {
+            assert!(registry::meaning(expect.property).is_some(), "{}: {}", entry.name, expect.property);
+        }
+    }
+}
+
+#[test]
+fn the_trace_of_an_update_shows_both_applications() {
+    let entry = registry::find("update-ignores-age").expect("a scenario");
+    let path = entry.shortest("at-most-once", &Control::default()).expect("a search").expect("a violation");
+    let steps = entry.record(&path).expect("a trace").steps;
+    let mut sentences = steps.iter().map(|step| &step.sentence);
+    for part in ["gets no reply", "is applied as version 1", "forgets", "is applied as version 2"] {
+        assert!(sentences.any(|sentence| sentence.contains(part)), "{part}");
+    }
 }

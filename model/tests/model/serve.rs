@@ -158,7 +158,7 @@ fn every_scenario_of_the_registry_is_on_a_page() {
     }
     let address = "/models/writers-tokens-on-writes/no-lost-update";
     server.get("/models").says(200, &[address]);
-    server.get_found(address).says(200, &["A reads", "violates no-lost-update"]);
+    server.get_found(address).says(200, &["A reads version 0", "violates no-lost-update", "requires that"]);
     server.get("/models/writers-tokens/nothing").says(404, &["has no property named"]);
     server.get("/models/nothing/no-lost-update").says(404, &["no scenario is named"]);
 }

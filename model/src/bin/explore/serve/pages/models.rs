@@ -9,6 +9,7 @@ use redfence_model::scenario::{Size, Verdict};
 use super::super::error::PageError;
 use super::super::paths::{A_MOMENT, Paths};
 use super::shell;
+use super::tour::prose;
 
 /// Every scenario outside the main model, with its expected verdicts.
 pub(in super::super) fn page() -> Markup {
@@ -79,7 +80,10 @@ pub(in super::super) fn trace(paths: &Paths, name: &str, property: &str) -> Resu
     let body = html! {
         h1 class="small" { (name) ": shortest trace to " em { (expect.property) } }
         p class="lead" { (entry.model.about) " Here, " (entry.shows) "." }
-        dl { @for assumption in &trace.assumptions { dt { (assumption.name) } dd { (assumption.value) } } }
+        @if let Some(meaning) = registry::meaning(expect.property) {
+            p class="lead" { "The invariant " code { (expect.property) } " requires that " (meaning) "." }
+        }
+        @for assumption in &trace.assumptions { p class="keys" { "Assumptions: " (prose(&assumption.value)) "." } }
         ol { @for step in &trace.steps {
             li {
                 (step.sentence)
@@ -87,6 +91,7 @@ pub(in super::super) fn trace(paths: &Paths, name: &str, property: &str) -> Resu
                 @for name in &step.reached { " " span class="verdict reached" { "reached: " (name) } }
             }
         } }
+        p { a href=(format!("/models#{name}")) { "All scenarios of this model" } }
     };
     Ok(shell(name, "/models", &body))
 }

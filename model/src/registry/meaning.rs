@@ -1,0 +1,36 @@
+//! What the invariants of the smaller models require.
+
+/// The requirement that an invariant of a smaller model states, as a clause.
+pub fn meaning(invariant: &str) -> Option<&'static str> {
+    Some(match invariant {
+        "mutual-exclusion" => "no two clients consider their leases valid at once",
+        "unique-tokens" => "no token is issued twice",
+        "token-order" => "a later acquisition has a larger token",
+        "no-lost-update" => "an accepted write replaces only the version that it was computed from",
+        "at-most-once" => "no update is applied twice",
+        "loss-told" => "a client that knows that its entry is gone does not consider itself the holder",
+        "loss-final" => "a lease that was lost never becomes valid again",
+        "nothing-left" | "no-entry-left" => {
+            "a running client that has stopped waiting leaves no entry behind"
+        }
+        "turn-seen" => "the first waiter learns that its turn has come",
+        "progress" => "some waiter is served if no further fault occurs",
+        "bounded-overtaking" => "a waiter is overtaken by later ones only a bounded number of times",
+        "at-most-k-holders" => "there are no more holders than permits",
+        "refusal-is-final" => "no copy of a refused write is applied later",
+        "late-holder-refused" => "a holder is refused after its successor has read the value",
+        "no-needless-refusal" => {
+            "a lock's newest holder can read, and write what it computed from the current version"
+        }
+        "true-outcome" => "an update reports truthfully whether it was applied",
+        "no-deadlock" => "no clients wait for each other in a cycle",
+        "all-or-none" => "a caller receives its leases only if all were valid after its last wait",
+        "writer-alone" => "no writer has a valid, unbroken lease beside that of another writer or a reader",
+        "term-starts-valid" => "a term starts only while its lease is valid",
+        "work-ends-before-release" => "a leader releases the lock only after its work has ended",
+        "work-ends-before-next-term" => "a candidate starts a term only after the work of its last has ended",
+        "keeps-campaigning" => "a candidate campaigns until it resigns",
+        "terms-reported-in-order" => "the observer reports no term after a newer one",
+        _ => return None,
+    })
+}
