@@ -43,7 +43,8 @@
 //! ```
 //!
 //! `SharedMemory::update` in [`memory`] does the same with retries. [`DistributedLock::run`] runs any
-//! future under a lock, and cancels it if the lock is lost. [`primitives`] has leader election.
+//! future under a lock, and cancels it if the lock is lost. [`primitives`] has leader election,
+//! read-write locks, and the acquisition of several locks at once.
 //!
 //! # Guarantees
 //!
@@ -90,11 +91,15 @@ struct Readme;
 #[doc = include_str!("../docs/agents.md")]
 struct AgentsGuide;
 
-#[cfg(all(doctest, feature = "memory"))]
+#[cfg(all(doctest, feature = "embedded", feature = "memory"))]
 #[doc = include_str!("../docs/locks.md")]
 struct LocksGuide;
 
-#[cfg(all(doctest, feature = "redis"))]
+#[cfg(all(doctest, feature = "embedded", feature = "memory"))]
+#[doc = include_str!("../docs/choosing.md")]
+struct StrategyGuide;
+
+#[cfg(all(doctest, feature = "embedded", feature = "redis"))]
 #[doc = include_str!("../docs/waiting.md")]
 struct WaitingGuide;
 

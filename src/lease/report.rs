@@ -50,7 +50,7 @@ pub enum NodeError {
         "it belongs to a cluster of {theirs} nodes, and this list has {ours}; give every client the same list"
     )]
     OtherSize {
-        /// The number of nodes in its cluster.
+        /// The number of nodes in the cluster that the node belongs to.
         theirs: usize,
         /// The number of nodes in this client's list.
         ours: usize,

@@ -10,6 +10,11 @@
 //! | [`rejoin::Rejoin`] | How a new or restarted node receives the held leases and gets its vote |
 //! | [`Join`] | The epochs and token counters of a rejoin |
 //! | [`queue::Campaign`] | One acquisition on PostgreSQL, etcd or ZooKeeper |
+//! | [`acquisition::Acquisition`] | When a client that waits for a lock makes its next attempt |
+//! | [`several::Chain`] | The acquisition of several locks at once |
+//! | [`rwlock::Entry`] | How a client becomes a reader or the writer of a read-write lock |
+//! | [`leadership::Candidacy`] | When a candidate in an election starts and ends its terms |
+//! | [`memory::update::Update`] | The reads, writes and retries of one update of shared memory |
 //!
 //! # Driving a session
 //!
