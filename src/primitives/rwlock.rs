@@ -15,11 +15,11 @@ use crate::proto::rwlock::Access;
 /// The most readers that hold one read-write lock at once. Further readers wait.
 pub const MAX_READERS: u32 = crate::proto::rwlock::MAX_READERS;
 
-/// The name of a [`ReadRequest`].
+/// The type parameter of a [`ReadRequest`], which holds the lock's name.
 #[derive(Clone, Debug)]
 pub struct Read(String);
 
-/// The name of a [`WriteRequest`].
+/// The type parameter of a [`WriteRequest`], which holds the lock's name.
 #[derive(Clone, Debug)]
 pub struct Write(String);
 

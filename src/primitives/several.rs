@@ -15,7 +15,7 @@ use crate::proto::FencingToken;
 use crate::proto::memory::Fence;
 use crate::proto::several::{Chain, Step, ended, order};
 
-/// The names of a [`LockAllRequest`].
+/// The type parameter of a [`LockAllRequest`], which holds the locks' names.
 #[derive(Clone, Debug)]
 pub struct All(Vec<String>);
 
