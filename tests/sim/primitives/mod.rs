@@ -27,7 +27,7 @@ fn stage<const N: usize>() -> (Stage, [Client; N]) {
 /// The names of the locks that have a key on any node.
 fn held(stage: &mut Stage, client: &Client) -> Vec<String> {
     let listing = stage.call(client, async |caller| caller.locks.list().await);
-    listing.locks.into_iter().map(|(name, _)| name).collect()
+    listing.locks.into_keys().collect()
 }
 
 #[track_caller]
