@@ -25,12 +25,12 @@ const GATE: usize = SLOTS as usize;
 pub enum Host {
     /// As the library does.
     Shipped,
-    /// It assumes that a reader still has the gate when its slot is granted, and when it releases the gate.
+    /// It assumes that a reader still has the gate when its slot is granted, and when it extends the gate.
     GateUnchecked,
     /// A writer reports the last slot as cleared without acquiring it.
     SlotSkipped,
-    /// It ignores the outcome of the gate's release.
-    ReleaseUnchecked,
+    /// It ignores the outcome of the gate's extension.
+    ExtensionUnchecked,
 }
 
 /// The model of this host without a limit on unnoticed breaks.
@@ -136,12 +136,12 @@ impl Host {
                 actions
                     .extend(client.entry.uncleared().filter(clears).map(|slot| finish(Input::Cleared(slot))));
             }
-            Step::ReleaseGate if !matches!(self, Self::GateUnchecked | Self::ReleaseUnchecked) => {
-                // The reply to a successful release can be lost.
+            Step::ConfirmGate if !matches!(self, Self::GateUnchecked | Self::ExtensionUnchecked) => {
+                // A broken lease cannot be extended, and an extension can also fail for other reasons.
                 actions.push(finish(Input::Refused));
                 actions.extend(state.unbroken(index).gate.then(|| finish(Input::Done)));
             }
-            Step::ReleaseGate | Step::Refresh => actions.push(finish(Input::Done)),
+            Step::ConfirmGate | Step::Refresh => actions.push(finish(Input::Done)),
             Step::Grant if client.access == Access::Write && ROLES[index].contains(&Access::Read) => {
                 actions.extend((0..SLOTS).map(|random| Action::Downgrade(index, random)));
             }
@@ -191,7 +191,8 @@ impl Model for Host {
                 if let Some(lock) = acquired {
                     next.locks[lock] = Some(index);
                 }
-                if client.entry.step() == Step::ReleaseGate {
+                // A later release could only keep others waiting.
+                if client.entry.step() == Step::ConfirmGate {
                     next.locks[GATE].take_if(|holder| *holder == index);
                     next.broken[index][GATE] = false;
                 }

@@ -19,6 +19,11 @@ impl DistributedLock {
         self.inner.backend.semaphore_queue_ttl()
     }
 
+    /// Whether the release of a dropped guard is sent before this client's later requests.
+    pub(crate) fn keeps_order(&self) -> bool {
+        !self.inner.backend.queues_attempts()
+    }
+
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.inner, &other.inner)
     }

@@ -6,8 +6,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use super::held::{Held, lost};
 use super::request::{Deadline, Settings};
 use crate::lease::error::AcquireError;
-use crate::lease::report::NodeAnswer;
-use crate::lock::{LockGuard, ReleaseReport};
+use crate::lock::LockGuard;
 use crate::proto::memory::Fence;
 use crate::proto::rwlock::{Access, Entry, GRACE, Input, MAX_READERS, Step, Valid, reader_name};
 
@@ -87,10 +86,7 @@ impl Host<'_> {
                     *slot = gate.during(async { any.await.0 }).await.transpose()?;
                     Input::Done
                 }
-                Step::ReleaseGate => {
-                    let released = std::mem::take(gate).release().await;
-                    released.first().map_or(Input::Refused, |released| self.confirmation(released))
-                }
+                Step::ConfirmGate => self.confirm(std::mem::take(gate)).await,
                 Step::ClearSlots => {
                     if clearing.is_empty() {
                         clearing.extend(entry.uncleared().map(|index| self.clear(index)));
@@ -135,10 +131,13 @@ impl Host<'_> {
         }
     }
 
-    fn confirmation(&self, ReleaseReport { outcome, report }: &ReleaseReport) -> Input {
-        // A back end with a queue lists no nodes after a successful release.
-        let deletions = (!report.is_empty()).then(|| report.count(|answer| *answer == NodeAnswer::Released));
-        Input::of_release(*outcome, deletions, self.settings.locks.quorum())
+    async fn confirm(&self, mut gate: Held) -> Input {
+        let is_extended = gate.extend(self.passing.ttl).await;
+        // Waiting costs a round trip, and is needed only where the caller's next request could overtake it.
+        if !is_extended || !self.settings.locks.keeps_order() {
+            gate.release().await;
+        }
+        if is_extended { Input::Done } else { Input::Refused }
     }
 
     fn try_slot(&self, index: u32) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {

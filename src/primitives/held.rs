@@ -1,13 +1,14 @@
 //! The locks that an acquisition holds while it waits for others.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::request::Settings;
 use crate::lease::error::{AcquireError, ConfigError, ExtendError};
-use crate::lock::{LockGuard, LostReason, ReleaseReport};
+use crate::lock::{LockGuard, LostReason};
 use crate::proto::several::Renewal;
 
 /// Dropping it releases the locks and ends their renewal.
@@ -40,9 +41,16 @@ impl Held {
     /// Extends the leases that have aged.
     pub(super) async fn refresh(&mut self) {
         let aged = self.guards.iter().filter_map(|(guard, renewal)| {
-            renewal.filter(|renewal| renewal.has_aged(guard.remaining())).map(|renewal| renew(guard, renewal))
+            renewal
+                .filter(|renewal| renewal.has_aged(guard.remaining()))
+                .map(|renewal| renew(guard, renewal.ttl))
         });
         join_all(aged).await;
+    }
+
+    /// Extends every lease. Returns whether that succeeded.
+    pub(super) async fn extend(&mut self, ttl: Duration) -> bool {
+        join_all(self.guards.iter().map(|(guard, _)| renew(guard, ttl))).await.into_iter().all(|done| done)
     }
 
     pub(super) fn get(&self, position: usize) -> Option<&LockGuard> {
@@ -61,12 +69,12 @@ impl Held {
     }
 
     /// Releases the locks, so that the caller's next attempt does not meet them.
-    pub(super) async fn release(self) -> Vec<ReleaseReport> {
-        join_all(self.into_guards().into_iter().map(LockGuard::release)).await
+    pub(super) async fn release(self) {
+        join_all(self.into_guards().into_iter().map(LockGuard::release)).await;
     }
 }
 
-/// The error for a lease that has ended during an acquisition. Without a guard, only its release has shown that.
+/// The error for a lease that has ended during an acquisition. Without a guard, only an extension has shown that.
 pub(super) fn lost(resource: &str, guard: Option<&LockGuard>) -> AcquireError {
     let reason = guard.and_then(|guard| guard.lost_reason()).unwrap_or(LostReason::QuorumGone);
     AcquireError::LostWhileWaiting { resource: resource.to_owned(), reason }
@@ -78,7 +86,7 @@ async fn keep(guard: Arc<LockGuard>, renewal: Option<Renewal>, settings: Setting
         let Some(renewal) = renewal else { return std::future::pending().await };
         while guard.is_held() {
             locks.clock().sleep(renewal.pause(guard.remaining())).await;
-            renew(&guard, renewal).await;
+            renew(&guard, renewal.ttl).await;
         }
     };
     let overdue = async {
@@ -89,10 +97,15 @@ async fn keep(guard: Arc<LockGuard>, renewal: Option<Renewal>, settings: Setting
     let _ = guard.protect(futures_util::future::join(overdue, renewing)).await;
 }
 
-/// After a failure the previous deadline applies.
-async fn renew(guard: &LockGuard, renewal: Renewal) {
-    // ZooKeeper may have granted less than the TTL.
-    if let Err(ExtendError::Config(ConfigError::TtlFixed { granted, .. })) = guard.extend(renewal.ttl).await {
-        let _ = guard.extend(granted).await;
+/// Returns whether the lease was extended. After a failure the previous deadline applies.
+async fn renew(guard: &LockGuard, mut ttl: Duration) -> bool {
+    loop {
+        match guard.extend(ttl).await {
+            // ZooKeeper may have granted less than the TTL.
+            Err(ExtendError::Config(ConfigError::TtlFixed { granted, .. })) if granted < ttl => ttl = granted,
+            // An automatic extension has taken its place.
+            Err(ExtendError::Overtaken) => {}
+            extended => return extended.is_ok(),
+        }
     }
 }

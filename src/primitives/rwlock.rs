@@ -211,8 +211,8 @@ impl WriteGuard {
     /// Exchanges the write lock for a read lock with the same settings. No other writer comes in between.
     ///
     /// # Errors
-    /// [`AcquireError::LostWhileWaiting`] if the write lock was lost or broken first, or if its release is
-    /// not confirmed. Otherwise as [`ReadRequest::acquire`]. The write lock is released in every case.
+    /// [`AcquireError::LostWhileWaiting`] if the write lock was lost or broken first, or cannot be
+    /// extended. Otherwise as [`ReadRequest::acquire`]. The write lock is released in every case.
     pub async fn downgrade(self) -> Result<ReadGuard, AcquireError> {
         let name = self.guard.resource().to_owned();
         let (guard, barrier) = enter(&self.settings, &name, Access::Read, Some(self.guard)).await?;

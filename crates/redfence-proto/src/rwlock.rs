@@ -12,12 +12,10 @@
 //! and on the end of a lease being final.
 //!
 //! A break ends a lease without its holder's knowledge. A reader's lease outlasts the gate's, so a reader
-//! needs proof that it still had the gate when it got its slot. The gate's release provides it.
+//! needs proof that it still had the gate when it got its slot. An extension of the gate provides it,
+//! because a broken lease cannot be extended. A release does not: nodes without a vote execute it too.
 
 use core::time::Duration;
-
-use crate::Quorum;
-use crate::session::ReleaseOutcome;
 
 const READER: &str = "/reader-";
 
@@ -56,8 +54,8 @@ pub enum Step {
     TrySlot(u32),
     /// Wait for all slots, and keep the first.
     AwaitSlot,
-    /// Release the gate, and report [`Input::of_release`].
-    ReleaseGate,
+    /// Extend the gate in a round that begins now, and then release it.
+    ConfirmGate,
     /// Acquire and release each of the [`uncleared`](Entry::uncleared) slots.
     ClearSlots,
     /// Extend the gate's lease if it has aged during the wait.
@@ -73,22 +71,12 @@ pub enum Step {
 pub enum Input {
     /// The gate is acquired. The random number chooses a reader's first slot.
     Gate(u32),
-    /// The slot was not acquired, or the release does not prove that the gate was still held.
+    /// The slot was not acquired, or the gate was not extended.
     Refused,
     /// This slot was acquired and released.
     Cleared(u32),
     /// Any other step has finished, or a loss has interrupted the step.
     Done,
-}
-
-impl Input {
-    /// The end of [`Step::ReleaseGate`]. On Redis, `deletions` is the number of nodes that *answered* that
-    /// they deleted the key. The outcome also counts a node that has no key after a lost reply, which a
-    /// break can have caused.
-    pub fn of_release(outcome: ReleaseOutcome, deletions: Option<usize>, quorum: Quorum) -> Self {
-        let is_proven = deletions.is_none_or(|nodes| quorum.is_reached_by(nodes));
-        if outcome == ReleaseOutcome::Released && is_proven { Self::Done } else { Self::Refused }
-    }
 }
 
 /// Which of the client's leases are valid, as read *after* the step.
@@ -137,8 +125,8 @@ impl Entry {
     pub fn advance(&mut self, input: Input, valid: Valid) {
         self.step = match (self.step, input) {
             (Step::Grant | Step::Abandon, _) => self.step,
-            (Step::ReleaseGate, Input::Done) if valid.slot => Step::Grant,
-            (Step::ReleaseGate, _) => Step::Abandon,
+            (Step::ConfirmGate, Input::Done) if valid.slot => Step::Grant,
+            (Step::ConfirmGate, _) => Step::Abandon,
             // A slot that came after the gate was lost may have come after a writer had cleared it.
             _ if !valid.gate => Step::Abandon,
             (Step::AcquireGate, Input::Gate(random)) => match self.access {
@@ -149,7 +137,7 @@ impl Entry {
                 self.open &= !(1 << index);
                 if self.open == 0 { Step::AwaitSlot } else { Step::TrySlot((index + 1) % self.slots) }
             }
-            (Step::TrySlot(_) | Step::AwaitSlot, Input::Done) if valid.slot => Step::ReleaseGate,
+            (Step::TrySlot(_) | Step::AwaitSlot, Input::Done) if valid.slot => Step::ConfirmGate,
             (Step::ClearSlots, Input::Cleared(index)) if index < self.slots => {
                 self.open &= !(1 << index);
                 if self.open == 0 { Step::Refresh } else { Step::ClearSlots }
@@ -190,21 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_is_admitted_only_if_a_quorum_confirms_the_release_of_the_gate() {
-        use ReleaseOutcome::{NotHeld, Released, Unknown};
-        for (outcome, deletions, expected) in [
-            (Released, Some(2), Step::Grant),
-            (Released, None, Step::Grant),
-            (Released, Some(1), Step::Abandon),
-            (NotHeld, None, Step::Abandon),
-            (Unknown, None, Step::Abandon),
-        ] {
+    fn a_reader_is_admitted_only_if_its_gate_is_confirmed() {
+        for (input, expected) in [(Input::Done, Step::Grant), (Input::Refused, Step::Abandon)] {
             let mut entry = Entry::new(Access::Read);
             entry.advance(Input::Gate(0), GATE);
             entry.advance(Input::Done, Valid { gate: true, slot: true });
-            let released = Input::of_release(outcome, deletions, Quorum::of(3));
-            entry.advance(released, Valid { gate: false, slot: true });
-            assert_eq!(entry.step(), expected, "{outcome:?}, {deletions:?}");
+            assert_eq!(entry.step(), Step::ConfirmGate);
+            entry.advance(input, Valid { gate: false, slot: true });
+            assert_eq!(entry.step(), expected);
         }
     }
 

@@ -131,8 +131,8 @@ pub(super) fn rwlock() -> Vec<Entry> {
             &[WRITER_ALONE],
         ),
         entry(
-            ("rwlock-release-unchecked", "a reader ignores the outcome of its release of the gate"),
-            Host::ReleaseUnchecked,
+            ("rwlock-extension-unchecked", "a reader ignores the outcome of its extension of the gate"),
+            Host::ExtensionUnchecked,
             &[WRITER_ALONE],
         ),
     ]

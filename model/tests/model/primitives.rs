@@ -21,14 +21,14 @@ fn no_writer_is_valid_beside_another_lease_after_any_number_of_breaks() {
 
 #[test]
 fn each_wrong_host_puts_a_reader_beside_a_writer() {
-    use rwlock::Host::{GateUnchecked, ReleaseUnchecked, SlotSkipped};
-    for host in [GateUnchecked, SlotSkipped, ReleaseUnchecked] {
+    use rwlock::Host::{ExtensionUnchecked, GateUnchecked, SlotSkipped};
+    for host in [GateUnchecked, SlotSkipped, ExtensionUnchecked] {
         let violated = HasDiscoveries::AnyOf([rwlock::WRITER_ALONE].into());
         let checker = host.checker().finish_when(violated).spawn_bfs().join();
         let path = checker.assert_any_discovery(rwlock::WRITER_ALONE);
         assert_eq!([Access::Read, Access::Write].map(|access| path.last_state().holders(access)), [1, 1]);
         let has_break = path.into_actions().iter().any(|action| matches!(action, rwlock::Action::Break(_)));
-        assert!(has_break || host != ReleaseUnchecked);
+        assert!(has_break || host != ExtensionUnchecked);
     }
 }
 

@@ -35,9 +35,8 @@ fn a_broken_writer_cannot_downgrade() {
     stage.assert_safe();
 }
 
-/// A repeated release finds no key, as it would if the first one had deleted it.
 #[test]
-fn a_broken_writer_cannot_downgrade_when_a_reply_to_its_release_is_lost() {
+fn a_broken_writer_cannot_downgrade_when_a_node_restarts_meanwhile() {
     for ticks in 0..6 {
         let (mut stage, [old, new]) = stage();
         let broken = write(&mut stage, &old);
@@ -82,4 +81,22 @@ fn a_break_of_the_gate_leaves_readers_alone_and_a_break_of_a_slot_ends_one() {
     stage.pass(TTL / 2);
     assert!(next.is_held() && guard.lost_reason() == Some(LostReason::QuorumGone));
     stage.assert_safe();
+}
+
+/// The break misses one node, and another loads a dump from before it. Both would execute a release.
+#[test]
+fn a_broken_writer_cannot_downgrade_on_an_old_dump() {
+    let (mut stage, [old, new]) = stage();
+    let broken = write(&mut stage, &old);
+    stage.pass(MOMENT);
+    stage.world.save(0);
+    stage.world.refuse(new.host, 2, true);
+    break_lock(&mut stage, &new, NAME);
+    let writer = write(&mut stage, &new);
+    // The downgrade is over before anybody has rejoined the node.
+    stage.world.refuse(new.host, 0, true);
+    assert!(stage.world.turn_back(0));
+    stage.world.restart(Host::Node(0));
+    let downgraded = stage.call(&old, async |_| broken.downgrade().await);
+    assert!(downgraded.is_err() && writer.is_held());
 }

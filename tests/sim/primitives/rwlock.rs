@@ -230,6 +230,7 @@ fn an_uncontended_acquisition_takes_three_round_trips() {
         let (locks, clock) = (&caller.locks, &caller.clock);
         // The nodes load their scripts on first use.
         locks.write(NAME).await.unwrap().release().await;
+        locks.read(NAME).await.unwrap().release().await;
         let begun = clock.now();
         let _plain = locks.acquire("plain").await.unwrap();
         let round_trip = clock.now().since(begun);
