@@ -174,7 +174,7 @@ impl Backend {
             config.prefix.insert_str(0, &config.namespace);
         }
         match config.kind()? {
-            config::Kind::Redis => Redlock::new(config, clock, entropy).map(Self::Redlock),
+            config::Kind::Redis => Redlock::build(config, clock, entropy).map(Self::Redlock),
             #[cfg(feature = "etcd")]
             config::Kind::Etcd => etcd::queue(config, clock, entropy).map(Self::Etcd),
             #[cfg(feature = "postgres")]
@@ -280,7 +280,9 @@ impl Backend {
         resource: &'a str,
     ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
         Box::pin(async move {
-            on!(self, redlock => redlock.cluster.inspect(resource).await, queue => queue.inspect(resource).await)
+            on!(self,
+                redlock => redlock.cluster.inspect(resource, false).await,
+                queue => queue.inspect(resource).await)
         })
     }
 

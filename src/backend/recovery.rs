@@ -32,10 +32,10 @@ impl Backend {
 
     pub(crate) async fn readiness(&self) -> Report<Result<Inspection, NodeError>> {
         let Some(redlock) = self.as_redlock() else { return self.inspect(PROBE).await };
-        let seen = redlock.cluster.examine(PROBE, true).await;
+        let seen = redlock.cluster.inspect(PROBE, true).await;
         let is_current = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format)) == 0;
         match is_current && redlock.joins.recover_if_due(seen.availability()).await {
-            true => redlock.cluster.examine(PROBE, true).await,
+            true => redlock.cluster.inspect(PROBE, true).await,
             false => seen,
         }
     }

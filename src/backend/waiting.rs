@@ -59,7 +59,7 @@ impl<'a> Waiting<'a> {
         terms.holder = terms.holder.take().filter(|_| redlock.is_some());
         let (wakeup, busy) = match redlock {
             Some(_) if terms.any_permit => (Wakeup::Release, false),
-            Some(redlock) => redlock.contention.outlook(terms.resource, now),
+            Some(redlock) => redlock.contention.lock().outlook(terms.resource, now),
             None => (Wakeup::None, false),
         };
         let follows = terms.holder.is_some();
@@ -136,7 +136,7 @@ impl<'a> Waiting<'a> {
         let resource = self.terms.resource;
         self.won = true;
         if let (Some(redlock), Some(_)) = (self.redlock, self.machine.waiter()) {
-            redlock.contention.set_busy(resource, self.is_busy);
+            redlock.contention.lock().set_busy(resource, self.is_busy);
         }
         if let Some(freed) = self.freed {
             let handoff = self.backend.clock().now().since(freed);
@@ -206,7 +206,13 @@ impl<'a> Waiting<'a> {
         queued.subscribe(subscribe);
         if denied {
             queued.leave(self.config.quorum.all());
-            redlock.contention.deny(self.backend.clock().now());
+            let now = self.backend.clock().now();
+            if redlock.contention.lock().deny(now) {
+                tracing::warn!(
+                    "waiters are not served in order, because the nodes deny the wait list; allow \
+                     +zadd +zrem +zrange +zrank +subscribe +publish ~redfence:* &redfence:* in their ACL"
+                );
+            }
         }
     }
 

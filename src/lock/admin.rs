@@ -40,8 +40,9 @@ impl Admin<'_> {
     /// # Errors
     /// If the lock name is invalid.
     pub async fn break_lock(self, resource: &str, reason: &str) -> Result<Broken, ConfigError> {
+        let (backend, quorum) = (&self.locks.inner.backend, self.locks.quorum());
         let seen = self.locks.inspect(resource).await?;
-        let former = Overview::of(&seen, self.locks.quorum());
+        let former = Overview::of(&seen, quorum);
         let mut owners: BTreeSet<_> =
             seen.iter().filter_map(|node| node.answer.as_ref().ok()?.holder.clone()).collect();
         // A value that redfence did not write is another client's lock only if a quorum has it.
@@ -54,13 +55,10 @@ impl Admin<'_> {
         let holder = former.label.as_ref().map(|label| label.text.as_str());
         tracing::warn!(resource, reason, holder, "breaking the lock");
         let remaining = seen.iter().filter_map(|node| node.answer.as_ref().ok()?.remaining).max();
-        let start = self.locks.inner.backend.clock().now();
-        if let Err(report) =
-            self.locks.inner.backend.evict(resource, &owners, remaining.unwrap_or_default(), reason).await
-        {
-            let (resource, quorum) = (resource.to_owned(), self.locks.quorum());
-            let (needed, nodes, waited) =
-                (quorum.needed(), quorum.nodes(), self.locks.inner.backend.clock().now().since(start));
+        let start = backend.clock().now();
+        if let Err(report) = backend.evict(resource, &owners, remaining.unwrap_or_default(), reason).await {
+            let (resource, waited) = (resource.to_owned(), backend.clock().now().since(start));
+            let (needed, nodes) = (quorum.needed(), quorum.nodes());
             let refuses = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(e) if e.is_permanent());
             let error = match quorum.is_blocked_by(report.count(refuses)) {
                 true => AcquireError::Unusable { resource, needed, nodes, report },

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::check::{Defaults, HOUR, checked_ttl, in_range};
-use super::handle::DistributedLock;
+use super::handle::{DistributedLock, Inner};
 use crate::backend::{Backend, BackendConfig, Connector, Endpoint, url};
 use crate::credentials::CredentialsProvider;
 use crate::lease::clock::{Clock, Entropy, SystemClock, SystemEntropy};
@@ -377,6 +377,7 @@ impl LockBuilder {
         let mode = self.backend.mode;
         let backend = Backend::new(self.backend, clock, entropy)?;
         let id = self.backend_id.unwrap_or_else(|| backend.default_id());
-        Ok(DistributedLock::new(backend, self.defaults, id, self.label, mode))
+        let (defaults, label, turns) = (self.defaults, self.label, Default::default());
+        Ok(DistributedLock { inner: Arc::new(Inner { backend, defaults, id, label, turns, mode }) })
     }
 }

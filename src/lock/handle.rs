@@ -47,20 +47,10 @@ pub(super) struct Inner {
     pub(super) id: BackendId,
     pub(super) label: Option<Arc<str>>,
     pub(super) turns: Turns,
-    mode: Mode,
+    pub(super) mode: Mode,
 }
 
 impl DistributedLock {
-    pub(super) fn new(
-        backend: Backend,
-        defaults: Defaults,
-        id: BackendId,
-        label: Option<Arc<str>>,
-        mode: Mode,
-    ) -> Self {
-        Self { inner: Arc::new(Inner { backend, defaults, id, label, turns: Turns::default(), mode }) }
-    }
-
     pub(crate) fn clock(&self) -> &dyn Clock {
         self.inner.backend.clock()
     }

@@ -144,7 +144,6 @@ impl Listing {
         quorum: Quorum,
     ) -> Self {
         let mut seen = BTreeMap::<String, Vec<(NodeId, Inspection)>>::new();
-        let mut silence = Vec::new();
         let mut failed = Vec::new();
         for NodeReport { node, address, answer } in told {
             match answer {
@@ -153,7 +152,6 @@ impl Listing {
                 }),
                 Err(error) => {
                     without_vote.remove(node);
-                    silence.push((node, error.clone()));
                     failed.push(NodeReport { node, address, answer: error });
                 }
             }
@@ -163,7 +161,7 @@ impl Listing {
             let forgot = forgot
                 .map(|node| (node, Inspection { rejoin_in: Some(Duration::MAX), ..Inspection::free() }));
             let known = known.into_iter().chain(forgot).map(|(node, lock)| (node, Ok(lock)));
-            let silent = silence.iter().cloned().map(|(node, error)| (node, Err(error)));
+            let silent = failed.iter().map(|line| (line.node, Err(line.answer.clone())));
             let line = |(node, answer)| NodeReport { node, address: String::new(), answer };
             (resource, Overview::of(&known.chain(silent).map(line).collect(), quorum))
         };

@@ -10,10 +10,13 @@
 //! Every notice is a hint, and a timer makes up for one that is lost. No decision here affects mutual
 //! exclusion, since only an attempt acquires the lock.
 
+mod contention;
 #[cfg(test)]
 mod tests;
 
 use core::time::Duration;
+
+pub use contention::Contention;
 
 use crate::retry::Backoff;
 use crate::tally::MAX_NODES;

@@ -681,6 +681,7 @@ pub struct Signs {
     empty: NodeSet,
     epoch: Option<u64>,
     apart: bool,
+    was_empty: bool,
 }
 
 impl Signs {
@@ -690,6 +691,7 @@ impl Signs {
         match reply {
             Reply::Empty => {
                 self.empty.insert(node);
+                self.was_empty = true;
                 true
             }
             Reply::Mine(stand) => {
@@ -701,6 +703,11 @@ impl Signs {
             }
             _ => false,
         }
+    }
+
+    /// Whether any answer so far has called for a join.
+    pub const fn need_a_join(self) -> bool {
+        self.apart || self.was_empty
     }
 
     /// Whether no attempt can win before nodes have joined.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use redis::{ConnectionAddr, ConnectionInfo};
 use tokio_util::task::TaskTracker;
 
-use super::leases::{Drivers, Leases};
+use super::leases::{Drivers, Redlock};
 use super::nodes::{Cluster, Common, Node};
 use super::transport::{Dialer, Limits};
 use super::wire::layout::Layout;
@@ -24,13 +24,13 @@ use crate::proto::session::Mode;
 use crate::proto::tally::MAX_NODES;
 use crate::proto::{NodeId, Quorum};
 
-impl Leases {
+impl Redlock {
     /// The lock on the nodes of this configuration. Connects to nothing.
-    pub(super) fn build(
+    pub(crate) fn build(
         config: BackendConfig,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
-    ) -> Result<Arc<Self>, ConfigError> {
+    ) -> Result<Self, ConfigError> {
         let targets = parse(&config.nodes, &config.node_infos)?;
         check_tls(&targets, &config.tls)?;
         let is_one_group = matches!(&targets[..], [only] if only.topology != Topology::Standalone);

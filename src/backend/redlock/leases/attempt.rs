@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::client::Leases;
-use super::holder::{Attempt, Failed, Holder};
+use super::client::Redlock;
+use super::holder::{Failed, Holder};
 use crate::backend::Wanted;
 use crate::backend::redlock::recovery::Goal;
 use crate::backend::redlock::wire::Precedence;
@@ -18,15 +18,15 @@ use crate::proto::join::Signs;
 use crate::proto::session::{AcquireFailure, Config};
 use crate::proto::{Diagnosis, Owner, Refusals};
 
-impl Leases {
+impl Redlock {
     /// Tries once; again if nodes had to join first, and could do so at once.
-    pub(crate) async fn attempt(self: &Arc<Self>, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
+    pub(crate) async fn attempt(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
         self.attempt_noting(wanted, |_| {}).await
     }
 
     /// The same; `note` receives each owner value that is used.
     pub(super) async fn attempt_noting(
-        self: &Arc<Self>,
+        &self,
         wanted: &Wanted,
         mut note: impl FnMut(Owner),
     ) -> Result<LeaseHandle, AcquireError> {
@@ -62,19 +62,8 @@ impl Leases {
         self.cluster.quorum.is_blocked_by(failed.report.count(out))
     }
 
-    async fn vote(
-        self: &Arc<Self>,
-        wanted: &Wanted,
-        owner: Owner,
-    ) -> Result<Result<LeaseHandle, Failed>, AcquireError> {
-        let Wanted { resource, label, precedence, extend, ttl, .. } = wanted;
-        let attempt = Attempt {
-            leases: Arc::clone(self),
-            resource: resource.clone(),
-            label: label.clone(),
-            is_term: wanted.is_term,
-            precedence: precedence.clone(),
-        };
+    async fn vote(&self, wanted: &Wanted, owner: Owner) -> Result<Result<LeaseHandle, Failed>, AcquireError> {
+        let Wanted { extend, ttl, .. } = wanted;
         let config = Config {
             extend: *extend,
             extend_slack: extend.map_or(Duration::ZERO, |auto| auto.interval / 16),
@@ -83,7 +72,7 @@ impl Leases {
             ..self.config(*ttl, u8::try_from(ttl.as_millis() / 1_000 + 8).unwrap_or(u8::MAX))
         };
         let (decided, mut verdict) = oneshot::channel();
-        let line = self.drivers.start(Holder::new(attempt, config, owner, decided), &self.cluster);
+        let line = self.drivers.start(Holder::new(self, wanted, config, owner, decided), &self.cluster);
         tokio::select! {
             biased;
             verdict = &mut verdict => {

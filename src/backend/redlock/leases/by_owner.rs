@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use futures_util::stream::StreamExt;
 
 use super::call::{Decision, Patience, holder, stored};
-use super::client::Leases;
+use super::client::Redlock;
 use crate::backend::redlock::nodes::listing;
 use crate::backend::redlock::recovery::Goal;
 use crate::backend::redlock::wire::ReleaseNotice;
@@ -33,7 +33,7 @@ pub(crate) enum Standing {
 /// [`Session::renew`] or [`Session::check`].
 type Begin = fn(&Config, Owner, Timestamp, &mut Vec<Output>) -> Session;
 
-impl Leases {
+impl Redlock {
     /// Extends the owner's keys, and sets them again where a minority lacks them.
     pub(crate) async fn renew(
         &self,
@@ -171,7 +171,7 @@ impl Leases {
         let lost = |report, said| (Standing::Lost, self.uncounted(report, said, NodeAnswer::NotMine));
         loop {
             let call = self.call((resource, owner, ttl), ReleaseNotice::default(), patience, begin);
-            let Decision { outcome, report, needs_join, .. } = call.await;
+            let Decision { outcome, report, signs, .. } = call.await;
             match outcome {
                 Some(Event::Extended { valid_until, .. }) => return (Standing::Held(valid_until), report),
                 // No node was asked.
@@ -179,7 +179,7 @@ impl Leases {
                 Some(Event::NotExtended { reason: ExtendFailure::Lost, .. }) => {
                     return lost(report, &NodeAnswer::Extended);
                 }
-                _ if needs_join && self.joins.settled(Goal::Extend, first, began, None).await => {}
+                _ if signs.need_a_join() && self.joins.settled(Goal::Extend, first, began, None).await => {}
                 _ => return (Standing::Unknown, self.uncounted(report, &NodeAnswer::Extended, apart())),
             }
             began = self.cluster.clock.now();

@@ -7,14 +7,14 @@ use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Span;
 
-use super::client::Leases;
+use super::client::Redlock;
 use super::exchange::Exchange;
 use super::table::{Entry, Outbox, Signal, ask};
 use crate::backend::redlock::nodes::{Cluster, Node, Visit, Wait};
 use crate::backend::redlock::recovery::Joins;
 use crate::backend::redlock::transport::Connection;
 use crate::backend::redlock::wire::layout::Keys;
-use crate::backend::redlock::wire::{Answer, Message, Precedence, Question, ReleaseNotice};
+use crate::backend::redlock::wire::{Answer, Message, Question, ReleaseNotice};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::Signs;
 use crate::proto::session::{Config, ExtendFailure, Mode};
@@ -43,7 +43,7 @@ pub(crate) enum Patience {
 pub(super) struct Decision {
     pub(super) outcome: Option<Event>,
     pub(super) report: Report,
-    pub(super) needs_join: bool,
+    pub(super) signs: Signs,
     pub(super) is_final: bool,
 }
 
@@ -52,20 +52,18 @@ struct Call {
     joins: Arc<Joins>,
     /// The caller's owner value, if its keys may still have to be converted.
     unconverted: Option<Owner>,
-    told: ReleaseNotice,
     patience: Patience,
     /// The request under way at each node, by serial number. The session itself sets no time limit.
     waits: Vec<Option<(u32, Wait)>>,
     /// The round whose answers the report shows.
     round: Option<Round>,
     known: Decision,
-    signs: Signs,
     decided: Option<oneshot::Sender<Decision>>,
     span: Span,
     tracked: Option<TaskTrackerToken>,
 }
 
-impl Leases {
+impl Redlock {
     /// Returns once the outcome is known. The rest goes on, also if the caller is cancelled.
     pub(super) async fn call(
         &self,
@@ -79,22 +77,25 @@ impl Leases {
         let config = Config { node_timeout, ..self.config(ttl, RELEASE_ROUNDS) };
         let begin =
             |config: &Config, out: &mut _| begin(config, stored(cluster, owner), cluster.clock.now(), out);
-        let undecided =
-            || Decision { outcome: None, report: cluster.silence(), needs_join: false, is_final: false };
+        let undecided = || Decision {
+            outcome: None,
+            report: cluster.silence(),
+            signs: Signs::default(),
+            is_final: false,
+        };
         let call = Call {
             // A request that timed out may be answered later, so none is sent twice under one serial number.
             exchange: Exchange {
                 follows: false,
+                told: Some(told),
                 ..Exchange::new(cluster, cluster.keys(resource), config, begin)
             },
             joins: Arc::clone(&self.joins),
             unconverted: (stored(cluster, owner) != owner).then_some(owner),
-            told,
             patience,
             waits: vec![None; cluster.nodes.len()],
             round: None,
             known: undecided(),
-            signs: Signs::default(),
             decided: Some(decided),
             span: Span::current(),
             tracked: Some(cluster.tasks.token()),
@@ -165,8 +166,7 @@ impl Call {
             if Some(round) == self.round {
                 let sign =
                     if matches!(reply, Reply::Mine(Stand { epoch: 0, .. })) { Reply::Empty } else { reply };
-                if self.exchange.config.mode == Mode::Fenced && self.signs.note(node, sign) {
-                    self.known.needs_join = true;
+                if self.exchange.config.mode == Mode::Fenced && self.known.signs.note(node, sign) {
                     self.joins.call();
                 }
                 // Repeating a release takes nothing back.
@@ -193,13 +193,7 @@ impl Call {
                         self.known.outcome =
                             Some(Event::NotExtended { round: 1, reason: ExtendFailure::Lost });
                     }
-                    self.exchange.send(
-                        (to, round, request),
-                        self.told,
-                        Precedence::Unordered,
-                        &self.span,
-                        outbox,
-                    );
+                    self.exchange.send(to, round, request, &self.span, outbox);
                 }
                 Output::Event(event) => self.known.outcome = self.known.outcome.or(Some(event)),
             }

@@ -1,4 +1,4 @@
-//! What the sessions of one lock client share.
+//! One lock client, and what its sessions share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,26 +7,41 @@ use super::drivers::Drivers;
 use super::watch::Watch;
 use crate::backend::redlock::nodes::Cluster;
 use crate::backend::redlock::recovery::Joins;
-use crate::lease::Releases;
+use crate::lease::{Capabilities, Releases};
 use crate::proto::Ttl;
+use crate::proto::acquisition::Contention;
 use crate::proto::retry::Backoff;
 use crate::proto::session::Config;
+use crate::sync::Mutex;
 
+/// The lock on a quorum of Redis nodes. Its sessions can outlive it.
 #[derive(Debug)]
-pub(crate) struct Leases {
+pub(crate) struct Redlock {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) joins: Arc<Joins>,
+    pub(crate) contention: Mutex<Contention>,
     pub(super) watch: Arc<Watch>,
     pub(super) drivers: Arc<Drivers>,
     pub(super) releases: Arc<Releases>,
 }
 
-impl Leases {
-    pub(crate) fn new(cluster: Cluster, drivers: Arc<Drivers>) -> Arc<Self> {
+impl Drop for Redlock {
+    fn drop(&mut self) {
+        self.joins.stop();
+    }
+}
+
+impl Redlock {
+    pub(crate) fn new(cluster: Cluster, drivers: Arc<Drivers>) -> Self {
         let cluster = Arc::new(cluster);
         let joins = Joins::new(Arc::clone(&cluster));
         let watch = Watch::new(Arc::clone(&joins), Arc::clone(&drivers));
-        Arc::new(Self { cluster, joins, watch, drivers, releases: Arc::default() })
+        Self { cluster, joins, contention: Mutex::default(), watch, drivers, releases: Arc::default() }
+    }
+
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        let min_ttl = self.cluster.settings.drift.min_ttl();
+        Capabilities { fair: true, native_token: false, fixed_ttl: false, extend_by_owner: true, min_ttl }
     }
 
     /// The settings of a session that does not extend by itself.

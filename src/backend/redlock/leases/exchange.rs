@@ -27,6 +27,10 @@ pub(super) struct Exchange {
     pub(super) tag: Tag,
     /// Whether a release may be sent behind an unanswered request.
     pub(super) follows: bool,
+    /// How its grants relate to the wait list.
+    pub(super) precedence: Precedence,
+    /// What its releases tell the waiters, if that is not what the session has heard.
+    pub(super) told: Option<ReleaseNotice>,
 }
 
 /// A request to one node.
@@ -64,18 +68,24 @@ impl Exchange {
             lanes: cluster.nodes.iter().map(|_| Lane::default()).collect(),
             tag: Tag { session: 0, serial: 0 },
             follows: true,
+            precedence: Precedence::Unordered,
+            told: None,
         }
     }
 
     /// Carries out an [`Output::Send`], as part of the work `span`.
     pub(super) fn send(
         &mut self,
-        (to, round, request): (NodeSet, Round, Request),
-        told: ReleaseNotice,
-        precedence: Precedence,
+        to: NodeSet,
+        round: Round,
+        request: Request,
         span: &Span,
         outbox: &mut Outbox,
     ) {
+        let process = self.cluster.notifications.process(self.session.owner());
+        let told = self.told.unwrap_or(ReleaseNotice { best: self.session.best(), process });
+        // A holder that restores its key does not queue.
+        let precedence = if round == Round::Grant { self.precedence.clone() } else { Precedence::Unordered };
         self.tag.serial = self.tag.serial.wrapping_add(1);
         let operation = self.session.operation(&self.config, round, request);
         let question = Arc::new(Question::new(self.tag, &self.keys, operation, told, precedence));

@@ -10,12 +10,13 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::client::Leases;
+use super::client::Redlock;
 use super::exchange::Exchange;
 use super::table::{Entry, Outbox, Signal};
-use super::watch::Watched;
+use super::watch::{Watch, Watched};
+use crate::backend::Wanted;
 use crate::backend::redlock::recovery::Goal;
-use crate::backend::redlock::wire::{Answer, Precedence, ReleaseNotice};
+use crate::backend::redlock::wire::{Answer, Precedence};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::Step;
 use crate::lease::report::{NodeAnswer, Report};
@@ -37,22 +38,17 @@ pub(super) struct Failed {
 
 pub(super) type Verdict = Result<Lease, Failed>;
 
-/// What an attempt is about.
-pub(super) struct Attempt {
-    pub(super) leases: Arc<Leases>,
-    pub(super) resource: String,
-    /// Who holds the lock then, for people.
-    pub(super) label: Option<Arc<str>>,
-    pub(super) is_term: bool,
-    pub(super) precedence: Precedence,
-}
-
 pub(super) struct Holder {
-    attempt: Attempt,
+    watch: Arc<Watch>,
+    resource: String,
+    /// Who holds the lock then, for people.
+    label_text: Option<Arc<str>>,
+    is_term: bool,
     exchange: Exchange,
     start: Timestamp,
     /// What each node said last.
     said: Vec<NodeAnswer>,
+    /// Since the attempt or the latest extension began.
     signs: Signs,
     /// Nodes that answered the first request without granting it.
     ungranted: NodeSet,
@@ -89,8 +85,6 @@ struct Extending {
     /// When its first round began, and when this one did.
     first: Timestamp,
     began: Timestamp,
-    /// A node had no vote, or was in another epoch than the rest.
-    needs_join: bool,
     /// The round has failed, and [`Signal::Joined`] tells whether to repeat it.
     is_joining: bool,
 }
@@ -133,12 +127,12 @@ impl Entry for Holder {
 
 impl Holder {
     pub(super) fn new(
-        attempt: Attempt,
+        Redlock { cluster, watch, .. }: &Redlock,
+        Wanted { resource, label, is_term, precedence, .. }: &Wanted,
         config: Config,
         owner: Owner,
         decided: oneshot::Sender<Verdict>,
     ) -> Box<Self> {
-        let (cluster, resource) = (&attempt.leases.cluster, attempt.resource.as_str());
         let (keys, start) = (cluster.keys(resource), cluster.clock.now());
         let hint = cluster.numbers.hint(keys.slot);
         let exchange =
@@ -152,8 +146,11 @@ impl Holder {
             work: Work::new(spans::attempt(resource, owner)),
             _tracked: cluster.tasks.token(),
             unheard: cluster.quorum.all(),
-            attempt,
-            exchange,
+            watch: Arc::clone(watch),
+            resource: resource.clone(),
+            label_text: label.clone(),
+            is_term: *is_term,
+            exchange: Exchange { precedence: precedence.clone(), ..exchange },
             start,
             signs: Signs::default(),
             ungranted: NodeSet::EMPTY,
@@ -189,19 +186,7 @@ impl Holder {
             match output {
                 Output::Send { to, round, request } => {
                     self.begin(round, request);
-                    let Exchange { cluster, session, .. } = &self.exchange;
-                    let process = cluster.notifications.process(session.owner());
-                    let told = ReleaseNotice { best: session.best(), process };
-                    // A holder that restores its key does not queue.
-                    let precedence =
-                        if round == Round::Grant { &self.attempt.precedence } else { &Precedence::Unordered };
-                    self.exchange.send(
-                        (to, round, request),
-                        told,
-                        precedence.clone(),
-                        self.work.span(),
-                        outbox,
-                    );
+                    self.exchange.send(to, round, request, self.work.span(), outbox);
                 }
                 Output::Event(event) => self.work.span().clone().in_scope(|| self.tell(event, outbox)),
             }
@@ -217,10 +202,9 @@ impl Holder {
             self.stop_waiting_for_join(ExtendFailure::NoQuorum);
             let began = self.exchange.cluster.clock.now();
             self.signs = Signs::default();
-            self.extending =
-                Some(Extending { round, ttl, first: began, began, needs_join: false, is_joining: false });
+            self.extending = Some(Extending { round, ttl, first: began, began, is_joining: false });
         }
-        let (resource, owner) = (&self.attempt.resource, self.exchange.session.owner());
+        let (resource, owner) = (&self.resource, self.exchange.session.owner());
         match round {
             _ if round == self.round || self.lease.is_none() => return,
             Round::Extend(_) => self.work.begin(|| spans::extend(resource, owner)),
@@ -232,7 +216,7 @@ impl Holder {
 
     fn answered(&mut self, node: NodeId, round: Round, answer: Answer) {
         tracing::debug!(
-            resource = self.attempt.resource,
+            resource = self.resource,
             owner = self.exchange.session.owner().short(),
             node = self.exchange.cluster.nodes[node.index()].address,
             %round,
@@ -255,18 +239,17 @@ impl Holder {
             self.leave_lists();
         }
         if round != Round::Release && self.signs.note(node, answer.reply) {
-            self.attempt.leases.joins.call();
-            self.extending.iter_mut().for_each(|extending| extending.needs_join = true);
+            self.watch.joins.call();
         }
         self.input(Input::Reply { node, round, reply: answer.reply });
     }
 
     /// A grant removes the winner from that node's wait list. The other nodes must be told.
     fn leave_lists(&mut self) {
-        if let (Precedence::Listed(entry), Some(_)) = (&self.attempt.precedence, &self.lease) {
+        if let (Precedence::Listed(entry), Some(_)) = (&self.exchange.precedence, &self.lease) {
             Arc::clone(entry).leave(std::mem::take(&mut self.ungranted));
             if self.unheard.is_empty() {
-                self.attempt.precedence = Precedence::Unordered;
+                self.exchange.precedence = Precedence::Unordered;
             }
         }
     }
@@ -311,14 +294,14 @@ impl Holder {
             self.exchange.cluster.tasks.spawn(signing);
         }
         if let Some(lease) = self.lease.take().map(Attended::leave) {
-            tracing::info!(resource = self.attempt.resource, owner = lease.owner().short(), "kept");
+            tracing::info!(resource = self.resource, owner = lease.owner().short(), "kept");
             tokio::spawn(async move { lease.lost().await });
         }
     }
 
     /// Tells the caller, and the log: each event once.
     fn tell(&mut self, event: Event, outbox: &mut Outbox) {
-        let (resource, clock) = (self.attempt.resource.as_str(), &self.exchange.cluster.clock);
+        let (resource, clock) = (self.resource.as_str(), &self.exchange.cluster.clock);
         // What is only logged is found out where somebody reads the log.
         let owner = || self.exchange.session.owner().short();
         let elapsed = || clock.now().since(self.start);
@@ -333,23 +316,16 @@ impl Holder {
                     nodes = %self.report(),
                     "acquired"
                 );
-                let clock = Arc::clone(&self.exchange.cluster.clock);
+                let (owner, clock) = (self.exchange.session.owner(), Arc::clone(clock));
                 let cap = self.exchange.config.extend.map(|auto| self.start + auto.max_hold);
-                let lease = Lease::new(
-                    resource.to_owned(),
-                    self.exchange.session.owner(),
-                    token,
-                    valid_until,
-                    cap,
-                    clock,
-                );
+                let lease = Lease::new(resource.to_owned(), owner, token, valid_until, cap, clock);
                 self.lease = Some(Attended::new(lease.clone()));
-                self.watched = Some(self.attempt.leases.watch.add());
+                self.watched = Some(self.watch.add());
                 self.work.end("acquired");
                 self.decide(Ok(lease), outbox);
-                let token = token.filter(|_| self.attempt.is_term);
+                let token = token.filter(|_| self.is_term);
                 let label = |text| Label::new(text, self.exchange.cluster.clock.unix_micros());
-                self.label = self.attempt.label.as_deref().map(|text| label(text).with_token(token).into());
+                self.label = self.label_text.as_deref().map(|text| label(text).with_token(token).into());
                 self.sign(valid_until);
                 self.leave_lists();
             }
@@ -404,11 +380,12 @@ impl Holder {
 
     /// Holds the failure of this round back if a join may cure it. Returns whether it does.
     fn wait_for_join(&mut self, round: u32, outbox: &mut Outbox) -> bool {
-        let latest = self.extending.as_mut().filter(|latest| latest.round == round && latest.needs_join);
+        let latest =
+            self.extending.as_mut().filter(|latest| latest.round == round && self.signs.need_a_join());
         let Some(Extending { first, began, is_joining, .. }) = latest else { return false };
         *is_joining = true;
         let (joins, id, first, began) =
-            (Arc::clone(&self.attempt.leases.joins), self.exchange.tag.session, *first, *began);
+            (Arc::clone(&self.watch.joins), self.exchange.tag.session, *first, *began);
         outbox.errands.push(Box::pin(async move {
             vec![(id, Signal::Joined(round, joins.settled(Goal::Extend, first, began, None).await))]
         }));
@@ -437,7 +414,7 @@ impl Holder {
     }
 
     fn extension_failed(&mut self, round: u32, reason: ExtendFailure) {
-        let (resource, owner) = (self.attempt.resource.as_str(), || self.exchange.session.owner().short());
+        let (resource, owner) = (self.resource.as_str(), || self.exchange.session.owner().short());
         let report = self.report();
         tracing::warn!(resource, owner = owner(), round, %reason, nodes = %report, "not extended");
         if let Some(lease) = &self.lease {

@@ -17,5 +17,5 @@ mod watch;
 
 pub(crate) use by_owner::Standing;
 pub(crate) use call::Patience;
-pub(crate) use client::Leases;
+pub(crate) use client::Redlock;
 pub(crate) use drivers::Drivers;

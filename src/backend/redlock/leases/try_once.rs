@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, try_join};
 use futures_util::stream::StreamExt;
 
-use super::client::Leases;
+use super::client::Redlock;
 use crate::backend::Wanted;
 use crate::backend::redlock::nodes::Node;
 use crate::lease::LeaseHandle;
@@ -15,8 +15,8 @@ use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::split::{Next, Shortfall, Sighting, TryOnce, Votes};
 use crate::proto::{NodeSet, Owner};
 
-impl Leases {
-    pub(crate) async fn try_once(self: &Arc<Self>, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
+impl Redlock {
+    pub(crate) async fn try_once(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
         let (clock, quorum) = (&*self.cluster.clock, self.cluster.quorum);
         let (begun, mut call, mut owners, mut attempts) = (clock.now(), TryOnce::default(), Vec::new(), 0);
         loop {

@@ -18,7 +18,7 @@ use crate::proto::rejoin::POLL;
 /// The held leases of one lock client.
 #[derive(Debug)]
 pub(super) struct Watch {
-    joins: Arc<Joins>,
+    pub(super) joins: Arc<Joins>,
     drivers: Arc<Drivers>,
     leases: AtomicUsize,
     is_running: AtomicBool,

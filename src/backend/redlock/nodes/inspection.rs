@@ -22,13 +22,8 @@ impl Cluster {
         self.report(join_all(locks).await)
     }
 
-    /// Asks every node what it knows of a lock; `None` after `node_timeout`.
-    pub(crate) async fn inspect(&self, resource: &str) -> Report<Result<Inspection, NodeError>> {
-        self.examine(resource, false).await
-    }
-
-    /// The same. With `writable`, a node that refuses writes counts as failed.
-    pub(crate) async fn examine(
+    /// Asks every node what it knows of a lock. With `writable`, a node that refuses writes counts as failed.
+    pub(crate) async fn inspect(
         &self,
         resource: &str,
         writable: bool,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, Weak};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use redis::{FromRedisValue, ToRedisArgs, Value};
@@ -20,7 +20,6 @@ use crate::sync::Mutex;
 const GREET_AGAIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct Node {
-    pub(super) me: Weak<Self>,
     pub(crate) id: NodeId,
     /// Without credentials.
     pub(crate) address: String,
@@ -71,16 +70,7 @@ impl Node {
         let (greetings, converting, traffic) = Default::default();
         let (address, common) = (dialer.target.address(), Arc::clone(common));
         let link = Link::new(id, dialer, common.limits, Arc::clone(&common.clock), observer);
-        Arc::new_cyclic(|me| Self {
-            me: me.clone(),
-            id,
-            address,
-            link,
-            common,
-            greetings,
-            converting,
-            traffic,
-        })
+        Arc::new(Self { id, address, link, common, greetings, converting, traffic })
     }
 
     pub(super) fn greetings(&self) -> MutexGuard<'_, Greetings> {
@@ -113,7 +103,7 @@ impl Node {
 
     /// A node is greeted first on every connection. Later it is greeted now and then, and nobody waits for it.
     pub(super) async fn greet_if_due(
-        &self,
+        self: &Arc<Self>,
         connection: &Connection,
         generation: u64,
         now: Timestamp,
@@ -137,9 +127,9 @@ impl Node {
         if is_new || waits {
             Box::pin(self.greet(connection)).await?;
             self.link.advance();
-        } else if is_old && let Some(node) = self.me.upgrade() {
+        } else if is_old {
             // Queued before the question, on the same connection.
-            let connection = connection.clone();
+            let (node, connection) = (Arc::clone(self), connection.clone());
             self.greetings().at = now;
             tokio::spawn(async move {
                 if node.greet(&connection).await.is_err() {
@@ -152,7 +142,7 @@ impl Node {
     }
 
     /// Performs the handshake, and notes what the node is.
-    pub(super) async fn greet(&self, connection: &Connection) -> Result<Greeting, Fault> {
+    pub(super) async fn greet(self: &Arc<Self>, connection: &Connection) -> Result<Greeting, Fault> {
         let greeting = handshake::greet(connection, &self.common.layout, &self.address).await?;
         self.observe(&greeting);
         let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());
@@ -160,11 +150,8 @@ impl Node {
         (known.at, known.blind, known.done) = (now, blind, true);
         known.epoch = greeting.probe.record.epoch.unwrap_or(0);
         drop(known);
-        if greeting.scan.is_some()
-            && self.converting.try_lock().is_ok()
-            && let Some(node) = self.me.upgrade()
-        {
-            self.common.tasks.spawn(node.convert_in_background());
+        if greeting.scan.is_some() && self.converting.try_lock().is_ok() {
+            self.common.tasks.spawn(Arc::clone(self).convert_in_background());
         }
         Ok(greeting)
     }

@@ -1,17 +1,19 @@
 //! How far the wall clocks of nodes are off. Keys end by them: a clock that is set ends locks early, or
 //! late.
 
+use std::sync::Arc;
+
 use super::node::Node;
 use crate::backend::redlock::transport::Connection;
 use crate::metrics;
 
 impl Node {
     /// Asks the node for its time, if somebody wants to see that. Nobody waits for it.
-    pub(super) fn measure_skew(&self, connection: &Connection) {
-        let is_wanted = metrics::wants_clocks() && !self.greetings().hides_time;
-        let (Some(node), connection) = (self.me.upgrade().filter(|_| is_wanted), connection.clone()) else {
+    pub(super) fn measure_skew(self: &Arc<Self>, connection: &Connection) {
+        if !metrics::wants_clocks() || self.greetings().hides_time {
             return;
-        };
+        }
+        let (node, connection) = (Arc::clone(self), connection.clone());
         tokio::spawn(async move {
             let before = node.common.clock.unix_micros();
             match connection.query::<(u64, u64)>("TIME").await {

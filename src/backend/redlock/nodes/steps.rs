@@ -1,5 +1,7 @@
 //! The commands of a rejoin and of an operator, carried out on one Redis node.
 
+use std::sync::Arc;
+
 use redis::{FromRedisValue, ToRedisArgs, Value};
 use tracing::Instrument;
 
@@ -21,7 +23,7 @@ type RawPage = (u64, Option<String>, Vec<(String, String, u64)>);
 
 impl Node {
     /// Executes one command of a rejoin. None is sent twice: a late copy could arrive in a later part of the run.
-    pub(crate) async fn execute(&self, command: Command) -> Result<Response, NodeError> {
+    pub(crate) async fn execute(self: &Arc<Self>, command: Command) -> Result<Response, NodeError> {
         match command {
             Command::Probe => match (self.probe().await?.probe, self.objection()) {
                 // One server is one voter, and has one seat.
@@ -53,7 +55,7 @@ impl Node {
     }
 
     /// Performs the handshake.
-    pub(crate) async fn probe(&self) -> Result<Greeting, NodeError> {
+    pub(crate) async fn probe(self: &Arc<Self>) -> Result<Greeting, NodeError> {
         Ok(self.link.with_connection(|connection, _| async move { self.greet(&connection).await }).await?)
     }
 
@@ -82,7 +84,7 @@ impl Node {
     }
 
     /// Raises the token floor, and can declare restarts safe. Returns false if the node has no vote.
-    pub(crate) async fn amend(&self, floor: u64, trust_restarts: bool) -> Result<bool, NodeError> {
+    pub(crate) async fn amend(self: &Arc<Self>, floor: u64, trust_restarts: bool) -> Result<bool, NodeError> {
         let call =
             ("EVAL", Script::Amend.text(), 1, &self.common.layout.record, floor, u8::from(trust_restarts));
         // The handshake first: a restart that has already happened must not become a trusted one.
@@ -95,7 +97,11 @@ impl Node {
     }
 
     /// Runs a script that begins with the handshake.
-    async fn step<T: FromRedisValue>(&self, script: Script, step: impl ToRedisArgs) -> Result<T, NodeError> {
+    async fn step<T: FromRedisValue>(
+        self: &Arc<Self>,
+        script: Script,
+        step: impl ToRedisArgs,
+    ) -> Result<T, NodeError> {
         let asking = |connection: Connection, _| async move {
             // Where scripts cannot call INFO, the client must first read the incarnation on this connection.
             if *connection.sight() != Sight::Scripts {

@@ -31,7 +31,7 @@ impl Node {
     }
 
     /// Completes the scan, which any number of clients may continue. Returns whether there was one.
-    pub(crate) async fn convert(&self) -> Result<bool, NodeError> {
+    pub(crate) async fn convert(self: &Arc<Self>) -> Result<bool, NodeError> {
         let waited = self.converting.try_lock().is_err();
         let _alone = self.converting.lock().await;
         // A cursor is valid on one connection only, because the server may restart.
@@ -47,7 +47,7 @@ impl Node {
     }
 
     /// Converts one lease ahead of the scan, if the node has it.
-    pub(crate) async fn convert_lease(&self, keys: &Keys, owner: Owner) -> Result<(), NodeError> {
+    pub(crate) async fn convert_lease(self: &Arc<Self>, keys: &Keys, owner: Owner) -> Result<(), NodeError> {
         let converting = |connection, _| async move {
             self.greet(&connection).await?;
             self.convert_keys(&connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock)).await?;

@@ -66,20 +66,24 @@ pub(crate) struct Link {
     state: Mutex<State>,
     /// When a step of setting up the connection last completed, in microseconds.
     advanced: AtomicU64,
-    /// The generation of the latest connection attempt, readable while it runs.
-    attempted: AtomicU64,
+    /// Counts connection attempts, so that an old failure cannot close a newer connection. It changes only
+    /// while `state` is held.
+    generation: AtomicU64,
 }
 
+#[derive(Default)]
 struct State {
     open: Option<Open>,
-    /// Counts connections, so that an old failure cannot close a newer one.
+    failure: Option<Failure>,
+}
+
+/// The latest connection attempt has failed.
+struct Failure {
+    /// Told to those who ask during the pause: why there is no connection, as it was.
+    error: NodeError,
     generation: u64,
-    failures: u32,
-    not_before: Option<Timestamp>,
-    /// Told to those who ask during a pause: why there is no connection, as it was.
-    last_error: NodeError,
-    /// The generation that failed with `last_error`.
-    failed: u64,
+    in_a_row: u32,
+    not_before: Timestamp,
 }
 
 /// The connection that is asked, and when it was opened.
@@ -127,8 +131,7 @@ impl Link {
         clock: Arc<dyn Clock>,
         observer: Arc<dyn Observer>,
     ) -> Self {
-        let last_error = NodeError::Unreachable(String::new());
-        let state = State { open: None, generation: 0, failures: 0, not_before: None, last_error, failed: 0 };
+        let (state, advanced, generation) = Default::default();
         Self {
             id,
             address: dialer.target.address(),
@@ -136,9 +139,9 @@ impl Link {
             limits,
             clock,
             observer,
-            state: Mutex::new(state),
-            advanced: AtomicU64::new(0),
-            attempted: AtomicU64::new(0),
+            state,
+            advanced,
+            generation,
         }
     }
 
@@ -153,7 +156,11 @@ impl Link {
     /// The number of the open connection, if there is one.
     pub(crate) fn current(&self) -> Option<u64> {
         let state = self.state.try_lock().ok()?;
-        state.open.as_ref().filter(|open| !open.0.has_ended()).map(|_| state.generation)
+        state.open.as_ref().filter(|open| !open.0.has_ended()).map(|_| self.generation())
+    }
+
+    fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
     }
 
     /// Notes that a step of setting up the connection has completed.
@@ -186,7 +193,7 @@ impl Link {
     }
 
     async fn connection(&self) -> Result<(Connection, u64), NodeError> {
-        let arrived = self.attempted.load(Ordering::Relaxed);
+        let arrived = self.generation();
         let mut state = self.state.lock().await;
         // Found without losing a request on it.
         drop(state.open.take_if(|open| open.0.has_ended()));
@@ -200,48 +207,46 @@ impl Link {
             self.observer.closed(self.id);
         }
         if let Some(open) = &state.open {
-            return Ok((open.0.clone(), state.generation));
+            return Ok((open.0.clone(), self.generation()));
         }
         Box::pin(self.open(&mut state, arrived)).await
     }
 
     /// `arrived`: the latest attempt that had started when the request was made.
     async fn open(&self, state: &mut State, arrived: u64) -> Result<(Connection, u64), NodeError> {
-        if let Some(not_before) = state.not_before
-            && self.clock.now() < not_before
+        if let Some(failure) = state.failure.as_ref().filter(|failure| self.clock.now() < failure.not_before)
         {
             // A permanent error ends the caller's retries, so it must not be older than the request.
-            if !state.last_error.is_permanent() || state.failed > arrived {
-                return Err(state.last_error.clone());
+            if !failure.error.is_permanent() || failure.generation > arrived {
+                return Err(failure.error.clone());
             }
-            tokio::time::sleep(not_before.since(self.clock.now())).await;
+            tokio::time::sleep(failure.not_before.since(self.clock.now())).await;
         }
-        state.generation += 1;
-        self.attempted.store(state.generation, Ordering::Relaxed);
+        let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
         match self.connect().await {
             Ok(pump) => {
                 let connection = pump.connection().clone();
-                state.open = Some(Open(connection.clone(), self.clock.now()));
-                state.failures = 0;
-                state.not_before = None;
-                state.last_error = NodeError::Unreachable(String::new());
+                *state = State { open: Some(Open(connection.clone(), self.clock.now())), failure: None };
                 self.advance();
-                self.observer.opened(self.id, state.generation, pump);
-                Ok((connection, state.generation))
+                self.observer.opened(self.id, generation, pump);
+                Ok((connection, generation))
             }
             Err(error) => {
-                if error.is_permanent() && error.kind() != state.last_error.kind() {
+                let before = state.failure.take();
+                if error.is_permanent()
+                    && before.as_ref().is_none_or(|before| before.error.kind() != error.kind())
+                {
                     tracing::warn!(node = %self.address, %error, "cannot connect");
                 } else {
                     tracing::debug!(node = %self.address, %error, "cannot connect");
                 }
+                let in_a_row = before.map_or(1, |before| before.in_a_row.saturating_add(1));
                 let pause = match error.is_permanent() {
                     true => AFTER_REJECTION.min(self.limits.suspicion / 2),
-                    false => RECONNECT.delay(state.failures, 1.0),
+                    false => RECONNECT.delay(in_a_row - 1, 1.0),
                 };
-                (state.last_error, state.failed) = (error.clone(), state.generation);
-                state.not_before = Some(self.clock.now() + pause);
-                state.failures = state.failures.saturating_add(1);
+                let not_before = self.clock.now() + pause;
+                state.failure = Some(Failure { error: error.clone(), generation, in_a_row, not_before });
                 Err(error)
             }
         }
@@ -272,7 +277,7 @@ impl Link {
     /// Gives this connection up, unless there is a newer one.
     pub(crate) async fn close(&self, generation: u64, reason: &str) {
         let mut state = self.state.lock().await;
-        if state.generation == generation && state.open.is_some() {
+        if self.generation() == generation && state.open.is_some() {
             tracing::debug!(node = %self.address, reason, "connection closed");
             state.open = None;
             self.observer.closed(self.id);

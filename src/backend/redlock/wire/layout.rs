@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use super::loadable::Loadable;
-use super::precedence::Precedence;
 use crate::proto::lua::{CLOCK_BOUND, Script, TOMBSTONE_PREFIX};
 use crate::proto::namespace::Namespace;
 use crate::proto::scripts::{self, NODE_RECORD, RESERVED, Slot};
-use crate::proto::{Operation, Owner, Request, waitlist};
+use crate::proto::{Owner, waitlist};
 
 #[derive(Debug)]
 pub(crate) struct Layout {
@@ -112,31 +111,9 @@ impl Layout {
         self.acquire_above_clock.is_some()
     }
 
-    /// The script that an operation runs. Classic Redlock sets its key with a plain command, unless it has
-    /// waited. `blind`: scripts cannot see the server's incarnation.
-    pub(crate) fn script(
-        &self,
-        operation: &Operation,
-        precedence: &Precedence,
-        blind: bool,
-    ) -> Option<&Loadable> {
-        Some(self.get(match operation {
-            Operation::Request(Request::AcquireClassic { .. }) => {
-                matches!(precedence, Precedence::Listed(_)).then_some(Script::AcquireClassic)?
-            }
-            Operation::Request(Request::Acquire { .. }) | Operation::Restore { .. } => {
-                match self.acquire_above_clock.as_ref().filter(|_| blind) {
-                    Some(script) => return Some(script),
-                    None => Script::Acquire,
-                }
-            }
-            Operation::Request(Request::Confirm { .. }) => Script::Confirm,
-            Operation::Request(Request::Extend { .. }) => Script::Extend,
-            Operation::Request(Request::Release { .. }) => Script::Release,
-            Operation::Request(_) => Script::Join,
-            Operation::Renew { .. } => Script::Renew,
-            Operation::End { .. } => Script::End,
-        }))
+    /// The script of a fenced grant. `blind`: scripts cannot see the server's incarnation.
+    pub(super) fn acquire(&self, blind: bool) -> &Loadable {
+        self.acquire_above_clock.as_ref().filter(|_| blind).unwrap_or(self.get(Script::Acquire))
     }
 }
 

@@ -12,6 +12,7 @@ use super::precedence::{Precedence, ReleaseNotice};
 use super::reply::{Answer, granted, is_wrong_type, own_key, understand, which_key, why_taken};
 use crate::backend::redlock::transport::{Connection, Fault};
 use crate::proto::lua::Script;
+use crate::proto::operation::Tombstone;
 use crate::proto::tally::MAX_NODES;
 use crate::proto::{NodeId, Operation, Reply, Request, Stand, Ttl};
 
@@ -121,42 +122,47 @@ impl Question {
 
     /// `blind`: scripts cannot see the server's incarnation. `loads`: the node lacks the script.
     pub(super) fn command(&self, blind: bool, loads: bool) -> Cmd {
-        let Self { keys, operation, told, precedence, .. } = self;
-        let (mut cmd, entry) = (Cmd::with_capacity(16, 320), precedence.argument());
-        let (owner, slot) = (operation.owner().map(Shown), Shown(keys.slot));
-        let Some(script) = keys.layout.script(operation, precedence, blind) else {
-            // The key and its TTL in one step (`R2`).
-            if let Operation::Request(Request::AcquireClassic { ttl, .. }) = operation {
-                cmd.arg(("SET", &keys.lock, owner, "NX", "PX", ttl.as_millis()));
-            }
-            return cmd;
-        };
-        cmd.arg(script.name(loads));
-        match operation {
-            Operation::Request(
-                Request::Extend { .. } | Request::Release { .. } | Request::AcquireClassic { .. },
-            ) => cmd.arg((1, &keys.lock, owner)),
-            Operation::End { .. } if !keys.layout.is_fenced => cmd.arg((1, &keys.lock, owner)),
-            _ => cmd.arg((2, &keys.lock, &keys.layout.record, owner)),
-        };
-        match *operation {
+        let Keys { lock, slot, channel, layout, .. } = &*self.keys;
+        let (owner, slot, entry) =
+            (self.operation.owner().map(Shown), Shown(slot), self.precedence.argument());
+        let (script, notice) = (|script| layout.get(script).name(loads), (channel, Shown(self.told)));
+        // The keys of a script, and its first argument.
+        let (plain, fenced) = ((1, lock, &owner), (2, lock, &layout.record, &owner));
+        let mut cmd = Cmd::with_capacity(16, 320);
+        match self.operation {
             Operation::Request(Request::Acquire { ttl, hint, .. }) => {
-                cmd.arg((ttl.as_millis(), slot, hint, entry))
+                cmd.arg((layout.acquire(blind).name(loads), fenced, ttl.as_millis(), slot, hint, entry))
             }
-            Operation::Restore { ttl, .. } => cmd.arg((ttl.as_millis(), slot, -1, entry)),
-            Operation::Request(Request::Confirm { number, .. }) => cmd.arg((number, slot)),
-            Operation::Request(Request::Extend { ttl, .. }) | Operation::Renew { ttl, .. } => {
-                cmd.arg(ttl.as_millis())
+            Operation::Restore { ttl, .. } => {
+                cmd.arg((layout.acquire(blind).name(loads), fenced, ttl.as_millis(), slot, -1, entry))
             }
-            Operation::Request(Request::AcquireClassic { ttl, .. }) => {
-                cmd.arg((ttl.as_millis(), "", "", entry))
+            Operation::Request(Request::AcquireClassic { ttl, .. }) => match self.precedence {
+                Precedence::Listed(_) => {
+                    cmd.arg((script(Script::AcquireClassic), plain, ttl.as_millis(), "", "", entry))
+                }
+                // The key and its TTL in one step (`R2`).
+                _ => cmd.arg(("SET", lock, &owner, "NX", "PX", ttl.as_millis())),
+            },
+            Operation::Request(Request::Confirm { number, .. }) => {
+                cmd.arg((script(Script::Confirm), fenced, number, slot))
             }
-            Operation::Request(_) => cmd.arg((&keys.channel, Shown(told))),
-            Operation::End { tombstone, .. } => {
-                cmd.arg((&keys.channel, Shown(told), tombstone.ttl.as_millis(), tombstone.ending.as_str()));
-                match tombstone.unless {
+            Operation::Request(Request::Extend { ttl, .. }) => {
+                cmd.arg((script(Script::Extend), plain, ttl.as_millis()))
+            }
+            Operation::Renew { ttl, .. } => cmd.arg((script(Script::Renew), fenced, ttl.as_millis())),
+            // The other requests belong to rejoins, and no session makes them.
+            Operation::Request(_) => cmd.arg((script(Script::Release), plain, notice)),
+            Operation::End { tombstone: Tombstone { ending, ttl, unless }, .. } => {
+                cmd.arg(script(Script::End));
+                if layout.is_fenced {
+                    cmd.arg(fenced)
+                } else {
+                    cmd.arg(plain)
+                };
+                cmd.arg((notice, ttl.as_millis(), ending.as_str()));
+                match unless {
                     Some(epoch) => cmd.arg(epoch),
-                    None => cmd.arg(if keys.layout.is_fenced { "always" } else { "classic" }),
+                    None => cmd.arg(if layout.is_fenced { "always" } else { "classic" }),
                 }
             }
         };
