@@ -13,11 +13,14 @@
 //!
 //! [`Join`] decides the claims, raises and admissions, `transfer` what is copied, and `roster` which servers
 //! belong to the cluster. Any number of runs may be under way at once, and abandoning one is safe.
+//! [`Series`] decides whether another run follows, and [`Schedule`] when a client begins a series by itself.
 
 pub(crate) mod floor;
 mod message;
 pub mod node;
 mod roster;
+mod schedule;
+mod series;
 mod survey;
 mod symmetry;
 #[cfg(test)]
@@ -28,6 +31,8 @@ use core::time::Duration;
 
 pub use message::{Command, Entry, Kind, Page, Probe, Response};
 pub use roster::{Seat, Seating};
+pub use schedule::{Goal, Schedule, Seen};
+pub use series::{Sequel, Series};
 pub use survey::{Availability, Survey};
 
 use crate::join::{JoinOutcome, Plan, Step};

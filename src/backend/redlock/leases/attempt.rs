@@ -8,13 +8,13 @@ use tokio::sync::oneshot;
 use super::client::Redlock;
 use super::holder::{Failed, Holder};
 use crate::backend::Wanted;
-use crate::backend::redlock::recovery::Goal;
 use crate::backend::redlock::wire::Precedence;
 use crate::lease::LeaseHandle;
 use crate::lease::clock::until;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::join::Signs;
+use crate::proto::rejoin::Goal;
 use crate::proto::session::{AcquireFailure, Config};
 use crate::proto::{Diagnosis, Owner, Refusals};
 

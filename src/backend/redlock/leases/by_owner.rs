@@ -11,12 +11,12 @@ use futures_util::stream::StreamExt;
 use super::call::{Decision, Patience, holder, stored};
 use super::client::Redlock;
 use crate::backend::redlock::nodes::listing;
-use crate::backend::redlock::recovery::Goal;
 use crate::backend::redlock::wire::ReleaseNotice;
 use crate::backend::redlock::wire::reply::text;
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::operation::Ending;
+use crate::proto::rejoin::Goal;
 use crate::proto::session::{Config, ExtendFailure, ReleaseOutcome};
 use crate::proto::{Event, NodeSet, Output, Owner, Session, Timestamp, Ttl};
 

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
@@ -15,31 +14,9 @@ use super::rejoin::{JoinStep, Progress, Runs};
 use crate::backend::redlock::nodes::{Cluster, Wish};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::JoinOutcome;
-use crate::proto::rejoin::{Availability, POLL};
-use crate::proto::retry::Backoff;
+use crate::proto::rejoin::{Availability, Goal, POLL, Schedule};
 use crate::proto::{NodeId, NodeSet, Timestamp};
 use crate::sync::Mutex;
-
-/// Pauses between runs that came to nothing.
-const AGAIN: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) };
-
-/// Node timeouts for which an attempt waits for a recovery that only needs round trips.
-const PATIENCE: u32 = 8;
-
-/// A recovery with no waiting left.
-const DUE: Availability = Availability::Recovering(Duration::ZERO);
-
-/// How long a voter that refused its raise is no reason for another.
-const EXCUSED: Duration = Duration::from_secs(5);
-
-/// What a caller needs of the nodes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Goal {
-    /// A quorum that votes in one epoch, and is not in quarantine.
-    Grant,
-    /// A quorum that votes in one epoch.
-    Extend,
-}
 
 /// All joins of one lock.
 #[derive(Debug)]
@@ -54,22 +31,7 @@ pub(crate) struct Joins {
 
 #[derive(Debug, Default)]
 struct State {
-    running: bool,
-    /// The run has nothing to do but wait.
-    idle: bool,
-    /// The latest state of the nodes, and when it was seen.
-    seen: Option<(Availability, Timestamp)>,
-    /// When a quorum was last seen in one epoch.
-    united: Option<Timestamp>,
-    /// Voters that refused a raise, and until when they are left apart.
-    stragglers: Option<(NodeSet, Timestamp)>,
-    /// Runs without success, one after the other.
-    failures: u32,
-    not_before: Option<Timestamp>,
-    /// The last run stopped: a node did not answer, or went along with another run.
-    stopped: bool,
-    /// The outcome that the log has told last.
-    told: Option<JoinOutcome>,
+    schedule: Schedule,
     /// Nodes that refused their step, and why.
     refused: BTreeMap<NodeId, NodeError>,
 }
@@ -81,17 +43,8 @@ impl Drop for Running {
     fn drop(&mut self) {
         // Together, or somebody would wait for the end of a run that has just ended.
         let mut state = self.0.state.lock();
-        state.running = false;
+        state.schedule.stop();
         self.0.news.notify_waiters();
-    }
-}
-
-impl State {
-    /// When to try again, if the last run met another one. An extension cannot be made later, so it also
-    /// waits for a run if the last one is older than its own round.
-    fn again(&self, goal: Goal, began: Timestamp) -> Option<Timestamp> {
-        let outdated = goal == Goal::Extend && self.seen.is_some_and(|(_, at)| at <= began);
-        self.not_before.filter(|_| self.stopped || outdated)
     }
 }
 
@@ -114,15 +67,12 @@ impl Joins {
     /// to nothing. Returns whether it is being done.
     pub(crate) fn call(self: &Arc<Self>) -> bool {
         let mut state = self.state.lock();
-        if state.running {
+        if state.schedule.is_running() {
             return true;
         }
-        let now = self.cluster.clock.now();
-        let early = state.not_before.is_some_and(|at| now < at);
-        if early || !self.may_run() {
+        if !self.may_run() || !state.schedule.start(self.cluster.clock.now()) {
             return false;
         }
-        (state.running, state.idle) = (true, false);
         drop(state);
         let running = Running(Arc::clone(self));
         tokio::spawn(async move {
@@ -149,21 +99,17 @@ impl Joins {
         }
         loop {
             let news = self.news.notified();
-            let State { seen, united, .. } = *self.state.lock();
-            let ready = match goal {
-                Goal::Grant => seen.is_some_and(|(seen, at)| seen == Availability::Ready && at > began),
-                Goal::Extend => united.is_some_and(|at| at > began),
-            };
-            let busy = ready || goal == Goal::Extend || seen.is_none_or(|(seen, _)| seen == DUE);
-            let until = first + node_timeout * if busy { PATIENCE } else { 1 };
+            let schedule = self.state.lock().schedule.clone();
+            let until = first + node_timeout * schedule.patience(goal, began);
             let mut limit = deadline.map_or(until, |deadline| deadline.min(until)).since(clock.now());
-            if limit.is_zero() || ready {
+            if limit.is_zero() || schedule.meets(goal, began) {
                 return !limit.is_zero();
             }
             if !self.call() {
                 // Clients that start the same nodes at once stand in each other's way: the next look
                 // shows who was first.
-                let Some(at) = self.state.lock().again(goal, began).filter(|_| self.may_run()) else {
+                let Some(at) = self.state.lock().schedule.again(goal, began).filter(|_| self.may_run())
+                else {
                     return false;
                 };
                 limit = limit.min(at.since(clock.now()));
@@ -187,7 +133,7 @@ impl Joins {
     pub(crate) fn monitor(self: &Arc<Self>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             while self.may_run() {
-                let running = self.state.lock().running;
+                let running = self.state.lock().schedule.is_running();
                 if !running && self.cluster.survey().await.needs_rejoin() {
                     self.call();
                 }
@@ -200,7 +146,7 @@ impl Joins {
     pub(crate) async fn drain(&self) {
         loop {
             let news = self.news.notified();
-            if matches!(*self.state.lock(), State { running: false, .. } | State { idle: true, .. }) {
+            if !self.state.lock().schedule.is_working() {
                 return;
             }
             news.await;
@@ -209,46 +155,24 @@ impl Joins {
 
     async fn join(&self) {
         let progress = |progress| {
-            if let Progress::Seen { availability, united, idle } = progress {
-                let (mut state, now) = (self.state.lock(), self.cluster.clock.now());
-                (state.seen, state.idle) = (Some((availability, now)), idle);
-                state.united = united.then_some(now);
+            if let Progress::Seen(seen) = progress {
+                self.state.lock().schedule.observe(seen, self.cluster.clock.now());
                 self.news.notify_waiters();
             }
         };
         let began = self.cluster.clock.now();
-        let excused = self.state.lock().stragglers.filter(|(_, until)| began < *until);
-        let known = excused.map_or(NodeSet::EMPTY, |(nodes, _)| nodes);
+        let known = self.state.lock().schedule.stragglers(began);
         let (outcome, Runs { refused, stragglers, .. }) =
             Runs::all(&self.cluster, self.cluster.wish(), known, progress).await;
         let (mut state, now) = (self.state.lock(), self.cluster.clock.now());
-        for (node, error) in refused
-            .iter()
-            .filter(|(node, error)| **error == NodeError::Replaced && !state.refused.contains_key(node))
-        {
+        let replaced: Vec<_> = refused.iter().filter(|(_, error)| **error == NodeError::Replaced).collect();
+        for (node, error) in replaced.iter().filter(|(node, _)| !state.refused.contains_key(node)) {
             tracing::error!(node = %self.cluster.nodes[node.index()].address, %error, "this node cannot be used");
         }
-        if outcome.is_settled() {
-            let (seen, united) = (Some((Availability::Ready, now)), Some(now));
-            // Nodes that stay apart would call for a run with every reply.
-            let apart = !stragglers.is_empty() || refused.values().any(|error| *error == NodeError::Replaced);
-            let not_before = apart.then(|| now + POLL);
-            *state = State { running: true, seen, united, not_before, ..State::default() };
-        } else {
-            let chance = self.cluster.entropy.chance();
-            state.not_before = Some(now + AGAIN.delay(state.failures, chance));
-            state.failures = state.failures.saturating_add(1);
-            state.seen = Some((Availability::Blocked(outcome), now));
-        }
+        let (apart, chance) = ((stragglers, !replaced.is_empty()), || self.cluster.entropy.chance());
+        let is_new = state.schedule.conclude(outcome, apart, began, now, chance);
         state.refused = refused;
-        state.stragglers = if stragglers == known { excused } else { Some((stragglers, now + EXCUSED)) };
-        // A run that gave way says nothing new of the nodes.
-        let before = state.told;
-        state.stopped = matches!(outcome, JoinOutcome::Stopped { .. });
-        if !state.stopped {
-            state.told = Some(outcome);
-        }
-        tell(outcome, before, &self.cluster);
+        tell(outcome, is_new, &self.cluster);
     }
 
     /// Runs a join by hand, and says what it does.
@@ -274,39 +198,28 @@ impl Joins {
     /// An empty node that could not join says why: a replica, a right that is missing, another
     /// cluster.
     pub(crate) fn explain(&self, mut report: Report) -> Report {
-        let state = self.state.lock();
-        let lasting = state.refused.iter().filter(|(_, error)| state.failures > 0 || error.is_permanent());
-        let refused = lasting.map(|(node, error)| (*node, error.clone()));
-        let foreign = match state.told {
-            Some(JoinOutcome::OtherCluster { at }) => at,
-            _ => NodeSet::EMPTY,
-        };
-        for (node, error) in refused.chain(foreign.iter().map(|node| (node, NodeError::OtherCluster))) {
+        let State { schedule, refused } = &*self.state.lock();
+        let lasting = refused.iter().filter(|(_, error)| schedule.has_failed() || error.is_permanent());
+        let foreign = schedule.foreign().iter().map(|node| (node, NodeError::OtherCluster));
+        for (node, error) in lasting.map(|(node, error)| (*node, error.clone())).chain(foreign) {
             let answer = report.answer(node);
             if matches!(answer, Some(NodeAnswer::Empty | NodeAnswer::Granted { .. })) {
                 report.set(node, NodeAnswer::Failed(error));
             }
         }
-        let availability = state.seen.and_then(|(seen, at)| match seen {
-            Availability::Recovering(wait) => {
-                Some(Availability::Recovering((at + wait).since(self.cluster.clock.now())))
-            }
-            Availability::Ready => None,
-            blocked => Some(blocked),
-        });
         let concerned = report.count(|answer| *answer == NodeAnswer::Empty) > 0;
-        report.with_availability(availability.filter(|_| concerned))
+        report.with_availability(schedule.obstacle(self.cluster.clock.now()).filter(|_| concerned))
     }
 }
 
 /// One line for each thing that happens, however often it is tried.
-fn tell(outcome: JoinOutcome, before: Option<JoinOutcome>, cluster: &Cluster) {
+fn tell(outcome: JoinOutcome, is_new: bool, cluster: &Cluster) {
     // The outcome has only the indexes of nodes; the advice has their addresses.
     let advice = || cluster.silence().with_availability(Some(Availability::Blocked(outcome))).advice();
     match outcome {
         JoinOutcome::Joined { .. } | JoinOutcome::Started { .. } => {}
         JoinOutcome::NotNeeded | JoinOutcome::Stopped { .. } => tracing::debug!(%outcome, "no node joined"),
-        _ if before == Some(outcome) => {}
+        _ if !is_new => {}
         _ if outcome.is_permanent() => tracing::error!(advice = advice(), "nodes cannot join"),
         _ => tracing::warn!(advice = advice(), "nodes cannot join yet"),
     }

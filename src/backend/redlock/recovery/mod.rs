@@ -3,5 +3,5 @@
 mod joins;
 mod rejoin;
 
-pub(crate) use joins::{Goal, Joins};
+pub(crate) use joins::Joins;
 pub use rejoin::JoinStep;

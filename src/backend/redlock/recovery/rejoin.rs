@@ -12,19 +12,9 @@ use tracing::Instrument;
 use crate::backend::redlock::nodes::{Cluster, Wish};
 use crate::lease::report::NodeError;
 use crate::proto::join::{JoinOutcome, Step};
-use crate::proto::rejoin::{self, Availability, Command, Rejoin, Response, Survey};
-use crate::proto::retry::Backoff;
+use crate::proto::rejoin::{self, Availability, Command, Rejoin, Response, Seen, Sequel, Series, Survey};
 use crate::proto::{NodeId, NodeSet, Request};
 use crate::spans;
-
-/// Pauses between runs that were interrupted.
-const AGAIN: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_millis(250) };
-
-/// Consecutive interruptions after which it gives up.
-const MAX_STOPS: u32 = 5;
-
-/// Runs after which it ends although nodes keep losing their votes.
-const MAX_RUNS: u32 = 32;
 
 /// One step of a rejoin, for progress reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,12 +56,7 @@ impl JoinStep {
 /// What a rejoin reports while it runs.
 pub(crate) enum Progress {
     Step(JoinStep),
-    /// The state of the nodes. `united`: a quorum votes in one epoch. `idle`: there is nothing to do but wait.
-    Seen {
-        availability: Availability,
-        united: bool,
-        idle: bool,
-    },
+    Seen(Seen),
 }
 
 /// One call's series of runs.
@@ -79,8 +64,7 @@ pub(crate) struct Runs<'a, F> {
     cluster: &'a Cluster,
     wish: Wish,
     progress: F,
-    /// The epoch of the previous run.
-    previous: u64,
+    series: Series,
     /// The step that was reported last.
     reported: JoinStep,
     /// Empty nodes that answer in place of those that the operator declared lost.
@@ -99,8 +83,8 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
         stragglers: NodeSet,
         progress: F,
     ) -> (JoinOutcome, Self) {
-        let ((previous, stand_ins, refused), reported) = (Default::default(), JoinStep::Look);
-        let mut runs = Self { cluster, wish, progress, previous, reported, stand_ins, refused, stragglers };
+        let ((series, stand_ins, refused), reported) = (Default::default(), JoinStep::Look);
+        let mut runs = Self { cluster, wish, progress, series, reported, stand_ins, refused, stragglers };
         let span = spans::join();
         let outcome = Box::pin(runs.finish()).instrument(span.clone()).await;
         span.record("outcome", tracing::field::display(outcome));
@@ -109,49 +93,32 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
 
     async fn finish(&mut self) -> JoinOutcome {
         (self.progress)(Progress::Step(JoinStep::Look));
-        let (mut achieved, mut stops) = (JoinOutcome::NotNeeded, 0);
-        for run in 1.. {
-            let outcome = self.run(stops).await;
-            if outcome == JoinOutcome::NotNeeded && achieved != outcome {
+        loop {
+            let outcome = self.run().await;
+            if let Some(achieved) = self.series.confirmed_by(outcome) {
                 return achieved;
             }
             metered!(joined(outcome));
-            match outcome {
-                JoinOutcome::Joined { .. } | JoinOutcome::Started { .. } => {
-                    tracing::info!(%outcome, "nodes joined");
-                    achieved = merge(achieved, outcome);
-                    self.stand_ins.clear();
-                    // A voter that keeps missing its raise must not keep this loop busy.
-                    let reunited =
-                        matches!(outcome, JoinOutcome::Joined { admitted, .. } if admitted.is_empty());
-                    stops = if reunited { stops + 1 } else { 0 };
-                    if stops > MAX_STOPS || run >= MAX_RUNS {
-                        break;
-                    }
+            if matches!(outcome, JoinOutcome::Joined { .. } | JoinOutcome::Started { .. }) {
+                tracing::info!(%outcome, "nodes joined");
+                self.stand_ins.clear();
+            }
+            let refusing = self.refused.iter().filter(|(_, error)| is_refusal(error)).map(|(node, _)| *node);
+            let chance = || self.cluster.entropy.chance();
+            match self.series.conclude(outcome, refusing.collect(), self.wish.without, chance) {
+                Sequel::Run => {}
+                Sequel::Pause(pause) => self.cluster.clock.sleep(pause).await,
+                Sequel::StandIn(lost) => {
+                    self.stand_ins.extend(lost.iter().map(|id| (id, Default::default())))
                 }
-                // Every run changes the epoch, so one that a node refused is not repeated at once.
-                JoinOutcome::Stopped { at } if stops < MAX_STOPS && !self.is_refused_at(at) => {
-                    self.cluster.clock.sleep(AGAIN.delay(stops, self.cluster.entropy.chance())).await;
-                    stops += 1;
-                }
-                JoinOutcome::Unanswered { silent } if silent.without(self.wish.without).is_empty() => {
-                    self.stand_ins.extend(silent.iter().map(|id| (id, rejoin::node::Node::default())));
-                }
-                _ => return outcome,
+                Sequel::Done(outcome) => return outcome,
             }
         }
-        achieved
     }
 
-    fn is_refused_at(&self, nodes: NodeSet) -> bool {
-        !nodes.is_empty() && nodes.iter().all(|node| self.refused.get(&node).is_some_and(is_refusal))
-    }
-
-    async fn run(&mut self, stops: u32) -> JoinOutcome {
+    async fn run(&mut self) -> JoinOutcome {
         let (clock, mut settings) = (&*self.cluster.clock, self.cluster.rejoin(self.wish));
-        // Runs that keep interrupting each other give way for longer.
-        settings.plan.courtesy *= stops + 1;
-        settings.previous = std::mem::replace(&mut self.previous, settings.plan.epoch);
+        self.series.begin(&mut settings);
         settings.stragglers = self.stragglers;
         let (mut rejoin, mut step) = Rejoin::new(settings, clock.now());
         loop {
@@ -194,7 +161,7 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
                  with old data; if a store reports that tokens are behind, run redfence init --floor N"
             );
         }
-        (self.progress)(Progress::Seen { availability, united: true, idle: false });
+        (self.progress)(Progress::Seen(Seen { availability, united: true, idle: false }));
     }
 
     /// The run gives way to another, or waits for a quarantine.
@@ -210,7 +177,7 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
 
     fn seen(&mut self, survey: &Survey, idle: bool) {
         let (availability, united) = (survey.availability(), survey.is_united());
-        (self.progress)(Progress::Seen { availability, united, idle });
+        (self.progress)(Progress::Seen(Seen { availability, united, idle }));
     }
 
     fn report(&mut self, step: JoinStep) {
@@ -275,14 +242,4 @@ fn execute(cluster: &Cluster, id: NodeId, command: Command) -> BoxFuture<'_, Res
             Command::Read { .. } | Command::Write { .. } => node.execute(command).await,
         }
     })
-}
-
-fn merge(earlier: JoinOutcome, later: JoinOutcome) -> JoinOutcome {
-    match (earlier, later) {
-        (JoinOutcome::Started { .. }, JoinOutcome::Joined { .. }) => earlier,
-        (JoinOutcome::Joined { admitted: before, .. }, JoinOutcome::Joined { admitted, epoch, floor }) => {
-            JoinOutcome::Joined { admitted: admitted.union(before), epoch, floor }
-        }
-        _ => later,
-    }
 }

@@ -1,0 +1,219 @@
+//! When a client starts a rejoin in the background, and how long a failed round waits for it.
+
+use core::time::Duration;
+
+use super::{Availability, POLL};
+use crate::join::JoinOutcome;
+use crate::retry::Backoff;
+use crate::{NodeSet, Timestamp};
+
+/// Pauses between rejoins that came to nothing.
+const AGAIN: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) };
+
+/// Node timeouts for which an attempt waits for a recovery that only needs round trips.
+const PATIENCE: u32 = 8;
+
+/// A recovery with no waiting left.
+const DUE: Availability = Availability::Recovering(Duration::ZERO);
+
+/// How long a voter that refused its raise is no reason for another.
+const EXCUSED: Duration = Duration::from_secs(5);
+
+/// What a caller needs of the nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Goal {
+    /// A quorum that votes in one epoch, and is not in quarantine.
+    Grant,
+    /// A quorum that votes in one epoch.
+    Extend,
+}
+
+/// The state of the nodes, as a rejoin reports it while it runs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Seen {
+    /// Whether the nodes can grant locks.
+    pub availability: Availability,
+    /// A quorum votes in one epoch.
+    pub united: bool,
+    /// The rejoin has nothing to do but wait.
+    pub idle: bool,
+}
+
+/// The background rejoins of one client. At most one runs at a time.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Schedule {
+    running: bool,
+    /// The rejoin has nothing to do but wait.
+    idle: bool,
+    /// The latest state of the nodes, and when it was seen.
+    seen: Option<(Availability, Timestamp)>,
+    /// When a quorum was last seen in one epoch.
+    united: Option<Timestamp>,
+    /// Voters that refused a raise, and until when they are left apart.
+    stragglers: Option<(NodeSet, Timestamp)>,
+    /// Consecutive rejoins without success.
+    failures: u32,
+    not_before: Option<Timestamp>,
+    /// The last rejoin stopped: a node did not answer, or went along with another.
+    stopped: bool,
+    /// The latest outcome that says something of the nodes.
+    outcome: Option<JoinOutcome>,
+}
+
+impl Schedule {
+    /// Whether a rejoin is running.
+    pub const fn is_running(&self) -> bool {
+        self.running
+    }
+
+    /// Whether a rejoin has work that it can do now.
+    pub const fn is_working(&self) -> bool {
+        self.running && !self.idle
+    }
+
+    /// Whether the latest rejoin came to nothing.
+    pub const fn has_failed(&self) -> bool {
+        self.failures > 0
+    }
+
+    /// The nodes that the latest rejoin found in another cluster.
+    pub const fn foreign(&self) -> NodeSet {
+        match self.outcome {
+            Some(JoinOutcome::OtherCluster { at }) => at,
+            _ => NodeSet::EMPTY,
+        }
+    }
+
+    /// Why the nodes grant no locks, if that is known.
+    pub fn obstacle(&self, now: Timestamp) -> Option<Availability> {
+        match self.seen? {
+            (Availability::Recovering(wait), at) => Some(Availability::Recovering((at + wait).since(now))),
+            (Availability::Ready, _) => None,
+            (blocked, _) => Some(blocked),
+        }
+    }
+
+    /// Returns whether the host is to start a rejoin. It is not if one is running, or has just come to nothing.
+    pub fn start(&mut self, now: Timestamp) -> bool {
+        let is_due = !self.running && self.not_before.is_none_or(|at| at <= now);
+        if is_due {
+            (self.running, self.idle) = (true, false);
+        }
+        is_due
+    }
+
+    /// The rejoin has ended, or was abandoned.
+    pub const fn stop(&mut self) {
+        self.running = false;
+    }
+
+    /// The voters that a rejoin which begins at `began` leaves apart.
+    pub fn stragglers(&self, began: Timestamp) -> NodeSet {
+        self.stragglers.filter(|(_, until)| began < *until).map_or(NodeSet::EMPTY, |(nodes, _)| nodes)
+    }
+
+    /// Notes what the running rejoin has seen.
+    pub fn observe(&mut self, Seen { availability, united, idle }: Seen, now: Timestamp) {
+        (self.seen, self.united, self.idle) = (Some((availability, now)), united.then_some(now), idle);
+    }
+
+    /// Notes the outcome of the rejoin that began at `began`. Returns whether it differs from the one before.
+    ///
+    /// `stragglers` have refused a raise, and `replaced` says that a server was replaced. `chance` draws a
+    /// random number in 0..1.
+    pub fn conclude(
+        &mut self,
+        outcome: JoinOutcome,
+        (stragglers, replaced): (NodeSet, bool),
+        began: Timestamp,
+        now: Timestamp,
+        chance: impl FnOnce() -> f64,
+    ) -> bool {
+        if stragglers != self.stragglers(began) {
+            self.stragglers = Some((stragglers, now + EXCUSED));
+        }
+        if outcome.is_settled() {
+            self.observe(Seen { availability: Availability::Ready, united: true, idle: false }, now);
+            // Nodes that stay apart would call for a rejoin with every reply.
+            self.not_before = (replaced || !stragglers.is_empty()).then(|| now + POLL);
+            self.failures = 0;
+        } else {
+            self.not_before = Some(now + AGAIN.delay(self.failures, chance()));
+            self.failures = self.failures.saturating_add(1);
+            self.seen = Some((Availability::Blocked(outcome), now));
+        }
+        // A rejoin that gave way says nothing new of the nodes.
+        self.stopped = matches!(outcome, JoinOutcome::Stopped { .. });
+        !self.stopped && self.outcome.replace(outcome) != Some(outcome)
+    }
+
+    /// Whether the nodes have met the goal since a round began at `began`.
+    pub fn meets(&self, goal: Goal, began: Timestamp) -> bool {
+        match goal {
+            Goal::Grant => self.seen.is_some_and(|(seen, at)| seen == Availability::Ready && at > began),
+            Goal::Extend => self.united.is_some_and(|at| at > began),
+        }
+    }
+
+    /// For how many node timeouts after its first round a caller waits, if its latest began at `began`. It is
+    /// more than one only for a rejoin that is making requests, so nobody waits for a quarantine.
+    pub fn patience(&self, goal: Goal, began: Timestamp) -> u32 {
+        let is_due = self.seen.is_none_or(|(seen, _)| seen == DUE);
+        if is_due || goal == Goal::Extend || self.meets(goal, began) { PATIENCE } else { 1 }
+    }
+
+    /// When such a caller tries again to start a rejoin, if the last one met another. An extension cannot be
+    /// made later, so it also waits for a rejoin if the last one is older than its own round.
+    pub fn again(&self, goal: Goal, began: Timestamp) -> Option<Timestamp> {
+        let outdated = goal == Goal::Extend && self.seen.is_some_and(|(_, at)| at <= began);
+        self.not_before.filter(|_| self.stopped || outdated)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::NodeId;
+
+    const NONE: (NodeSet, bool) = (NodeSet::EMPTY, false);
+
+    fn at(millis: u64) -> Timestamp {
+        Timestamp::from_micros(millis * 1_000)
+    }
+
+    #[test]
+    fn a_rejoin_that_came_to_nothing_is_followed_by_a_growing_pause() {
+        let mut schedule = Schedule::default();
+        assert!(schedule.start(at(0)) && !schedule.start(at(0)));
+        assert!(schedule.conclude(JoinOutcome::Exhausted, NONE, at(0), at(0), || 1.0));
+        schedule.stop();
+        assert!(!schedule.start(at(99)) && schedule.start(at(100)));
+        assert!(!schedule.conclude(JoinOutcome::Exhausted, NONE, at(100), at(100), || 1.0));
+        schedule.stop();
+        assert!(!schedule.start(at(299)) && schedule.has_failed());
+        assert_eq!(schedule.again(Goal::Grant, at(150)), None);
+        assert_eq!(schedule.again(Goal::Extend, at(150)), Some(at(300)));
+    }
+
+    #[test]
+    fn a_quarantine_ends_the_wait_of_a_grant_and_meets_the_goal_of_an_extension() {
+        let (mut schedule, second) = (Schedule::default(), Duration::from_secs(1));
+        assert_eq!(schedule.patience(Goal::Grant, at(0)), PATIENCE);
+        schedule.observe(
+            Seen { availability: Availability::Recovering(second), united: true, idle: true },
+            at(5),
+        );
+        assert_eq!((schedule.meets(Goal::Grant, at(0)), schedule.patience(Goal::Grant, at(0))), (false, 1));
+        assert!(schedule.meets(Goal::Extend, at(0)) && !schedule.meets(Goal::Extend, at(5)));
+        assert_eq!(schedule.obstacle(at(505)), Some(Availability::Recovering(second / 2)));
+    }
+
+    #[test]
+    fn a_straggler_is_excused_for_a_time_that_later_rejoins_do_not_prolong() {
+        let (mut schedule, one) = (Schedule::default(), NodeSet::only(NodeId::new(1)));
+        for now in [at(0), at(4_000)] {
+            schedule.conclude(JoinOutcome::NotNeeded, (one, false), now, now, || 1.0);
+        }
+        assert_eq!([at(4_999), at(5_000)].map(|began| schedule.stragglers(began)), [one, NodeSet::EMPTY]);
+    }
+}
