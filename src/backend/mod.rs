@@ -44,13 +44,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 pub(crate) use self::config::{BackendConfig, Endpoint};
+pub use self::connector::{ByteStream, ConnectFuture, Connector};
 #[cfg(feature = "etcd")]
 use self::etcd::Etcd;
 #[cfg(feature = "postgres")]
 use self::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 use self::queue::Queue;
-pub use self::redlock::{ByteStream, ConnectFuture, Connector, JoinStep};
+pub use self::redlock::JoinStep;
 use self::redlock::{Patience, Precedence, Redlock};
 pub(crate) use self::redlock::{Standing, Wish};
 pub(crate) use self::waiting::{Terms, Waiting};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::proto::join::JoinOutcome;
 use crate::proto::rejoin::Availability;
-use crate::proto::{NodeId, Quorum};
+use crate::proto::{NodeId, NodeSet, Quorum};
 
 const GIVE_CA: &str = "give the CA that signed its certificate, and a client certificate if it asks for one";
 
@@ -210,6 +210,13 @@ impl<A> Report<A> {
     /// every inspection, and after an acquisition that failed because of non-voting nodes.
     pub fn availability(&self) -> Option<Availability> {
         self.1.as_deref().copied()
+    }
+
+    pub(crate) fn nodes_with(&self, answer: &A) -> NodeSet
+    where
+        A: PartialEq,
+    {
+        self.iter().filter(|report| report.answer == *answer).map(|report| report.node).collect()
     }
 
     pub(crate) fn with_availability(self, availability: Option<Availability>) -> Self {

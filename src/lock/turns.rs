@@ -27,10 +27,9 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Line {
-    /// The ticket whose turn it is, and the latest one.
-    first: u64,
+    /// The latest ticket.
     last: u64,
-    /// The other waiters. Dropping a sender wakes its waiter.
+    /// The waiters whose turn has not come. Dropping a sender wakes its waiter.
     behind: BTreeMap<u64, oneshot::Sender<()>>,
     /// Those that wait for a semaphore of this size.
     offers: BTreeMap<u64, (Size, mpsc::Sender<u32>)>,
@@ -111,12 +110,10 @@ impl Drop for Place<'_> {
         let State { lines, spare } = &mut *self.turns.0.lock();
         let Some(line) = lines.get_mut(self.resource) else { return };
         line.offers.remove(&self.ticket);
-        if line.first != self.ticket {
-            line.behind.remove(&self.ticket);
-        } else if let Some((next, _)) = line.behind.pop_first() {
-            line.first = next;
-        } else if let Some(line) = lines.remove(self.resource).filter(|_| spare.len() < MAX_SPARE) {
-            spare.push(line.news.cleared());
+        let had_the_turn = line.behind.remove(&self.ticket).is_none();
+        if had_the_turn && line.behind.pop_first().is_none() {
+            let ended = lines.remove(self.resource).filter(|_| spare.len() < MAX_SPARE);
+            spare.extend(ended.map(|line| line.news.cleared()));
         }
     }
 }

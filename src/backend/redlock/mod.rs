@@ -16,4 +16,3 @@ pub(crate) use self::nodes::Wish;
 pub use self::recovery::JoinStep;
 pub(crate) use self::waiting::waitlist::Queued;
 pub(crate) use self::wire::Precedence;
-pub use super::connector::{ByteStream, ConnectFuture, Connector};

@@ -18,7 +18,7 @@ use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::operation::Ending;
 use crate::proto::rejoin::Goal;
 use crate::proto::session::{Config, ExtendFailure, ReleaseOutcome};
-use crate::proto::{Event, NodeSet, Output, Owner, Session, Timestamp, Ttl};
+use crate::proto::{Event, Output, Owner, Session, Timestamp, Ttl};
 
 /// The result of an extension or a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -149,8 +149,7 @@ impl Redlock {
 
     /// Whether a node at which `report` shows the key missing remembers its release.
     pub(crate) async fn was_released(&self, owner: Owner, report: &Report) -> bool {
-        let missing =
-            report.iter().filter(|line| line.answer == NodeAnswer::NotMine).map(|line| line.node).collect();
+        let missing = report.nodes_with(&NodeAnswer::NotMine);
         let tombstones = [owner, owner.converted()].map(|owner| self.cluster.layout.tombstone(owner));
         let answers: Vec<_> = self.cluster.get(missing, tombstones).collect().await;
         let mut endings = answers.into_iter().filter_map(|(_, answer)| answer.ok()).flatten();
@@ -208,8 +207,7 @@ impl Redlock {
 
     /// Callers count the answers in a report, so one of a failed round must not show a quorum.
     fn uncounted(&self, mut report: Report, done: &NodeAnswer, instead: NodeAnswer) -> Report {
-        let nodes: NodeSet =
-            report.iter().filter(|line| line.answer == *done).map(|line| line.node).collect();
+        let nodes = report.nodes_with(done);
         if self.cluster.quorum.is_reached_by(nodes.len()) {
             nodes.iter().for_each(|node| report.set(node, instead.clone()));
         }

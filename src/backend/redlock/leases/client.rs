@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio_util::sync::{CancellationToken, DropGuard};
+
 use super::drivers::Drivers;
 use super::watch::Watch;
 use crate::backend::redlock::nodes::Cluster;
@@ -17,6 +19,7 @@ use crate::sync::Mutex;
 /// The lock on a quorum of Redis nodes. Its sessions can outlive it.
 #[derive(Debug)]
 pub(crate) struct Redlock {
+    _stops_joins: DropGuard,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) joins: Arc<Joins>,
     pub(crate) contention: Mutex<Contention>,
@@ -25,18 +28,13 @@ pub(crate) struct Redlock {
     pub(super) releases: Arc<Releases>,
 }
 
-impl Drop for Redlock {
-    fn drop(&mut self) {
-        self.joins.stop();
-    }
-}
-
 impl Redlock {
     pub(crate) fn new(cluster: Cluster, drivers: Arc<Drivers>) -> Self {
-        let cluster = Arc::new(cluster);
-        let joins = Joins::new(Arc::clone(&cluster));
+        let (cluster, stop) = (Arc::new(cluster), CancellationToken::new());
+        let joins = Joins::new(Arc::clone(&cluster), stop.clone());
         let watch = Watch::new(Arc::clone(&joins), Arc::clone(&drivers));
-        Self { cluster, joins, contention: Mutex::default(), watch, drivers, releases: Arc::default() }
+        let (contention, releases) = Default::default();
+        Self { _stops_joins: stop.drop_guard(), cluster, joins, contention, watch, drivers, releases }
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {

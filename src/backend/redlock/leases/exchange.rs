@@ -82,8 +82,9 @@ impl Exchange {
         span: &Span,
         outbox: &mut Outbox,
     ) {
-        let process = self.cluster.notifications.process(self.session.owner());
-        let told = self.told.unwrap_or(ReleaseNotice { best: self.session.best(), process });
+        let process = || self.cluster.notifications.process(self.session.owner());
+        let told =
+            self.told.unwrap_or_else(|| ReleaseNotice { best: self.session.best(), process: process() });
         // A holder that restores its key does not queue.
         let precedence = if round == Round::Grant { self.precedence.clone() } else { Precedence::Unordered };
         self.tag.serial = self.tag.serial.wrapping_add(1);

@@ -247,7 +247,7 @@ impl Holder {
     /// A grant removes the winner from that node's wait list. The other nodes must be told.
     fn leave_lists(&mut self) {
         if let (Precedence::Listed(entry), Some(_)) = (&self.exchange.precedence, &self.lease) {
-            Arc::clone(entry).leave(std::mem::take(&mut self.ungranted));
+            entry.leave(std::mem::take(&mut self.ungranted));
             if self.unheard.is_empty() {
                 self.exchange.precedence = Precedence::Unordered;
             }
@@ -446,9 +446,8 @@ impl Holder {
     }
 
     fn not_extended(&self, reason: ExtendFailure) -> ExtendError {
-        match reason {
-            ExtendFailure::Superseded | ExtendFailure::Released => return ExtendError::Overtaken,
-            ExtendFailure::Lost | ExtendFailure::NoQuorum => {}
+        if matches!(reason, ExtendFailure::Superseded | ExtendFailure::Released) {
+            return ExtendError::Overtaken;
         }
         if let Some(lost) = self.lease.as_ref().and_then(|lease| lease.lost_reason()) {
             return ExtendError::Lost(lost);

@@ -28,8 +28,7 @@ impl Redlock {
             let (report, skipped) = match error {
                 AcquireError::Contended { report, .. } => (report, NodeSet::EMPTY),
                 AcquireError::NoQuorum { ref report, .. } => {
-                    let silent = report.iter().filter(|node| node.answer == NodeAnswer::Silent);
-                    let silent: NodeSet = silent.map(|node| node.node).collect();
+                    let silent = report.nodes_with(&NodeAnswer::Silent);
                     let warming =
                         silent.iter().filter(|id| self.cluster.nodes[id.index()].link.advanced_since(begun));
                     let votes = Votes {

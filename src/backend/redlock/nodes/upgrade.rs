@@ -57,21 +57,19 @@ impl Node {
     }
 
     async fn convert_page(&self, connection: &Connection, from: u64) -> Result<Option<u64>, RedisError> {
-        let converted = match listing::scan(connection, &self.common.layout, "", (from, PAGE)).await {
-            Ok((to, mut names)) => {
-                match self.convert_keys(connection, (from, to), &names).await {
-                    // A user that is limited to a prefix sees the names of all keys.
-                    Err(error) if matches!(explain(&error, true), NodeError::Denied(_)) => {
-                        let mut lives = connection.ask_each("PTTL", &names).await?.into_iter();
-                        names.retain(|_| matches!(lives.next(), Some(Value::Int(_))));
-                        self.convert_keys(connection, (from, to), &names).await
-                    }
-                    converted => converted,
+        let converting = async {
+            let (to, mut names) = listing::scan(connection, &self.common.layout, "", (from, PAGE)).await?;
+            match self.convert_keys(connection, (from, to), &names).await {
+                // A user that is limited to a prefix sees the names of all keys.
+                Err(error) if matches!(explain(&error, true), NodeError::Denied(_)) => {
+                    let mut lives = connection.ask_each("PTTL", &names).await?.into_iter();
+                    names.retain(|_| matches!(lives.next(), Some(Value::Int(_))));
+                    self.convert_keys(connection, (from, to), &names).await
                 }
+                converted => converted,
             }
-            Err(error) => Err(error),
         };
-        match converted {
+        match converting.await {
             Err(error)
                 if matches!(explain(&error, true), NodeError::Denied(_) | NodeError::Unsupported(_)) =>
             {

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::rejoin::{JoinStep, Progress, Runs};
+use super::rejoin::{JoinStep, Runs};
 use crate::backend::redlock::nodes::{Cluster, Wish};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::JoinOutcome;
@@ -26,6 +26,7 @@ pub(crate) struct Joins {
     /// Tells when a run has ended, or has found a quorum that votes. It wakes in the order of waiting; a
     /// `watch` draws the order, and no simulation could be repeated.
     news: Notify,
+    /// Nobody needs these nodes any more: a run that stops half-way does no harm.
     stop: CancellationToken,
 }
 
@@ -49,14 +50,8 @@ impl Drop for Running {
 }
 
 impl Joins {
-    pub(crate) fn new(cluster: Arc<Cluster>) -> Arc<Self> {
-        let (state, news, stop) = Default::default();
-        Arc::new(Self { cluster, state, news, stop })
-    }
-
-    /// Nobody needs these nodes any more: a run that stops half-way does no harm.
-    pub(crate) fn stop(&self) {
-        self.stop.cancel();
+    pub(crate) fn new(cluster: Arc<Cluster>, stop: CancellationToken) -> Arc<Self> {
+        Arc::new(Self { cluster, state: Mutex::default(), news: Notify::new(), stop })
     }
 
     pub(crate) fn may_run(&self) -> bool {
@@ -154,16 +149,14 @@ impl Joins {
     }
 
     async fn join(&self) {
-        let progress = |progress| {
-            if let Progress::Seen(seen) = progress {
-                self.state.lock().schedule.observe(seen, self.cluster.clock.now());
-                self.news.notify_waiters();
-            }
+        let on_seen = |seen| {
+            self.state.lock().schedule.observe(seen, self.cluster.clock.now());
+            self.news.notify_waiters();
         };
         let began = self.cluster.clock.now();
         let known = self.state.lock().schedule.stragglers(began);
         let (outcome, Runs { refused, stragglers, .. }) =
-            Runs::all(&self.cluster, self.cluster.wish(), known, progress).await;
+            Runs::all(&self.cluster, self.cluster.wish(), known, |_| {}, on_seen).await;
         let (mut state, now) = (self.state.lock(), self.cluster.clock.now());
         let replaced: Vec<_> = refused.iter().filter(|(_, error)| **error == NodeError::Replaced).collect();
         for (node, error) in replaced.iter().filter(|(node, _)| !state.refused.contains_key(node)) {
@@ -179,15 +172,10 @@ impl Joins {
     pub(crate) async fn by_hand(
         &self,
         wish: Option<Wish>,
-        mut step: impl FnMut(JoinStep),
+        step: impl FnMut(JoinStep),
     ) -> (JoinOutcome, Report) {
-        let progress = |progress| {
-            if let Progress::Step(taken) = progress {
-                step(taken);
-            }
-        };
         let wish = wish.unwrap_or_else(|| self.cluster.wish());
-        let (outcome, ran) = Runs::all(&self.cluster, wish, NodeSet::EMPTY, progress).await;
+        let (outcome, ran) = Runs::all(&self.cluster, wish, NodeSet::EMPTY, step, |_| {}).await;
         let mut report = self.cluster.silence();
         for (node, error) in ran.refused {
             report.set(node, NodeAnswer::Failed(error));

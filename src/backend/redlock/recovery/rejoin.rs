@@ -53,17 +53,12 @@ impl JoinStep {
     }
 }
 
-/// What a rejoin reports while it runs.
-pub(crate) enum Progress {
-    Step(JoinStep),
-    Seen(Seen),
-}
-
 /// One call's series of runs.
-pub(crate) struct Runs<'a, F> {
+pub(crate) struct Runs<'a, F, G> {
     cluster: &'a Cluster,
     wish: Wish,
-    progress: F,
+    on_step: F,
+    on_seen: G,
     series: Series,
     /// The step that was reported last.
     reported: JoinStep,
@@ -75,16 +70,18 @@ pub(crate) struct Runs<'a, F> {
     pub(crate) stragglers: NodeSet,
 }
 
-impl<'a, F: FnMut(Progress)> Runs<'a, F> {
+impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
     /// Returns the failure of the last run, or what all runs achieved together.
     pub(crate) async fn all(
         cluster: &'a Cluster,
         wish: Wish,
         stragglers: NodeSet,
-        progress: F,
+        on_step: F,
+        on_seen: G,
     ) -> (JoinOutcome, Self) {
         let ((series, stand_ins, refused), reported) = (Default::default(), JoinStep::Look);
-        let mut runs = Self { cluster, wish, progress, series, reported, stand_ins, refused, stragglers };
+        let mut runs =
+            Self { cluster, wish, on_step, on_seen, series, reported, stand_ins, refused, stragglers };
         let span = spans::join();
         let outcome = Box::pin(runs.finish()).instrument(span.clone()).await;
         span.record("outcome", tracing::field::display(outcome));
@@ -92,7 +89,7 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
     }
 
     async fn finish(&mut self) -> JoinOutcome {
-        (self.progress)(Progress::Step(JoinStep::Look));
+        (self.on_step)(JoinStep::Look);
         loop {
             let outcome = self.run().await;
             if let Some(achieved) = self.series.confirmed_by(outcome) {
@@ -161,7 +158,7 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
                  with old data; if a store reports that tokens are behind, run redfence init --floor N"
             );
         }
-        (self.progress)(Progress::Seen(Seen { availability, united: true, idle: false }));
+        (self.on_seen)(Seen { availability, united: true, idle: false });
     }
 
     /// The run gives way to another, or waits for a quarantine.
@@ -176,13 +173,12 @@ impl<'a, F: FnMut(Progress)> Runs<'a, F> {
     }
 
     fn seen(&mut self, survey: &Survey, idle: bool) {
-        let (availability, united) = (survey.availability(), survey.is_united());
-        (self.progress)(Progress::Seen(Seen { availability, united, idle }));
+        (self.on_seen)(Seen { availability: survey.availability(), united: survey.is_united(), idle });
     }
 
     fn report(&mut self, step: JoinStep) {
         if std::mem::replace(&mut self.reported, step) != step {
-            (self.progress)(Progress::Step(step));
+            (self.on_step)(step);
         }
     }
 

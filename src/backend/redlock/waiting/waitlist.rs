@@ -52,7 +52,7 @@ impl Listing for Entry {
         &self.courier.member
     }
 
-    fn leave(self: Arc<Self>, nodes: NodeSet) {
+    fn leave(&self, nodes: NodeSet) {
         let mut entered = self.entered.lock();
         self.send(entered.intersection(nodes), Request::Leave);
         *entered = entered.without(nodes);
@@ -180,7 +180,7 @@ impl Queued {
     }
 
     pub(crate) fn leave(&self, nodes: NodeSet) {
-        Arc::clone(&self.entry).leave(nodes);
+        self.entry.leave(nodes);
     }
 
     pub(crate) fn subscribe(&mut self, nodes: NodeSet) {

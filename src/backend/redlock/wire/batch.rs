@@ -6,7 +6,7 @@ use redis::{Cmd, Value};
 
 use super::precedence::Precedence;
 use super::question::{Question, Shown};
-use super::reply::{Answer, array, granted, text};
+use super::reply::{Answer, granted, text};
 use crate::lease::report::NodeAnswer;
 use crate::proto::batch::{DECLINED, usual};
 use crate::proto::lua::Script;
@@ -74,7 +74,7 @@ pub(super) fn outcomes<'a>(
     members: &'a [Arc<Question>],
     reply: &'a Value,
 ) -> Option<impl Iterator<Item = Outcome<'a>>> {
-    let (epoch, listed) = array(reply)?.split_first()?;
+    let (epoch, listed) = reply.as_sequence()?.split_first()?;
     let (epoch, (mut listed, rest)) = (text(epoch)?.parse().ok()?, listed.as_chunks::<2>());
     // An exception that is not understood must not leave its member with the usual outcome.
     let in_order = |before, [index, _]: &[Value; 2]| match index {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use redis::{FromRedisValue, InfoDict, RedisError, ToRedisArgs, Value};
 
 use super::layout::Layout;
-use super::reply::{self, array, text};
+use super::reply::{self, text};
 use crate::backend::redlock::transport::{Connection, Fault, Sight};
 use crate::lease::report::NodeError;
 use crate::proto::lua::Script;
@@ -39,7 +39,7 @@ impl Greeting {
     }
 
     fn parse(value: &Value) -> Option<Self> {
-        let (record, rest) = array(value)?.split_first_chunk()?;
+        let (record, rest) = value.as_sequence()?.split_first_chunk()?;
         let [epoch, joining, high, cluster, nodes, longest, restarts, life] = record;
         let [seating, progress, scan, Value::Int(quarantine), Value::Int(time), events] = rest else {
             return None;

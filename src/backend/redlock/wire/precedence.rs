@@ -12,7 +12,7 @@ pub(crate) trait Listing: fmt::Debug + Send + Sync {
     fn member(&self) -> &str;
 
     /// Removes the entry from these nodes, in the background.
-    fn leave(self: Arc<Self>, nodes: NodeSet);
+    fn leave(&self, nodes: NodeSet);
 }
 
 /// How an attempt relates to the wait list.

@@ -67,7 +67,9 @@ pub(crate) async fn inspect(
         Err(error) if is_wrong_type(&error) => return Ok(Err(which_key(connection, keys, &error).await)),
         answer => answer?,
     };
-    let Some([holder, Value::Int(left), number]) = array(&value) else { return Ok(Err(strange(&value))) };
+    let Some([holder, Value::Int(left), number]) = value.as_sequence() else {
+        return Ok(Err(strange(&value)));
+    };
     // Every Redlock client sets a TTL. Only an owner value of ours is a lock without one.
     if *left == -1 && !text(holder).is_some_and(is_marked) {
         return Ok(Err(NodeError::NotALock("it holds other data and has no TTL".into())));
@@ -126,7 +128,7 @@ pub(super) fn granted(stand: Stand) -> Answer {
 
 /// The node's counter, if an acquisition found the key set under its own owner.
 pub(super) fn own_key(value: &Value) -> Option<u64> {
-    let [Value::Int(0), Value::Int(number), _, Value::Int(1)] = array(value)? else { return None };
+    let [Value::Int(0), Value::Int(number), _, Value::Int(1)] = value.as_sequence()? else { return None };
     u64::try_from(*number).ok()
 }
 
@@ -165,7 +167,7 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
         Value::Int(0) => (Reply::NotMine, NodeAnswer::NotMine),
         // The key is set under this very owner, which asks each server once.
         _ if own_key(value).is_some() => return Some(Answer::failed(NodeError::SameServer(None))),
-        _ => match array(value)? {
+        _ => match value.as_sequence()? {
             [Value::Int(0), _, _, _] if matches!(operation, Operation::Renew { .. }) => {
                 (Reply::Taken { number: 0 }, NodeAnswer::NotMine)
             }
@@ -179,13 +181,6 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
         },
     };
     Some(Answer { reply, answer })
-}
-
-pub(crate) fn array(value: &Value) -> Option<&[Value]> {
-    match value {
-        Value::Array(parts) => Some(parts),
-        _ => None,
-    }
 }
 
 pub(crate) fn text(value: &Value) -> Option<&str> {
