@@ -99,6 +99,7 @@ mod deprecated;
 pub mod diagnosis;
 mod display;
 pub mod election;
+pub mod handshake;
 pub mod invariants;
 pub mod join;
 pub mod lane;

@@ -67,7 +67,7 @@ pub struct Settings {
     pub remembered: u64,
     /// New nodes start at the plan's floor, not at the time.
     pub exact_floor: bool,
-    /// A digest of each node's address. If it is empty, membership is not tracked.
+    /// The [`place`] of each node. If it is empty, membership is not tracked.
     pub places: Vec<u64>,
     /// The epoch of this client's previous run, to whose claims it need not give way.
     pub previous: u64,
@@ -82,6 +82,13 @@ impl Settings {
         let is_used = longest > Ttl::MIN.as_millis() && !mutated!(self.plan.mutants, NoQuarantine);
         if is_used { longest.min(self.cap.as_millis()) } else { 0 }
     }
+}
+
+/// A digest of a node's address that every release computes alike: FNV-1a.
+pub fn place(address: &str) -> u64 {
+    address
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 /// One run, on up to `MAX` nodes. Repeat it with a new epoch until it ends with [`JoinOutcome::NotNeeded`],

@@ -89,7 +89,7 @@ impl Cluster {
             quorum: self.quorum,
             plan,
             cap: self.settings.cap,
-            places: self.nodes.iter().map(|node| place(&node.address)).collect(),
+            places: self.nodes.iter().map(|node| rejoin::place(&node.address)).collect(),
             previous: 0,
             stragglers: NodeSet::EMPTY,
             remembered: self.nodes.iter().map(|node| node.greetings().remembered).max().unwrap_or(0),
@@ -231,11 +231,4 @@ impl Wait {
         *self = Self { spare: spare.ok_or_else(|| cluster.timed_out())?, ..Self::new(cluster) };
         Ok(())
     }
-}
-
-/// A digest of an address that every release computes alike: FNV-1a.
-fn place(address: &str) -> u64 {
-    address
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }

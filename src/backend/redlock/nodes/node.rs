@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
-use std::time::Duration;
 
 use redis::{FromRedisValue, ToRedisArgs, Value};
 
@@ -12,12 +11,9 @@ use super::traffic::Traffic;
 use crate::backend::redlock::transport::{Connection, Dialer, Fault, Link, Observer};
 use crate::backend::redlock::wire::handshake::{self, Greeting};
 use crate::lease::report::NodeError;
+use crate::proto::handshake::{Due, Handshakes};
 use crate::proto::{NodeId, Timestamp};
 use crate::sync::Mutex;
-
-/// How long a greeting is good for. A server that became a replica and a master again has other data
-/// in the same process, and keeps its connections: only a greeting sees it.
-const GREET_AGAIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct Node {
     pub(crate) id: NodeId,
@@ -34,21 +30,15 @@ pub(crate) struct Node {
 /// What is known from the last greeting.
 #[derive(Default)]
 pub(super) struct Greetings {
-    /// On this connection.
-    pub(super) generation: u64,
-    /// False: the next request is preceded by a handshake.
-    pub(super) done: bool,
+    pub(super) handshakes: Handshakes,
     /// The longest TTL that the node has reported or granted, even if it has lost its data since.
     pub(super) remembered: u64,
-    at: Timestamp,
     /// The node's epoch; 0 if it had none.
     pub(super) epoch: u64,
     /// Why the node cannot be asked for locks.
     objection: Option<NodeError>,
     /// The log has told that restarts of the node cannot be seen.
     unseen: bool,
-    /// Its scripts could not see its incarnation.
-    blind: bool,
     /// It has refused to tell the time. It is not asked again, because Redis logs every denial.
     #[cfg(feature = "metrics")]
     pub(super) hides_time: bool,
@@ -83,9 +73,8 @@ impl Node {
 
     /// Whether [`greet_if_due`](Self::greet_if_due) would do nothing, and the node can be used.
     pub(super) fn is_greeted(&self, on: u64, now: Timestamp) -> bool {
-        let Greetings { generation, done, at, objection, .. } = &*self.greetings();
-        !self.common.layout.is_fenced
-            || *generation == on && *done && now.since(*at) < GREET_AGAIN && objection.is_none()
+        let Greetings { handshakes, objection, .. } = &*self.greetings();
+        !self.common.layout.is_fenced || handshakes.is_current(on, now) && objection.is_none()
     }
 
     /// Sends a command that has nothing to do with a vote.
@@ -111,32 +100,27 @@ impl Node {
         if !self.common.layout.is_fenced {
             return Ok(());
         }
-        let (is_new, is_old, waits) = {
-            let mut known = self.greetings();
-            let is_new = std::mem::replace(&mut known.generation, generation) != generation;
-            let is_old = now.since(known.at) >= GREET_AGAIN;
-            // Requests may queue behind a handshake only if it is a single script.
-            known.done &= !(is_new && known.blind);
-            // Whoever waits to hear that a mistake was corrected hears it on this connection, too.
-            (is_new, is_old, !known.done || is_old && known.objection.is_some())
-        };
         #[cfg(feature = "metrics")]
-        if is_new || is_old {
+        if self.greetings().handshakes.is_stale(generation, now) {
             self.measure_skew(connection);
         }
-        if is_new || waits {
-            Box::pin(self.greet(connection)).await?;
-            self.link.advance();
-        } else if is_old {
-            // Queued before the question, on the same connection.
-            let (node, connection) = (Arc::clone(self), connection.clone());
-            self.greetings().at = now;
-            tokio::spawn(async move {
-                if node.greet(&connection).await.is_err() {
-                    node.greetings().done = false;
-                }
-            });
-            tokio::task::yield_now().await;
+        let unusable = self.objection().is_some();
+        let due = self.greetings().handshakes.request(generation, now, unusable);
+        match due {
+            Due::No => {}
+            Due::First => {
+                Box::pin(self.greet(connection)).await?;
+                self.link.advance();
+            }
+            Due::InPassing => {
+                let (node, connection) = (Arc::clone(self), connection.clone());
+                tokio::spawn(async move {
+                    if node.greet(&connection).await.is_err() {
+                        node.greetings().handshakes.invalidate();
+                    }
+                });
+                tokio::task::yield_now().await;
+            }
         }
         Ok(())
     }
@@ -147,7 +131,7 @@ impl Node {
         self.observe(&greeting);
         let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());
         let mut known = self.greetings();
-        (known.at, known.blind, known.done) = (now, blind, true);
+        known.handshakes.complete(now, blind);
         known.epoch = greeting.probe.record.epoch.unwrap_or(0);
         drop(known);
         if greeting.scan.is_some() && self.converting.try_lock().is_ok() {

@@ -109,7 +109,7 @@ impl Visit {
             Ok(Err(fault)) if fault.is_broken() => Err(fault),
             Ok(answers) => return answers.unwrap_or_else(|failure| self.failed(failure)),
             Err(_) => {
-                let generation = node.greetings().generation;
+                let generation = node.greetings().handshakes.connection();
                 // Both go on together: the first may hold the link, because it is connecting.
                 let second = async {
                     node.link.close(generation, "unresponsive after a pause").await;
@@ -237,8 +237,7 @@ impl Visit {
                 NodeError::Replica(_) | NodeError::NewerFormat(_) | NodeError::Other(_),
             ) = answer
             {
-                // When it serves again, it may have other data.
-                node.greetings().done = false;
+                node.greetings().handshakes.invalidate();
             }
             if matches!(reply, Reply::Mine(_)) {
                 granted = granted.max(question.ttl().map_or(0, Ttl::as_millis));

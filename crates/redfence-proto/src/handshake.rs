@@ -1,0 +1,107 @@
+//! When a client repeats the handshake that detects a new incarnation of a server (`R10`).
+
+use core::time::Duration;
+
+use crate::Timestamp;
+
+/// How long a handshake is good for. A server that became a replica and a primary again has other data
+/// in the same process, and keeps its connections: only a handshake sees it.
+const GOOD_FOR: Duration = Duration::from_secs(5);
+
+/// Whether a request needs a handshake.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Due {
+    /// It does not.
+    No,
+    /// Perform one, and wait for its result.
+    First,
+    /// Queue one before the request, on the same connection, without waiting for it.
+    InPassing,
+}
+
+/// One client's handshakes with one node. Connections are numbered from 1.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Handshakes {
+    connection: u64,
+    /// False: the next request waits for a handshake.
+    done: bool,
+    at: Timestamp,
+    /// The node's scripts could not see its incarnation.
+    blind: bool,
+}
+
+impl Handshakes {
+    /// The connection of the latest request.
+    pub const fn connection(&self) -> u64 {
+        self.connection
+    }
+
+    /// Whether the latest handshake is old, or was made on another connection.
+    pub fn is_stale(&self, connection: u64, now: Timestamp) -> bool {
+        self.connection != connection || now.since(self.at) >= GOOD_FOR
+    }
+
+    /// Whether [`request`](Self::request) would return [`Due::No`].
+    pub fn is_current(&self, connection: u64, now: Timestamp) -> bool {
+        self.done && !self.is_stale(connection, now)
+    }
+
+    /// A request is about to be sent. `unusable`: the latest handshake showed that the node cannot be used.
+    pub fn request(&mut self, connection: u64, now: Timestamp, unusable: bool) -> Due {
+        let is_stale = self.is_stale(connection, now);
+        let is_new = core::mem::replace(&mut self.connection, connection) != connection;
+        // Requests may queue behind a handshake only if it is a single script.
+        self.done &= !(is_new && self.blind);
+        // Whoever waits to hear that a mistake was corrected hears it on this connection, too.
+        if is_new || !self.done || is_stale && unusable {
+            Due::First
+        } else if is_stale {
+            self.at = now;
+            Due::InPassing
+        } else {
+            Due::No
+        }
+    }
+
+    /// A handshake has succeeded. `blind`: the node's scripts could not see its incarnation.
+    pub const fn complete(&mut self, now: Timestamp, blind: bool) {
+        (self.at, self.blind, self.done) = (now, blind, true);
+    }
+
+    /// The node may have other data when it serves again, so the next request waits for a handshake.
+    pub const fn invalidate(&mut self) {
+        self.done = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: Timestamp = Timestamp::ORIGIN;
+
+    fn greeted(blind: bool) -> Handshakes {
+        let mut handshakes = Handshakes::default();
+        assert_eq!(handshakes.request(1, START, false), Due::First);
+        handshakes.complete(START, blind);
+        handshakes
+    }
+
+    #[test]
+    fn requests_queue_behind_the_handshake_of_a_new_connection_only_if_scripts_see_the_incarnation() {
+        for (blind, second) in [(false, Due::No), (true, Due::First)] {
+            let mut handshakes = greeted(blind);
+            assert!(handshakes.is_current(1, START) && !handshakes.is_current(2, START));
+            assert_eq!([(); 2].map(|()| handshakes.request(2, START, false)), [Due::First, second]);
+        }
+    }
+
+    #[test]
+    fn an_old_handshake_is_repeated_once_and_awaited_only_after_a_fault() {
+        let (mut handshakes, later) = (greeted(false), START + GOOD_FOR);
+        assert_eq!(handshakes.request(1, later, true), Due::First);
+        assert_eq!([(); 2].map(|()| handshakes.request(1, later, false)), [Due::InPassing, Due::No]);
+        handshakes.invalidate();
+        assert_eq!(handshakes.request(1, later, false), Due::First);
+    }
+}
