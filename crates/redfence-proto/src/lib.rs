@@ -112,6 +112,7 @@ pub mod mutant;
 pub mod namespace;
 pub mod node;
 pub mod operation;
+pub mod patience;
 pub mod queue;
 #[cfg_attr(
     not(test),

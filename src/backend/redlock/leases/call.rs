@@ -10,13 +10,14 @@ use tracing::Span;
 use super::client::Redlock;
 use super::exchange::Exchange;
 use super::table::{Entry, Outbox, Signal, ask};
-use crate::backend::redlock::nodes::{Cluster, Node, Visit, Wait};
+use crate::backend::redlock::nodes::{Cluster, Node, Visit};
 use crate::backend::redlock::recovery::Joins;
 use crate::backend::redlock::transport::Connection;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::{Answer, Message, Question, ReleaseNotice};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::Signs;
+use crate::proto::patience::Wait;
 use crate::proto::session::{Config, ExtendFailure, Mode};
 use crate::proto::{
     Event, Input, NodeId, NodeSet, Operation, Output, Owner, Reply, Request, Round, Session, Stand,
@@ -118,7 +119,8 @@ impl Entry for Call {
                 let cluster = Arc::clone(&self.exchange.cluster);
                 for node in cluster.nodes.iter() {
                     if let Some((serial, wait)) = &mut self.waits[node.id.index()]
-                        && let Err(error) = wait.check(&cluster, node)
+                        && wait.until() <= cluster.clock.now()
+                        && let Err(error) = cluster.prolong(wait, node)
                     {
                         let timed_out = (node.id, *serial, Answer::failed(error));
                         self.heard(timed_out, &mut own);
@@ -131,7 +133,7 @@ impl Entry for Call {
         for (wait, lane) in self.waits.iter_mut().zip(&self.exchange.lanes) {
             let open = lane.first().map(|sent| sent.question.tag.serial);
             if open != wait.map(|(serial, _)| serial) {
-                *wait = open.map(|serial| (serial, Wait::new(&self.exchange.cluster)));
+                *wait = open.map(|serial| (serial, self.exchange.cluster.wait()));
             }
         }
         own.questions.into_iter().for_each(|(question, to)| self.route(question, to, outbox));
@@ -149,7 +151,7 @@ impl Entry for Call {
     }
 
     fn deadline(&self) -> Option<Timestamp> {
-        let limits = self.waits.iter().flatten().map(|(_, wait)| wait.until);
+        let limits = self.waits.iter().flatten().map(|(_, wait)| wait.until());
         limits.chain(self.exchange.session.poll_timeout(&self.exchange.config)).min()
     }
 

@@ -14,9 +14,10 @@ use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::join::{Plan, Start};
 use crate::proto::message::MAX_NUMBER;
+use crate::proto::patience::Wait;
 use crate::proto::rejoin::{self, Survey};
 use crate::proto::semaphore::{channel_name, parse_permit};
-use crate::proto::{NodeId, NodeSet, Timestamp, Ttl};
+use crate::proto::{NodeId, NodeSet, Ttl};
 
 /// The shortest pause of a rejoin is drawn from around this.
 const COURTESY: Duration = Duration::from_millis(60);
@@ -171,13 +172,23 @@ impl Cluster {
         node: &Node,
         asking: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, NodeError> {
-        let (mut asking, mut wait) = (tokio::spawn(asking), Wait::new(self));
+        let (mut asking, mut wait) = (tokio::spawn(asking), self.wait());
         loop {
             match tokio::time::timeout(self.settings.node_timeout, &mut asking).await {
                 Ok(answer) => return answer.map_err(|_| self.timed_out()),
-                Err(_) => wait.prolong(self, node)?,
+                Err(_) => self.prolong(&mut wait, node)?,
             }
         }
+    }
+
+    pub(crate) fn wait(&self) -> Wait {
+        Wait::new(self.clock.now(), self.settings.node_timeout)
+    }
+
+    /// Fails unless a wait whose time has come goes on.
+    pub(crate) fn prolong(&self, wait: &mut Wait, node: &Node) -> Result<(), NodeError> {
+        let goes_on = wait.prolong(self.clock.now(), |then| node.link.advanced_since(then));
+        if goes_on { Ok(()) } else { Err(self.timed_out()) }
     }
 
     fn timed_out(&self) -> NodeError {
@@ -204,31 +215,5 @@ impl Cluster {
         for node in self.nodes.iter() {
             drop(node.converting.lock().await);
         }
-    }
-}
-
-/// The wait for one node's answer: a node timeout, and up to two more while its connection is being set up.
-#[derive(Clone, Copy)]
-pub(crate) struct Wait {
-    begun: Timestamp,
-    pub(crate) until: Timestamp,
-    spare: u8,
-}
-
-impl Wait {
-    pub(crate) fn new(cluster: &Cluster) -> Self {
-        let begun = cluster.clock.now();
-        Self { begun, until: begun + cluster.settings.node_timeout, spare: 2 }
-    }
-
-    /// Fails if the time is over.
-    pub(crate) fn check(&mut self, cluster: &Cluster, node: &Node) -> Result<(), NodeError> {
-        if cluster.clock.now() < self.until { Ok(()) } else { self.prolong(cluster, node) }
-    }
-
-    fn prolong(&mut self, cluster: &Cluster, node: &Node) -> Result<(), NodeError> {
-        let spare = self.spare.checked_sub(1).filter(|_| node.link.advanced_since(self.begun));
-        *self = Self { spare: spare.ok_or_else(|| cluster.timed_out())?, ..Self::new(cluster) };
-        Ok(())
     }
 }

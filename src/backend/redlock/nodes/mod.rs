@@ -12,11 +12,10 @@ mod permits;
 #[cfg(feature = "metrics")]
 mod skew;
 mod steps;
-mod traffic;
 mod upgrade;
 mod visit;
 
-pub(crate) use cluster::{Cluster, Wait, Wish};
+pub(crate) use cluster::{Cluster, Wish};
 pub(crate) use common::Common;
 pub(crate) use node::Node;
 pub(crate) use visit::Visit;

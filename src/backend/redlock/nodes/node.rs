@@ -7,11 +7,11 @@ use std::sync::{Arc, MutexGuard};
 use redis::{FromRedisValue, ToRedisArgs, Value};
 
 use super::common::Common;
-use super::traffic::Traffic;
 use crate::backend::redlock::transport::{Connection, Dialer, Fault, Link, Observer};
 use crate::backend::redlock::wire::handshake::{self, Greeting};
 use crate::lease::report::NodeError;
 use crate::proto::handshake::{Due, Handshakes};
+use crate::proto::patience::Traffic;
 use crate::proto::{NodeId, Timestamp};
 use crate::sync::Mutex;
 

@@ -10,12 +10,12 @@ use futures_util::future::{BoxFuture, try_join_all};
 use redis::{RedisError, Value};
 
 use super::node::Node;
-use super::traffic::Admission;
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::{Answer, Call, Message, Question};
 use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::lua::Script;
+use crate::proto::patience::Admission;
 use crate::proto::scripts::NODE_RECORD;
 use crate::proto::{Reply, Timestamp, Ttl};
 
@@ -31,7 +31,7 @@ pub(crate) struct Visit {
 
 impl Drop for Visit {
     fn drop(&mut self) {
-        self.node.traffic.lock().open -= 1;
+        self.node.traffic.lock().leave();
     }
 }
 
