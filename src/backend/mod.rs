@@ -44,13 +44,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 pub(crate) use self::config::{BackendConfig, Endpoint};
+pub use self::connector::{ByteStream, ConnectFuture, Connector};
 #[cfg(feature = "etcd")]
 use self::etcd::Etcd;
 #[cfg(feature = "postgres")]
 use self::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 use self::queue::Queue;
-pub use self::redlock::{ByteStream, ConnectFuture, Connector, JoinStep};
+pub use self::redlock::JoinStep;
 use self::redlock::{Patience, Precedence, Redlock};
 pub(crate) use self::redlock::{Standing, Wish};
 pub(crate) use self::waiting::{Terms, Waiting};
@@ -174,7 +175,7 @@ impl Backend {
             config.prefix.insert_str(0, &config.namespace);
         }
         match config.kind()? {
-            config::Kind::Redis => Redlock::new(config, clock, entropy).map(Self::Redlock),
+            config::Kind::Redis => Redlock::build(config, clock, entropy).map(Self::Redlock),
             #[cfg(feature = "etcd")]
             config::Kind::Etcd => etcd::queue(config, clock, entropy).map(Self::Etcd),
             #[cfg(feature = "postgres")]
@@ -280,7 +281,9 @@ impl Backend {
         resource: &'a str,
     ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
         Box::pin(async move {
-            on!(self, redlock => redlock.cluster.inspect(resource).await, queue => queue.inspect(resource).await)
+            on!(self,
+                redlock => redlock.cluster.inspect(resource, false).await,
+                queue => queue.inspect(resource).await)
         })
     }
 

@@ -99,6 +99,7 @@ mod deprecated;
 pub mod diagnosis;
 mod display;
 pub mod election;
+pub mod handshake;
 pub mod invariants;
 pub mod join;
 pub mod lane;
@@ -111,6 +112,7 @@ pub mod mutant;
 pub mod namespace;
 pub mod node;
 pub mod operation;
+pub mod patience;
 pub mod queue;
 #[cfg_attr(
     not(test),

@@ -13,11 +13,14 @@
 //!
 //! [`Join`] decides the claims, raises and admissions, `transfer` what is copied, and `roster` which servers
 //! belong to the cluster. Any number of runs may be under way at once, and abandoning one is safe.
+//! [`Series`] decides whether another run follows, and [`Schedule`] when a client begins a series by itself.
 
 pub(crate) mod floor;
 mod message;
 pub mod node;
 mod roster;
+mod schedule;
+mod series;
 mod survey;
 mod symmetry;
 #[cfg(test)]
@@ -28,6 +31,8 @@ use core::time::Duration;
 
 pub use message::{Command, Entry, Kind, Page, Probe, Response};
 pub use roster::{Seat, Seating};
+pub use schedule::{Goal, Schedule, Seen};
+pub use series::{Sequel, Series};
 pub use survey::{Availability, Survey};
 
 use crate::join::{JoinOutcome, Plan, Step};
@@ -62,7 +67,7 @@ pub struct Settings {
     pub remembered: u64,
     /// New nodes start at the plan's floor, not at the time.
     pub exact_floor: bool,
-    /// A digest of each node's address. If it is empty, membership is not tracked.
+    /// The [`place`] of each node. If it is empty, membership is not tracked.
     pub places: Vec<u64>,
     /// The epoch of this client's previous run, to whose claims it need not give way.
     pub previous: u64,
@@ -77,6 +82,13 @@ impl Settings {
         let is_used = longest > Ttl::MIN.as_millis() && !mutated!(self.plan.mutants, NoQuarantine);
         if is_used { longest.min(self.cap.as_millis()) } else { 0 }
     }
+}
+
+/// A digest of a node's address that every release computes alike: FNV-1a.
+pub fn place(address: &str) -> u64 {
+    address
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 /// One run, on up to `MAX` nodes. Repeat it with a new epoch until it ends with [`JoinOutcome::NotNeeded`],

@@ -9,16 +9,16 @@ use futures_util::future::join_all;
 use futures_util::stream::StreamExt;
 
 use super::call::{Decision, Patience, holder, stored};
-use super::client::Leases;
+use super::client::Redlock;
 use crate::backend::redlock::nodes::listing;
-use crate::backend::redlock::recovery::Goal;
 use crate::backend::redlock::wire::ReleaseNotice;
 use crate::backend::redlock::wire::reply::text;
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::operation::Ending;
+use crate::proto::rejoin::Goal;
 use crate::proto::session::{Config, ExtendFailure, ReleaseOutcome};
-use crate::proto::{Event, NodeSet, Output, Owner, Session, Timestamp, Ttl};
+use crate::proto::{Event, Output, Owner, Session, Timestamp, Ttl};
 
 /// The result of an extension or a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +33,7 @@ pub(crate) enum Standing {
 /// [`Session::renew`] or [`Session::check`].
 type Begin = fn(&Config, Owner, Timestamp, &mut Vec<Output>) -> Session;
 
-impl Leases {
+impl Redlock {
     /// Extends the owner's keys, and sets them again where a minority lacks them.
     pub(crate) async fn renew(
         &self,
@@ -149,8 +149,7 @@ impl Leases {
 
     /// Whether a node at which `report` shows the key missing remembers its release.
     pub(crate) async fn was_released(&self, owner: Owner, report: &Report) -> bool {
-        let missing =
-            report.iter().filter(|line| line.answer == NodeAnswer::NotMine).map(|line| line.node).collect();
+        let missing = report.nodes_with(&NodeAnswer::NotMine);
         let tombstones = [owner, owner.converted()].map(|owner| self.cluster.layout.tombstone(owner));
         let answers: Vec<_> = self.cluster.get(missing, tombstones).collect().await;
         let mut endings = answers.into_iter().filter_map(|(_, answer)| answer.ok()).flatten();
@@ -171,7 +170,7 @@ impl Leases {
         let lost = |report, said| (Standing::Lost, self.uncounted(report, said, NodeAnswer::NotMine));
         loop {
             let call = self.call((resource, owner, ttl), ReleaseNotice::default(), patience, begin);
-            let Decision { outcome, report, needs_join, .. } = call.await;
+            let Decision { outcome, report, signs, .. } = call.await;
             match outcome {
                 Some(Event::Extended { valid_until, .. }) => return (Standing::Held(valid_until), report),
                 // No node was asked.
@@ -179,7 +178,7 @@ impl Leases {
                 Some(Event::NotExtended { reason: ExtendFailure::Lost, .. }) => {
                     return lost(report, &NodeAnswer::Extended);
                 }
-                _ if needs_join && self.joins.settled(Goal::Extend, first, began, None).await => {}
+                _ if signs.need_a_join() && self.joins.settled(Goal::Extend, first, began, None).await => {}
                 _ => return (Standing::Unknown, self.uncounted(report, &NodeAnswer::Extended, apart())),
             }
             began = self.cluster.clock.now();
@@ -208,8 +207,7 @@ impl Leases {
 
     /// Callers count the answers in a report, so one of a failed round must not show a quorum.
     fn uncounted(&self, mut report: Report, done: &NodeAnswer, instead: NodeAnswer) -> Report {
-        let nodes: NodeSet =
-            report.iter().filter(|line| line.answer == *done).map(|line| line.node).collect();
+        let nodes = report.nodes_with(done);
         if self.cluster.quorum.is_reached_by(nodes.len()) {
             nodes.iter().for_each(|node| report.set(node, instead.clone()));
         }
