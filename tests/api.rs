@@ -76,3 +76,10 @@ async fn the_operators_methods_work_behind_admin_and_under_their_old_names() {
         assert!(broken.token > guard.token() && guard.token() > Some(FencingToken::from_wire(1_000)));
     }
 }
+
+#[test]
+fn a_client_is_debugged_in_one_line_without_its_password() {
+    let locks = DistributedLock::builder().url("redis://u:secret@a redis://b redis://c").build();
+    let text = format!("{:?}", locks.expect("a client"));
+    assert!(text.len() < 1_000 && text.contains("a:6379") && !text.contains("secret"), "{text}");
+}

@@ -138,7 +138,6 @@ pub(crate) enum Wait {
 type Listed = Result<Vec<(String, Inspection)>, NodeError>;
 
 /// Where the locks are.
-#[derive(Debug)]
 pub(crate) enum Backend {
     Redlock(Redlock),
     #[cfg(feature = "etcd")]
@@ -147,6 +146,12 @@ pub(crate) enum Backend {
     Postgres(Queue<Postgres>),
     #[cfg(feature = "zookeeper")]
     ZooKeeper(Queue<ZooKeeper>),
+}
+
+impl std::fmt::Debug for Backend {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple(self.name()).field(&self.addresses()).finish()
+    }
 }
 
 /// One answer for Redlock, one for every service with a queue.

@@ -11,7 +11,9 @@ pub(crate) fn apply(url: &str, config: &mut BackendConfig) -> Result<(), ConfigE
     // The scheme may be repeated before each member.
     let members = rest.replace(&format!("{written}://"), "");
     let list = |text: &str, scheme: &str| -> Vec<_> {
-        text.split(',').map(|entry| Endpoint(format!("{scheme}{}", entry.trim()))).collect()
+        let entries =
+            text.split(|char: char| char == ',' || char.is_whitespace()).filter(|entry| !entry.is_empty());
+        entries.map(|entry| Endpoint(format!("{scheme}{entry}"))).collect()
     };
     let scheme = written.to_ascii_lowercase();
     match scheme.as_str() {
@@ -36,6 +38,7 @@ mod tests {
         let mut config = BackendConfig::default();
         for (url, expected) in [
             ("redis://a, rediss://b,unix:///c", "redis://a rediss://b unix:///c|||"),
+            ("redis://u:p@a redis://b,", "redis://u:p@a redis://b|||"),
             ("etcd://u:p@a:1,etcd://u:p@b:2", "|http://u:p@a:1 http://u:p@b:2||"),
             ("ETCDS://a:1, b:2", "|https://a:1 https://b:2||"),
             ("zookeeper://a:1,b:2/app", "||a:1,b:2/app|"),

@@ -1,4 +1,4 @@
-//! The operator's view of a lock client. `recovery`, `diagnosis` and `postgres` add methods to it.
+//! The operator's view of a lock client. `recovery` and `diagnosis` add methods to it.
 
 use std::collections::BTreeSet;
 

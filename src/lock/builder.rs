@@ -58,12 +58,12 @@ impl LockBuilder {
     ///
     /// | URL | Same as |
     /// |---|---|
-    /// | Redis URLs, separated by commas | [`nodes`](Self::nodes) |
+    /// | Redis URLs, separated by commas or spaces | [`nodes`](Self::nodes) |
     /// | `postgres://..`, `postgresql://..` | [`postgres`](Self::postgres) |
     /// | `etcd://host:port,host:port`, or `etcds://..` for TLS | [`etcd`](Self::etcd) |
     /// | `zookeeper://host:port,host:port[/chroot]` | [`zookeeper`](Self::zookeeper) |
     ///
-    /// Write a comma in a password as `%2C`. [`build`](Self::build) reports an invalid URL.
+    /// Percent-encode both in a password. [`build`](Self::build) reports an invalid URL.
     ///
     /// ```
     /// let locks = redfence::DistributedLock::builder().url("redis://a,redis://b,redis://c").build()?;

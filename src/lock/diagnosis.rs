@@ -1,9 +1,11 @@
-//! Access to Redis nodes for diagnostic tools, such as `redfence doctor`.
+//! Access to the servers for diagnostic tools, such as `redfence doctor`.
 
 use std::time::Duration;
 
 use super::admin::Admin;
 use crate::backend::ByteStream;
+#[cfg(feature = "postgres")]
+use crate::backend::postgres;
 use crate::backend::topology::SentinelReport;
 use crate::lease::report::NodeError;
 use crate::proto::NodeId;
@@ -21,5 +23,13 @@ impl Admin<'_> {
     /// Asks each Sentinel in a node's URL. The result is empty for other nodes and back ends.
     pub async fn sentinels(self, node: NodeId, timeout: Duration) -> Vec<SentinelReport> {
         self.locks.inner.backend.sentinels(node, timeout).await
+    }
+
+    /// Reads the server's durability and replication settings, and tests whether notifications arrive.
+    /// It opens two more connections and writes no data. Returns `None` on other back ends.
+    #[cfg(feature = "postgres")]
+    pub async fn postgres_deployment(self) -> Option<Result<postgres::PostgresDeployment, NodeError>> {
+        let crate::backend::Backend::Postgres(queue) = &self.locks.inner.backend else { return None };
+        Some(queue.service.deployment().await)
     }
 }

@@ -13,8 +13,6 @@ mod handle;
 mod overview;
 mod parts;
 mod portable;
-#[cfg(feature = "postgres")]
-mod postgres;
 mod recovery;
 mod run;
 mod turns;

@@ -2,6 +2,7 @@
 //! come up one after the other, or to a balancer.
 
 use redfence::lock::report::NodeError;
+use redfence_proto::scripts::NODE_RECORD;
 
 use crate::live::checker::soak;
 use crate::live::clock::TestClock;
@@ -52,11 +53,12 @@ async fn a_repeated_grant_has_a_new_token_although_the_first_failed_halfway() {
     node.ask::<()>(&["ACL", "SETUSER", "default", "-hset"]);
     cluster.all(Proxy::drop_replies);
     clock.skip(ms(1_200));
-    let acquiring = tokio::spawn(async move { locks.acquire_timeout(NAME, LONG).await });
+    let acquiring = tokio::spawn(async move { locks.lock(NAME).ttl(ms(900_000)).timeout(LONG).await });
     eventually(SOON, || node.exists(NAME)).await;
     node.ask::<()>(&["ACL", "SETUSER", "default", "+hset"]);
     cluster.all(Proxy::pass);
     assert!(soon(acquiring).await.expect("no panic").expect("free").token() > earlier);
+    assert_eq!(node.ask::<u64>(&["HGET", NODE_RECORD, "ttl"]), 900_000, "a quarantine must cover this lease");
 }
 
 fn one_handle_serves_one_runtime_after_the_other() {

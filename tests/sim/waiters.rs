@@ -10,6 +10,7 @@ use redfence::lock::clock::Clock;
 
 use crate::judge;
 use crate::scripted::shape;
+use crate::stage::Stage;
 use crate::world::capture::Muffled;
 use crate::world::worker::{Job, Worker};
 use crate::world::{Host, Lists, Shape, World};
@@ -292,4 +293,28 @@ fn a_semaphore_is_shared_in_order_and_never_exceeded() {
 fn a_semaphore_outlasts_killed_holders_and_waiters() {
     let load = Load { hold: ms(150), permits: Some(2), patience: None };
     check(2, load, 3, |world| (0..3).for_each(|worker| world.crash(Host::Worker(worker))));
+}
+
+/// The node would otherwise reserve the lock for each former waiter in turn.
+#[test]
+fn a_node_that_was_away_does_not_keep_the_entries_of_former_waiters() {
+    let mut stage = Stage::new(3, 2);
+    let [holder, waiter] = [(); 2].map(|()| stage.client(|builder| builder));
+    let listed = |stage: &mut Stage| {
+        let seen = stage.call(&holder, async |caller| caller.locks.inspect("r").await.expect("a name"));
+        Vec::from_iter(seen.into_iter().map(|node| node.answer.expect("an answer").waiters.len()))
+    };
+    let _guard = stage.call(&holder, async |caller| caller.locks.acquire("r").await.expect("free"));
+    let waiting = waiter.start(async |caller| caller.locks.acquire_timeout("r", ms(1_000)).await);
+    stage.pass(ms(500));
+    assert_eq!(listed(&mut stage), [1; 3]);
+    stage.world.refuse(waiter.host, 2, true);
+    assert!(stage.finish(&waiting).is_err());
+    stage.pass(ms(1_000));
+    stage.world.refuse(waiter.host, 2, false);
+    // A node drops the entries of a client that does not listen, and this wait makes it listen again.
+    let _other = stage.call(&holder, async |caller| caller.locks.acquire("other").await.expect("free"));
+    let _waiting = waiter.start(async |caller| caller.locks.acquire("other").await);
+    stage.pass(ms(2_500));
+    assert_eq!(listed(&mut stage), [0; 3]);
 }

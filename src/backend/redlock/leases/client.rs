@@ -17,7 +17,6 @@ use crate::proto::session::Config;
 use crate::sync::Mutex;
 
 /// The lock on a quorum of Redis nodes. Its sessions can outlive it.
-#[derive(Debug)]
 pub(crate) struct Redlock {
     _stops_joins: DropGuard,
     pub(crate) cluster: Arc<Cluster>,

@@ -18,7 +18,6 @@ use crate::lease::{Command, Commands};
 use crate::proto::NodeId;
 use crate::sync::Mutex;
 
-#[derive(Debug)]
 pub(crate) struct Drivers {
     common: Arc<Common>,
     inboxes: Mutex<Vec<(Id, UnboundedSender<Post>)>>,
@@ -83,8 +82,10 @@ impl Commands for Line {
     fn send(&self, command: Box<Command>) -> bool {
         let is_last = !matches!(*command, Command::Extend { .. });
         let is_awaited = matches!(*command, Command::Extend { .. } | Command::Release { .. });
+        // A driver that ends during the send may leave the command in its inbox, unanswered.
         let is_sent = !self.is_closed.fetch_or(is_last, Ordering::Relaxed)
-            && self.inbox.send(Post::Command(self.session, Some(command))).is_ok();
+            && self.inbox.send(Post::Command(self.session, Some(command))).is_ok()
+            && !self.inbox.is_closed();
         if !is_awaited {
             share_the_driver();
         }

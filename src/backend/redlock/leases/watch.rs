@@ -16,7 +16,6 @@ use crate::backend::redlock::recovery::Joins;
 use crate::proto::rejoin::POLL;
 
 /// The held leases of one lock client.
-#[derive(Debug)]
 pub(super) struct Watch {
     pub(super) joins: Arc<Joins>,
     drivers: Arc<Drivers>,

@@ -35,7 +35,6 @@ pub(crate) struct Wish {
     pub(crate) without: NodeSet,
 }
 
-#[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) common: Arc<Common>,
     pub(crate) nodes: Vec<Arc<Node>>,

@@ -14,7 +14,6 @@ use crate::lease::clock::{Clock, Entropy};
 use crate::proto::{NodeId, Quorum};
 use crate::sync::Mutex;
 
-#[derive(Debug)]
 pub(crate) struct Common {
     pub(crate) settings: BackendConfig,
     pub(crate) quorum: Quorum,

@@ -1,6 +1,5 @@
 //! One node, and what its latest handshake has said (`R10`).
 
-use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
@@ -42,12 +41,6 @@ pub(super) struct Greetings {
     /// It has refused to tell the time. It is not asked again, because Redis logs every denial.
     #[cfg(feature = "metrics")]
     pub(super) hides_time: bool,
-}
-
-impl fmt::Debug for Node {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Node({}, {})", self.id, self.address)
-    }
 }
 
 impl Node {

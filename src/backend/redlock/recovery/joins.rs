@@ -19,7 +19,6 @@ use crate::proto::{NodeId, NodeSet, Timestamp};
 use crate::sync::Mutex;
 
 /// All joins of one lock.
-#[derive(Debug)]
 pub(crate) struct Joins {
     pub(crate) cluster: Arc<Cluster>,
     state: Mutex<State>,

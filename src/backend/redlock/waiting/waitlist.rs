@@ -19,6 +19,9 @@ use crate::proto::waitlist::{Config, Obstacle, Reply, Standing, scripts};
 use crate::proto::{NodeId, NodeSet};
 use crate::sync::Mutex;
 
+/// The pause before an entry is removed again from a node that did not answer.
+const LEAVE_AGAIN: Duration = Duration::from_millis(250);
+
 #[derive(Clone, Copy, Debug)]
 enum Request {
     /// With this ticket; 0 asks for a new one.
@@ -74,33 +77,11 @@ struct Courier {
 impl Courier {
     /// Each request waits for the previous one, so that none overtakes another.
     async fn serve(&self, node: &Node, mut lane: UnboundedReceiver<(Request, TaskTrackerToken)>) {
-        let (notifications, Keys { lock, layout, .. }) = (&node.common.notifications, &self.keys);
+        let (mut was_listed, mut is_left_behind) = (false, false);
         while let Some((request, _token)) = lane.recv().await {
-            let sending = node.link.with_connection(|connection, generation| async move {
-                let answer = async {
-                    match request {
-                        Request::Enter(ticket) => {
-                            // A node drops the entry of a client that is not listening.
-                            notifications.listen(node.id, (&connection, generation), &self.channel).await?;
-                            layout.wait.call(&connection, lock, (&self.member, ticket, self.life)).await
-                        }
-                        Request::Leave => layout.wait.call(&connection, lock, &self.member).await,
-                        Request::Update => {
-                            notifications.update(node.id, &connection, &self.keys.channel).await
-                        }
-                    }
-                };
-                match answer.await {
-                    Err(error) if is_denial(&error) => {
-                        tracing::debug!(node = %node.address, ?request, %error, "a waiter's request is denied");
-                        Ok(None)
-                    }
-                    answer => answer.map(Some),
-                }
-            });
-            let answer = sending.await.map_err(NodeError::from).inspect_err(|error| {
-                tracing::debug!(node = %node.address, ?request, %error, "a waiter's request has failed");
-            });
+            let answer = self.send(node, request).await;
+            was_listed |= matches!((request, &answer), (Request::Enter(_), Ok(Some(_))));
+            is_left_behind |= matches!((request, &answer), (Request::Leave, Err(_))) && was_listed;
             let _ = self.inputs.send(match (request, answer) {
                 (Request::Enter(_), Ok(value)) => {
                     Input::Reply(node.id, value.and_then(standing).map_or(Reply::Denied, Reply::Listed))
@@ -111,6 +92,40 @@ impl Courier {
                 (Request::Update, Ok(None)) | (Request::Leave, _) => continue,
             });
         }
+        // A node that returns with the entry would reserve the lock for it, for a whole turn.
+        let end = node.common.clock.now() + Duration::from_millis(self.life);
+        while is_left_behind && node.common.clock.now() < end {
+            node.common.clock.sleep(LEAVE_AGAIN).await;
+            is_left_behind = self.send(node, Request::Leave).await.is_err();
+        }
+    }
+
+    /// `None` if the node denies the request.
+    async fn send(&self, node: &Node, request: Request) -> Result<Option<Value>, NodeError> {
+        let (notifications, Keys { lock, layout, .. }) = (&node.common.notifications, &self.keys);
+        let sending = node.link.with_connection(|connection, generation| async move {
+            let answer = async {
+                match request {
+                    Request::Enter(ticket) => {
+                        // A node drops the entry of a client that is not listening.
+                        notifications.listen(node.id, (&connection, generation), &self.channel).await?;
+                        layout.wait.call(&connection, lock, (&self.member, ticket, self.life)).await
+                    }
+                    Request::Leave => layout.wait.call(&connection, lock, &self.member).await,
+                    Request::Update => notifications.update(node.id, &connection, &self.keys.channel).await,
+                }
+            };
+            match answer.await {
+                Err(error) if is_denial(&error) => {
+                    tracing::debug!(node = %node.address, ?request, %error, "a waiter's request is denied");
+                    Ok(None)
+                }
+                answer => answer.map(Some),
+            }
+        });
+        sending.await.map_err(NodeError::from).inspect_err(|error| {
+            tracing::debug!(node = %node.address, ?request, %error, "a waiter's request has failed");
+        })
     }
 }
 

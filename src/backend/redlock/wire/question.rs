@@ -219,8 +219,10 @@ impl Question {
             return Ok(answer);
         }
         match self.operation {
-            // The first copy has set the key. It may have failed before it raised the counter.
-            Operation::Request(Request::Acquire { owner, .. }) | Operation::Restore { owner, .. } => {
+            // The first copy has set the key. It may have failed before it indexed it and raised the counter.
+            Operation::Request(Request::Acquire { owner, ttl, .. }) | Operation::Restore { owner, ttl } => {
+                let renew = (2, &keys.lock, &keys.layout.record, Shown(owner), ttl.as_millis());
+                connection.query::<Value>((keys.layout.get(Script::Renew).name(true), renew)).await?;
                 let restores = matches!(self.operation, Operation::Restore { .. });
                 let number = own_key(&value).filter(|_| !restores).map_or(0, |number| number + 1);
                 let call = (2, &keys.lock, &keys.layout.record, Shown(owner), number, Shown(keys.slot));
