@@ -13,7 +13,7 @@ use crate::lease::error::{AcquireError, ConfigError, ExtendError};
 use crate::lock::{DistributedLock, Lease, LockGuard, LostReason, PortableLease, ReleaseReport, RunError};
 use crate::proto::FencingToken;
 use crate::proto::memory::Fence;
-use crate::proto::several::{Chain, Step, ended, order};
+use crate::proto::several::{Chain, Step, ended, is_long_wait, order};
 
 /// The type parameter of a [`LockAllRequest`], which holds the locks' names.
 #[derive(Clone, Debug)]
@@ -52,17 +52,21 @@ impl Request<All> {
         let (All(names), settings) = (&self.kind, &self.settings);
         let mut chain = Chain::new(names.len()).ok_or(ConfigError::NoResources)?;
         names.iter().try_for_each(|name| settings.locks.checked(name).map(drop))?;
-        let (deadline, mut held) = (settings.deadline(), Held::default());
+        let (deadline, mut held, mut has_waited) = (settings.deadline(), Held::default(), false);
         let error = loop {
             match chain.step() {
                 Step::Acquire(position) => {
+                    let begun = deadline.elapsed();
                     let request = deadline.limit(settings.lock(&names[position]));
                     match held.during(Box::pin(request.acquire())).await {
                         Some(Ok(guard)) => held.push(guard, settings),
                         Some(Err(error)) => break error,
                         None => {}
                     }
+                    has_waited |= position > 0 && is_long_wait(deadline.elapsed().saturating_sub(begun));
                 }
+                // A loss shows in the leases.
+                Step::Refresh if has_waited => _ = held.extend(settings.ttl).await,
                 Step::Refresh => held.refresh().await,
                 Step::Grant => return Ok(MultiGuard::new(held.into_guards())),
                 Step::Fail(position) => break lost(&names[position], held.get(position)),

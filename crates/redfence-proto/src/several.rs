@@ -19,12 +19,19 @@ pub fn ended(valid: impl IntoIterator<Item = bool>) -> Option<usize> {
     valid.into_iter().position(|valid| !valid)
 }
 
+/// Whether the acquisition of a later lock took so long that the earlier ones must be extended before the
+/// grant. On Redis only an extension reveals that a lock was broken meanwhile.
+pub fn is_long_wait(step: Duration) -> bool {
+    step > Duration::from_millis(250)
+}
+
 /// What the host does next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Step {
     /// Acquire the lock at this position, and renew the earlier ones meanwhile.
     Acquire(usize),
-    /// Extend the leases that have [aged](Renewal::has_aged) during the wait.
+    /// Extend the leases that have [aged](Renewal::has_aged) during the wait, or all after a
+    /// [long wait](is_long_wait).
     Refresh,
     /// Hand all leases to the caller.
     Grant,

@@ -99,6 +99,26 @@ fn losing_an_earlier_lock_fails_the_whole_at_once() {
 }
 
 #[test]
+fn a_lock_that_was_broken_during_the_wait_is_not_granted() {
+    for extends in [false, true] {
+        let (mut stage, [client, other]) = stage();
+        let last = occupy(&mut stage, &other, "b");
+        let call = client.start(async move |caller| {
+            caller.locks.lock_all(["a", "b"]).ttl(TTL * 30).auto_extend(extends).await
+        });
+        stage.pass(MOMENT);
+        break_lock(&mut stage, &other, "a");
+        stage.pass(MOMENT);
+        drop(last);
+        let error = stage.finish(&call).unwrap_err();
+        assert!(
+            matches!(&error, AcquireError::LostWhileWaiting { resource, .. } if resource == "a"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn losing_one_lock_stops_the_work_and_the_extension() {
     let (mut stage, [client, other]) = stage();
     let call = client
