@@ -4,6 +4,7 @@ use futures_util::future::{BoxFuture, select_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::held::{Held, lost};
+use super::readers::check_name;
 use super::request::{Deadline, Settings};
 use crate::lease::error::AcquireError;
 use crate::lock::LockGuard;
@@ -21,8 +22,7 @@ pub(super) fn enter<'a>(
     mut writer: Option<LockGuard>,
 ) -> BoxFuture<'a, Entered> {
     Box::pin(async move {
-        settings.locks.checked(name)?;
-        settings.locks.checked(&reader_name(name, MAX_READERS - 1))?;
+        check_name(&settings.locks, name)?;
         let host =
             Host { settings, passing: settings.passing(), name, access, deadline: settings.deadline() };
         // Queuing again would admit other writers between the write and the read.

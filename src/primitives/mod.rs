@@ -7,11 +7,13 @@
 mod election;
 mod entry;
 mod held;
+mod readers;
 mod request;
 mod rwlock;
 mod several;
 
 pub use election::{Candidate, Election, Leader, LeaderWatch, Term};
+pub use readers::Readers;
 pub use request::Request;
 pub use rwlock::{MAX_READERS, Read, ReadGuard, ReadRequest, Write, WriteGuard, WriteRequest};
 pub use several::{All, LeaseSet, LockAllRequest, MultiGuard};

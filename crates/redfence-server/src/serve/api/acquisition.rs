@@ -100,7 +100,18 @@ pub(super) async fn not_acquired(daemon: &Daemon, resource: &Resource<'_>, error
                 Ok(obstacle) if is_batch => obstacle.holder().await,
                 _ => resource.holder().await,
             };
-            return Problem::new(StatusCode::CONFLICT, "contended", &error)
+            let readers = match resource.kind {
+                Kind::Read | Kind::Write => Box::pin(daemon.locks.readers(name)).await.ok(),
+                _ => None,
+            };
+            let detail = match readers.filter(|readers| !readers.locks().is_empty()) {
+                Some(readers) => format!(
+                    "{error}; {readers}. Wait longer, or see a reader's holder with GET /v1/locks/LOCK or \
+                     redfence status LOCK"
+                ),
+                None => error.to_string(),
+            };
+            return Problem::new(StatusCode::CONFLICT, "contended", detail)
                 .with(|document| (document.ms_left, document.holder) = (ms_left, holder));
         }
         AcquireError::LostWhileWaiting { reason, .. } if is_batch => {

@@ -1,0 +1,64 @@
+//! Finds the current readers of a read-write lock, whose own name does not show them.
+
+use std::fmt;
+
+use futures_util::future::try_join_all;
+
+use crate::lease::error::ConfigError;
+use crate::lock::{DistributedLock, LockState, Overview};
+use crate::proto::rwlock::{MAX_READERS, reader_name};
+
+/// What [`DistributedLock::readers`] found. It displays as a clause for an error message.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Readers(Vec<String>);
+
+impl DistributedLock {
+    /// The readers that hold the read-write lock `name`, for diagnostics. The answer can be outdated when it
+    /// arrives, and omits a reader whose lock too few nodes report.
+    ///
+    /// # Errors
+    /// If the name is invalid.
+    pub async fn readers(&self, name: &str) -> Result<Readers, ConfigError> {
+        check_name(self, name)?;
+        let held = |index| async move {
+            let lock = reader_name(name, index);
+            let state = Overview::of(&self.inspect(&lock).await?, self.quorum()).state;
+            Ok::<_, ConfigError>((state == LockState::Held).then_some(lock))
+        };
+        Ok(Readers(try_join_all((0..MAX_READERS).map(held)).await?.into_iter().flatten().collect()))
+    }
+}
+
+impl Readers {
+    /// The name of each reader's own lock.
+    pub fn locks(&self) -> &[String] {
+        &self.0
+    }
+}
+
+impl fmt::Display for Readers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.locks() {
+            [] => f.write_str("it has no readers"),
+            [lock] => write!(f, "its reader holds the lock {lock:?}"),
+            [first, .., last] if self.0.len() == MAX_READERS as usize => {
+                write!(
+                    f,
+                    "it has reached its limit of {MAX_READERS} readers, which hold the locks {first:?} to {last:?}"
+                )
+            }
+            locks => write!(f, "its readers hold the locks {locks:?}"),
+        }
+    }
+}
+
+/// Checks that the name and those of its readers' locks are valid.
+pub(super) fn check_name(locks: &DistributedLock, name: &str) -> Result<(), ConfigError> {
+    let longest = reader_name(name, MAX_READERS - 1);
+    match locks.checked(&longest) {
+        Err(ConfigError::LongResource { max, .. }) => {
+            Err(ConfigError::LongResource { bytes: name.len(), max: max - (longest.len() - name.len()) })
+        }
+        checked => locks.checked(name).and(checked).map(drop),
+    }
+}
