@@ -129,6 +129,14 @@ impl ClientLease {
         }
     }
 
+    /// The time until its maximum hold ends.
+    pub(super) fn hold_left(&self) -> Duration {
+        match self {
+            Self::Portable(portable) => portable.hold_left(),
+            Self::Local(service, held) => service.leases.hold_left(held),
+        }
+    }
+
     pub(super) async fn extend(&self, ttl: Duration) -> Result<(), ExtendError> {
         match self {
             Self::Portable(portable) => portable.extend(ttl).await,

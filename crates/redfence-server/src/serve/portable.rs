@@ -314,7 +314,7 @@ impl Portable {
         self.checked.store(self.registry.service.clock.now().as_micros(), Ordering::Relaxed);
     }
 
-    fn hold_left(&self) -> Duration {
+    pub(super) fn hold_left(&self) -> Duration {
         self.id.claims.hold_until.saturating_sub(self.registry.wall_clock())
     }
 

@@ -142,7 +142,12 @@ impl Leases {
 
     /// How long this lease may still be relied on.
     pub(crate) fn validity(&self, held: &Held) -> Duration {
-        held.lease.remaining().min(held.until.since(self.clock.now()))
+        held.lease.remaining().min(self.hold_left(held))
+    }
+
+    /// The time until its maximum hold ends.
+    pub(crate) fn hold_left(&self, held: &Held) -> Duration {
+        held.until.since(self.clock.now())
     }
 
     /// A heartbeat: the lock lives for `ttl` from now, and never beyond its longest hold.

@@ -129,7 +129,7 @@ impl Lease {
             token: held.fence().ok_or_else(no_token)?.token.get(),
             backend_id: daemon.locks.backend_id().to_string(),
             ttl_ms: millis(held.ttl()),
-            deadline: Deadline::since(begun, daemon, held),
+            deadline: Deadline::since(begun, daemon, held, held.ttl()),
         })
     }
 }
@@ -142,13 +142,18 @@ pub(super) struct Deadline {
     elapsed_ms: u64,
     /// Remaining validity of the lock when the response was created.
     validity_ms: u64,
+    /// `true` if the maximum hold ends with this deadline, so that further heartbeats gain nothing. Otherwise omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ends_at_max_hold: Option<bool>,
 }
 
 impl Deadline {
-    fn since(begun: Timestamp, daemon: &Daemon, lease: &ClientLease) -> Self {
+    /// The deadline of a lease that was just granted or extended for `ttl`.
+    fn since(begun: Timestamp, daemon: &Daemon, lease: &ClientLease, ttl: Duration) -> Self {
         // In this order, a pause between the two readings shortens the client's deadline.
         let elapsed_ms = millis(daemon.clock.now().since(begun));
-        Self { elapsed_ms, validity_ms: millis(lease.validity()) }
+        let ends_at_max_hold = (lease.hold_left() <= ttl).then_some(true);
+        Self { elapsed_ms, validity_ms: millis(lease.validity()), ends_at_max_hold }
     }
 }
 
@@ -237,11 +242,13 @@ pub(super) async fn heartbeat(
         let ttl = ttl.unwrap_or(claim.ttl);
         claims::extend(&daemon, &client, claim, ttl).await?;
         let elapsed_ms = millis(daemon.clock.now().since(begun));
-        return Ok(Json(Deadline { elapsed_ms, validity_ms: millis(ttl).saturating_sub(elapsed_ms) }));
+        let validity_ms = millis(ttl).saturating_sub(elapsed_ms);
+        return Ok(Json(Deadline { elapsed_ms, validity_ms, ends_at_max_hold: None }));
     }
     let lease = daemon.find(&id, &client, Lookup::Unverified).await?;
-    match lease.extend(ttl.unwrap_or(lease.ttl())).await {
-        Ok(()) => Ok(Json(Deadline::since(begun, &daemon, &lease))),
+    let ttl = ttl.unwrap_or(lease.ttl());
+    match lease.extend(ttl).await {
+        Ok(()) => Ok(Json(Deadline::since(begun, &daemon, &lease, ttl))),
         Err(error @ ExtendError::NoQuorum { .. }) => {
             Err(Problem::from(error).with(|document| document.ms_left = Some(millis(lease.validity()))))
         }
