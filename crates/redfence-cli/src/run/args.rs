@@ -84,6 +84,8 @@ pub(crate) struct RunArgs {
     /// the command is stopped, they are always stopped with it.
     #[arg(long, value_enum, default_value_t = Daemons::Warn)]
     pub(super) daemons: Daemons,
+    #[arg(skip)]
+    pub(super) is_nested_read: bool,
 }
 
 impl RunArgs {

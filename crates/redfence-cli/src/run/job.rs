@@ -208,7 +208,7 @@ fn no_reaper(error: io::Error) -> Failure {
     Failure::new(Exit::Internal, format!("the process that guards the command cannot be started: {error}"))
 }
 
-fn not_started(program: &OsStr, errno: i32) -> Failure {
+pub(super) fn not_started(program: &OsStr, errno: i32) -> Failure {
     let error = Errno::from_raw_os_error(errno);
     let what = format!("{program:?} cannot be started: {error}");
     match error {

@@ -13,6 +13,7 @@ mod held;
 mod job;
 mod metrics;
 mod min_hold;
+mod nested_read;
 mod nowait;
 mod procfs;
 pub(crate) mod reaper;
@@ -55,7 +56,7 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
         let what = "this command does not support --json: what it prints is the output of the command";
         return Err(Failure::new(Exit::Usage, what).next("read the file that REDFENCE_STATE_FILE names"));
     }
-    let args = args.normalized();
+    let mut args = args.normalized();
     if args.outage_timeout.is_some() && !args.nowait {
         let next =
             "add --nowait; a run that waits for the holder also waits through outages, until --timeout";
@@ -74,6 +75,7 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     })?;
     let hold = MinHold::new(&locks, &clock, &args, outage.as_ref().map(OutageWait::deadline));
     waiting::refuse_deadlock(&locks, &args).await?;
+    nested_read::resolve(&locks, &mut args).await?;
     // From now on, so that no signal is missed between the lock and the command.
     let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Internal, error))?;
     let mut run = Run { locks: &locks, clock, args: &args, hold: &hold, schedule, busy_address };
@@ -196,8 +198,29 @@ async fn not_acquired(locks: &DistributedLock, error: AcquireError, args: &RunAr
                 failure =
                     failure.next(format!("wait longer (--timeout 30s); to see the holders, run {status}"));
             }
+            if held && (args.read || args.write) {
+                failure = name_readers(failure, locks, args).await;
+            }
             failure.exit = code.map_or(failure.exit, Exit::Command);
             Err(failure)
         }
+    }
+}
+
+/// `redfence status` and `break` know a reader only by its own lock.
+async fn name_readers(mut failure: Failure, locks: &DistributedLock, args: &RunArgs) -> Failure {
+    if let Ok(readers) = locks.readers(&args.resource).await
+        && let Some(lock) = readers.locks().first()
+    {
+        let next = format!("wait longer (--timeout 30s); to see who reads, run redfence status {lock:?}");
+        failure = failure.note(readers.to_string()).next(next);
+    }
+    match args.is_nested_read {
+        true => failure
+            .note(
+                "this run cannot wait, because it would wait for the run --read that encloses it".to_owned(),
+            )
+            .next("run the inner command directly"),
+        false => failure,
     }
 }

@@ -32,6 +32,8 @@ pub(super) struct Supervisor {
     state: State,
     /// By a signal.
     told_to_end: bool,
+    /// The same, except for a SIGHUP to a running command, which may only reload its configuration.
+    told_to_resign: bool,
     /// That signal came before the command ended, and the command did not succeed.
     interrupted: bool,
     /// `--max-hold` stopped the command.
@@ -66,7 +68,16 @@ enum Woken {
 
 impl Supervisor {
     pub(super) const fn new(guard: Held, clock: Arc<dyn Clock>, schedule: Schedule, state: State) -> Self {
-        Self { guard, clock, schedule, state, told_to_end: false, interrupted: false, overdue: false }
+        Self {
+            guard,
+            clock,
+            schedule,
+            state,
+            told_to_end: false,
+            told_to_resign: false,
+            interrupted: false,
+            overdue: false,
+        }
     }
 
     /// Runs the command to its end, and releases the lock.
@@ -85,7 +96,7 @@ impl Supervisor {
             Err(failure) => (Err(failure), true, false),
         };
         let is_lost = ended.as_ref().is_err_and(|failure| failure.exit == Exit::Lost);
-        let can_restart = is_lost && !self.told_to_end && !self.overdue;
+        let can_restart = is_lost && !self.told_to_resign && !self.overdue;
         if !gone {
             self.guard.keep();
         } else if started && !self.interrupted {
@@ -283,6 +294,8 @@ impl Running<'_> {
             _ => {
                 // The command may have ended already, and not have heard it.
                 self.lock.told_to_end |= signals::ends(signal);
+                let may_reload = signal == Signal::HUP && !self.stopping && self.status.is_none();
+                self.lock.told_to_resign |= signals::ends(signal) && !may_reload;
                 self.interrupts += u32::from(signal == Signal::INT);
                 // The meaning of the other signals is up to the command, and they could kill its helpers.
                 let for_all = matches!(signal, Signal::INT | Signal::TERM | Signal::TSTP | Signal::CONT);

@@ -1,7 +1,9 @@
 //! `run --also`, `--read`, `--write` and `--leader`.
 
 use std::fs;
+use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -24,7 +26,8 @@ impl Jobs {
     /// A job that logs its start and its slow reaction to SIGTERM, and ends when the file `NAME.end` appears.
     fn start(&self, name: &str, options: &[&str]) -> KillOnDrop {
         let script = format!(
-            "trap 'sleep 0.2; echo {name} stopped >>log; exit 1' TERM; echo {name} $REDFENCE_TOKEN >>log; \
+            "trap 'echo {name} reloaded >>log' HUP; \
+             trap 'sleep 0.2; echo {name} stopped >>log; exit 1' TERM; echo {name} $REDFENCE_TOKEN >>log; \
              until [ -e {name}.end ]; do sleep 0.05; done"
         );
         let mut command = self.nodes.command(&[&["run", "-c", &script], options].concat());
@@ -93,19 +96,18 @@ fn several_locks_are_held_together_or_not_at_all() {
 }
 
 #[test]
-fn a_loss_that_the_minimum_hold_reveals_starts_no_command() {
+fn a_break_during_a_long_wait_starts_the_acquisition_again() {
     let jobs = Jobs::new();
     let _obstacle = jobs.start("x", &["b"]);
     jobs.log(1);
-    let run = ["run", "a", "--also", "b", "--ttl=1h", "--min-hold=2h", "--", "true"];
-    std::thread::scope(|threads| {
-        let run = threads.spawn(|| jobs.nodes.redfence(&run));
-        wait_until(SOON, || jobs.status("b")["waiters"][0].is_object());
-        jobs.break_lock("a");
-        jobs.end("x");
-        run.join().unwrap().expect(79).reports("\"a\" was lost (quorum gone) before the command was started");
-    });
-    assert_eq!(jobs.status("b")["state"], "free");
+    let _both = jobs.start("y", &["a", "--also", "b", "--ttl=1h"]);
+    wait_until(SOON, || jobs.status("b")["waiters"][0].is_object());
+    jobs.break_lock("a");
+    // Only a lower bound: this makes the wait a long one.
+    std::thread::sleep(Duration::from_millis(300));
+    jobs.end("x");
+    jobs.log(2);
+    assert_eq!(jobs.status("a")["state"], "held");
 }
 
 #[test]
@@ -138,21 +140,52 @@ fn a_nested_run_that_would_wait_for_its_parent_is_refused() {
 }
 
 #[test]
+fn a_nested_reader_does_not_wait_behind_a_writer() {
+    let jobs = Jobs::new();
+    let inner = format!("{BINARY} run r --read");
+    let script = format!(
+        "echo outer $REDFENCE_TOKEN >>log; until [ -e outer.end ]; do sleep 0.05; done; \
+         {inner} -c 'echo inner $REDFENCE_TOKEN >>log'; \
+         {BINARY} run other -- {inner} -E 0 -- true 2>/dev/null; echo $? >>log"
+    );
+    let mut outer = jobs.nodes.command(&["run", "r", "--read", "-c", &script]);
+    let _outer = KillOnDrop::spawn(outer.current_dir(&jobs.directory).env("SHELL", "/bin/sh")).unwrap();
+    jobs.log(1);
+    let _writer = jobs.start("w", &["r", "--write", "--label=w"]);
+    wait_until(SOON, || jobs.status("r")["holder"] == "w");
+    jobs.end("outer");
+    let log = jobs.log(4);
+    assert_eq!((token(&log[1], "inner"), log[2].as_str()), (token(&log[0], "outer"), "75"));
+    token(&log[3], "w");
+}
+
+#[test]
+fn a_refused_writer_is_told_the_lock_of_the_reader() {
+    let jobs = Jobs::new();
+    let _reader = jobs.start("a", &["r", "--read"]);
+    jobs.log(1);
+    let refused = jobs.nodes.redfence(&["run", "r", "--write", "--nowait", "--", "true"]);
+    refused.expect(75).reports("run redfence status \"r/reader-");
+}
+
+#[test]
 fn a_leader_restarts_its_command_after_a_loss_and_hands_over_when_it_ends() {
     let jobs = Jobs::new();
     let mut first = jobs.start("a", &["r", "--leader", "--value=a:1", "--ttl=12s", "--grace=4s"]);
     jobs.log(1);
     wait_until(SOON, || jobs.status("r")["holder"] == "a:1");
+    kill_process(Pid::from_child(first.child()), Signal::HUP).unwrap();
+    assert_eq!(jobs.log(2)[1], "a reloaded");
     jobs.break_lock("r");
-    let log = jobs.log(3);
-    assert_eq!(log[1], "a stopped");
-    assert!(token(&log[2], "a") > token(&log[0], "a"));
+    let log = jobs.log(4);
+    assert_eq!(log[2], "a stopped");
+    assert!(token(&log[3], "a") > token(&log[0], "a"));
 
     let _second = jobs.start("b", &["r", "--leader"]);
     wait_until(SOON, || jobs.status("r")["waiters"][0].is_object());
     jobs.end("a");
     assert_eq!(exit_code(&mut first), Some(0));
-    assert!(token(&jobs.log(4)[3], "b") > token(&log[2], "a"));
+    assert!(token(&jobs.log(5)[4], "b") > token(&log[3], "a"));
 }
 
 #[test]

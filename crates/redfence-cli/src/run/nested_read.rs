@@ -1,0 +1,45 @@
+//! `run --read` inside a `run --read` of the same name. It must not queue, since a writer ahead of it would
+//! wait for the enclosing run.
+
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use redfence::DistributedLock;
+
+use super::args::RunArgs;
+use super::job::not_started;
+use super::{state, waiting};
+use crate::failure::Failure;
+
+/// Replaces this process with the command if the enclosing run's lease serves it. Otherwise, a nested run
+/// does not wait.
+pub(super) async fn resolve(locks: &DistributedLock, args: &mut RunArgs) -> Result<(), Failure> {
+    let enclosing = state::enclosing_owners();
+    if !args.read || enclosing.is_empty() {
+        return Ok(());
+    }
+    for lock in locks.readers(&args.resource).await?.locks() {
+        let Some(owner) = waiting::holder(locks, lock).await.filter(|owner| enclosing.contains(owner)) else {
+            continue;
+        };
+        // The environment describes only the nearest run, and a hold needs a supervisor of its own.
+        if enclosing.last() == Some(&owner)
+            && args.max_hold.is_none()
+            && args.min_hold.is_zero()
+            && let Some((program, arguments)) = args.command.split_first()
+        {
+            let error = Command::new(program).args(arguments).exec();
+            return Err(not_started(
+                program,
+                error.raw_os_error().unwrap_or(rustix::io::Errno::INVAL.raw_os_error()),
+            ));
+        }
+        args.is_nested_read = true;
+    }
+    if args.is_nested_read && !args.nowait {
+        // A caller that would have waited without a limit does not expect a skipped command to succeed.
+        args.conflict_exit_code = args.conflict_exit_code.filter(|code| *code != 0 || args.timeout.is_some());
+        args.nowait = true;
+    }
+    Ok(())
+}
