@@ -5,6 +5,7 @@ import json
 import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 from proxy import response
@@ -167,7 +168,82 @@ def test_an_observer_sees_terms_and_vacancies_and_outlasts_an_outage(rf, flaky, 
     assert next(watch) is None
 
 
-@pytest.mark.parametrize("value", ["x" * 201, "two\nlines", 7])
+@pytest.mark.parametrize("value", ["x" * 201, "two\nlines", "a\tb", " a"])
 def test_a_value_that_cannot_be_published_is_rejected(rf, key, value):
     with pytest.raises(redfence.Rejected, match="value"):
         rf.election(key).lead(print, value)
+
+
+@pytest.mark.parametrize("value", [8080, None, b"a"])
+def test_a_value_must_be_a_string(rf, key, value):
+    with pytest.raises(redfence.Rejected, match="value must be a string"):
+        rf.election(key).lead(print, value)
+
+
+@pytest.mark.parametrize("name", ["accounts/1", b"accounts/1"])
+def test_a_single_name_is_not_taken_for_a_set_of_characters(rf, name):
+    for client in (rf, rf.asynchronous):
+        with pytest.raises(TypeError, match="collection of names"):
+            client.lock_in_order(name)
+
+
+@pytest.mark.parametrize(
+    "scope",
+    [
+        lambda client, key: client.election(key).campaign(),
+        lambda client, key: client.lock(key, wait=None),
+        lambda client, key: client.read_lock(key),
+        lambda client, key: client.write_lock(key),
+        lambda client, key: client.lock_in_order([key, f"{key}/b"]),
+    ],
+)
+def test_a_wait_that_is_the_first_call_outlasts_its_connection(flaky, proxy, key, scope):
+    proxy.once("POST /v1/leases", lambda forward: b"")
+    with scope(flaky, key):
+        assert not proxy.rules
+
+
+@pytest.mark.anyio
+async def test_a_standby_outlasts_the_connection_of_its_first_call(proxy, key):
+    proxy.once("POST /v1/leases", lambda forward: b"")
+    async with redfence.AsyncClient(proxy.url) as client:
+        assert await client.election(key).lead(lambda term: term.held)
+
+
+def test_an_address_that_never_answers_is_not_waited_for(flaky, proxy, key):
+    proxy.once("HTTP", lambda forward: b"")
+    with pytest.raises(redfence.Unknown):
+        flaky.election(key).lead(print)
+
+
+def test_busy_names_the_locks_of_the_readers_and_their_limit(rf, key):
+    with redfence.Client(rf.url) as other, ExitStack() as readers:
+        first = readers.enter_context(other.read_lock(key, ttl=300))
+        with pytest.raises(redfence.Busy, match=f'"{first.resource}".*redfence status'):
+            rf.write_lock(key, wait=0).acquire()
+        for _ in range(15):
+            readers.enter_context(other.read_lock(key, ttl=300))
+        with pytest.raises(redfence.Busy, match="limit of 16 readers"):
+            rf.read_lock(key, wait=0).acquire()
+
+
+def test_a_long_read_write_name_is_refused_with_its_own_length(rf):
+    for size in (1015, 1025):
+        with pytest.raises(redfence.Rejected, match=f"has {size} bytes, the maximum is 1014"):
+            rf.read_lock("x" * size).acquire()
+    rf.write_lock("x" * 1014).acquire().release()
+
+
+def test_a_detached_read_lease_is_resumed_at_its_server(rf, key):
+    with rf.resume(rf.read_lock(key, ttl=300).acquire().detach()) as lease:
+        assert lease.held and rf.locked(lease.resource)
+    assert not rf.locked(lease.resource)
+
+
+@pytest.mark.parametrize("kind", ["lock", "write_lock"])
+@pytest.mark.parametrize(("max_hold", "reason"), [(200, "max_hold"), (900, "expired")])
+def test_a_lease_that_ends_at_its_maximum_hold_says_so(rf, key, kind, max_hold, reason):
+    lease = getattr(rf, kind)(key, ttl=120, max_hold=max_hold, renew=False).acquire()
+    lease.extend(300)
+    lease._tenure.deadline.until = 0
+    assert lease.lost_reason == reason

@@ -23,6 +23,8 @@ class Deadline:
 
     def __init__(self, sent: float, answer: Mapping[str, Any]) -> None:
         self.until = 0.0
+        self.is_max_hold = False
+        """Whether the lease cannot be extended any further."""
         self.extend(sent, answer)
 
     def extend(self, sent: float, answer: Mapping[str, Any]) -> None:
@@ -30,6 +32,7 @@ class Deadline:
         span = (answer["elapsed_ms"] + answer["validity_ms"]) / 1000
         span -= span * 0.01 + 0.002
         self.until = max(self.until, sent + span)
+        self.is_max_hold = self.is_max_hold or answer.get("ends_at_max_hold", False)
 
     def remaining(self) -> float:
         """Seconds left; 0 at the end."""

@@ -54,6 +54,7 @@ class Wanted:
     ) -> None:
         several = isinstance(resource, list)
         self.path = "/v1/leases/batch" if several else "/v1/leases"
+        self.waits = wait != 0
         self._until = None if wait is None else now() + wait
         # The allowance for clock error grows with the wait, and must leave most of a short TTL.
         self._longest = min(LONGEST_WAIT, max(1.0, 30 * ttl))
@@ -72,6 +73,8 @@ class Wanted:
         if mode is not None:
             self._body["mode"] = mode
         if mode == "leader":
+            if not isinstance(value, str):
+                raise Rejected(f"value must be a string, not {value!r}")
             del self._body["holder"]
             self._body["value"] = value
         # A wait of several requests keeps its place in the queue under this name.
@@ -199,6 +202,7 @@ class Grant:
         """Gives up the lease without releasing the lock, and returns a secret ticket for `resume`.
 
         Resume it in one process only, before `remaining` runs out; call `extend` first to allow more time.
+        A read or write lease, and any lease on ZooKeeper, can be resumed only at the server process that granted it.
         """
         self.check()
         self._end("detached")

@@ -23,6 +23,8 @@ async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting
         try:
             async with admission:
                 transport._require_answer(queued)
+                if wanted.waits and transport.endpoint.last_answer is None:
+                    await _greet(transport)
                 body, wait = wanted.request(may_wait and not nested)
                 sent = now()
                 return sent, await transport.call(
@@ -37,3 +39,12 @@ async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting
             if pause is None:
                 raise
         await sleep(pause)
+
+
+async def _greet(transport: AsyncTransport) -> None:
+    """Obtains a first answer. Without one, a server that dies during the wait would look like a wrong address."""
+    try:
+        await transport.call("GET", "/healthz")
+    except RedfenceError:
+        if transport.endpoint.last_answer is None:
+            raise

@@ -49,7 +49,8 @@ class AsyncElection:
     def campaign(self, value: str = "", *, wait: float | None = None) -> AsyncCampaign:
         """One term for a `with` block, whose end resigns. Raises `Busy` if it is not elected within `wait` seconds.
 
-        Observers see `value`, such as this process's address: one line of up to 200 bytes.
+        Observers see `value`, such as this process's address: up to 200 bytes, without line breaks, tabs or
+        surrounding spaces.
         """
         terms: dict[str, Any] = {"wait": wait, "ttl": self._ttl, "note": None, "max_hold": None}
         return AsyncCampaign(self._client, self._name, mode="leader", value=value, **terms)

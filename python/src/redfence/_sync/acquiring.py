@@ -25,6 +25,8 @@ def request(transport: Transport, wanted: Wanted, names: list[Nesting]) -> tuple
         try:
             with admission:
                 transport._require_answer(queued)
+                if wanted.waits and transport.endpoint.last_answer is None:
+                    _greet(transport)
                 body, wait = wanted.request(may_wait and not nested)
                 sent = now()
                 return sent, transport.call(
@@ -39,3 +41,12 @@ def request(transport: Transport, wanted: Wanted, names: list[Nesting]) -> tuple
             if pause is None:
                 raise
         sleep(pause)
+
+
+def _greet(transport: Transport) -> None:
+    """Obtains a first answer. Without one, a server that dies during the wait would look like a wrong address."""
+    try:
+        transport.call("GET", "/healthz")
+    except RedfenceError:
+        if transport.endpoint.last_answer is None:
+            raise

@@ -142,7 +142,7 @@ class Client(Twins):
         Not all at once: while it waits for the second, it keeps others from the first. But no two clients that take their
         locks so wait for each other for ever. `wait` is for all of them together. If one is lost during the wait for
         another, the rest are released and `LeaseLost` is raised before the block starts. Within the block, the loss
-        of one counts for all.
+        of one counts for all. A single string raises `TypeError`.
         """
         return Locks(self, resources, wait=wait, ttl=ttl, note=note)
 

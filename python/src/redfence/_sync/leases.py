@@ -272,6 +272,8 @@ class Locks:
     """Several locks for a `with` block: all of them, or none."""
 
     def __init__(self, client: Client, resources: Iterable[str], **terms: Any) -> None:
+        if isinstance(resources, (str, bytes)):
+            raise TypeError(f"resources must be a collection of names, such as [{resources!r}], not a single name")
         self._client = client
         # Everybody takes them in this order, so that no two clients wait for each other.
         self._resources = sorted(set(resources))
