@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from contextlib import ExitStack
@@ -272,6 +273,9 @@ class Locks:
     """Several locks for a `with` block: all of them, or none."""
 
     def __init__(self, client: Client, resources: Iterable[str], **terms: Any) -> None:
+        if isinstance(resources, str):
+            advice = f"lock_in_order({resources!r}) locks each character; to lock that name, pass [{resources!r}]"
+            warnings.warn(advice, RuntimeWarning, stacklevel=3)
         self._client = client
         # Everybody takes them in this order, so that no two clients wait for each other.
         self._resources = sorted(set(resources))
