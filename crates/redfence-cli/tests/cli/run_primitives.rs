@@ -20,7 +20,7 @@ struct Jobs {
 
 impl Jobs {
     fn new() -> Self {
-        Self { nodes: Servers::start(3), directory: tempfile::tempdir().unwrap() }
+        Self { nodes: Servers::start(3), directory: tempfile::tempdir().expect("a directory") }
     }
 
     /// A job that logs its start and its slow reaction to SIGTERM, and ends when the file `NAME.end` appears.
@@ -42,7 +42,7 @@ impl Jobs {
     }
 
     fn end(&self, name: &str) {
-        fs::write(self.directory.path().join(format!("{name}.end")), "").unwrap();
+        fs::write(self.directory.path().join(format!("{name}.end")), "").expect("a file");
     }
 
     fn status(&self, lock: &str) -> Value {
@@ -55,8 +55,8 @@ impl Jobs {
 }
 
 fn exit_code(job: &mut KillOnDrop) -> Option<i32> {
-    wait_until(SOON, || job.child().try_wait().unwrap().is_some());
-    job.child().wait().unwrap().code()
+    wait_until(SOON, || job.child().try_wait().expect("a child").is_some());
+    job.child().wait().expect("a child").code()
 }
 
 fn token(line: &str, name: &str) -> u64 {
