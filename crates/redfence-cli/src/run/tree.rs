@@ -51,11 +51,15 @@ impl Tree {
             return kill_process_group(self.group, signal) != Err(Errno::PERM);
         };
         let mut group = Some(self.group);
-        let send = |process: &Process| match process.group == self.group.as_raw_pid() {
-            true => group.take().map(|group| kill_process_group(group, signal)),
-            false => Pid::from_raw(process.id).map(|id| kill_process(id, signal)),
-        };
-        let results: Vec<_> = processes.iter().filter_map(send).collect();
+        let mut results = Vec::new();
+        for process in &processes {
+            let in_group = process.group == self.group.as_raw_pid();
+            results.extend(group.take_if(|_| in_group).map(|group| kill_process_group(group, signal)));
+            // It may have left the group since it was listed, and must not outlive its children.
+            if !in_group || signal == Signal::KILL {
+                results.extend(Pid::from_raw(process.id).map(|id| kill_process(id, signal)));
+            }
+        }
         results.is_empty() || results.iter().any(|result| *result != Err(Errno::PERM))
     }
 
