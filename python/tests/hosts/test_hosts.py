@@ -132,6 +132,7 @@ def test_the_stop_button_of_jupyter(constructor, tmp_path, monkeypatch):
             return reply["content"].get("ename")
 
         assert error_of(f"import redfence; rf = redfence.{constructor}; rf.memory.write('kept', 1)") is None
-        waits = "with rf.lock('a', ttl=300): print('waiting', flush=True); rf.acquire('a', ttl=300)"
+        # With a maximum hold the lease could end, so the nested acquisition waits instead of failing.
+        waits = "with rf.lock('a', ttl=300, max_hold=900): print('waiting', flush=True); rf.acquire('a', ttl=300)"
         assert error_of(waits) == "KeyboardInterrupt"
         assert error_of("async with rf.asynchronous.lock('a'): assert rf.memory.get('kept') == 1") is None

@@ -151,7 +151,9 @@ fn the_shell_blocks_of_the_cli_readme_work_as_written() {
     if !have_shell_tools() {
         return;
     }
-    let [install, run, script] = blocks(CLI_README, "sh")[..] else { panic!("a block is not tested") };
+    let [install, run, primitives, script] = blocks(CLI_README, "sh")[..] else {
+        panic!("a block is not tested")
+    };
     assert!(install.starts_with("cargo install"), "{install}");
     let site = Site::start();
 
@@ -167,6 +169,13 @@ fn the_shell_blocks_of_the_cli_readme_work_as_written() {
     let second: u64 = printed.lines().next().unwrap().parse().unwrap();
     assert!(second > *first, "{second} after {first}");
     assert!(site.is_free());
+
+    let mut shell =
+        site.shell(&primitives.replace("./", "/usr/local/bin/backup ").replace("10.0.0.5", "leader"));
+    shell.env("REDFENCE_NODES", site.nodes.urls());
+    finish(shell).expect(0);
+    let jobs: Vec<_> = site.backups().into_iter().skip(1).map(|(_, job)| job).collect();
+    assert_eq!(jobs, ["transfer", "export", "rebuild", "scheduler"]);
 }
 
 #[test]
