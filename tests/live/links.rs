@@ -17,6 +17,7 @@ pub(crate) fn tests() -> Vec<Live> {
             one_handle_serves_one_runtime_after_the_other;
         current_thread:
             connections_that_died_while_idle_cost_no_acquisition,
+            a_key_whose_grant_reply_was_lost_is_no_vote_and_costs_no_acquisition,
             a_repeated_grant_has_a_new_token_although_the_first_failed_halfway,
             the_lock_works_soon_after_the_last_new_node_is_up,
             a_balancer_before_two_servers_is_found_out
@@ -39,6 +40,23 @@ async fn connections_that_died_while_idle_cost_no_acquisition() {
         assert!(locks.drain(SOON).await);
     }
     measured("links", "an acquisition on connections that were dropped silently took", &times);
+}
+
+async fn a_key_whose_grant_reply_was_lost_is_no_vote_and_costs_no_acquisition() {
+    let (cluster, clock) = (Proxied::start(1), TestClock::start());
+    let builder = cluster.builder().allow_weak_quorum(true).node_timeout(ms(60_000)).ttl(ms(600_000));
+    let (locks, node) = (builder.clock(clock.clone()).build().expect("a lock"), &cluster.nodes[0]);
+    locks.acquire_timeout(NAME, SOON).await.expect("free").release().await;
+
+    cluster.all(Proxy::drop_replies);
+    clock.skip(ms(1_200));
+    let acquiring = tokio::spawn(async move { locks.try_acquire(NAME).await });
+    eventually(SOON, || node.exists(NAME)).await;
+    let unheard: String = node.ask(&["GET", NAME]);
+    cluster.all(Proxy::pass);
+    let owner = soon(acquiring).await.expect("no panic").expect("free").keep().owner().to_string();
+    assert_ne!(owner, unheard, "only the reply to a grant is a vote");
+    assert_eq!(node.ask::<String>(&["GET", NAME]), owner);
 }
 
 async fn a_repeated_grant_has_a_new_token_although_the_first_failed_halfway() {

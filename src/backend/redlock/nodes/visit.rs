@@ -74,7 +74,7 @@ impl Visit {
         Box::pin(async move {
             let members = self.message.members(call);
             let answers = async {
-                let answers = self.message.conclude(call, (self.node.id, &connection), reply?, None).await?;
+                let answers = self.message.conclude(call, (self.node.id, &connection), reply?, false).await?;
                 self.confirm_grants(&connection, answers).await
             };
             let failed = |error| vec![Answer::failed(explain(&error, true)); members.len()];
@@ -91,7 +91,7 @@ impl Visit {
                     return self.failed(NodeError::Unreachable(text.into()));
                 }
                 Admission::AfterPause => Box::pin(self.ask_after_a_pause()).await,
-                Admission::Send => self.ask_once(None).await.unwrap_or_else(|failure| self.failed(failure)),
+                Admission::Send => self.ask_once(false).await.unwrap_or_else(|failure| self.failed(failure)),
             };
             self.noted(&self.message.questions, answers)
         })
@@ -103,8 +103,8 @@ impl Visit {
 
     /// The connection may have died while nobody used it. Its silence is not waited for in full.
     async fn ask_after_a_pause(&self) -> Vec<Answer> {
-        let (node, again) = (&self.node, Some(self.node.greetings().epoch));
-        let mut first = Box::pin(self.ask_once(None));
+        let node = &self.node;
+        let mut first = Box::pin(self.ask_once(false));
         let answers = match tokio::time::timeout(node.common.limits.suspicion, &mut first).await {
             Ok(Err(fault)) if fault.is_broken() => Err(fault),
             Ok(answers) => return answers.unwrap_or_else(|failure| self.failed(failure)),
@@ -113,7 +113,7 @@ impl Visit {
                 // Both go on together: the first may hold the link, because it is connecting.
                 let second = async {
                     node.link.close(generation, "unresponsive after a pause").await;
-                    Box::pin(self.ask_once(again)).await
+                    Box::pin(self.ask_once(true)).await
                 };
                 tokio::select! {
                     biased;
@@ -123,7 +123,7 @@ impl Visit {
             }
         };
         let answers = match answers {
-            Err(fault) if fault.is_broken() => Box::pin(self.ask_once(again)).await,
+            Err(fault) if fault.is_broken() => Box::pin(self.ask_once(true)).await,
             answers => answers,
         };
         let answers = answers.unwrap_or_else(|failure| self.failed(failure));
@@ -133,7 +133,7 @@ impl Visit {
         }
     }
 
-    async fn ask_once(&self, again: Option<u64>) -> Result<Vec<Answer>, Fault> {
+    async fn ask_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
         let (node, first) = (&self.node, self.message.first());
         let asking = |connection: Connection, generation| async move {
             node.greet_if_due(&connection, generation, self.began).await?;

@@ -90,13 +90,13 @@ impl Message {
     pub(crate) fn read(&self, call: Call, reply: &Value) -> Option<Vec<Answer>> {
         let members = self.members(call);
         if call.batch.is_none() {
-            return Some(vec![members[0].read(reply, None)?]);
+            return Some(vec![members[0].read(reply, false)?]);
         }
         let mut answers = Vec::with_capacity(members.len());
         for (outcome, member) in outcomes(members, reply)?.zip(members) {
             answers.push(match outcome {
                 Outcome::Usual(answer) => answer,
-                Outcome::Reply(reply) => member.read(reply, None)?,
+                Outcome::Reply(reply) => member.read(reply, false)?,
                 Outcome::Declined => return None,
             });
         }
@@ -104,13 +104,13 @@ impl Message {
     }
 
     /// The answers to one call, by as many further commands as it takes. Fails only if the connection does.
-    /// `again`: the node was asked before, when it voted in this epoch.
+    /// `again`: the node was asked before.
     pub(crate) async fn conclude(
         &self,
         call: Call,
         (node, connection): (NodeId, &Connection),
         mut reply: Value,
-        again: Option<u64>,
+        again: bool,
     ) -> Result<Vec<Answer>, RedisError> {
         let members = self.members(call);
         let conclude =
@@ -147,14 +147,14 @@ async fn conclude(
     (node, connection): (NodeId, &Connection),
     outcome: Outcome<'_>,
     failure: Option<&RedisError>,
-    again: Option<u64>,
+    again: bool,
 ) -> Result<Answer, RedisError> {
     let reply = match outcome {
         Outcome::Usual(answer) => return Ok(answer),
         Outcome::Reply(reply) => reply.clone(),
         Outcome::Declined => member.ask(node, connection, false).await?,
     };
-    let again = again.filter(|_| failure.is_none());
+    let again = again && failure.is_none();
     let answer = member.conclude((node, connection), reply, again).await.or_else(refusal)?;
     Ok(match (failure, &answer.answer) {
         // The batch stopped after it had set this key, and possibly before it had raised the number.

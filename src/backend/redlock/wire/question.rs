@@ -9,8 +9,9 @@ use super::handshake::greet;
 use super::layout::Keys;
 use super::loadable::lacks_script;
 use super::precedence::{Precedence, ReleaseNotice};
-use super::reply::{Answer, granted, is_wrong_type, own_key, understand, which_key, why_taken};
+use super::reply::{Answer, granted, has_own_key, is_wrong_type, understand, which_key, why_taken};
 use crate::backend::redlock::transport::{Connection, Fault};
+use crate::lease::report::NodeAnswer;
 use crate::proto::lua::Script;
 use crate::proto::operation::Tombstone;
 use crate::proto::tally::MAX_NODES;
@@ -181,18 +182,18 @@ impl Question {
         connection.ask(&command.get_packed_command()).await
     }
 
-    /// The answer in this reply, unless finding it takes another command. `again`: the node was asked
-    /// before, when it voted in this epoch, and may have done it.
-    pub(super) fn read(&self, value: &Value, again: Option<u64>) -> Option<Answer> {
-        let asks_more = match self.operation {
-            _ if matches!(value, Value::ServerError(_)) => true,
-            Operation::Request(Request::Acquire { .. }) => again.is_some() && own_key(value).is_some(),
-            // The grant that a restoration makes up for may have been done after all.
-            Operation::Restore { .. } => own_key(value).is_some(),
-            Operation::Request(Request::AcquireClassic { .. }) => *value == Value::Nil,
-            _ => false,
-        };
-        (!asks_more).then(|| understand(&self.operation, value))
+    /// The answer in this reply, unless finding it takes another command. `again`: the node was asked before.
+    pub(super) fn read(&self, value: &Value, again: bool) -> Option<Answer> {
+        match (self.operation, value) {
+            (_, Value::ServerError(_)) | (Operation::Request(Request::AcquireClassic { .. }), Value::Nil) => {
+                None
+            }
+            // An earlier grant has set the key, and its number is lost with its reply. That is no vote.
+            _ if has_own_key(value) && (again || matches!(self.operation, Operation::Restore { .. })) => {
+                Some(Answer { reply: Reply::Unknown, answer: NodeAnswer::Silent })
+            }
+            _ => Some(understand(&self.operation, value)),
+        }
     }
 
     /// The answer, by as many further commands as it takes.
@@ -200,7 +201,7 @@ impl Question {
         &self,
         (node, connection): (NodeId, &Connection),
         mut value: Value,
-        again: Option<u64>,
+        again: bool,
     ) -> Result<Answer, Fault> {
         if let Some(answer) = self.read(&value, again) {
             return Ok(answer);
@@ -219,22 +220,8 @@ impl Question {
             return Ok(answer);
         }
         match self.operation {
-            // The first copy has set the key. It may have failed before it indexed it and raised the counter.
-            Operation::Request(Request::Acquire { owner, ttl, .. }) | Operation::Restore { owner, ttl } => {
-                let renew = (2, &keys.lock, &keys.layout.record, Shown(owner), ttl.as_millis());
-                connection.query::<Value>((keys.layout.get(Script::Renew).name(true), renew)).await?;
-                let restores = matches!(self.operation, Operation::Restore { .. });
-                let number = own_key(&value).filter(|_| !restores).map_or(0, |number| number + 1);
-                let call = (2, &keys.lock, &keys.layout.record, Shown(owner), number, Shown(keys.slot));
-                let value = connection.query(("EVAL", Script::Confirm.text(), call)).await?;
-                let answer = understand(&Operation::Request(Request::Confirm { owner, number }), &value);
-                // In a later epoch the key may be a rejoin's copy, which is no grant.
-                let counts =
-                    matches!(answer.reply, Reply::Mine(stand) if restores || Some(stand.epoch) == again);
-                Ok(if counts { answer } else { Answer { reply: Reply::Unknown, ..answer } })
-            }
             Operation::Request(Request::AcquireClassic { owner, .. })
-                if again.is_some()
+                if again
                     && connection.query::<Value>(("GET", &keys.lock)).await?
                         == Value::BulkString(owner.to_string().into()) =>
             {

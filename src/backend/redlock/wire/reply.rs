@@ -126,10 +126,9 @@ pub(super) fn granted(stand: Stand) -> Answer {
     Answer { reply: Reply::Mine(stand), answer: NodeAnswer::Granted { number: stand.number } }
 }
 
-/// The node's counter, if an acquisition found the key set under its own owner.
-pub(super) fn own_key(value: &Value) -> Option<u64> {
-    let [Value::Int(0), Value::Int(number), _, Value::Int(1)] = value.as_sequence()? else { return None };
-    u64::try_from(*number).ok()
+/// Whether an acquisition found the key set under its own owner.
+pub(super) fn has_own_key(value: &Value) -> bool {
+    matches!(value.as_sequence(), Some([Value::Int(0), Value::Int(_), _, Value::Int(1)]))
 }
 
 fn taken(number: u64, left: i64) -> Answer {
@@ -166,7 +165,7 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
         }
         Value::Int(0) => (Reply::NotMine, NodeAnswer::NotMine),
         // The key is set under this very owner, which asks each server once.
-        _ if own_key(value).is_some() => return Some(Answer::failed(NodeError::SameServer(None))),
+        _ if has_own_key(value) => return Some(Answer::failed(NodeError::SameServer(None))),
         _ => match value.as_sequence()? {
             [Value::Int(0), _, _, _] if matches!(operation, Operation::Renew { .. }) => {
                 (Reply::Taken { number: 0 }, NodeAnswer::NotMine)
