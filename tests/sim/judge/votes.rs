@@ -60,7 +60,10 @@ pub(super) fn at_one_node(step: &Step) -> Option<&'static str> {
             ])
         }
         Request::Extend { .. } if matches!(operation, Operation::Renew { .. }) => {
-            let Reply::Mine(stand) = reply else { return None };
+            let Reply::Mine(stand) = reply else {
+                // A holder that is told only of a missing key would restore it.
+                return first([(step.was_ended && reply != Reply::Released, "it has concealed a tombstone")]);
+            };
             first([
                 (was.epoch != Some(stand.epoch), "it has extended in an epoch that it is not in"),
                 (is_late, "it has extended in a new life before it was greeted"),
