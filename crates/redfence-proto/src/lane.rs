@@ -18,7 +18,7 @@ pub trait Ordered {
 }
 
 /// What a lane must know of an answer.
-pub trait Outcome {
+pub trait Outcome: Clone {
     /// What it says of the owner's key.
     fn effect(&self) -> Effect;
 }
@@ -86,7 +86,7 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
 
     /// Adds a request. Returns the one to send now, if any. `follows`: a release need not wait.
     pub fn push(&mut self, request: R, follows: bool) -> Option<&mut R> {
-        if matches!(request.round(), Round::Extend(_) | Round::Release) {
+        if !self.waiting.is_empty() && matches!(request.round(), Round::Extend(_) | Round::Release) {
             self.forget_extensions();
         }
         if self.waiting.is_empty() && self.admits(&request, follows) {
@@ -103,28 +103,32 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
         Some(self.start(request))
     }
 
-    /// Takes the answer to the request that `is_it`. Returns the answers that count now, in the order of
-    /// their requests.
-    pub fn answer(&mut self, is_it: impl Fn(&R) -> bool, answer: A) -> [Option<(R, A)>; 2] {
-        let mut earlier = None;
-        if let Some(first) = self.first.take_if(|first| is_it(first)) {
-            self.second.iter_mut().for_each(|second| second.behind = first.connection());
-            let removed = self.removed.take().filter(|_| answer.effect() == Effect::Absent);
-            earlier = Some((first, removed.map_or(answer, |removed| *removed)));
-        } else if let Some(second) = self.second.as_mut().filter(|second| is_it(&second.release)) {
-            second.answer = Some(answer);
-        }
-        let second = self.second.take_if(|second| self.first.is_none() && second.answer.is_some());
-        let Some(Second { release, answer: Some(answer), behind }) = second.map(|second| *second) else {
-            return [earlier, None];
+    /// Takes the answer to the request that `is_it`. Returns that request if its answer counts now, which may
+    /// then be another. Call [`early_release`](Self::early_release) next.
+    pub fn answer(&mut self, is_it: impl Fn(&R) -> bool, answer: &mut A) -> Option<R> {
+        let Some(first) = self.first.take_if(|first| is_it(first)) else {
+            self.second.as_mut().filter(|second| is_it(&second.release))?.answer = Some(answer.clone());
+            return None;
         };
+        self.second.iter_mut().for_each(|second| second.behind = first.connection());
+        if let Some(removed) = self.removed.take().filter(|_| answer.effect() == Effect::Absent) {
+            *answer = *removed;
+        }
+        Some(first)
+    }
+
+    /// A release that was sent behind another request, once both are answered, if its answer counts.
+    pub fn early_release(&mut self) -> Option<Box<(R, A)>> {
+        let second = self.second.take_if(|second| self.first.is_none() && second.answer.is_some())?;
+        let Second { release, answer, behind } = *second;
+        let answer = answer?;
         if behind.is_some() && behind == release.connection() && answer.effect() != Effect::Failed {
-            return [earlier, Some((release, answer))];
+            return Some(Box::new((release, answer)));
         }
         // It may have been executed too early, or not at all.
         self.removed = (answer.effect() == Effect::Removed).then(|| Box::new(answer));
         self.waiting.push_front(release);
-        [earlier, None]
+        None
     }
 
     fn admits(&self, request: &R, follows: bool) -> bool {

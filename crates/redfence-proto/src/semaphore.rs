@@ -61,9 +61,8 @@ pub fn channel_name(semaphore: &str) -> String {
 
 /// The semaphore and the index of a permit's lock.
 pub fn parse_permit(lock: &str) -> Option<(&str, u32)> {
-    let (semaphore, index) = lock.rsplit_once(PERMIT)?;
-    let digits = index.bytes().all(|byte| byte.is_ascii_digit());
-    Some((semaphore, index.parse().ok().filter(|index| digits && *index < Size::MAX)?))
+    let (rest, index) = lock.split_at(lock.trim_end_matches(|char: char| char.is_ascii_digit()).len());
+    Some((rest.strip_suffix(PERMIT)?, index.parse().ok().filter(|index| *index < Size::MAX)?))
 }
 
 /// One lock at one node.

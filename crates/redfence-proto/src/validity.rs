@@ -65,9 +65,9 @@ impl Drift {
 
     /// The margin to take off a TTL, rounded up to a microsecond.
     pub const fn margin(self, ttl: Ttl) -> Duration {
-        let share = (ttl.as_millis() as u128 * self.rate_ppm as u128).div_ceil(1_000);
-        #[allow(clippy::cast_possible_truncation)]
-        Duration::from_micros(share as u64).saturating_add(self.fixed)
+        // A TTL has 31 bits, so the product fits.
+        let share = (ttl.as_millis() * self.rate_ppm as u64).div_ceil(1_000);
+        Duration::from_micros(share).saturating_add(self.fixed)
     }
 }
 

@@ -28,9 +28,9 @@ fn push(lane: &mut Lane<Request, Effect>, round: Round, connection: Option<u64>)
     lane.push(Request(round, Rc::default()), true).map(|started| started.1.set(connection)).is_some()
 }
 
-fn answer(lane: &mut Lane<Request, Effect>, round: Round, answer: Effect) -> Vec<(Round, Effect)> {
-    let counted = lane.answer(|request| request.0 == round, answer);
-    counted.into_iter().flatten().map(|(request, answer)| (request.0, answer)).collect()
+fn answer(lane: &mut Lane<Request, Effect>, round: Round, mut answer: Effect) -> Vec<(Round, Effect)> {
+    let counted = lane.answer(|request| request.0 == round, &mut answer).map(|request| (request.0, answer));
+    counted.into_iter().chain(lane.early_release().map(|early| (early.0.0, early.1))).collect()
 }
 
 fn next(lane: &mut Lane<Request, Effect>) -> Option<Round> {

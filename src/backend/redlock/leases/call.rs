@@ -161,10 +161,10 @@ impl Entry for Call {
 }
 
 impl Call {
-    fn heard(&mut self, (node, serial, answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
-        for (round, Answer { reply, answer }) in
-            self.exchange.heard((node, serial, answer), &self.span, outbox)
-        {
+    fn heard(&mut self, (node, serial, mut answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
+        // No release of a call follows an unanswered request.
+        if let (Some(round), _) = self.exchange.heard((node, serial, &mut answer), &self.span, outbox) {
+            let Answer { reply, answer } = answer;
             if Some(round) == self.round {
                 let sign =
                     if matches!(reply, Reply::Mine(Stand { epoch: 0, .. })) { Reply::Empty } else { reply };

@@ -41,6 +41,15 @@ pub(super) struct Sent {
     span: Span,
 }
 
+impl Sent {
+    fn end(self, answer: &Answer) -> Round {
+        if let NodeAnswer::Failed(error) = &answer.answer {
+            spans::fail(&self.span, error.kind());
+        }
+        self.round
+    }
+}
+
 impl Ordered for Sent {
     fn round(&self) -> Round {
         self.round
@@ -98,24 +107,25 @@ impl Exchange {
         }
     }
 
-    /// Takes one answer. Returns those that the session is to hear now, in the order of their requests.
+    /// Takes one answer. Returns its round if the session is to hear it now, and the answer to a release that
+    /// the session is to hear next.
     pub(super) fn heard(
         &mut self,
-        (node, serial, answer): (NodeId, u32, Answer),
+        (node, serial, answer): (NodeId, u32, &mut Answer),
         span: &Span,
         outbox: &mut Outbox,
-    ) -> impl Iterator<Item = (Round, Answer)> + use<> {
+    ) -> (Option<Round>, Option<Box<Answer>>) {
         let lane = &mut self.lanes[node.index()];
-        let counted = lane.answer(|sent| sent.question.tag.serial == serial, answer);
+        let round =
+            lane.answer(|sent| sent.question.tag.serial == serial, answer).map(|sent| sent.end(answer));
+        let release = lane.early_release().map(|early| {
+            early.0.end(&early.1);
+            Box::new(early.1)
+        });
         if let Some(sent) = lane.next(self.follows) {
             start(sent, &self.cluster, span, outbox);
         }
-        counted.into_iter().flatten().map(|(sent, answer)| {
-            if let NodeAnswer::Failed(error) = &answer.answer {
-                spans::fail(&sent.span, error.kind());
-            }
-            (sent.round, answer)
-        })
+        (round, release)
     }
 
     pub(super) fn is_idle(&self) -> bool {

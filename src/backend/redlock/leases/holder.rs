@@ -93,10 +93,15 @@ impl Entry for Holder {
     fn handle(&mut self, signal: Signal, outbox: &mut Outbox) {
         match signal {
             Signal::Start(id) => self.exchange.tag.session = id,
-            Signal::Answer(node, serial, answer) => {
-                for (round, answer) in self.exchange.heard((node, serial, answer), self.work.span(), outbox) {
+            Signal::Answer(node, serial, mut answer) => {
+                let (round, release) =
+                    self.exchange.heard((node, serial, &mut answer), self.work.span(), outbox);
+                if let Some(round) = round {
                     self.answered(node, round, answer);
+                }
+                if let Some(release) = release {
                     self.follow(outbox);
+                    self.answered(node, Round::Release, *release);
                 }
             }
             _ if self.kept => {}
@@ -181,6 +186,9 @@ impl Holder {
 
     /// Does everything the machine has asked for.
     fn follow(&mut self, outbox: &mut Outbox) {
+        if self.exchange.outputs.is_empty() {
+            return self.work.settle();
+        }
         let (mut outputs, kept) = (std::mem::take(&mut self.exchange.outputs), self.kept);
         for output in outputs.drain(..).filter(|_| !kept) {
             match output {
