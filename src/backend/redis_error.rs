@@ -68,3 +68,8 @@ pub(crate) fn explain(error: &RedisError, sent: bool) -> NodeError {
         _ => NodeError::Unreachable(text),
     }
 }
+
+/// Whether the ACL has stopped a script at one of its commands. What the script did before that stays.
+pub(crate) fn is_denied_in_script(error: &RedisError) -> bool {
+    error.to_string().contains("user_script") && matches!(explain(error, true), NodeError::Denied(_))
+}

@@ -18,6 +18,7 @@ pub(crate) fn tests() -> Vec<Live> {
         current_thread:
             connections_that_died_while_idle_cost_no_acquisition,
             a_key_whose_grant_reply_was_lost_is_no_vote_and_costs_no_acquisition,
+            a_grant_that_is_denied_halfway_leaves_no_key,
             a_repeated_grant_has_a_new_token_although_the_first_failed_halfway,
             the_lock_works_soon_after_the_last_new_node_is_up,
             a_balancer_before_two_servers_is_found_out
@@ -50,13 +51,24 @@ async fn a_key_whose_grant_reply_was_lost_is_no_vote_and_costs_no_acquisition() 
 
     cluster.all(Proxy::drop_replies);
     clock.skip(ms(1_200));
-    let acquiring = tokio::spawn(async move { locks.try_acquire(NAME).await });
+    let acquiring = tokio::spawn(async move { locks.lock(NAME).max_attempts(1).await });
     eventually(SOON, || node.exists(NAME)).await;
     let unheard: String = node.ask(&["GET", NAME]);
     cluster.all(Proxy::pass);
     let owner = soon(acquiring).await.expect("no panic").expect("free").keep().owner().to_string();
     assert_ne!(owner, unheard, "only the reply to a grant is a vote");
     assert_eq!(node.ask::<String>(&["GET", NAME]), owner);
+}
+
+async fn a_grant_that_is_denied_halfway_leaves_no_key() {
+    let nodes = Cluster::start(1);
+    let locks = builder(nodes.urls()).allow_weak_quorum(true).ttl(ms(600_000)).build().expect("a lock");
+    locks.acquire_timeout(NAME, SOON).await.expect("free").release().await;
+
+    nodes[0].ask::<()>(&["ACL", "SETUSER", "default", "-hset"]);
+    let error = locks.try_acquire(NAME).await.expect_err("the counter cannot be raised");
+    assert!(error.to_string().contains("denied"), "{error}");
+    eventually(SOON, || !nodes[0].exists(NAME)).await;
 }
 
 async fn a_repeated_grant_has_a_new_token_although_the_first_failed_halfway() {

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::client::Redlock;
 use super::holder::{Failed, Holder};
 use crate::backend::Wanted;
-use crate::backend::redlock::wire::Precedence;
+use crate::backend::redlock::wire::{Answer, Precedence};
 use crate::lease::LeaseHandle;
 use crate::lease::clock::until;
 use crate::lease::error::AcquireError;
@@ -19,7 +19,7 @@ use crate::proto::session::{AcquireFailure, Config};
 use crate::proto::{Diagnosis, Owner, Refusals};
 
 impl Redlock {
-    /// Tries once; again if nodes had to join first, and could do so at once.
+    /// Tries once; again if a grant's reply was lost, or if nodes had to join first and could do so at once.
     pub(crate) async fn attempt(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
         self.attempt_noting(wanted, |_| {}).await
     }
@@ -31,7 +31,7 @@ impl Redlock {
         mut note: impl FnMut(Owner),
     ) -> Result<LeaseHandle, AcquireError> {
         self.releases.have_left(&wanted.resource).await;
-        let first = self.cluster.clock.now();
+        let (first, mut may_repeat) = (self.cluster.clock.now(), true);
         loop {
             let (began, owner) = (self.cluster.clock.now(), wanted.owner(&*self.cluster.entropy));
             let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
@@ -40,6 +40,11 @@ impl Redlock {
                 Ok(hold) => return Ok(hold),
                 Err(failed) => failed,
             };
+            let lost = failed.report.nodes_with(&Answer::of_a_lost_reply().answer);
+            if !lost.is_empty() && failed.reason != AcquireFailure::GivenUp && std::mem::take(&mut may_repeat)
+            {
+                continue;
+            }
             let empty = failed.report.count(|answer| *answer == NodeAnswer::Empty) > 0;
             let in_vain = failed.signs.forbid_a_win(self.cluster.quorum);
             let concerned = in_vain || (empty && self.is_outvoted(&failed));

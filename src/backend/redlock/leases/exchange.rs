@@ -42,7 +42,7 @@ pub(super) struct Sent {
 }
 
 impl Sent {
-    fn end(self, answer: &Answer) -> Round {
+    fn end(&self, answer: &Answer) -> Round {
         if let NodeAnswer::Failed(error) = &answer.answer {
             spans::fail(&self.span, error.kind());
         }
@@ -107,21 +107,17 @@ impl Exchange {
         }
     }
 
-    /// Takes one answer. Returns its round if the session is to hear it now, and the answer to a release that
-    /// the session is to hear next.
+    /// Returns the answer's round if the session hears it now, and a release that it hears next.
     pub(super) fn heard(
         &mut self,
         (node, serial, answer): (NodeId, u32, &mut Answer),
         span: &Span,
         outbox: &mut Outbox,
-    ) -> (Option<Round>, Option<Box<Answer>>) {
+    ) -> (Option<Round>, Option<Box<(Sent, Answer)>>) {
         let lane = &mut self.lanes[node.index()];
         let round =
             lane.answer(|sent| sent.question.tag.serial == serial, answer).map(|sent| sent.end(answer));
-        let release = lane.early_release().map(|early| {
-            early.0.end(&early.1);
-            Box::new(early.1)
-        });
+        let release = lane.early_release().inspect(|early| _ = early.0.end(&early.1));
         if let Some(sent) = lane.next(self.follows) {
             start(sent, &self.cluster, span, outbox);
         }

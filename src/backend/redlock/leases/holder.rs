@@ -101,7 +101,7 @@ impl Entry for Holder {
                 }
                 if let Some(release) = release {
                     self.follow(outbox);
-                    self.answered(node, Round::Release, *release);
+                    self.answered(node, Round::Release, release.1);
                 }
             }
             _ if self.kept => {}

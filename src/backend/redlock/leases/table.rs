@@ -1,7 +1,6 @@
 //! The sessions of one driver, and when each wants to be woken. This type does no I/O.
 
-use std::collections::{BTreeSet, HashMap};
-use std::hash::{BuildHasherDefault, Hasher};
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -75,30 +74,10 @@ pub(super) struct Outbox {
     pub(super) woken: usize,
 }
 
-/// With the time under which it stands in `timers`.
-type Timed = (Box<dyn Entry>, Option<Timestamp>);
-
-/// Fibonacci hashing, for IDs that this process counts. It has no seed, so simulations are repeatable.
-#[derive(Default)]
-struct Serial(u64);
-
-impl Hasher for Serial {
-    fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
-    }
-
-    fn write_u64(&mut self, id: u64) {
-        self.0 = (self.0 ^ id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Table {
-    entries: HashMap<u64, Timed, BuildHasherDefault<Serial>>,
+    /// With the time under which each stands in `timers`.
+    entries: BTreeMap<u64, (Box<dyn Entry>, Option<Timestamp>)>,
     timers: BTreeSet<(Timestamp, u64)>,
     pub(super) outbox: Outbox,
 }
@@ -132,7 +111,7 @@ impl Table {
     }
 
     pub(super) fn node_returned(&mut self) {
-        let all: BTreeSet<_> = self.entries.keys().copied().collect();
+        let all: Vec<_> = self.entries.keys().copied().collect();
         all.into_iter().for_each(|id| self.signal(id, Signal::NodeReturned));
     }
 

@@ -10,8 +10,8 @@ use super::layout::Keys;
 use super::loadable::lacks_script;
 use super::precedence::{Precedence, ReleaseNotice};
 use super::reply::{Answer, granted, has_own_key, is_wrong_type, understand, which_key, why_taken};
+use crate::backend::redis_error::{explain, is_denied_in_script};
 use crate::backend::redlock::transport::{Connection, Fault};
-use crate::lease::report::NodeAnswer;
 use crate::proto::lua::Script;
 use crate::proto::operation::Tombstone;
 use crate::proto::tally::MAX_NODES;
@@ -184,14 +184,14 @@ impl Question {
 
     /// The answer in this reply, unless finding it takes another command. `again`: the node was asked before.
     pub(super) fn read(&self, value: &Value, again: bool) -> Option<Answer> {
-        match (self.operation, value) {
-            (_, Value::ServerError(_)) | (Operation::Request(Request::AcquireClassic { .. }), Value::Nil) => {
-                None
+        let is_taken = *value == Value::Nil && self.is_for_a_lock();
+        match self.operation {
+            // An earlier grant or a rejoin has set the key. That is no vote.
+            Operation::Restore { .. } if has_own_key(value) => {
+                Some(Answer { reply: Reply::Unknown, ..granted(Stand::CLASSIC) })
             }
-            // An earlier grant has set the key, and its number is lost with its reply. That is no vote.
-            _ if has_own_key(value) && (again || matches!(self.operation, Operation::Restore { .. })) => {
-                Some(Answer { reply: Reply::Unknown, answer: NodeAnswer::Silent })
-            }
+            _ if again && (is_taken || has_own_key(value)) => Some(Answer::of_a_lost_reply()),
+            _ if is_taken || matches!(value, Value::ServerError(_)) => None,
             _ => Some(understand(&self.operation, value)),
         }
     }
@@ -212,22 +212,16 @@ impl Question {
             self.greet_before_loading(node, connection).await?;
             value = self.ask(node, connection, true).await?;
         }
-        let (keys, value) = match value.extract_error() {
+        match value.extract_error() {
             Err(error) if is_wrong_type(&error) => Err(which_key(connection, &self.keys, &error).await)?,
-            value => (&self.keys, value?),
-        };
-        if let Some(answer) = self.read(&value, again) {
-            return Ok(answer);
-        }
-        match self.operation {
-            Operation::Request(Request::AcquireClassic { owner, .. })
-                if again
-                    && connection.query::<Value>(("GET", &keys.lock)).await?
-                        == Value::BulkString(owner.to_string().into()) =>
-            {
-                Ok(granted(Stand::CLASSIC))
+            // The script may have set the key before.
+            Err(error) if self.is_for_a_lock() && is_denied_in_script(&error) => {
+                Ok(Answer::voided(explain(&error, true)))
             }
-            _ => Ok(why_taken(connection, keys).await?),
+            value => match self.read(&value?, again) {
+                Some(answer) => Ok(answer),
+                None => Ok(why_taken(connection, &self.keys).await?),
+            },
         }
     }
 

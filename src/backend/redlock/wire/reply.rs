@@ -36,6 +36,11 @@ impl Answer {
         Self { reply: Reply::Unknown, answer: NodeAnswer::Failed(error) }
     }
 
+    /// A repeated grant has found a key that its first copy may have set.
+    pub(crate) fn of_a_lost_reply() -> Self {
+        Self::failed(NodeError::NoAnswer("the reply to the first try was lost".into()))
+    }
+
     /// The question was sent twice, on two connections: the node may read the other copy later. That
     /// one copy failed, or that the key is another's now, says nothing of the other.
     pub(crate) fn of_two(mut self) -> Self {
