@@ -21,9 +21,10 @@ pub const TITLE: &str = "A tour of Redlock's failures";
 /// What a reader needs to know before the first lesson. Code is between backticks.
 pub const INTRODUCTION: [&str; 3] = [
     "A Redlock client holds a lock when a majority of the Redis nodes, here two of three, have granted it by \
-     storing a key for that client. The keys expire after a time to live (TTL). The client relies on the lock \
-     for the TTL minus a margin for clock drift; this is its lease. The lock protects a resource, such as a \
-     database. Here the resource stores one value, and clients read it, add 1 and write it back.",
+     storing a key for that client. The keys expire after a time to live (TTL). A lock that expires is \
+     called a lease. The client considers it valid for the TTL, minus the time that it took to acquire and a \
+     margin for clock drift. The lock protects a resource, such as a database. Here the resource stores one \
+     value, and clients read it, add 1 and write it back.",
     "Each lesson runs one schedule twice: through a design that fails, and through its repair. The runs are \
      executions of redfence's protocol code in a model, where time passes in ticks. Each lesson also links to \
      a search, in which a model checker tries every schedule of the repair within small bounds.",

@@ -279,9 +279,9 @@ const EMPTY_RESTART: Lesson = Lesson {
             )],
         },
     ],
-    conclusion: "redfence detects the restart. The node votes again only after a client has copied the held \
-                 leases to it, which is called a rejoin. The last five lessons show the rules that a rejoin \
-                 needs.",
+    conclusion: "redfence detects the restart, because Redis reports a new run ID after each start. The node \
+                 votes again only after a client has copied the held leases to it, which is called a rejoin. \
+                 The last five lessons show the rules that a rejoin needs.",
 };
 
 const COUNTERS: Lesson = Lesson {

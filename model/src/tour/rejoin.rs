@@ -119,9 +119,10 @@ const EARLY_COPY: Lesson = Lesson {
 const LONGER_TTL: Lesson = Lesson {
     name: "longer-ttl",
     title: "An extension spans a rejoin",
-    setting: "Any process that knows a lease's owner value, the random content of its keys, can extend it. \
-              A client can thus pass its lease to another process. Here process C extends A's lease to a \
-              longer TTL, while a node restarts and rejoins.",
+    setting: "Any process that knows a lease's owner value, the random content of its keys, can extend it. A \
+              client can thus pass its lease to another process. Here process C extends A's lease to a \
+              longer TTL, while a node restarts and rejoins. Holders names a lease after the client that \
+              acquired it, also while C uses it.",
     property: MutualExclusion,
     opening: &[
         Scene(
@@ -184,8 +185,9 @@ const OLD_DUMP: Lesson = Lesson {
               it and later commands use it. Any process that knows its owner value keeps it alive with \
               extensions, which are called heartbeats. A break ends a lease by force, and leaves a record \
               called a tombstone on each node that it reaches. A dump is a snapshot of a node's data, which \
-              Redis loads when it restarts. Here C stands for both the operator who breaks the lease and the process \
-              that sends a heartbeat.",
+              Redis loads when it restarts. In the failing design, a node without a vote still extends keys, \
+              and its reply counts although it has no epoch, which the diagram shows as 0. Here C stands for \
+              both the operator who breaks the lease and the process that sends a heartbeat.",
     property: MutualExclusion,
     opening: &[
         Scene(
@@ -308,9 +310,10 @@ const LATE_DELETION: Lesson = Lesson {
 const SLOW_HEARTBEAT: Lesson = Lesson {
     name: "slow-heartbeat",
     title: "A heartbeat overtakes the copy",
-    setting: "No process watches a portable lease between its heartbeats. Its user relies on it for as \
-              long as the last successful heartbeat promised. Here process C sends a heartbeat with a longer \
-              TTL, which reaches one node just after a joiner has read it.",
+    setting: "No process watches a portable lease between its heartbeats. Its user relies on it for as long \
+              as the last successful heartbeat promised. Here process C sends a heartbeat with a longer TTL, \
+              which reaches one node just after a joiner has read it. This is the failure of lesson 8, but \
+              no holder has to crash.",
     property: MutualExclusion,
     opening: &[
         Scene(
