@@ -92,6 +92,8 @@ async fn an_old_portable_lease_is_resumed() {
     assert!(resume(2).await.is_err(), "another owner");
     resume(1).await.expect("held before the conversion").extend(TTL * 2).await.expect("extended");
     eventually(SOON, || nodes.iter().all(is_converted)).await;
+    // An extension returns at a quorum, and a check reports the shortest life in its own quorum.
+    assert!(client.drain(SOON).await);
     let lease = resume(1).await.expect("held after the conversion");
     assert!(lease.owner() == old::owner(1) && lease.remaining() > TTL);
     assert_eq!(lease.release().await.outcome, ReleaseOutcome::Released);
