@@ -19,6 +19,9 @@ use crate::proto::retry::Backoff;
 use crate::proto::session::Mode;
 use crate::proto::{Drift, Ttl};
 
+/// The TTL of a lease unless [`LockBuilder::ttl`] or the request sets another.
+pub const DEFAULT_TTL: Duration = Duration::from_secs(10);
+
 /// Builds a [`DistributedLock`]; see [`DistributedLock::builder`].
 #[derive(Clone, Debug)]
 #[must_use]
@@ -40,7 +43,7 @@ impl Default for LockBuilder {
             bad_url: None,
             backend_id: None,
             defaults: Defaults {
-                ttl: Duration::from_secs(10),
+                ttl: DEFAULT_TTL,
                 backoff: Backoff { initial: Duration::from_millis(4), max: Duration::from_millis(250) },
                 max_hold: Some(HOUR),
                 extend_interval: None,

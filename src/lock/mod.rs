@@ -23,7 +23,7 @@ use tracing::Instrument;
 
 pub use acquire::LockRequest;
 pub use admin::Admin;
-pub use builder::LockBuilder;
+pub use builder::{DEFAULT_TTL, LockBuilder};
 pub use check::MAX_RESOURCE_BYTES;
 pub use guard::LockGuard;
 pub use handle::DistributedLock;
