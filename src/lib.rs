@@ -49,7 +49,7 @@
 //! # Guarantees
 //!
 //! These hold on independent Redis nodes, if all clients use one node list and restarts can be detected.
-//! `docs/deployments.md` in the repository covers the other deployments.
+//! `docs/backends.md` in the repository compares the deployments.
 //!
 //! * **Tokens are unique and increasing** while a majority keeps its data, regardless of clocks. A
 //!   restarted node does not vote until it has rejoined.
@@ -81,31 +81,8 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-// The program in the README compiles.
-#[cfg(all(doctest, feature = "sqlite"))]
-#[doc = include_str!("../README.md")]
-struct Readme;
-
-// So does the one in the guide for agents.
-#[cfg(all(doctest, feature = "memory"))]
-#[doc = include_str!("../docs/agents.md")]
-struct AgentsGuide;
-
-#[cfg(all(doctest, feature = "embedded", feature = "memory"))]
-#[doc = include_str!("../docs/locks.md")]
-struct LocksGuide;
-
-#[cfg(all(doctest, feature = "embedded", feature = "memory"))]
-#[doc = include_str!("../docs/choosing.md")]
-struct StrategyGuide;
-
-#[cfg(all(doctest, feature = "embedded", feature = "redis"))]
-#[doc = include_str!("../docs/waiting.md")]
-struct WaitingGuide;
-
-#[cfg(all(doctest, feature = "embedded", feature = "redis"))]
-#[doc = include_str!("../docs/leader-election.md")]
-struct ElectionGuide;
+#[cfg(doctest)]
+mod manual;
 
 /// Tells `metrics` what has happened. Without that feature it is nothing at all.
 #[cfg(feature = "redis")]

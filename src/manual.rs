@@ -1,0 +1,25 @@
+//! Runs the Rust examples of the README and the manual as documentation tests.
+
+#[cfg(all(feature = "embedded", feature = "sqlite"))]
+#[doc = include_str!("../README.md")]
+struct Readme;
+
+#[cfg(feature = "memory")]
+#[doc = include_str!("../docs/agents.md")]
+struct AgentsGuide;
+
+#[cfg(all(feature = "embedded", feature = "memory"))]
+#[doc = include_str!("../docs/locks.md")]
+struct LocksGuide;
+
+#[cfg(all(feature = "embedded", feature = "memory"))]
+#[doc = include_str!("../docs/choosing.md")]
+struct StrategyGuide;
+
+#[cfg(all(feature = "embedded", feature = "redis"))]
+#[doc = include_str!("../docs/waiting.md")]
+struct WaitingGuide;
+
+#[cfg(all(feature = "embedded", feature = "redis"))]
+#[doc = include_str!("../docs/leader-election.md")]
+struct ElectionGuide;
