@@ -2,12 +2,13 @@
 //!
 //! An empty node has forgotten which numbers it told, or may have. It must not vote until it stands
 //! above all of them, and nobody may count what it said before. A run does both: it claims the empty
-//! nodes, waits until the locks that they forgot have ended, brings a quorum of the others into a
-//! **new epoch** and learns their largest number, and admits the claimed nodes above it.
+//! nodes, brings a quorum of the others into a **new epoch**, learns their largest number, and admits
+//! the claimed nodes above it. The [`Rejoin`](crate::rejoin::Rejoin) that contains the run copies the
+//! valid leases to the claimed nodes before their admission.
 //!
 //! ```text
-//! look at all -> claim -> wait for the longest TTL -> look again -> raise the others, once -> admit
-//!                                                               `-> (a first start) -> begin -> admit
+//! read all -> claim -> read again -> raise the others, once -> (the rejoin copies leases) -> admit
+//!                               `-> (a first start) -> begin -> admit
 //! ```
 //!
 //! Where no quorum votes, all nodes begin anew. New nodes say so first, all of them (`begin`): a first
@@ -19,8 +20,8 @@
 //! epochs one fails. Whatever is in doubt stops a run. One that stopped half-way harms no token, and
 //! the next run joins what it left apart.
 //!
-//! Inside a [`Rejoin`](crate::rejoin::Rejoin), which is how it ships, a run does not wait: the forgotten
-//! locks are copied between the raise and the admission.
+//! A run outside a rejoin copies nothing, and instead waits for the longest TTL after its claim. No
+//! driver uses that mode.
 //!
 //! A run that finds the claim of another gives way for a while: that is for progress alone.
 
