@@ -4,7 +4,7 @@
 #[doc = include_str!("../README.md")]
 struct Readme;
 
-#[cfg(feature = "memory")]
+#[cfg(all(feature = "embedded", feature = "memory"))]
 #[doc = include_str!("../docs/agents.md")]
 struct AgentsGuide;
 
@@ -12,9 +12,9 @@ struct AgentsGuide;
 #[doc = include_str!("../docs/locks.md")]
 struct LocksGuide;
 
-#[cfg(all(feature = "embedded", feature = "memory"))]
-#[doc = include_str!("../docs/choosing.md")]
-struct StrategyGuide;
+#[cfg(all(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+#[doc = include_str!("../docs/backends.md")]
+struct BackendsGuide;
 
 #[cfg(all(feature = "embedded", feature = "redis"))]
 #[doc = include_str!("../docs/waiting.md")]

@@ -1,4 +1,4 @@
-//! Recognises the deployment, and knows its row in the table of `docs/deployments.md`.
+//! Recognises the deployment, and knows its row in the table of `docs/backends.md`.
 
 use redfence::lock::{Incarnation, PostgresReplication, Topology};
 use serde::Serialize;
@@ -154,7 +154,7 @@ mod tests {
         let row = |row: Deployment| {
             format!("| {} | {} | {} | {} |", row.name, row.guaranteed, row.failover, row.tested)
         };
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/deployments.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/backends.md");
         let page = std::fs::read_to_string(page).unwrap().replace('`', "");
         let table = page.lines().skip_while(|line| !line.starts_with("| Deployment |")).skip(2);
         assert_eq!(table.take_while(|line| !line.is_empty()).collect::<Vec<_>>(), all.map(row));
