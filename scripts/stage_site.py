@@ -1,0 +1,117 @@
+"""Copies the manual, and every file that it links to, into one folder that mdBook can build.
+
+    python3 scripts/stage_site.py FOLDER
+
+The pages are written for the repository, where a link can lead to any file. mdBook renders only the chapters below
+its source folder, so each linked file gets a place there, and each link is rewritten to that place:
+
+    docs/PATH                     PATH
+    another Markdown file, image  repository/PATH
+    any other file, or a folder   source/PATH.md, a page that shows its text or lists its files
+
+Pages that docs/SUMMARY.md does not list go under a last chapter, "Linked files".
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+DOCS = ROOT / "docs"
+SUMMARY = DOCS / "SUMMARY.md"
+CONFIGURATION = [DOCS / "book.toml", DOCS / "site.css"]
+
+# mdBook does not render SUMMARY.md, and browsers look for an index.
+RENAMED = {"README.md": "index.md", "SUMMARY.md": "contents.md"}
+IMAGES = {".png", ".svg"}
+LANGUAGES = {".py": "python", ".rs": "rust", ".yml": "yaml", ".toml": "toml", ".lua": "lua", ".conf": "nginx"}
+
+# Code is matched first, so that text in it which looks like a link stays as it is.
+CODE_OR_LINK = re.compile(r"(?ms:^ *```.*?^ *```)|`[^`\n]*`|\]\((?P<path>[^)#:\s]+)(?P<anchor>#[^)\s]*)?\)")
+
+
+def place(file: Path) -> Path:
+    """Where a file of the repository goes, relative to the book's source folder."""
+    if file.is_dir() or not (file.is_relative_to(DOCS) or file.suffix in {".md", *IMAGES}):
+        return Path("source", f"{file.relative_to(ROOT)}.md")
+    path = file.relative_to(DOCS) if file.is_relative_to(DOCS) else "repository" / file.relative_to(ROOT)
+    return path.with_name(RENAMED.get(path.name, path.name))
+
+
+def relink(text: str, file: Path) -> tuple[str, list[Path]]:
+    """Returns the text of `file` with the site's links, and the files that they lead to."""
+    targets = []
+
+    def rewrite(found: re.Match[str]) -> str:
+        if found["path"] is None:
+            return found[0]
+        target = Path(os.path.normpath(file.parent / found["path"]))
+        if not (target.is_relative_to(ROOT) and target.exists()):
+            sys.exit(f"{file.relative_to(ROOT)}: the link to {found['path']} leads to no file of the repository")
+        targets.append(target)
+        return f"]({os.path.relpath(place(target), place(file).parent)}{found['anchor'] or ''})"
+
+    return CODE_OR_LINK.sub(rewrite, text), targets
+
+
+def markdown(file: Path) -> str:
+    """The page for a Markdown file, a source file or a folder. Its links are relative to the parent of `file`."""
+    title = f"# {file.relative_to(ROOT)}\n\n"
+    if file.is_dir():
+        tracked = subprocess.check_output(["git", "ls-files"], cwd=file, text=True).splitlines()
+        names = sorted({Path(path).parts[0] for path in tracked})
+        return title + "".join(f"- [`{name}`]({file.name}/{name})\n" for name in names)
+    text = file.read_text(encoding="utf-8")
+    if file.suffix == ".md":
+        return text
+    fence = "`" * max([3, *(len(run) + 1 for run in re.findall("`+", text))])
+    return f"{title}{fence}{LANGUAGES.get(file.suffix, 'text')}\n{text.rstrip()}\n{fence}\n"
+
+
+def with_lesson_link(text: str, file: Path) -> str:
+    """Puts a link to the explorer below the title of a page of the tour."""
+    label = "Step through the lessons" if file.name == "README.md" else "Step through this lesson"
+    link = f'<p><a class="lesson" href="../explorer/{place(file).stem}.html">{label}</a></p>'
+    title, _, rest = text.partition("\n")
+    return f"{title}\n\n{link}\n{rest}"
+
+
+def stage(book: Path) -> None:
+    source = book / "src"
+    source.mkdir(parents=True)
+    for file in CONFIGURATION:
+        shutil.copy(file, book)
+
+    summary, chapters = relink(SUMMARY.read_text(encoding="utf-8"), SUMMARY)
+    pending, staged = list(chapters), set()
+    while pending:
+        file = pending.pop()
+        if file in staged:
+            continue
+        staged.add(file)
+        copy = source / place(file)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        if copy.suffix != ".md":
+            shutil.copy(file, copy)
+            continue
+        text = markdown(file)
+        if file.is_dir() or file.suffix == ".md":
+            text, targets = relink(text, file)
+            pending += targets
+        copy.write_text(with_lesson_link(text, file) if file.parent == DOCS / "tour" else text, encoding="utf-8")
+
+    others = sorted(file for file in staged.difference(chapters) if place(file).suffix == ".md")
+    entries = [f"- [{file.relative_to(ROOT)}]({place(file)})\n" for file in others]
+    index = "# Linked files\n\nThe manual links to these files of the repository.\n\n" + "".join(entries)
+    (source / "linked-files.md").write_text(index, encoding="utf-8")
+    summary += "- [Linked files](linked-files.md)\n" + "".join(f"  {entry}" for entry in entries)
+    (source / "SUMMARY.md").write_text(summary, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    stage(Path(sys.argv[1]))
