@@ -1,0 +1,280 @@
+"""The first examples of the manual's pages, run from their own text against servers that the tests start."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+from conftest import free_port
+from support import LIMIT, eventually
+from test_one_machine import Agent
+
+import redfence
+from redfence.server import binary
+
+ROOT = Path(__file__).parents[2]
+ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
+
+
+def example(page, language, containing="", replacing=None):
+    """The first matching block of a page. Each text to replace must occur, so that no address of the page is used."""
+    blocks = re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+    return localize(next(block for block in blocks if containing in block), replacing or {})
+
+
+def localize(text, replacing):
+    for documented, own in replacing.items():
+        assert documented in text, f"{documented} is not in {text}"
+        text = text.replace(documented, str(own))
+    return text
+
+
+def require(found, what):
+    if not found:
+        (pytest.fail if os.environ.get("REDFENCE_REQUIRE_LIVE") == "1" else pytest.skip)(f"{what} is missing")
+    return found
+
+
+def program(name):
+    return require(shutil.which(name), name)
+
+
+def shell(script):
+    return subprocess.check_output(["bash", "-ec", script], text=True, timeout=LIMIT)
+
+
+def accepts(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextmanager
+def running(*command, port=None, stop=signal.SIGKILL, **options):
+    """A process group that ends with the block. The block starts once `port` accepts connections."""
+    with subprocess.Popen([str(word) for word in command], start_new_session=True, **options) as process:
+        try:
+            if port:
+                eventually(lambda: process.poll() is not None or accepts(port))
+                assert process.poll() is None, f"{command} has ended"
+            yield process
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, stop)
+
+
+@pytest.fixture(autouse=True)
+def user(tmp_path, monkeypatch):
+    """An empty home and working directory, with `redfence` on the path."""
+    for variable, folder in ("CARGO_HOME", ".cargo"), ("RUSTUP_HOME", ".rustup"):
+        monkeypatch.setenv(variable, os.environ.get(variable, str(Path.home() / folder)))
+    for variable in "HOME", "XDG_STATE_HOME", "XDG_DATA_HOME":
+        monkeypatch.setenv(variable, str(tmp_path))
+    monkeypatch.setenv("REDFENCE_BIN", os.path.abspath(binary()))
+    monkeypatch.setenv("PATH", f"{Path(binary()).parent}{os.pathsep}{os.environ['PATH']}")
+    monkeypatch.setenv("PYTHONPATH", str(Path(redfence.__file__).parents[1]))
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def redis(request):
+    """The shared nodes, whose own fixture only skips if Redis is missing."""
+    program(os.environ.get("REDFENCE_REDIS_SERVER", "redis-server"))
+    return request.getfixturevalue("nodes")
+
+
+@pytest.fixture
+def postgres():
+    debian = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    tools = Path(require(shutil.which("initdb") or debian and debian[-1], "PostgreSQL")).resolve().parent
+    # PostgreSQL refuses to run as root, and other users cannot enter pytest's folders.
+    account = {"user": "postgres", "cwd": "/"} if os.geteuid() == 0 else {}
+    port = free_port()
+    with tempfile.TemporaryDirectory() as data:
+        if account:
+            shutil.chown(data, "postgres")
+        subprocess.run([tools / "initdb", "--no-sync", "-A", "trust", "-U", "app", data], check=True, **account)
+        server = [tools / "postgres", "-D", data, "-h", "127.0.0.1", "-p", port, "-k", ""]
+        with running(*server, port=port, stop=signal.SIGQUIT, **account):
+            eventually(lambda: subprocess.run([tools / "pg_isready", "-h127.0.0.1", f"-p{port}"]).returncode == 0)
+            yield f"postgres://app@127.0.0.1:{port}/postgres"
+
+
+def require_feature(scheme):
+    """Port 0 is never open, so this reaches no server."""
+    ran = subprocess.run([binary(), "status", "x", "--backend", f"{scheme}://127.0.0.1:0"], capture_output=True)
+    require(b"feature" not in ran.stderr, f"the Cargo feature {scheme}")
+
+
+@pytest.fixture
+def etcd():
+    server = program(os.environ.get("REDFENCE_ETCD_SERVER", "etcd"))
+    require_feature("etcd")
+    port = free_port()
+    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{free_port()}"
+    urls = [f"--listen-client-urls={client}", f"--advertise-client-urls={client}", f"--listen-peer-urls={peer}"]
+    cluster = [f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}"]
+    with running(server, *urls, *cluster, port=port):
+        yield f"etcd://127.0.0.1:{port}"
+
+
+@pytest.fixture
+def zookeeper():
+    require(ZOOKEEPER.exists(), "ZooKeeper")
+    require_feature("zookeeper")
+    port = free_port()
+    Path("zoo.cfg").write_text(f"tickTime=2000\ndataDir=data\nclientPort={port}\nclientPortAddress=127.0.0.1\n")
+    machine = [program("java"), "-Xmx128m", "-XX:TieredStopAtLevel=1", "-Dzookeeper.admin.enableServer=false"]
+    with running(*machine, "-cp", ZOOKEEPER, "org.apache.zookeeper.server.ZooKeeperServerMain", "./zoo.cfg", port=port):
+        yield f"zookeeper://127.0.0.1:{port}"
+
+
+@pytest.fixture
+def sentinel():
+    """The port of a Sentinel that watches a primary with one replica."""
+    server = program(os.environ.get("REDFENCE_REDIS_SERVER", "redis-server"))
+    primary, replica, port = free_port(), free_port(), free_port()
+    common = ["--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", 0]
+    Path("sentinel.conf").write_text(f"bind 127.0.0.1\nport {port}\nsentinel monitor mymaster 127.0.0.1 {primary} 1\n")
+    with (
+        running(server, "--port", primary, *common, port=primary),
+        running(server, "--port", replica, *common, "--replicaof", "127.0.0.1", primary, port=replica),
+        running(server, "sentinel.conf", "--sentinel", port=port),
+    ):
+        eventually(lambda: "state=online" in shell(f"{program('redis-cli')} -p {primary} INFO replication"))
+        yield port
+
+
+@contextmanager
+def serving(page, replacing):
+    """Runs a page's first shell block, which ends with `redfence serve`, and connects to that server."""
+    port = free_port()
+    script = example(page, "sh", "", {**replacing, "redfence serve": f"redfence serve --listen 127.0.0.1:{port}"})
+    with running("bash", "-ec", script, port=port), redfence.Client(f"http://127.0.0.1:{port}") as rf:
+        yield rf
+
+
+def test_install_creates_a_project_with_the_features_of_the_first_guides(tmp_path):
+    program("cargo")
+    script = example("docs/install.md", "sh", "", {"../notes": tmp_path / "notes"})
+    subprocess.run(["bash", "-ec", script], cwd=ROOT, env={**os.environ, "CARGO_NET_OFFLINE": "true"}, check=True)
+    [package] = json.loads(shell("cd notes && cargo metadata --no-deps --offline --format-version 1"))["packages"]
+    features = {dependency["name"]: set(dependency["features"]) for dependency in package["dependencies"]}
+    assert features == {"redfence": {"embedded", "sqlite"}, "tokio": {"macros", "rt-multi-thread"}}
+
+
+def test_install_counts_the_runs_of_its_python_program():
+    command = [sys.executable, "-W", "error", "-c", example("docs/install.md", "python")]
+    assert [subprocess.check_output(command, text=True, timeout=LIMIT) for _ in range(2)] == ["1\n", "2\n"]
+
+
+def test_install_takes_a_lock_on_its_trial_nodes():
+    ports = {"7001 7002 7003": "{0} {1} {2}", ":7001,": ":{0},", ":7002,": ":{1},", ":7003\n": ":{2}\n"}
+    own = [free_port() for _ in range(3)]
+    script = example("docs/install.md", "sh", "redfence node", {old: new.format(*own) for old, new in ports.items()})
+    again = script.splitlines()[-1]
+    with running("bash", "-ec", f"{script}{again}\nkill $(jobs -p)", stdout=subprocess.PIPE, text=True) as process:
+        printed, _ = process.communicate(timeout=LIMIT)
+    first, second = map(int, re.findall(r"(?m)^\d+$", printed))
+    assert process.returncode == 0 and first < second
+
+
+def test_install_has_a_crontab_that_runs_its_job_once(redis, tmp_path):
+    Path("redfence").symlink_to(binary())
+    Path("backup").write_text("#!/bin/sh\necho ran >>log\n")
+    Path("backup").chmod(0o755)
+    nodes = "redis://10.0.0.1:6379,redis://10.0.0.2:6379,redis://10.0.0.3:6379"
+    *variables, job = example("docs/install.md", "crontab", "", {nodes: redis, "/usr/local/bin": tmp_path}).splitlines()
+    cron = ["env", "-i", f"HOME={tmp_path}", *variables, "/bin/sh", "-c", job.split(" ", 5)[5]]
+    with running(*cron):
+        eventually(lambda: Path("log").exists() and Path("log").read_text())
+        late = subprocess.run(cron, capture_output=True, text=True, timeout=LIMIT)
+    # Other tests use these nodes, and the minimum hold outlasts the process.
+    shell(f"redfence break backup --yes --nodes {redis}")
+    assert (late.returncode, late.stdout, late.stderr, Path("log").read_text()) == (0, "", "", "ran\n")
+
+
+def test_the_python_reference_updates_and_locks():
+    script = example("python/README.md", "python") + 'print(rf.memory.get("visits"), rf.memory.get("plan"))'
+    assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=LIMIT) == "1 ['next step']\n"
+
+
+@pytest.mark.parametrize("backend", ["redis", "postgres", "etcd", "zookeeper"])
+def test_backends_prints_a_token_on_each_back_end(backend, request):
+    lines = example("docs/backends.md", "sh").splitlines()
+    commands = {re.search(r"(\w+)://", line)[1]: line for line in lines}
+    assert list(commands) == ["redis", "postgres", "etcd", "zookeeper"]
+    command = re.sub(r"\w+://\S+", request.getfixturevalue(backend), commands[backend])
+    assert int(shell(command)) < int(shell(command))
+
+
+def test_postgres_serves_locks_and_memory_from_one_url(postgres):
+    with serving("docs/postgres.md", {"postgres://app@db/agents": postgres}) as rf, rf.lock("plan") as lease:
+        rf.memory.write("plan", "draft", lease=lease)
+        assert json.loads(shell(f"redfence status plan --json --backend {postgres}"))["state"] == "held"
+    assert json.loads(shell(f"redfence memory get plan --store {postgres}")) == "draft"
+
+
+def test_deployments_serves_from_a_sentinel_group_whose_setting_passes_doctor(sentinel):
+    with serving("docs/deployments.md", {"10.0.0.1,10.0.0.2,10.0.0.3": f"127.0.0.1:{sentinel}"}) as rf:
+        rf.memory.update("visits", lambda _: 1, lock=True)
+    url = f"redis+sentinel://127.0.0.1:{sentinel}/mymaster"
+    assert json.loads(shell(f"redfence memory get visits --store {url}")) == 1
+
+    doctor = f"redfence doctor --ttl 10s --json --nodes {url} || [ $? = 1 ]"
+    assert "failover-time" in shell(doctor)
+    setting = example("docs/deployments.md", "text", "SENTINEL SET")
+    assert shell(f"redis-cli -p {sentinel} {setting}") == "OK\n"
+    assert "failover-time" not in shell(doctor)
+    # doctor applies one rule to the detection times of both.
+    assert example("docs/deployments.md", "text", "cluster-node-timeout").split()[-1] == setting.split()[-1]
+
+
+def test_stores_reads_what_it_wrote():
+    assert shell(example("docs/stores.md", "sh")).splitlines()[-1] == "first draft"
+    assert Path("agents.db").exists()
+
+
+def test_mcp_configures_agents_that_share_tasks_and_budgets():
+    server = json.loads(example("docs/mcp.md", "json"))["mcpServers"]["redfence"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with redfence.shared("my-app") as rf, running(server["command"], *server["args"], **pipes) as process:
+        rf.tasks("jobs").add("report", "sales")
+        rf.budget("tokens").open(100)
+        model = Agent(process)
+        assert model.call("task_claim", queue="jobs")["task"] == "report"
+        model.call("budget_reserve", budget="tokens", amount=30)
+        assert rf.budget("tokens").account().available == 70
+        model.call("lock_acquire", resource="plan", purpose="to edit it")
+        assert rf.try_acquire("plan") is None
+
+
+def test_security_limits_a_client_to_its_prefix_and_rights(monkeypatch):
+    token, port = os.urandom(16).hex(), free_port()
+    Path("tokens.json").write_text(example("docs/security.md", "json", "", {"SECRET": token}))
+    monkeypatch.setenv("REDFENCE_AUTH_TOKEN", token)
+    server = [binary(), "serve", "--embedded", 3, "--tokens", "tokens.json", "--listen", f"127.0.0.1:{port}"]
+    with running(*server, port=port), redfence.Client(f"http://127.0.0.1:{port}") as rf:
+        with rf.lock("threads/42") as lease:
+            assert rf.memory.read("threads/42", lease=lease).value is None
+        with pytest.raises(redfence.Rejected):
+            rf.memory.write("threads/42", "draft")
+        with pytest.raises(redfence.Rejected):
+            rf.acquire("accounts/1")
+
+
+def test_metrics_are_served_while_the_command_runs(redis, monkeypatch):
+    address = f"127.0.0.1:{free_port()}"
+    Path("backup.sh").write_text(f"#!/bin/sh\nexec {program('curl')} -sS --noproxy '*' http://{address}/metrics\n")
+    Path("backup.sh").chmod(0o755)
+    monkeypatch.setenv("REDFENCE_NODES", redis)
+    assert 'outcome="acquired"' in shell(example("docs/metrics.md", "sh", "", {"127.0.0.1:9464": address}))
