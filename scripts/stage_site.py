@@ -30,7 +30,7 @@ IMAGES = {".png", ".svg"}
 LANGUAGES = {".py": "python", ".rs": "rust", ".yml": "yaml", ".toml": "toml", ".lua": "lua", ".conf": "nginx"}
 
 # Code is matched first, so that text in it which looks like a link stays as it is.
-CODE_OR_LINK = re.compile(r"(?ms:^ *```.*?^ *```)|`[^`\n]*`|\]\((?P<path>[^)#:\s]+)(?P<anchor>#[^)\s]*)?\)")
+CODE_OR_LINK = re.compile(r'(?ms:^ *```.*?^ *```)|`[^`\n]*`|(?P<opening>\]\(| src=")(?P<path>[^)"#:\s]+)(?=[)"#])')
 
 
 def place(file: Path) -> Path:
@@ -52,7 +52,7 @@ def relink(text: str, file: Path) -> tuple[str, list[Path]]:
         if not (target.is_relative_to(ROOT) and target.exists()):
             sys.exit(f"{file.relative_to(ROOT)}: the link to {found['path']} leads to no file of the repository")
         targets.append(target)
-        return f"]({os.path.relpath(place(target), place(file).parent)}{found['anchor'] or ''})"
+        return found["opening"] + os.path.relpath(place(target), place(file).parent)
 
     return CODE_OR_LINK.sub(rewrite, text), targets
 
