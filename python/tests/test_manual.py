@@ -199,7 +199,7 @@ def test_install_has_a_crontab_that_runs_its_job_once(redis, tmp_path):
         eventually(lambda: Path("log").exists() and Path("log").read_text())
         late = subprocess.run(cron, capture_output=True, text=True, timeout=LIMIT)
     # Other tests use these nodes, and the minimum hold outlasts the process.
-    shell(f"redfence break backup --yes --nodes {redis}")
+    shell(f"redfence break backup --yes --reason test --nodes {redis}")
     assert (late.returncode, late.stdout, late.stderr, Path("log").read_text()) == (0, "", "", "ran\n")
 
 
@@ -278,3 +278,13 @@ def test_metrics_are_served_while_the_command_runs(redis, monkeypatch):
     Path("backup.sh").chmod(0o755)
     monkeypatch.setenv("REDFENCE_NODES", redis)
     assert 'outcome="acquired"' in shell(example("docs/metrics.md", "sh", "", {"127.0.0.1:9464": address}))
+
+
+def test_upgrading_moves_old_tasks_to_the_queue_with_the_longest_name():
+    old_task = json.dumps({"payload": [112], "claims": 0, "holder": None})
+    for key in "mail/a", "mail/failed/b":
+        shell(f"redfence memory put {key} '{old_task}' --store sqlite:agents.db")
+    shell(example("docs/upgrading.md", "sh"))
+    assert "mail/" not in shell("redfence memory list --prefix mail/ --store sqlite:agents.db")
+    with redfence.local(store=f"sqlite:{Path('agents.db').resolve()}") as rf:
+        assert [rf.tasks(queue).open_tasks() for queue in ("mail", "mail/failed")] == [1, 1]
