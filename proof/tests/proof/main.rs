@@ -5,7 +5,7 @@
 //! `REDFENCE_REQUIRE_LIVE=1` they fail then. At the end stands how many obligations each prover has
 //! proved, and in which time. The files of the obligations stay in `target/tmp/proof`.
 //!
-//! For the exclusion proof, cvc5 and the wrong variants run only with `--ignored`.
+//! For the exclusion proof, cvc5 and all but a few wrong variants run only with `--ignored`.
 
 mod questions;
 mod report;
@@ -15,6 +15,9 @@ use redfence_proof::prover::Prover;
 use redfence_proof::rules::Rules;
 
 use questions::Version;
+
+/// The wrong variants of the exclusion proof that every run checks. They concern quorums, clock drift, grants and rejoins.
+const QUICK_CONTROLS: [&str; 4] = ["minority", "no-margin", "grant-beside-rival", "no-copy"];
 
 fn main() {
     let arguments = Arguments::from_args();
@@ -33,10 +36,25 @@ fn main() {
             let test = format!("{name}::possible::{}", possibility.about);
             trials.push(trial(test, Prover::Z3, move || version.is_possible(possibility)));
         }
+        for control in QUICK_CONTROLS.into_iter().filter(|_| is_long) {
+            assert!(
+                version.rules.edits.iter().any(|edit| edit.name == control),
+                "{name} has no variant {control}"
+            );
+        }
         for edit in &version.rules.edits {
-            let kind = if edit.breaks { "wrong" } else { "harmless" };
-            let test = format!("{name}::{kind}::{}", edit.name);
-            trials.push(trial(test, Prover::Z3, move || version.edited(edit)).with_ignored_flag(is_long));
+            let is_long = is_long && !QUICK_CONTROLS.contains(&edit.name.as_str());
+            if edit.breaks {
+                let test = format!("{name}::wrong::{}", edit.name);
+                trials
+                    .push(trial(test, Prover::Z3, move || version.refuted(edit)).with_ignored_flag(is_long));
+            } else {
+                for prover in Prover::ALL {
+                    let test = format!("{name}::harmless::{prover}::{}", edit.name);
+                    let harmless = trial(test, prover, move || version.harmless(prover, edit));
+                    trials.push(harmless.with_ignored_flag(is_long));
+                }
+            }
             if let Some(schedule) = &edit.violation {
                 let test = format!("{name}::violation::{}", edit.name);
                 let violated = trial(test, Prover::Z3, move || version.violated(edit, schedule));

@@ -50,24 +50,28 @@ impl Version {
         }
     }
 
-    /// With a wrong rule z3 refutes an obligation; with a harmless one both provers prove them all.
-    /// Only obligations that the edit changes are asked about: the others are asked elsewhere.
-    pub(crate) fn edited(&self, edit: &Edit) -> Result<(), String> {
-        let edited = self.rules.with(edit)?.obligations()?;
-        let changed: Vec<_> = edited.iter().filter(|one| !self.obligations.contains(one)).collect();
-        if !edit.breaks {
-            for prover in Prover::ALL.into_iter().filter(|prover| prover.version().is_ok()) {
-                if let Some(open) = self.unproved(prover, &edit.name, &changed)?.first() {
-                    return Err(format!("{prover}: {open}"));
-                }
-            }
-            return Ok(());
-        }
+    /// The obligations that an edit changes. Other tests prove the rest.
+    fn changed_by(&self, edit: &Edit) -> Result<Vec<Obligation>, String> {
+        let mut edited = self.rules.with(edit)?.obligations()?;
+        edited.retain(|one| !self.obligations.contains(one));
+        Ok(edited)
+    }
+
+    /// Every obligation still holds with a harmless variant.
+    pub(crate) fn harmless(&self, prover: Prover, edit: &Edit) -> Result<(), String> {
+        let changed = self.changed_by(edit)?;
+        let open = self.unproved(prover, &edit.name, &changed.iter().collect::<Vec<_>>())?;
+        if open.is_empty() { Ok(()) } else { Err(format!("{prover}: {}", open.join(", "))) }
+    }
+
+    /// z3 refutes an obligation of a wrong variant.
+    pub(crate) fn refuted(&self, edit: &Edit) -> Result<(), String> {
+        let changed = self.changed_by(edit)?;
         let mut unknown = Vec::new();
         let is_named = |one: &&Obligation| {
             edit.loses.as_ref().is_none_or(|(part, about)| one.part == *part && one.about == *about)
         };
-        for obligation in changed.into_iter().filter(is_named) {
+        for obligation in changed.iter().filter(is_named) {
             match self.ask(Prover::Z3, &edit.name, obligation)? {
                 Verdict::Sat => {
                     report::refuted(self.name, &edit.name, obligation);
