@@ -38,11 +38,12 @@ fn a_sweep_finds_mutants() {
     }
 }
 
-/// The table of all of them: `REDFENCE_SIM_MUTANTS` seeds for each, or only for `REDFENCE_MUTANT`.
+/// Prints how many seeds find each mutant, or only `REDFENCE_MUTANT`. `REDFENCE_SIM_MUTANTS` limits the seeds.
 #[cfg(feature = "mutants")]
 #[test]
+#[ignore = "a measurement; run scripts/mutants"]
 fn the_table_of_mutants() {
-    let Some(most) = crate::number("REDFENCE_SIM_MUTANTS") else { return };
+    let most = crate::number("REDFENCE_SIM_MUTANTS").unwrap_or(100);
     let all = redfence_proto::mutant::Mutant::REDLOCK.iter().map(|mutant| mutant.name());
     let only = std::env::var("REDFENCE_MUTANT").ok();
     for mutant in all.filter(|name| only.as_ref().is_none_or(|only| only == name)) {
