@@ -1,4 +1,4 @@
-//! Links in the documents resolve, and the files that they name exist.
+//! Links in the documents resolve, the files that they name exist, and the manual's contents list every page.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -40,6 +40,22 @@ fn links_lead_to_files_and_headings() {
     }
     assert!(found > 30, "links found: {found}");
     assert!(problems.is_empty(), "broken links:\n{problems}");
+}
+
+#[test]
+fn the_table_of_contents_lists_every_page_once() {
+    let docs = root().join("docs");
+    let summary = read(&docs.join("SUMMARY.md"));
+    let parts: Vec<_> = summary.lines().filter_map(|line| line.strip_prefix("# ")).skip(1).collect();
+    assert_eq!(parts, ["Start", "Learn", "Guides", "Operations", "Reference", "Internals"]);
+
+    let listed: Vec<_> = summary.lines().flat_map(link_targets).map(|target| docs.join(target)).collect();
+    let mut pages = pages_below(&docs);
+    pages.retain(|page| !page.ends_with("SUMMARY.md"));
+    pages.extend(["../crates/redfence-cli/README.md", "../python/README.md"].map(|page| docs.join(page)));
+    assert!(pages.len() > 40, "pages found: {pages:?}");
+    pages.retain(|page| listed.iter().filter(|entry| *entry == page).count() != 1);
+    assert!(pages.is_empty(), "docs/SUMMARY.md must list each of these exactly once: {pages:?}");
 }
 
 #[test]
@@ -103,7 +119,8 @@ fn documents() -> Vec<PathBuf> {
     let mut found = Vec::new();
     let crates =
         fs::read_dir(root.join("crates")).expect("crates/").map(|entry| entry.expect("a crate").path());
-    let folders = ["", "docs", "docs/reference", "proof", "python"].map(|folder| root.join(folder));
+    let folders =
+        ["", "docs", "docs/reference", "docs/tour", "proof", "python"].map(|folder| root.join(folder));
     for folder in folders.into_iter().chain(crates) {
         for entry in fs::read_dir(&folder).expect("a folder") {
             let path = entry.expect("an entry").path();
@@ -115,6 +132,17 @@ fn documents() -> Vec<PathBuf> {
     found.sort();
     assert!(found.len() > 10, "documents found: {found:?}");
     found
+}
+
+fn pages_below(path: &Path) -> Vec<PathBuf> {
+    if path.is_dir() {
+        let entries = fs::read_dir(path).expect("a folder");
+        entries.flat_map(|entry| pages_below(&entry.expect("an entry").path())).collect()
+    } else if path.extension().is_some_and(|end| end == "md") {
+        vec![path.to_owned()]
+    } else {
+        Vec::new()
+    }
 }
 
 fn read(file: &Path) -> String {
