@@ -286,5 +286,5 @@ def test_upgrading_moves_old_tasks_to_the_queue_with_the_longest_name():
         shell(f"redfence memory put {key} '{old_task}' --store sqlite:agents.db")
     shell(example("docs/upgrading.md", "sh"))
     assert "mail/" not in shell("redfence memory list --prefix mail/ --store sqlite:agents.db")
-    with redfence.local(store=f"sqlite:{Path('agents.db').resolve()}") as rf:
+    with redfence.shared(store=f"sqlite:{Path('agents.db').resolve()}") as rf:
         assert [rf.tasks(queue).open_tasks() for queue in ("mail", "mail/failed")] == [1, 1]
