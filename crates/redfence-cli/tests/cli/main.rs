@@ -1,27 +1,24 @@
 //! The real binary, from the outside: its output, its exit codes, and what it leaves at the nodes.
 //!
+//! These tests need no installed server. Those that do are in `services`, whose runner can ignore them.
+//!
 //! `words/*.trycmd` hold what a person reads, word for word. `TRYCMD=overwrite cargo test -p
 //! redfence-cli --test cli` rewrites them.
 
 use redfence_testing as support;
 
-mod advice;
+#[path = "../common/mod.rs"]
+mod common;
+
 mod agents;
 mod bad_input;
-mod connection_strings;
-mod deployments;
 mod doctor;
 mod experiments;
 mod handles;
-mod joins;
 mod looking;
 mod manual;
-mod memory;
-mod migrations;
 mod nodes;
-mod operations;
 mod pipes;
-mod postgres;
 mod run;
 mod run_descendants;
 mod run_habits;
@@ -30,91 +27,17 @@ mod run_primitives;
 mod secrets;
 #[cfg(feature = "serve")]
 mod serve;
-mod servers;
 #[cfg(feature = "serve")]
 mod shared;
 mod small_tokens;
-mod stalls;
 mod terminal;
 mod upgrades;
 
 use std::collections::BTreeSet;
-use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-/// Sets a long node timeout, and hides the configuration of whoever runs the tests.
-const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/patient.toml");
-
-/// The default, for tests that wait for frozen or dead nodes to time out.
-const SHORT_NODE_TIMEOUT: &str = "--node-timeout=500ms";
-
-/// What a command printed, and its exit code.
-#[derive(Debug)]
-struct CommandOutput {
-    code: i32,
-    stdout: String,
-    stderr: String,
-}
-
-impl CommandOutput {
-    #[track_caller]
-    fn expect(self, code: i32) -> Self {
-        assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.stdout, self.stderr);
-        self
-    }
-
-    /// The one JSON document on stdout.
-    #[track_caller]
-    fn json(&self) -> Value {
-        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error} in {self:?}"))
-    }
-
-    #[track_caller]
-    fn reports(&self, part: &str) -> &Self {
-        assert!(self.stderr.contains(part), "{part:?} is not in: {}", self.stderr);
-        self
-    }
-}
-
-/// A command with nothing from this test's own environment that could change it.
-fn command(args: &[&str]) -> Command {
-    program(env!("CARGO_BIN_EXE_redfence"), args)
-}
-
-/// The same for another program, such as a shell that starts `redfence`.
-fn program(name: impl AsRef<std::ffi::OsStr>, args: &[&str]) -> Command {
-    let mut command = Command::new(name);
-    for name in [
-        "REDFENCE_NODES",
-        "REDFENCE_NODE_PASSWORD",
-        "REDFENCE_NAMESPACE",
-        "REDFENCE_NO_UPGRADE_NODES",
-        "REDFENCE_SHARED",
-        "REDFENCE_STORE",
-        "REDFENCE_ALLOW_WEAK_QUORUM",
-        "RUST_LOG",
-    ] {
-        command.env_remove(name);
-    }
-    command.env("REDFENCE_CONFIG", CONFIG);
-    command.args(args).stdin(Stdio::null());
-    command
-}
-
-fn finish(mut command: Command) -> CommandOutput {
-    let output = command.output().expect("the binary starts");
-    let text = |bytes| String::from_utf8(bytes).expect("output is UTF-8");
-    CommandOutput {
-        code: output.status.code().expect("the command ends by itself"),
-        stdout: text(output.stdout),
-        stderr: text(output.stderr),
-    }
-}
-
-fn redfence(args: &[&str]) -> CommandOutput {
-    finish(command(args))
-}
+use common::{CommandOutput, SHORT_NODE_TIMEOUT, command, finish, program, redfence, servers, stalls};
 
 /// The object has these fields and no others.
 #[track_caller]

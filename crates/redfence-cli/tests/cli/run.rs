@@ -1,78 +1,23 @@
 //! `redfence run`: a command under a lock. One test for each promise.
 
-mod min_hold;
 mod outages;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, UNIX_EPOCH};
 
 use redfence::lock::clock::{Clock, SystemClock};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::common::job::{Job, SOON, pid, runs};
 use crate::servers::Servers;
 use crate::stalls::{conclusive, watched};
 use crate::support::{KillOnDrop, wait_until};
 use crate::{SHORT_NODE_TIMEOUT, assert_fields, program};
-
-pub(crate) const SOON: Duration = Duration::from_secs(20);
-
-/// A command under a lock that has begun and says so.
-pub(crate) struct Job {
-    pub(crate) process: KillOnDrop,
-    output: BufReader<std::process::ChildStdout>,
-}
-
-impl Job {
-    /// The script must print a line when it is ready.
-    pub(crate) fn start(nodes: &Servers, options: &[&str], script: &str) -> (Self, String) {
-        let mut command = nodes.command(&["run", "r"]);
-        command.args(options).args(["--", "sh", "-c", script]);
-        let mut job = Self::spawn(command);
-        let ready = job.line();
-        (job, ready)
-    }
-
-    pub(crate) fn spawn(mut command: Command) -> Self {
-        command.env("RUST_LOG", "off").stdout(Stdio::piped());
-        let mut process = KillOnDrop::spawn(&mut command).expect("the binary starts");
-        let output = BufReader::new(process.child().stdout.take().expect("stdout is piped"));
-        Self { process, output }
-    }
-
-    #[track_caller]
-    pub(crate) fn line(&mut self) -> String {
-        let mut line = String::new();
-        self.output.read_line(&mut line).expect("output is text");
-        assert!(line.ends_with('\n'), "it ended with {:?} before it said anything", self.ends());
-        line.trim_end().to_owned()
-    }
-
-    pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(pid(&self.process.id().to_string()), signal).expect("it runs");
-    }
-
-    /// The exit code of `redfence`.
-    #[track_caller]
-    pub(crate) fn ends(&mut self) -> Option<i32> {
-        wait_until(SOON, || self.process.has_ended());
-        self.process.child().wait().expect("it has ended").code()
-    }
-}
-
-pub(crate) fn pid(text: &str) -> Pid {
-    Pid::from_raw(text.trim().parse().expect("a process number")).expect("a process number")
-}
-
-/// Whether the process is there and not just waiting to be forgotten.
-pub(crate) fn runs(pid: &str) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.trim_start().starts_with(['Z', 'X']))
-}
 
 fn state(file: &Path) -> Value {
     serde_json::from_slice(&fs::read(file).expect("the state file")).expect("always a whole document")

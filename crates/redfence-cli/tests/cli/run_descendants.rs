@@ -5,7 +5,8 @@ use std::process::Stdio;
 
 use rustix::process::{Signal, kill_process, kill_process_group};
 
-use crate::run::{Job, SOON, delete_until, is_free, pid, runs};
+use crate::common::job::{Job, SOON, pid, runs};
+use crate::run::{delete_until, is_free};
 use crate::servers::Servers;
 use crate::support::wait_until;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::run::{Job, SOON};
+use crate::common::job::{Job, SOON};
 use crate::servers::Servers;
 use crate::support::{KillOnDrop, wait_until};
 use crate::{SHORT_NODE_TIMEOUT, finish, program};

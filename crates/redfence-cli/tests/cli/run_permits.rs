@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::run::SOON;
+use crate::common::job::SOON;
 use crate::servers::Servers;
 use crate::support::{KillOnDrop, wait_until};
 

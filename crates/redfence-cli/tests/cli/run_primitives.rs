@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::run::SOON;
+use crate::common::job::SOON;
 use crate::servers::Servers;
 use crate::support::{KillOnDrop, wait_until};
 

@@ -1,33 +1,10 @@
 //! Puts a marker in every setting that can hold a secret, and searches every output for it.
 
 use std::fs;
-use std::process::Command;
 
-use crate::support::{Options, Port, live_required, require_redis};
-use crate::{CommandOutput, command, finish, redfence};
-
-pub(crate) const MARKER: &str = "hunter2";
-
-/// Also looks for the `Debug` form of the marker's bytes.
-#[track_caller]
-pub(crate) fn assert_hidden(output: &str) {
-    let bytes = format!("{:?}", MARKER.as_bytes());
-    let leaks = |line: &&str| line.contains(MARKER) || line.contains(bytes.trim_matches(['[', ']']));
-    assert_eq!(output.lines().find(leaks), None);
-}
-
-fn searched(mut command: Command) -> CommandOutput {
-    command.env("RUST_LOG", "trace");
-    println!("{command:?}");
-    let ran = finish(command);
-    assert_hidden(&ran.stdout);
-    assert_hidden(&ran.stderr);
-    ran
-}
-
-fn words(line: &str) -> Command {
-    command(&line.split(' ').collect::<Vec<_>>())
-}
+use crate::common::secrets::{MARKER, searched, words};
+use crate::redfence;
+use crate::support::Port;
 
 /// A secret in each position of an address, valid or not. Nothing listens on the port.
 fn addresses(scheme: &str, port: &Port) -> [String; 6] {
@@ -125,58 +102,4 @@ fn a_rejected_argument_is_not_quoted_with_its_secret() {
     flag.env("REDFENCE_NO_UPGRADE_NODES", &addresses("redis", &port)[0]);
     searched(flag).expect(2).reports("--no-upgrade-nodes");
     searched(words(&format!("list --node-credentials {MARKER}"))).expect(78).reports("no such file");
-}
-
-#[test]
-fn every_command_uses_the_credentials_and_certificates_and_reveals_none() {
-    if let Err(why) = require_redis() {
-        assert!(!live_required(), "{why}");
-        return eprintln!("skipped: {why}");
-    }
-    let node = Options::new()
-        .tls()
-        .append_only(true)
-        .user(&format!("app on >{MARKER} ~* &* +@all"))
-        .password("other")
-        .start();
-    node.ask::<()>(&["CONFIG", "SET", "tls-auth-clients", "yes"]);
-    let (folder, files) = (tempfile::tempdir().unwrap(), node.certificates());
-    let config = folder.path().join("config.toml");
-    let host = node.tls_url().rsplit(['/', '@']).next().unwrap().to_owned();
-    let text = format!(
-        "nodes = 'rediss://u:{MARKER}-overridden@{host}'\nallow-weak-quorum = true\nnode-timeout = '20s'\n\
-         node-credentials = 'password'\nstore-credentials = 'password'\n\
-         node-ca = {:?}\nnode-certificate = {:?}\nnode-key = {:?}",
-        files.authority, files.certificate, files.key
-    );
-    fs::write(&config, text).unwrap();
-    fs::write(folder.path().join("password"), format!("\u{feff}app\r\n{MARKER}\r\n")).unwrap();
-    let key = fs::read_to_string(&files.key).unwrap();
-    let run = |line: &str| {
-        let mut command = words(line);
-        command.env("REDFENCE_CONFIG", &config);
-        let ran = searched(command);
-        assert!(!format!("{ran:?}").contains(key.lines().nth(1).unwrap()));
-        ran
-    };
-    for line in
-        ["init", "join", "ready", "acquire r --ttl 10m", "status r", "list", "break r --reason x --yes"]
-    {
-        run(line).expect(0);
-        run(&format!("{} --json", line.replace(" r", " s"))).expect(0);
-    }
-    assert!(run("doctor --watch 1ms --json").json()["nodes"][0]["server"].is_string());
-    if cfg!(feature = "serve") {
-        let serve = format!(
-            "serve --listen 127.0.0.1:0 --stop-with-stdin --store redis://u:{MARKER}@{}",
-            node.addr()
-        );
-        run(&serve).expect(0);
-        run(&format!("{serve} --store-credentials=")).expect(78);
-    }
-    run("run t --ttl 10m -- env").expect(0);
-    run("list --node-ca /dev/null").expect(78).reports("error: /dev/null: ").reports("check --node-ca");
-    run("acquire r --node-credentials=").expect(78).reports("WRONGPASS");
-    run("acquire r --node-ca=").expect(78).reports("invalid peer certificate").reports("--node-ca");
-    run("acquire r --node-certificate= --node-key=").expect(78).reports("TLS failed");
 }

@@ -44,7 +44,7 @@ fn a_command_uses_the_prefix_and_settings_of_the_running_server() {
         let script = format!("{settings} \"$0\" acquire a --nowait");
         at(home.path(), &variables, &["run", "a", "--", "sh", "-c", &script, env!("CARGO_BIN_EXE_redfence")])
     };
-    inner(&format!("REDFENCE_CONFIG='{}'", crate::CONFIG)).expect(75);
+    inner(&format!("REDFENCE_CONFIG='{}'", crate::common::CONFIG)).expect(75);
     inner("REDFENCE_STORE=in-process").expect(78).reports("same settings");
 }
 

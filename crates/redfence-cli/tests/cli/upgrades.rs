@@ -1,4 +1,4 @@
-//! Which commands convert the node records of an older release. `compat/fleet_upgrade.py` uses a real one.
+//! Which commands convert the node records of an older release. `compat/fleet/converted.py` uses a real one.
 
 use std::collections::BTreeMap;
 

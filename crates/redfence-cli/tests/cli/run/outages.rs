@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use super::{Job, SOON};
 use crate::servers::Servers;
-use crate::support::{KillOnDrop, Proxy, wait_until};
+use crate::support::{KillOnDrop, Port, PostgresServer, Proxy, wait_until};
 use crate::{SHORT_NODE_TIMEOUT, command, finish};
 
 /// One node, and a proxy in front of it.
@@ -74,4 +74,20 @@ fn an_outage_that_outlasts_the_timeout_is_an_error() {
     acquire.args([SHORT_NODE_TIMEOUT, "--nowait", "--outage-timeout=1s"]);
     finish(acquire).expect(69).reports("waited 1.0s");
     finish(command(&["run", "r", "--outage-timeout=1m", "-c", "true"])).expect(2).reports("needs --nowait");
+}
+
+#[test]
+fn a_wait_for_an_outage_names_its_own_limit() {
+    let down = Port::reserve();
+    let url = PostgresServer::url_at(down.addr(), "postgres");
+    let folder = tempfile::tempdir().unwrap();
+    let log = folder.path().join("log");
+    let mut run =
+        command(&["--backend", &url, "run", "a", "--nowait", "--outage-timeout", "1m", "--", "true"]);
+    let mut run = run.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
+    let printed = || fs::read_to_string(&log).unwrap();
+    wait_until(Duration::from_secs(60), || printed().contains("limits the wait"));
+    run.kill().unwrap();
+    run.wait().unwrap();
+    assert!(printed().contains("; --outage-timeout limits the wait"), "{}", printed());
 }

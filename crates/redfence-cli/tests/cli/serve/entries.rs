@@ -4,16 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::daemon::{Answer, Daemon, Header};
-use crate::support::{Options, wait_until};
-
-impl Daemon {
-    #[track_caller]
-    pub(super) fn put_entry(&self, key: &str, headers: &[Header<'_>], entry: &Value) -> Answer {
-        let headers = [headers, &[("content-type", "application/json")]].concat();
-        self.call("PUT", &format!("/v1/entries/{key}"), &headers, entry.to_string().as_bytes())
-    }
-}
+use super::daemon::Daemon;
+use crate::support::wait_until;
 
 pub(super) fn keys(page: &Value) -> Vec<&str> {
     let items = page["items"].as_array().unwrap_or_else(|| panic!("{page}"));
@@ -87,24 +79,6 @@ fn a_holder_is_overtaken_neither_by_optimistic_writers_nor_by_other_locks() {
     daemon.read("k", &[under, reserve]).expect(200);
     daemon.release(&lease);
     wait_until(Duration::from_secs(60), || daemon.put("k", &[("if-match", "1")], b"x").status == 200);
-}
-
-#[test]
-fn renewing_a_reservation_does_not_hide_the_write_of_another_lock() {
-    let Some(store) = crate::joins::nodes(1, &Options::new().in_memory()) else { return };
-    let daemon = Daemon::start(&["--store", &store[0].url()]);
-    // The first tokens of two locks are equal.
-    let (ours, theirs) = (daemon.lease("k", 120_000), daemon.lease("other", 120_000));
-    let (ours, theirs) = (("redfence-lease", ours.as_str()), ("redfence-lease", theirs.as_str()));
-    daemon.put("k", &[theirs], b"first").expect(200);
-    assert_eq!(daemon.read("k", &[ours, ("redfence-reserve", "true")]).expect(200).bytes, b"first");
-    let scripts = || store[0].calls("evalsha") + store[0].calls("eval");
-    let before = scripts();
-    daemon.put("k", &[theirs], b"second").expect(200);
-    // That write, the renewal that finds it, and the end of the reservation.
-    wait_until(Duration::from_secs(60), || scripts() >= before + 3);
-    daemon.put("k", &[ours], b"computed from first").problem(409, "fenced");
-    assert_eq!(daemon.read("k", &[]).expect(200).bytes, b"second");
 }
 
 #[test]

@@ -2,19 +2,7 @@
 
 use serde_json::json;
 
-use super::daemon::{Answer, Daemon, Header};
-
-impl Daemon {
-    #[track_caller]
-    pub(super) fn put(&self, key: &str, headers: &[Header<'_>], value: &[u8]) -> Answer {
-        self.call("PUT", &format!("/v1/memory/{key}"), headers, value)
-    }
-
-    #[track_caller]
-    pub(super) fn read(&self, key: &str, headers: &[Header<'_>]) -> Answer {
-        self.call("GET", &format!("/v1/memory/{key}"), headers, &[])
-    }
-}
+use super::daemon::Daemon;
 
 #[test]
 fn a_writer_that_missed_a_write_is_told_what_is_there() {

@@ -1,29 +1,24 @@
 //! `redfence serve`, as its clients meet it.
 
 mod access;
-mod claims;
-mod daemon;
 mod entries;
 mod failures;
 mod isolation;
 mod leases;
 mod limits;
 mod load;
-mod manual;
 #[cfg(feature = "mcp")]
 mod mcp;
 mod memory;
 mod open_tasks;
-mod outcomes;
 mod portable;
-mod postgres;
 mod primitives;
 mod recipes;
 mod reload;
 mod results;
 mod rights;
 
-use daemon::Daemon;
+use crate::common::daemon::{self, Daemon};
 
 /// Where the description of the calls is committed.
 const DOCUMENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");

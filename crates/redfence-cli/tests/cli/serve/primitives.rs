@@ -5,7 +5,7 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::daemon::{Answer, Api, Daemon};
-use crate::run::SOON;
+use crate::common::job::SOON;
 use crate::servers::Servers;
 use crate::support::wait_until;
 

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::daemon::read_all;
 use crate::command;
-use crate::secrets::{MARKER, assert_hidden};
+use crate::common::secrets::{MARKER, assert_hidden};
 use crate::servers::Server;
 use crate::support::{Certificates, KillOnDrop, Port, wait_until};
 

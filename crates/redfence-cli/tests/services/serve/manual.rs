@@ -1,8 +1,20 @@
 //! The curl sessions of `docs/serve.md` and `docs/memory-api.md`, run as written.
 
 use super::Daemon;
-use crate::manual::{blocks, have_shell_tools};
-use crate::{finish, program};
+use crate::common::blocks;
+use crate::support::{Live, live_tests};
+use crate::{finish, needing, program, require_shell_tools};
+
+pub(crate) fn tests() -> Vec<Live> {
+    needing(
+        require_shell_tools,
+        live_tests![
+            sync:
+                the_documented_session_stores_a_value_and_releases_its_lock,
+                the_documented_writes_are_refused_when_they_are_late
+        ],
+    )
+}
 
 const PAGE: &str = include_str!("../../../../../docs/serve.md");
 const MEMORY_PAGE: &str = include_str!("../../../../../docs/memory-api.md");
@@ -19,11 +31,7 @@ fn run(session: &str) -> (Daemon, String) {
     (server, printed)
 }
 
-#[test]
 fn the_documented_session_stores_a_value_and_releases_its_lock() {
-    if !have_shell_tools() {
-        return;
-    }
     let (server, printed) = run(&blocks(PAGE, "sh").concat());
 
     assert_eq!(printed.matches("\"code\"").count(), 1, "only the first read fails: {printed}");
@@ -33,11 +41,7 @@ fn the_documented_session_stores_a_value_and_releases_its_lock() {
     assert!(printed.contains("accounts/2") && printed.contains("catalog/reader-"), "{printed}");
 }
 
-#[test]
 fn the_documented_writes_are_refused_when_they_are_late() {
-    if !have_shell_tools() {
-        return;
-    }
     let (server, printed) = run(&blocks(MEMORY_PAGE, "sh").concat());
 
     let codes: Vec<_> =

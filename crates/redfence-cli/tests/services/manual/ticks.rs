@@ -1,15 +1,27 @@
-//! The README's cron job on three machines, in ticks that fall around failovers and restarts.
+//! The documented cron job on three machines, in ticks that fall around failovers and restarts.
 
 use std::fs;
 use std::thread;
 use std::time::Duration;
 
-use super::{README, Site, blocks};
-use crate::memory::available;
+use super::{Site, cron_job};
 use crate::support::{
-    KillOnDrop, Options, PostgresServer, RedisCluster, SentinelGroup, Stopwatch, require_postgres,
-    require_redis, wait_until,
+    KillOnDrop, Live, Options, PostgresServer, RedisCluster, SentinelGroup, Stopwatch, live_tests,
+    require_postgres, wait_until,
 };
+use crate::{LONG_LIMIT, needing};
+
+pub(crate) fn tests() -> Vec<Live> {
+    let groups = [
+        live_tests![
+            sync:
+                the_job_runs_once_in_each_tick_on_sentinel,
+                the_job_runs_once_in_each_tick_on_a_cluster
+        ],
+        needing(require_postgres, live_tests![sync: the_job_runs_once_in_each_tick_on_postgres]),
+    ];
+    groups.into_iter().flatten().map(|test| test.long().within(LONG_LIMIT)).collect()
+}
 
 const MACHINES: usize = 3;
 
@@ -20,21 +32,22 @@ const PERIOD: Duration = Duration::from_millis(300);
 /// The most by which a machine starts late, in milliseconds.
 const SKEW: u32 = 1_500;
 
-/// Longer than the README's `--outage-timeout`.
+/// Longer than the cron line's `--outage-timeout`.
 const LIMIT: Duration = Duration::from_secs(180);
 
 /// A site whose machines use one lock service.
 struct Fleet {
     site: Site,
-    /// The crontab's line that names the service.
-    service: String,
+    /// The environment variable that names the service.
+    variable: &'static str,
+    url: String,
     rng: fastrand::Rng,
     ticks: u32,
 }
 
 impl Fleet {
-    fn new(service: String) -> Self {
-        let fleet = Self { site: Site::start(), service, rng: fastrand::Rng::with_seed(1), ticks: 0 };
+    fn new(variable: &'static str, url: String) -> Self {
+        let fleet = Self { site: Site::start(), variable, url, rng: fastrand::Rng::with_seed(1), ticks: 0 };
         let first = fleet.start("first");
         wait_until(LIMIT, || fleet.runs("first") == 1);
         drop(first);
@@ -43,15 +56,9 @@ impl Fleet {
 
     /// Ticks overlap, so each has its own lock. The job logs that name.
     fn start(&self, tick: &str) -> KillOnDrop {
-        let line = |line: &str| match line {
-            _ if line.starts_with("REDFENCE_NODES=") => self.service.clone(),
-            _ if line.contains("run backup ") => {
-                format!("{} {tick}", line.replace("run backup ", &format!("run {tick} ")))
-            }
-            _ => line.to_owned(),
-        };
-        let crontab: Vec<_> = blocks(README, "crontab")[0].lines().map(line).collect();
-        let mut cron = self.site.cron(&crontab.join("\n"));
+        let job = cron_job().replace("run backup ", &format!("run {tick} "));
+        let mut cron = self.site.cron(&format!("{job} {tick}"));
+        cron.env_remove("REDFENCE_NODES").env(self.variable, &self.url);
         let mail = fs::File::options().create(true).append(true).open(self.site.bin.path().join(tick));
         // The default timeouts, as on a user's machine.
         cron.env("REDFENCE_CONFIG", "/dev/null").stderr(mail.expect("a file"));
@@ -100,30 +107,29 @@ impl Fleet {
     }
 }
 
-fn on_sentinel() -> u32 {
+fn the_job_runs_once_in_each_tick_on_sentinel() {
     let group = SentinelGroup::start(2, 3);
-    let mut fleet = Fleet::new(format!("REDFENCE_NODES={}", group.url()));
+    let mut fleet = Fleet::new("REDFENCE_NODES", group.url());
     for _ in 0..2 {
         fleet.tick_around("SENTINEL FAILOVER", || _ = group.fail_over());
     }
     fleet.tick_around("a crash under Sentinel", || _ = group.crash());
-    fleet.ticks
+    assert_eq!(fleet.ticks, 60);
 }
 
-fn on_cluster() -> u32 {
+fn the_job_runs_once_in_each_tick_on_a_cluster() {
     let cluster = RedisCluster::start(&Options::new());
-    let mut fleet = Fleet::new(format!("REDFENCE_NODES={}", cluster.url()));
+    let mut fleet = Fleet::new("REDFENCE_NODES", cluster.url());
     for _ in 0..2 {
         fleet.tick_around("CLUSTER FAILOVER", || cluster.fail_over());
     }
     fleet.tick_around("a crash in a cluster", || cluster.crash());
-    fleet.ticks
+    assert_eq!(fleet.ticks, 60);
 }
 
-fn on_postgres() -> u32 {
+fn the_job_runs_once_in_each_tick_on_postgres() {
     let server = PostgresServer::start();
-    let mut fleet =
-        Fleet::new(format!("REDFENCE_BACKEND={}", PostgresServer::url_at(server.addr(), "postgres")));
+    let mut fleet = Fleet::new("REDFENCE_BACKEND", PostgresServer::url_at(server.addr(), "postgres"));
     for (clean, seconds) in [(true, 0), (false, 0), (true, 3), (false, 8)] {
         fleet.tick_around(&format!("PostgreSQL away for {seconds} s, clean shutdown: {clean}"), || {
             if clean {
@@ -135,16 +141,5 @@ fn on_postgres() -> u32 {
             server.crash_and_restart();
         });
     }
-    fleet.ticks
-}
-
-#[test]
-#[ignore = "takes minutes, mostly waiting for quarantines"]
-fn the_crontab_of_the_readme_runs_its_job_once_in_each_of_200_ticks_around_outages() {
-    if !available(require_redis().and(require_postgres())) {
-        return;
-    }
-    let deployments: [fn() -> u32; 3] = [on_sentinel, on_cluster, on_postgres];
-    let ticks = deployments.map(thread::spawn).map(thread::JoinHandle::join);
-    assert_eq!(ticks.into_iter().map(|ticks| ticks.expect("every tick runs once")).sum::<u32>(), 200);
+    assert_eq!(fleet.ticks, 80);
 }

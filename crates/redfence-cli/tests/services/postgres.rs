@@ -4,12 +4,36 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::memory::available;
 use crate::support::{
-    LOCKED_USER, PgBouncer, Port, PostgresServer, require_pgbouncer, require_pgvector, require_postgres,
-    wait_until,
+    LOCKED_USER, Live, PgBouncer, Port, PostgresServer, live_tests, require_pgbouncer, require_pgvector,
+    require_postgres, wait_until,
 };
-use crate::{CommandOutput, command, finish};
+use crate::{CommandOutput, command, finish, needing};
+
+pub(crate) fn tests() -> Vec<Live> {
+    let groups = [
+        needing(
+            require_postgres,
+            live_tests![
+                sync:
+                    the_lock_commands_work_on_a_url_with_several_hosts,
+                    a_password_comes_from_the_url_or_a_file_and_is_never_shown,
+                    the_doctor_checks_the_default_store_and_names_an_old_transaction,
+                    a_missing_synchronous_standby_is_named_and_leaves_no_holder
+            ],
+        ),
+        needing(
+            require_pgbouncer,
+            live_tests![
+                sync:
+                    the_doctor_reports_durability_replication_and_notifications,
+                    a_waiter_behind_a_pooler_reports_an_outage_once
+            ],
+        ),
+        needing(require_pgvector, live_tests![sync: advice_about_a_store_names_the_flag_to_change]),
+    ];
+    groups.into_iter().flatten().collect()
+}
 
 fn on(backend: &str, args: &str) -> CommandOutput {
     let mut command = command(&args.split(' ').collect::<Vec<_>>());
@@ -17,11 +41,7 @@ fn on(backend: &str, args: &str) -> CommandOutput {
     finish(command)
 }
 
-#[test]
 fn the_lock_commands_work_on_a_url_with_several_hosts() {
-    if !available(require_postgres()) {
-        return;
-    }
     let (server, down) = (PostgresServer::start(), Port::reserve());
     let url = format!("postgresql://tester@{},{}/postgres", down.addr(), server.addr());
     let run = |args: &str| on(&url, args);
@@ -44,11 +64,7 @@ fn the_lock_commands_work_on_a_url_with_several_hosts() {
     assert_eq!(run("status a --json").expect(0).json()["state"], "free");
 }
 
-#[test]
 fn a_password_comes_from_the_url_or_a_file_and_is_never_shown() {
-    if !available(require_postgres()) {
-        return;
-    }
     let server = PostgresServer::start();
     server.sql("ALTER ROLE tester SET password_encryption = 'scram-sha-256'");
     server.sql(&format!("CREATE ROLE {LOCKED_USER} SUPERUSER LOGIN PASSWORD 'right'"));
@@ -70,11 +86,7 @@ fn a_password_comes_from_the_url_or_a_file_and_is_never_shown() {
     }
 }
 
-#[test]
 fn the_doctor_reports_durability_replication_and_notifications() {
-    if !available(require_pgbouncer()) {
-        return;
-    }
     let server = PostgresServer::start();
     server.sql("CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app");
     server.sql("GRANT CREATE ON SCHEMA public TO app");
@@ -106,11 +118,7 @@ fn the_doctor_reports_durability_replication_and_notifications() {
     assert_eq!(doctor(standby.addr(), 2).0, "unreachable");
 }
 
-#[test]
 fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
-    if !available(require_postgres()) {
-        return;
-    }
     let server = PostgresServer::durable();
     // The default since PostgreSQL 15.
     server.sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC");
@@ -147,11 +155,7 @@ fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
     assert!(named.contains(&format!("note: the transaction of process {pid} ")), "{named}");
 }
 
-#[test]
 fn a_missing_synchronous_standby_is_named_and_leaves_no_holder() {
-    if !available(require_postgres()) {
-        return;
-    }
     let primary = PostgresServer::start();
     let standby = primary.synchronous_standby();
     let run = |args: &str| on(&PostgresServer::url_at(primary.addr(), "postgres"), args);
@@ -170,11 +174,7 @@ fn a_missing_synchronous_standby_is_named_and_leaves_no_holder() {
     assert_eq!(run("list").expect(69).stdout, "");
 }
 
-#[test]
 fn a_waiter_behind_a_pooler_reports_an_outage_once() {
-    if !available(require_pgbouncer()) {
-        return;
-    }
     let server = PostgresServer::start();
     let pooler = PgBouncer::start_with(server.addr(), "transaction", 4, "server_login_retry=15");
     let url = PostgresServer::url_at(pooler.addr(), "postgres");
@@ -191,11 +191,7 @@ fn a_waiter_behind_a_pooler_reports_an_outage_once() {
     assert!(count("server login has been failing") > 0, "{waited:?}");
 }
 
-#[test]
 fn advice_about_a_store_names_the_flag_to_change() {
-    if !available(require_pgvector()) {
-        return;
-    }
     let server = PostgresServer::start_with_pgvector();
     let url = PostgresServer::url_at(server.addr(), "postgres");
     let report = on(&format!("{url}?schema=typo"), "doctor").expect(2).stdout;
@@ -214,20 +210,4 @@ fn advice_about_a_store_names_the_flag_to_change() {
     );
     let report = on(&url, &format!("doctor --store {url}")).stdout;
     assert!(report.contains("is invalid") && report.contains("memory vector-index"), "{report}");
-}
-
-#[test]
-fn a_wait_for_an_outage_names_its_own_limit() {
-    let down = Port::reserve();
-    let url = PostgresServer::url_at(down.addr(), "postgres");
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("log");
-    let mut run =
-        command(&["--backend", &url, "run", "a", "--nowait", "--outage-timeout", "1m", "--", "true"]);
-    let mut run = run.stderr(std::fs::File::create(&log).unwrap()).spawn().unwrap();
-    let printed = || std::fs::read_to_string(&log).unwrap();
-    wait_until(Duration::from_secs(60), || printed().contains("limits the wait"));
-    run.kill().unwrap();
-    run.wait().unwrap();
-    assert!(printed().contains("; --outage-timeout limits the wait"), "{}", printed());
 }

@@ -6,16 +6,32 @@ use redfence::memory::recipes::{Budget, TaskQueue};
 use redfence::memory::{SharedMemory, StoreUrl};
 use serde_json::json;
 
-use crate::support::{Options, live_required, require_redis};
-use crate::{CommandOutput, command, finish, redfence};
+use crate::support::{Live, Options, live_tests};
+use crate::{CommandOutput, command, finish, needing, nothing, redfence};
 
-/// Whether a test can run. A missing server fails it where live tests are required.
-pub(crate) fn available(requirement: Result<(), String>) -> bool {
-    if let Err(reason) = &requirement {
-        assert!(!live_required(), "REDFENCE_REQUIRE_LIVE is set, but {reason}");
-        eprintln!("not tested: {reason}");
-    }
-    requirement.is_ok()
+pub(crate) fn tests() -> Vec<Live> {
+    let groups = [
+        needing(
+            nothing,
+            live_tests![
+                sync:
+                    values_are_written_read_listed_searched_and_repaired,
+                    a_bad_record_is_named_and_nothing_is_imported,
+                    a_large_import_is_checked_first_and_then_written_in_batches,
+                    purge_reports_what_it_reclaimed_and_only_postgres_has_a_vector_index,
+                    an_old_store_is_upgraded_only_on_request,
+                    the_doctor_checks_an_sqlite_store_without_nodes
+            ],
+        ),
+        live_tests![
+            current_thread:
+                a_queue_survives_a_restore_and_an_evicted_task,
+                work_continues_after_an_export_through_redis;
+            sync:
+                the_doctor_checks_a_redis_store_without_nodes
+        ],
+    ];
+    groups.into_iter().flatten().collect()
 }
 
 struct Folder(tempfile::TempDir);
@@ -46,7 +62,6 @@ impl Folder {
     }
 }
 
-#[test]
 fn values_are_written_read_listed_searched_and_repaired() {
     let folder = Folder::new();
     folder.run("list").expect(78);
@@ -80,7 +95,6 @@ fn values_are_written_read_listed_searched_and_repaired() {
     folder.run("change-backend redlock zookeeper").expect(78).reports("tokens from etcd");
 }
 
-#[test]
 fn a_bad_record_is_named_and_nothing_is_imported() {
     let folder = Folder::new();
     folder.write("bad", b"{\"key\":\"a\",\"text\":\"x\"}\n{\"text\":\"y\"}\n");
@@ -93,7 +107,6 @@ fn a_bad_record_is_named_and_nothing_is_imported() {
     assert_eq!(folder.run("get a").expect(0).stdout, "x");
 }
 
-#[test]
 fn a_large_import_is_checked_first_and_then_written_in_batches() {
     let folder = Folder::new();
     let records: String = (0..5001).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":{n}}}\n")).collect();
@@ -109,7 +122,6 @@ fn a_large_import_is_checked_first_and_then_written_in_batches() {
     assert!(!folder.on("sqlite:n", "import --atomic good").expect(0).stderr.contains("batches"));
 }
 
-#[test]
 fn purge_reports_what_it_reclaimed_and_only_postgres_has_a_vector_index() {
     let folder = Folder::new();
     folder.write("dump", br#"{"key":"k","value":1,"expires_at_ms":1,"embedding":[1]}"#);
@@ -120,7 +132,6 @@ fn purge_reports_what_it_reclaimed_and_only_postgres_has_a_vector_index() {
     assert_eq!(folder.run("vector-index --drop --json").expect(0).json()["indexed"], false);
 }
 
-#[test]
 fn an_old_store_is_upgraded_only_on_request() {
     let folder = Folder::new();
     folder.write("m", include_bytes!("../../../../tests/upgrade/fixtures/efecec4/store.sqlite"));
@@ -131,11 +142,7 @@ fn an_old_store_is_upgraded_only_on_request() {
     assert_eq!(folder.run("get east").expect(0).stdout, "E");
 }
 
-#[tokio::test]
 async fn a_queue_survives_a_restore_and_an_evicted_task() -> Result<(), Box<dyn std::error::Error>> {
-    if !available(require_redis()) {
-        return Ok(());
-    }
     let (folder, redis) = (Folder::new(), Options::new().in_memory().start());
     let (url, hour) = (redis.url(), Duration::from_secs(3600));
     let queue = TaskQueue::new(SharedMemory::shared(url.parse::<StoreUrl>()?.open("memory:").await?), "q/r");
@@ -155,11 +162,7 @@ async fn a_queue_survives_a_restore_and_an_evicted_task() -> Result<(), Box<dyn 
     Ok(())
 }
 
-#[tokio::test]
 async fn work_continues_after_an_export_through_redis() -> Result<(), Box<dyn std::error::Error>> {
-    if !available(require_redis()) {
-        return Ok(());
-    }
     let (folder, redis, hour) =
         (Folder::new(), Options::new().in_memory().start(), Duration::from_secs(3600));
     let open = async |name| {
@@ -183,19 +186,22 @@ async fn work_continues_after_an_export_through_redis() -> Result<(), Box<dyn st
     Ok(queue.complete(&claim).await?)
 }
 
-#[test]
-fn the_doctor_checks_a_store_without_nodes() {
+fn doctor(store: &str) -> CommandOutput {
+    redfence(&["doctor", "--json", "--store", store])
+}
+
+fn the_doctor_checks_an_sqlite_store_without_nodes() {
     let folder = Folder::new();
-    let doctor = |url: &str| redfence(&["doctor", "--json", "--store", url]);
     doctor(&folder.url("m")).expect(0);
     folder.run("put k v").expect(0);
     assert_eq!(doctor(&folder.url("m")).expect(0).json()["findings"], json!([]));
-    if available(require_redis()) {
-        let redis = Options::new().append_only(false).start();
-        folder.on(&redis.url(), "put k v").expect(0);
-        assert!(doctor(&redis.url()).expect(1).stdout.contains("appendonly"));
-        redis.kill();
-        doctor(&redis.url()).expect(2);
-        folder.on(&redis.url(), "put k v").expect(69);
-    }
+}
+
+fn the_doctor_checks_a_redis_store_without_nodes() {
+    let (folder, redis) = (Folder::new(), Options::new().append_only(false).start());
+    folder.on(&redis.url(), "put k v").expect(0);
+    assert!(doctor(&redis.url()).expect(1).stdout.contains("appendonly"));
+    redis.kill();
+    doctor(&redis.url()).expect(2);
+    folder.on(&redis.url(), "put k v").expect(69);
 }

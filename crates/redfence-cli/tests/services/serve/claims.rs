@@ -3,9 +3,27 @@
 use serde_json::{Value, json};
 
 use super::daemon::{Answer, Daemon};
-use crate::command;
-use crate::memory::available;
-use crate::support::{PostgresServer, RedisServer, require_postgres, require_redis};
+use crate::support::{Live, PostgresServer, RedisServer, live_tests, require_postgres};
+use crate::{command, needing, nothing};
+
+pub(crate) fn tests() -> Vec<Live> {
+    let groups = [
+        needing(
+            nothing,
+            live_tests![
+                sync:
+                    a_claim_fences_sqlite,
+                    any_server_renews_and_releases_a_claim,
+                    a_claims_lease_needs_the_right_to_write_its_queue,
+                    a_task_is_added_and_given_back_with_a_delay,
+                    an_overrun_is_recorded_only_on_request
+            ],
+        ),
+        live_tests![sync: a_claim_fences_redis],
+        needing(require_postgres, live_tests![sync: a_claim_fences_postgres]),
+    ];
+    groups.into_iter().flatten().collect()
+}
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -62,31 +80,23 @@ fn a_successor_fences_the_earlier_claim(daemon: &Daemon) {
     put(daemon, &current, "completed").problem(410, "lost");
 }
 
-#[test]
 fn a_claim_fences_sqlite() {
     let folder = tempfile::tempdir().unwrap();
     let store = format!("sqlite:{}", folder.path().join("m").display());
     a_successor_fences_the_earlier_claim(&Daemon::start(&["--store", &store]));
 }
 
-#[test]
 fn a_claim_fences_redis() {
-    if available(require_redis()) {
-        let server = RedisServer::start();
-        a_successor_fences_the_earlier_claim(&Daemon::start(&["--store", &server.url()]));
-    }
+    let server = RedisServer::start();
+    a_successor_fences_the_earlier_claim(&Daemon::start(&["--store", &server.url()]));
 }
 
-#[test]
 fn a_claim_fences_postgres() {
-    if available(require_postgres()) {
-        let server = PostgresServer::start();
-        let url = PostgresServer::url_at(server.addr(), "postgres");
-        a_successor_fences_the_earlier_claim(&Daemon::start_as(command(&["serve", "--backend", &url]), &[]));
-    }
+    let server = PostgresServer::start();
+    let url = PostgresServer::url_at(server.addr(), "postgres");
+    a_successor_fences_the_earlier_claim(&Daemon::start_as(command(&["serve", "--backend", &url]), &[]));
 }
 
-#[test]
 fn any_server_renews_and_releases_a_claim() {
     let folder = tempfile::tempdir().unwrap();
     let store = format!("sqlite:{}", folder.path().join("m").display());
@@ -103,7 +113,6 @@ fn any_server_renews_and_releases_a_claim() {
     assert_eq!(claim(&second, 0).expect(200).json()["number"], 2);
 }
 
-#[test]
 fn a_claims_lease_needs_the_right_to_write_its_queue() {
     let tokens = r#"[{"name": "worker", "token": "worker-secret-33", "rights": ["read", "write"]},
                      {"name": "other", "token": "other-secret-444", "prefix": "d", "rights": ["lock", "read", "write"]}]"#;
@@ -124,7 +133,6 @@ fn a_claims_lease_needs_the_right_to_write_its_queue() {
     call(worker, "POST", &heartbeat, None, "").expect(200);
 }
 
-#[test]
 fn a_task_is_added_and_given_back_with_a_delay() {
     let daemon = Daemon::start(&[]);
     daemon.post("/v1/tasks/q", &json!({ "task": "later", "payload": "", "delay_ms": HOUR_MS })).expect(200);
@@ -139,7 +147,6 @@ fn a_task_is_added_and_given_back_with_a_delay() {
     assert!(later.is_some() && later < now, "{open}");
 }
 
-#[test]
 fn an_overrun_is_recorded_only_on_request() {
     let daemon = Daemon::start(&[]);
     daemon

@@ -3,15 +3,14 @@
 use serde_json::json;
 
 use super::Daemon;
-use crate::command;
-use crate::memory::available;
-use crate::support::{PostgresServer, require_pgvector};
+use crate::support::{Live, PostgresServer, live_tests, require_pgvector};
+use crate::{command, needing};
 
-#[test]
+pub(crate) fn tests() -> Vec<Live> {
+    needing(require_pgvector, live_tests![sync: one_url_gives_locks_memory_and_vector_search])
+}
+
 fn one_url_gives_locks_memory_and_vector_search() {
-    if !available(require_pgvector()) {
-        return;
-    }
     let server = PostgresServer::start_with_pgvector();
     let url = PostgresServer::url_at(server.addr(), "postgres");
     let start = |args: &[&str]| Daemon::start_as(command(&["serve", "--backend", &url]), args);

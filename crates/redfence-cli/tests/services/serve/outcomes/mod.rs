@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::memory::available;
-use crate::support::{require_postgres, require_redis, wait_until};
+use crate::support::{Live, require_postgres, require_redis, wait_until};
+use crate::{LONG_LIMIT, Requirement, nothing};
 use clients::Client;
 use deployment::{Deployment, Kind};
 
@@ -58,33 +58,19 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-#[test]
-fn sqlite() {
-    run(Kind::Sqlite, 0);
-}
-
-#[test]
-fn redis() {
-    if available(require_redis()) {
-        run(Kind::Redis, 0);
-    }
-}
-
-#[test]
-fn postgres() {
-    if available(require_postgres()) {
-        run(Kind::Postgres, 0);
-    }
-}
-
-#[test]
-#[ignore = "ten more seeds on each store take minutes"]
-fn soak() {
-    for seed in 1..=10 {
-        for kind in [Kind::Sqlite, Kind::Redis, Kind::Postgres] {
-            run(kind, seed);
-        }
-    }
+pub(crate) fn tests() -> Vec<Live> {
+    let stores: [(_, _, Requirement); 3] = [
+        ("sqlite", Kind::Sqlite, nothing),
+        ("redis", Kind::Redis, require_redis),
+        ("postgres", Kind::Postgres, require_postgres),
+    ];
+    let tests = stores.into_iter().flat_map(|(name, kind, needs)| {
+        let once = Live::sync(&format!("outcomes::{name}"), move || run(kind, 0));
+        let soak =
+            Live::sync(&format!("outcomes::soak::{name}"), move || (1..=10).for_each(|seed| run(kind, seed)));
+        [once.needing(needs), soak.needing(needs).long().within(LONG_LIMIT)]
+    });
+    tests.collect()
 }
 
 fn run(kind: Kind, seed: u64) {

@@ -9,9 +9,36 @@ use redfence::memory::recipes::TaskQueue;
 use redfence::memory::{Change, Expiry, Put, SharedMemory, StoreUrl, new_operation};
 use tempfile::TempDir;
 
-use crate::memory::available;
-use crate::support::{PostgresServer, RedisServer, require_postgres, require_redis};
-use crate::{CommandOutput, redfence};
+use crate::support::{Live, PostgresServer, RedisServer, live_tests, require_postgres};
+use crate::{CommandOutput, needing, nothing, redfence, require_redis_cli};
+
+pub(crate) fn tests() -> Vec<Live> {
+    let groups = [
+        needing(
+            nothing,
+            live_tests![
+                current_thread:
+                    an_sqlite_store_and_its_queues_migrate;
+                sync:
+                    creating_an_sqlite_store_logs_no_migration
+            ],
+        ),
+        needing(
+            require_postgres,
+            live_tests![
+                current_thread:
+                    a_postgres_store_and_its_queues_migrate;
+                sync:
+                    creating_a_postgres_store_logs_no_migration
+            ],
+        ),
+        needing(require_redis_cli, live_tests![current_thread: a_redis_store_and_its_queues_migrate]),
+        #[cfg(all(feature = "serve", feature = "mcp"))]
+        needing(nothing, live_tests![sync: servers_log_a_migration_by_default]),
+        live_tests![sync: creating_a_redis_store_logs_no_migration],
+    ];
+    groups.into_iter().flatten().collect()
+}
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -136,16 +163,11 @@ async fn is_recorded_after_0_3_0(old: &OldStore, erase: impl FnOnce(&str)) -> Re
     Ok(())
 }
 
-#[tokio::test]
 async fn an_sqlite_store_and_its_queues_migrate() -> Result {
     migrates(&OldStore::sqlite()?).await
 }
 
-#[tokio::test]
 async fn a_postgres_store_and_its_queues_migrate() -> Result {
-    if !available(require_postgres()) {
-        return Ok(());
-    }
     let old = OldStore::postgres()?;
     migrates(&old).await?;
     let OldStore::Postgres(server) = &old else { unreachable!() };
@@ -155,11 +177,7 @@ async fn a_postgres_store_and_its_queues_migrate() -> Result {
     .await
 }
 
-#[tokio::test]
 async fn a_redis_store_and_its_queues_migrate() -> Result {
-    if !available(require_redis()) {
-        return Ok(());
-    }
     let old = OldStore::redis()?;
     migrates(&old).await?;
     let OldStore::Redis(server) = &old else { unreachable!() };
@@ -171,22 +189,6 @@ async fn a_redis_store_and_its_queues_migrate() -> Result {
     .await
 }
 
-#[test]
-fn creating_a_store_logs_no_migration() -> Result {
-    let folder = tempfile::tempdir()?;
-    let redis = available(require_redis()).then(RedisServer::start);
-    let postgres = available(require_postgres()).then(PostgresServer::start);
-    let mut urls = vec![format!("sqlite:{}", folder.path().join("m").display())];
-    urls.extend(redis.iter().map(RedisServer::url));
-    urls.extend(postgres.iter().map(|server| PostgresServer::url_at(server.addr(), "postgres")));
-    for url in urls {
-        let log = redfence(&["memory", "--store", &url, "upgrade"]).expect(0).stderr;
-        assert!(!log.contains("migrated") && !log.contains("record"), "{log}");
-    }
-    Ok(())
-}
-
-#[test]
 #[cfg(all(feature = "serve", feature = "mcp"))]
 fn servers_log_a_migration_by_default() -> Result {
     // Both stop at the end of their input, which is empty.
@@ -196,4 +198,25 @@ fn servers_log_a_migration_by_default() -> Result {
         assert_eq!(log.matches(SCHEMA_LOG).count(), 1, "{log}");
     }
     Ok(())
+}
+
+#[track_caller]
+fn is_created_silently(url: &str) {
+    let log = redfence(&["memory", "--store", url, "upgrade"]).expect(0).stderr;
+    assert!(!log.contains("migrated") && !log.contains("record"), "{log}");
+}
+
+fn creating_an_sqlite_store_logs_no_migration() {
+    let folder = tempfile::tempdir().unwrap();
+    is_created_silently(&format!("sqlite:{}", folder.path().join("m").display()));
+}
+
+fn creating_a_redis_store_logs_no_migration() {
+    let server = RedisServer::start();
+    is_created_silently(&server.url());
+}
+
+fn creating_a_postgres_store_logs_no_migration() {
+    let server = PostgresServer::start();
+    is_created_silently(&PostgresServer::url_at(server.addr(), "postgres"));
 }

@@ -8,9 +8,12 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::memory::available;
-use crate::support::{Certificates, Issued, PostgresServer, require_postgres, wait_until};
-use crate::{CommandOutput, command, finish};
+use crate::support::{Certificates, Issued, Live, PostgresServer, live_tests, require_postgres, wait_until};
+use crate::{CommandOutput, command, finish, needing};
+
+pub(crate) fn tests() -> Vec<Live> {
+    needing(require_postgres, live_tests![sync: connection_strings_mean_what_they_mean_to_psql])
+}
 
 const PASSWORD: &str = r"hunter2 :'\@";
 
@@ -176,11 +179,7 @@ fn write(file: &Path, text: &str, mode: u32) {
     fs::set_permissions(file, fs::Permissions::from_mode(mode)).expect("the mode is set");
 }
 
-#[test]
 fn connection_strings_mean_what_they_mean_to_psql() {
-    if !available(require_postgres()) {
-        return;
-    }
     let setup = Setup::start();
     let both = |case: Case| {
         let [psql, redfence] = [setup.psql(case), setup.redfence(case)];

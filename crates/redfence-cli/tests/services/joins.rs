@@ -2,27 +2,23 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::support::{
-    Cluster, KillOnDrop, Options, Proxy, RedisServer, Restart, live_required, require_redis, wait_until,
+    Cluster, KillOnDrop, Live, Options, Proxy, RedisServer, Restart, live_tests, wait_until,
 };
-use crate::{CommandOutput, command, finish};
+use crate::{CommandOutput, SOON, command, finish};
 
-pub(crate) const SOON: Duration = Duration::from_secs(30);
-
-/// Real nodes; none where there is no Redis server, unless live tests are required.
-pub(crate) fn nodes(number: usize, options: &Options) -> Option<Cluster> {
-    match require_redis() {
-        Ok(()) => Some(Cluster::with(number, options)),
-        Err(reason) if live_required() => panic!("REDFENCE_REQUIRE_LIVE is set, but {reason}"),
-        Err(reason) => {
-            eprintln!("not tested: {reason}");
-            None
-        }
-    }
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![
+        sync:
+            a_quarantine_is_shown_and_outlasts_an_interrupted_join,
+            three_joins_may_run_at_once,
+            status_names_nodes_that_do_not_belong_together_and_the_next_step,
+            status_says_that_restarts_cannot_be_seen,
+            replicas_and_nodes_that_are_away_are_named_with_the_next_step
+    ]
 }
 
 fn on(urls: &[String], args: &[&str]) -> Command {
@@ -41,9 +37,8 @@ fn status(urls: &[String]) -> Vec<Value> {
     output.json()["nodes"].as_array().expect("nodes").clone()
 }
 
-#[test]
 fn a_quarantine_is_shown_and_outlasts_an_interrupted_join() {
-    let Some(nodes) = nodes(3, &Options::new()) else { return };
+    let nodes = Cluster::with(3, &Options::new());
     let urls = nodes.urls();
     redfence(&urls, &["init"]).expect(0);
     let handle = redfence(&urls, &["acquire", "r", "--ttl", "10m"]).expect(0).json();
@@ -71,9 +66,8 @@ fn a_quarantine_is_shown_and_outlasts_an_interrupted_join() {
     redfence(&urls, &["extend", "r", "--owner", handle["owner"].as_str().unwrap()]).expect(0);
 }
 
-#[test]
 fn three_joins_may_run_at_once() {
-    let Some(nodes) = nodes(3, &Options::new()) else { return };
+    let nodes = Cluster::with(3, &Options::new());
     let urls = nodes.urls();
     redfence(&urls, &["acquire", "r", "--ttl", "10m"]).expect(0);
     nodes[2].restart(Restart::Empty);
@@ -93,10 +87,9 @@ fn three_joins_may_run_at_once() {
     redfence(&urls, &["acquire", "another"]).expect(0);
 }
 
-#[test]
 fn status_names_nodes_that_do_not_belong_together_and_the_next_step() {
-    let Some(ours) = nodes(3, &Options::new()) else { return };
-    let theirs = nodes(3, &Options::new()).expect("there is a server");
+    let ours = Cluster::with(3, &Options::new());
+    let theirs = Cluster::with(3, &Options::new());
     for nodes in [&ours, &theirs] {
         redfence(&nodes.urls(), &["init"]).expect(0);
     }
@@ -118,10 +111,9 @@ fn status_names_nodes_that_do_not_belong_together_and_the_next_step() {
     assert!(output.stdout.contains("give every server once"), "{}", output.stdout);
 }
 
-#[test]
 fn status_says_that_restarts_cannot_be_seen() {
     let options = Options::new().user("app on >secret ~* &* +@all -info");
-    let Some(nodes) = nodes(3, &options) else { return };
+    let nodes = Cluster::with(3, &options);
     let urls: Vec<_> = nodes.iter().map(|node| node.url_as("app", "secret")).collect();
     redfence(&urls, &["acquire", "r", "--ttl", "1s"])
         .expect(0)
@@ -136,9 +128,8 @@ fn status_says_that_restarts_cannot_be_seen() {
     assert!(status(&seen).iter().all(|node| node["empty"] == false));
 }
 
-#[test]
 fn replicas_and_nodes_that_are_away_are_named_with_the_next_step() {
-    let Some(nodes) = nodes(4, &Options::new()) else { return };
+    let nodes = Cluster::with(4, &Options::new());
     let (host, port) = (nodes[3].addr().ip().to_string(), nodes[3].addr().port().to_string());
     let urls = nodes.urls()[..3].to_vec();
     nodes[2].ask::<()>(&["REPLICAOF", &host, &port]);

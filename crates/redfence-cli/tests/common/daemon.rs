@@ -11,42 +11,42 @@ use crate::command;
 use crate::support::{KillOnDrop, wait_until};
 
 /// One server in a process of its own. Ends with the test.
-pub(super) struct Daemon {
-    pub(super) process: KillOnDrop,
+pub(crate) struct Daemon {
+    pub(crate) process: KillOnDrop,
     api: Api,
 }
 
 /// A client of one server.
-pub(super) struct Api {
-    pub(super) url: String,
+pub(crate) struct Api {
+    pub(crate) url: String,
     agent: ureq::Agent,
 }
 
 /// What a call answered.
 #[derive(Debug)]
-pub(super) struct Answer {
-    pub(super) status: u16,
-    pub(super) version: Option<u64>,
-    pub(super) kind: String,
-    pub(super) bytes: Vec<u8>,
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) version: Option<u64>,
+    pub(crate) kind: String,
+    pub(crate) bytes: Vec<u8>,
 }
 
 impl Answer {
     #[track_caller]
-    pub(super) fn expect(self, status: u16) -> Self {
+    pub(crate) fn expect(self, status: u16) -> Self {
         assert_eq!(self.status, status, "{}", String::from_utf8_lossy(&self.bytes));
         self
     }
 
     /// The one JSON document.
     #[track_caller]
-    pub(super) fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.bytes).unwrap_or_else(|error| panic!("{error} in {self:?}"))
     }
 
     /// A failure, described as all of them are.
     #[track_caller]
-    pub(super) fn problem(self, status: u16, code: &str) -> Value {
+    pub(crate) fn problem(self, status: u16, code: &str) -> Value {
         let answer = self.expect(status);
         let document = answer.json();
         assert_eq!((answer.kind.as_str(), &document["code"]), ("application/problem+json", &code.into()));
@@ -55,30 +55,30 @@ impl Answer {
             document["type"].as_str().expect("a URL").ends_with(&format!("serve.md#{code}")),
             "{document}"
         );
-        let manual = include_str!("../../../../../docs/serve.md");
+        let manual = include_str!("../../../../docs/serve.md");
         assert!(manual.contains(&format!("\n### {code}\n")), "{code} is not described");
         assert!(!document["detail"].as_str().expect("a text").is_empty(), "{document}");
         document
     }
 }
 
-pub(super) type Header<'a> = (&'a str, &'a str);
+pub(crate) type Header<'a> = (&'a str, &'a str);
 
 impl Daemon {
     /// With nodes of its own.
-    pub(super) fn start(args: &[&str]) -> Self {
+    pub(crate) fn start(args: &[&str]) -> Self {
         Self::start_as(command(&["serve", "--embedded", "3"]), args)
     }
 
     /// With nodes of its own, and this content in the file of `--tokens`.
-    pub(super) fn with_tokens(tokens: &str, args: &[&str]) -> Self {
+    pub(crate) fn with_tokens(tokens: &str, args: &[&str]) -> Self {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, tokens).expect("it is written");
         Self::start(&[&["--tokens", file.path().to_str().expect("a text")], args].concat())
     }
 
     /// With these arguments and this environment.
-    pub(super) fn start_as(mut serve: std::process::Command, args: &[&str]) -> Self {
+    pub(crate) fn start_as(mut serve: std::process::Command, args: &[&str]) -> Self {
         if !args.contains(&"--listen") {
             serve.args(["--listen", "127.0.0.1:0"]);
         }
@@ -96,8 +96,24 @@ impl Daemon {
         Self { process, api: Api::at(url.trim()) }
     }
 
+    #[track_caller]
+    pub(crate) fn put(&self, key: &str, headers: &[Header<'_>], value: &[u8]) -> Answer {
+        self.call("PUT", &format!("/v1/memory/{key}"), headers, value)
+    }
+
+    #[track_caller]
+    pub(crate) fn read(&self, key: &str, headers: &[Header<'_>]) -> Answer {
+        self.call("GET", &format!("/v1/memory/{key}"), headers, &[])
+    }
+
+    #[track_caller]
+    pub(crate) fn put_entry(&self, key: &str, headers: &[Header<'_>], entry: &Value) -> Answer {
+        let headers = [headers, &[("content-type", "application/json")]].concat();
+        self.call("PUT", &format!("/v1/entries/{key}"), &headers, entry.to_string().as_bytes())
+    }
+
     /// Asks it to stop, and returns its exit code.
-    pub(super) fn stop(mut self) -> Option<i32> {
+    pub(crate) fn stop(mut self) -> Option<i32> {
         let pid = rustix::process::Pid::from_raw(self.process.id().cast_signed()).expect("a pid");
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it runs");
         self.process.child().wait().expect("it ends").code()
@@ -113,14 +129,14 @@ impl std::ops::Deref for Daemon {
 }
 
 impl Api {
-    pub(super) fn at(url: &str) -> Self {
+    pub(crate) fn at(url: &str) -> Self {
         let config = ureq::Agent::config_builder().http_status_as_error(false);
         let agent = config.timeout_global(Some(Duration::from_secs(90))).build().new_agent();
         Self { url: url.to_owned(), agent }
     }
 
     /// The call, or why there is no answer.
-    pub(super) fn try_call(
+    pub(crate) fn try_call(
         &self,
         method: &str,
         path: &str,
@@ -137,7 +153,7 @@ impl Api {
         })
     }
 
-    pub(super) fn response(
+    pub(crate) fn response(
         &self,
         method: &str,
         path: &str,
@@ -155,46 +171,46 @@ impl Api {
     }
 
     #[track_caller]
-    pub(super) fn call(&self, method: &str, path: &str, headers: &[Header<'_>], body: &[u8]) -> Answer {
+    pub(crate) fn call(&self, method: &str, path: &str, headers: &[Header<'_>], body: &[u8]) -> Answer {
         self.try_call(method, path, headers, body).expect("an answer")
     }
 
     #[track_caller]
-    pub(super) fn get(&self, path: &str) -> Answer {
+    pub(crate) fn get(&self, path: &str) -> Answer {
         self.call("GET", path, &[], &[])
     }
 
     #[track_caller]
-    pub(super) fn post(&self, path: &str, body: &Value) -> Answer {
+    pub(crate) fn post(&self, path: &str, body: &Value) -> Answer {
         self.call("POST", path, &[("content-type", "application/json")], body.to_string().as_bytes())
     }
 
     /// Asks for a lock.
     #[track_caller]
-    pub(super) fn acquire(&self, resource: &str, ttl_ms: u64, wait_ms: u64) -> Answer {
+    pub(crate) fn acquire(&self, resource: &str, ttl_ms: u64, wait_ms: u64) -> Answer {
         let asked = serde_json::json!({ "resource": resource, "ttl_ms": ttl_ms, "wait_ms": wait_ms });
         self.post("/v1/leases", &asked)
     }
 
     /// The number of a lease that is granted. A busy machine may need a moment for it.
     #[track_caller]
-    pub(super) fn lease(&self, resource: &str, ttl_ms: u64) -> String {
+    pub(crate) fn lease(&self, resource: &str, ttl_ms: u64) -> String {
         let lease = self.acquire(resource, ttl_ms, 60_000).expect(201).json();
         lease["lease_id"].as_str().expect("a text").to_owned()
     }
 
     #[track_caller]
-    pub(super) fn heartbeat(&self, lease: &str) -> Answer {
+    pub(crate) fn heartbeat(&self, lease: &str) -> Answer {
         self.call("POST", &format!("/v1/leases/{lease}/heartbeat"), &[], &[])
     }
 
     #[track_caller]
-    pub(super) fn release(&self, lease: &str) -> Value {
+    pub(crate) fn release(&self, lease: &str) -> Value {
         self.call("DELETE", &format!("/v1/leases/{lease}"), &[], &[]).expect(200).json()["outcome"].clone()
     }
 
     /// The events of a lease, as `name data`, without pings.
-    pub(super) fn events(&self, lease: &str) -> impl Iterator<Item = (String, Value)> {
+    pub(crate) fn events(&self, lease: &str) -> impl Iterator<Item = (String, Value)> {
         let path = format!("/v1/leases/{lease}/events");
         let response = self.response("GET", &path, &[], &[]).expect("a stream");
         let mut lines = BufReader::new(response.into_body().into_reader()).lines();
@@ -210,7 +226,7 @@ impl Api {
 
     /// Waits until the only series of a gauge has this value.
     #[track_caller]
-    pub(super) fn await_gauge(&self, name: &str, value: usize) {
+    pub(crate) fn await_gauge(&self, name: &str, value: usize) {
         wait_until(Duration::from_secs(60), || {
             let metrics = String::from_utf8(self.get("/metrics").expect(200).bytes).expect("a text");
             metrics.lines().any(|line| line.starts_with(name) && line.ends_with(&format!(" {value}")))
@@ -219,7 +235,7 @@ impl Api {
 }
 
 /// Everything that comes until the other side closes.
-pub(super) fn read_all(mut from: impl Read) -> String {
+pub(crate) fn read_all(mut from: impl Read) -> String {
     let mut text = Vec::new();
     let _ = from.read_to_end(&mut text);
     String::from_utf8_lossy(&text).into_owned()

@@ -2,8 +2,22 @@
 
 use std::time::Duration;
 
-use crate::support::{Options, Port, Proxy, RedisServer, Restart, live_required, require_redis};
+use crate::support::{Live, Options, Proxy, RedisServer, Restart, live_tests};
 use crate::{CommandOutput, command, finish};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![
+        sync:
+            too_few_nodes,
+            nodes_that_lost_their_data_while_another_is_away,
+            more_nodes_lost_their_data_than_can_be,
+            a_node_of_another_cluster,
+            a_password_that_is_missing,
+            a_ttl_that_is_too_short_for_the_network,
+            a_resource_that_is_no_lock,
+            three_nodes_become_five
+    ]
+}
 
 /// Three nodes, and the list that the user has given.
 struct Case {
@@ -12,18 +26,10 @@ struct Case {
 }
 
 impl Case {
-    fn start() -> Option<Self> {
-        match require_redis() {
-            Ok(()) => {}
-            Err(reason) if live_required() => panic!("REDFENCE_REQUIRE_LIVE is set, but {reason}"),
-            Err(reason) => {
-                eprintln!("not tested: {reason}");
-                return None;
-            }
-        }
+    fn start() -> Self {
         let nodes: Vec<_> = (0..3).map(|_| Options::new().in_memory().start()).collect();
         let urls = nodes.iter().map(RedisServer::url).collect();
-        Some(Self { nodes, urls })
+        Self { nodes, urls }
     }
 
     fn redfence(&self, words: &str) -> CommandOutput {
@@ -45,9 +51,8 @@ impl Case {
 const TRY: &str = "acquire r --ttl 4s --nowait";
 const WAIT: &str = "acquire r --ttl 4s --timeout 60s";
 
-#[test]
 fn too_few_nodes() {
-    let Some(case) = Case::start() else { return };
+    let case = Case::start();
     case.redfence("acquire first --ttl 1s").expect(0);
     case.nodes[0].kill();
     case.nodes[1].kill();
@@ -57,9 +62,8 @@ fn too_few_nodes() {
     case.redfence(WAIT).expect(0);
 }
 
-#[test]
 fn nodes_that_lost_their_data_while_another_is_away() {
-    let Some(case) = Case::start() else { return };
+    let case = Case::start();
     case.redfence("acquire first --ttl 1s").expect(0);
     case.nodes[0].kill();
     case.nodes[1].restart(Restart::Empty);
@@ -69,9 +73,8 @@ fn nodes_that_lost_their_data_while_another_is_away() {
     case.redfence(WAIT).expect(0);
 }
 
-#[test]
 fn more_nodes_lost_their_data_than_can_be() {
-    let Some(case) = Case::start() else { return };
+    let case = Case::start();
     case.redfence("acquire first --ttl 1s").expect(0);
     case.nodes[0].restart(Restart::Empty);
     case.nodes[1].restart(Restart::Empty);
@@ -97,9 +100,8 @@ fn more_nodes_lost_their_data_than_can_be() {
     assert!(handle["token"].as_u64() > Some(5_000), "{handle}");
 }
 
-#[test]
 fn a_node_of_another_cluster() {
-    let (Some(mut case), Some(other)) = (Case::start(), Case::start()) else { return };
+    let (mut case, other) = (Case::start(), Case::start());
     case.redfence("acquire r --ttl 1s").expect(0);
     other.redfence("acquire r --ttl 1s").expect(0);
     case.urls[0] = other.urls[0].clone();
@@ -110,9 +112,8 @@ fn a_node_of_another_cluster() {
     case.redfence("acquire r --timeout 30s").expect(0);
 }
 
-#[test]
 fn a_password_that_is_missing() {
-    let Some(mut case) = Case::start() else { return };
+    let mut case = Case::start();
     for node in &case.nodes {
         node.ask::<String>(&["CONFIG", "SET", "requirepass", "p@ss/word"]);
     }
@@ -127,9 +128,8 @@ fn a_password_that_is_missing() {
     case.redfence("acquire r --timeout 30s").expect(0);
 }
 
-#[test]
 fn a_ttl_that_is_too_short_for_the_network() {
-    let Some(mut case) = Case::start() else { return };
+    let mut case = Case::start();
     case.redfence("acquire r --ttl 1s").expect(0);
     let far: Vec<_> = case.nodes.iter().map(Proxy::before).collect();
     far.iter().for_each(|proxy| proxy.delay(Duration::ZERO, Duration::from_millis(60)));
@@ -138,9 +138,8 @@ fn a_ttl_that_is_too_short_for_the_network() {
     case.redfence("acquire s --ttl 10s --timeout 30s").expect(0);
 }
 
-#[test]
 fn a_resource_that_is_no_lock() {
-    let Some(case) = Case::start() else { return };
+    let case = Case::start();
     for node in &case.nodes {
         node.ask::<i64>(&["HSET", "users", "a", "b"]);
     }
@@ -149,9 +148,8 @@ fn a_resource_that_is_no_lock() {
 }
 
 /// `docs/operations.md`: change the number of nodes.
-#[test]
 fn three_nodes_become_five() {
-    let (Some(mut case), Some(more)) = (Case::start(), Case::start()) else { return };
+    let (mut case, more) = (Case::start(), Case::start());
     let before = case.redfence("acquire r --ttl 1s").expect(0).json();
     let three = case.urls.clone();
     case.urls.extend_from_slice(&more.urls[..2]);
@@ -168,12 +166,4 @@ fn three_nodes_become_five() {
     // Who still has the old list is told so.
     case.urls = three;
     case.advised("acquire r --timeout 30s", "give every client the same list");
-}
-
-#[test]
-fn the_only_node_is_down() {
-    let down = Port::reserve();
-    let case = Case { nodes: Vec::new(), urls: vec![format!("redis://{}", down.addr())] };
-    let report = case.redfence("doctor --allow-weak-quorum --watch 100ms").expect(2).stdout;
-    assert!(report.contains("no lock can be acquired") && !report.contains("fewer further"), "{report}");
 }

@@ -7,36 +7,28 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use redfence_testing::{
-    EtcdCluster, KillOnDrop, Live, Members, ZooKeeperEnsemble, require_etcd, require_zookeeper, run_live,
-    wait_until,
-};
+use redfence_testing::{EtcdCluster, KillOnDrop, Live, Members, ZooKeeperEnsemble, wait_until};
 
-fn main() {
+use crate::common::CONFIG;
+use crate::{require_etcd_backend, require_zookeeper_backend};
+
+pub(crate) fn tests() -> Vec<Live> {
     let on_etcd = |name, body: fn(&str, &Members)| {
         Live::sync(name, move || {
             let service = EtcdCluster::start(1);
             let at = service.urls().join(",").replace("http://", "");
             body(&format!("etcd://{at}"), &service);
         })
-        .needing(|| {
-            cfg!(feature = "etcd").then_some(()).ok_or("this build is without the cargo feature etcd")?;
-            require_etcd()
-        })
+        .needing(require_etcd_backend)
     };
     let on_zookeeper = |name, body: fn(&str, &Members)| {
         Live::sync(name, move || {
             let service = ZooKeeperEnsemble::start(1);
             body(&format!("zookeeper://{}", service.connect_string()), &service);
         })
-        .needing(|| {
-            cfg!(feature = "zookeeper")
-                .then_some(())
-                .ok_or("this build is without the cargo feature zookeeper")?;
-            require_zookeeper()
-        })
+        .needing(require_zookeeper_backend)
     };
-    run_live(vec![
+    vec![
         on_etcd("etcd::a_lock_is_handed_from_command_to_command", |at, _| handed_on(at, 0)),
         on_zookeeper("zookeeper::a_lock_is_handed_from_command_to_command", |at, _| handed_on(at, 2)),
         on_etcd("etcd::a_command_runs_under_a_lock_and_no_longer", a_command_runs_under_a_lock),
@@ -44,7 +36,8 @@ fn main() {
         #[cfg(feature = "etcd")]
         on_etcd("etcd::break_names_a_foreign_key_and_fails", |at, _| etcd::foreign_key(at)),
         #[cfg(feature = "etcd")]
-        Live::sync("etcd::doctor_checks_the_version_also_over_tls", etcd::doctor).needing(require_etcd),
+        Live::sync("etcd::doctor_checks_the_version_also_over_tls", etcd::doctor)
+            .needing(require_etcd_backend),
         #[cfg(all(feature = "etcd", feature = "serve"))]
         on_etcd("etcd::a_store_is_reset_for_a_rebuilt_cluster", |at, _| serve::rebuilt(at)),
         #[cfg(feature = "serve")]
@@ -59,11 +52,8 @@ fn main() {
         on_zookeeper("zookeeper::a_server_uses_the_ttl_that_was_granted", |at, _| serve::shortened(at)),
         #[cfg(feature = "serve")]
         Live::sync("redis::a_server_is_not_ready_while_its_store_refuses_writes", serve::readiness),
-    ]);
+    ]
 }
-
-/// Sets a long node timeout, and hides the configuration of whoever runs the tests.
-const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/patient.toml");
 
 const NAME: &str = "invoices";
 

@@ -1,14 +1,18 @@
 //! The commands on Sentinel, on a cluster and in a namespace.
 
 use crate::support::{
-    Certificates, Issued, Options, RedisCluster, RedisServer, Restart, SentinelGroup, require_redis,
+    Certificates, Issued, Live, Options, RedisCluster, RedisServer, Restart, SentinelGroup, live_tests,
 };
 use crate::{CommandOutput, SHORT_NODE_TIMEOUT, redfence};
 
-fn has_redis() -> bool {
-    let found = require_redis();
-    assert!(found.is_ok() || !crate::support::live_required(), "{found:?}");
-    found.is_ok()
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![
+        sync:
+            one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deployment,
+            the_certificates_of_the_nodes_reach_a_store_and_the_doctor,
+            doctor_tells_single_addresses_apart,
+            a_group_that_cannot_grant_is_not_ready_and_keeps_no_key
+    ]
 }
 
 fn doctor(url: &str, more: &[&str]) -> CommandOutput {
@@ -24,11 +28,7 @@ fn checks(report: &serde_json::Value) -> Vec<&str> {
         .collect()
 }
 
-#[test]
 fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deployment() {
-    if !has_redis() {
-        return;
-    }
     let (group, cluster) = (SentinelGroup::start(1, 1), RedisCluster::start(&Options::new()));
     let deployments = [
         (group.url(), group.primary(), "redis-sentinel"),
@@ -71,11 +71,7 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
     }
 }
 
-#[test]
 fn the_certificates_of_the_nodes_reach_a_store_and_the_doctor() {
-    if !has_redis() {
-        return;
-    }
     let (server, own) = (Options::new().tls().start(), Issued::authority("server", &["127.0.0.1"]));
     let files = Certificates::write(server.certificates().authority.parent().unwrap(), &own, &own);
     server.append_config("tls-auth-clients yes");
@@ -107,11 +103,7 @@ fn the_certificates_of_the_nodes_reach_a_store_and_the_doctor() {
     crate::finish(put).expect(0);
 }
 
-#[test]
 fn doctor_tells_single_addresses_apart() {
-    if !has_redis() {
-        return;
-    }
     let server = Options::new()
         .user("blind on >secret ~* &* +@all -info")
         .user("managed on >secret ~* &* +@all -config");
@@ -132,11 +124,7 @@ fn doctor_tells_single_addresses_apart() {
     }
 }
 
-#[test]
 fn a_group_that_cannot_grant_is_not_ready_and_keeps_no_key() {
-    if !has_redis() {
-        return;
-    }
     let group = SentinelGroup::with(1, 3, &Options::new().append_only(false), |sentinel| sentinel);
     let (url, primary) = (group.url(), group.primary());
     redfence(&["--nodes", &url, "run", "job", "--timeout", "1m", "--", "true"]).expect(0);

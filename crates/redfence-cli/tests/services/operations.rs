@@ -7,8 +7,29 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 
 use crate::stalls::{conclusive, watched};
-use crate::support::{Cluster, Options, RedisServer, Restart};
-use crate::{CommandOutput, finish};
+use crate::support::{Cluster, Live, Options, RedisServer, Restart, live_tests};
+use crate::{CommandOutput, SOON, finish, needing, require_redis_cli};
+
+pub(crate) fn tests() -> Vec<Live> {
+    let groups = [
+        needing(
+            require_redis_cli,
+            live_tests![sync: every_procedure_of_the_operations_page_works_as_written],
+        ),
+        live_tests![
+            sync:
+                cron_jobs_alone_bring_the_nodes_back,
+                a_leftover_beside_a_holder_is_listed_and_can_be_removed,
+                nodes_that_refuse_writes_are_not_ready_and_a_quorum_can_raise_the_floor,
+                a_short_job_stays_for_the_rejoin_of_a_distant_node,
+                break_can_wait_for_the_old_lease,
+                doctor_does_not_lengthen_a_recovery
+        ],
+        #[cfg(feature = "serve")]
+        live_tests![sync: an_idle_server_rejoins_nodes_and_is_ready_only_with_a_quorum],
+    ];
+    groups.into_iter().flatten().collect()
+}
 
 const PAGE: &str = include_str!("../../../../docs/operations.md");
 
@@ -28,10 +49,10 @@ struct Site {
 }
 
 impl Site {
-    fn start(options: &Options) -> Option<Self> {
+    fn start(options: &Options) -> Self {
         let config = NamedTempFile::new().expect("a file");
         std::fs::write(&config, "max_rejoin_wait = '3s'\nnode_timeout = '20s'").expect("a file");
-        Some(Self { nodes: crate::joins::nodes(3, options)?, config, token: 0, followed: Vec::new() })
+        Self { nodes: Cluster::with(3, options), config, token: 0, followed: Vec::new() }
     }
 
     fn command(&self, script: &str) -> Command {
@@ -55,7 +76,7 @@ impl Site {
         self.sh(&format!("{variables}\n{script}"))
     }
 
-    /// The README's cron line.
+    /// A cron job that prints its token.
     fn cron(&self, options: &str) -> Command {
         self.command(&format!(
             "redfence {options} run job --nowait --conflict-exit-code 0 -- printenv REDFENCE_TOKEN"
@@ -78,9 +99,8 @@ impl Site {
     }
 }
 
-#[test]
 fn every_procedure_of_the_operations_page_works_as_written() {
-    let Some(mut site) = Site::start(&Options::new().in_memory()) else { return };
+    let mut site = Site::start(&Options::new().in_memory());
     site.follow("Set up nodes", 0, "").expect(0);
     site.tick("");
     assert!(site.token > 1_600_000_000_000_000, "tokens start at the time");
@@ -143,9 +163,8 @@ fn every_procedure_of_the_operations_page_works_as_written() {
     assert_eq!(skipped, [""; 0]);
 }
 
-#[test]
 fn cron_jobs_alone_bring_the_nodes_back() {
-    let Some(mut site) = Site::start(&Options::new().in_memory()) else { return };
+    let mut site = Site::start(&Options::new().in_memory());
     site.tick("");
     site.nodes.iter().take(2).for_each(|node| node.restart(Restart::KeepData));
     // Only a quarantine that outlasts the node timeout is announced.
@@ -153,14 +172,11 @@ fn cron_jobs_alone_bring_the_nodes_back() {
     site.nodes.iter().take(2).for_each(|node| node.restart(Restart::Empty));
     site.tick("--restart-after-total-loss");
     site.nodes[2].restart(Restart::Empty);
-    crate::support::wait_until(crate::joins::SOON, || {
-        site.tick("").stderr.is_empty() && site.nodes[2].votes()
-    });
+    crate::support::wait_until(SOON, || site.tick("").stderr.is_empty() && site.nodes[2].votes());
 }
 
-#[test]
 fn a_leftover_beside_a_holder_is_listed_and_can_be_removed() {
-    let Some(site) = Site::start(&Options::new().in_memory()) else { return };
+    let site = Site::start(&Options::new().in_memory());
     let leftover = "b".repeat(32);
     site.nodes[2].ask::<()>(&["SET", "job", &leftover, "EX", "9000"]);
     site.sh("redfence acquire job --ttl 1h").expect(0);
@@ -174,9 +190,8 @@ fn a_leftover_beside_a_holder_is_listed_and_can_be_removed() {
     assert_eq!(site.sh("redfence list --stale").expect(0).stdout, "no stale locks\n");
 }
 
-#[test]
 fn nodes_that_refuse_writes_are_not_ready_and_a_quorum_can_raise_the_floor() {
-    let Some(mut site) = Site::start(&Options::new().in_memory()) else { return };
+    let mut site = Site::start(&Options::new().in_memory());
     site.tick("");
     site.nodes[0].kill();
     site.token *= 2;
@@ -187,10 +202,9 @@ fn nodes_that_refuse_writes_are_not_ready_and_a_quorum_can_raise_the_floor() {
     site.sh("redfence ready").expect(69).reports("maxmemory");
 }
 
-#[test]
 fn a_short_job_stays_for_the_rejoin_of_a_distant_node() {
-    let scenario = || -> Option<(Site, CommandOutput, bool)> {
-        let site = Site::start(&Options::new().in_memory())?;
+    let scenario = || {
+        let site = Site::start(&Options::new().in_memory());
         site.sh("redfence acquire held --ttl 1h").expect(0);
         site.nodes[0].restart(Restart::Empty);
         let far = crate::support::Proxy::before_each(&site.nodes);
@@ -200,38 +214,32 @@ fn a_short_job_stays_for_the_rejoin_of_a_distant_node() {
         let job = site.cron(&format!("--node-timeout 1500ms --nodes {urls}"));
         let (ran, stalled) = watched(Duration::from_millis(300), move || finish(job));
         let spoiled = stalled && (ran.code != 0 || !site.nodes[0].votes());
-        Some((site, ran, spoiled))
+        (site, ran, spoiled)
     };
-    let Some((mut site, ran, _)) = conclusive(scenario, |run| matches!(run, Some((_, _, true)))) else {
-        return;
-    };
+    let (mut site, ran, _) = conclusive(scenario, |(_, _, spoiled)| *spoiled);
     site.check(ran);
     assert!(site.nodes[0].votes() && site.nodes[0].exists("held"));
 }
 
-#[test]
 fn break_can_wait_for_the_old_lease() {
-    let Some(site) = Site::start(&Options::new().in_memory()) else { return };
+    let site = Site::start(&Options::new().in_memory());
     let watch = crate::support::Stopwatch::start();
     site.sh("redfence acquire stuck --ttl 5s; redfence break stuck --reason hangs --yes --wait").expect(0);
     assert!(watch.elapsed().as_secs() >= 5, "the old holder may still be running");
 }
 
-#[test]
 fn doctor_does_not_lengthen_a_recovery() {
-    let Some(site) = Site::start(&Options::new().in_memory()) else { return };
+    let site = Site::start(&Options::new().in_memory());
     site.sh("redfence init; redfence doctor --ttl 6h --node-timeout 5s --watch 100ms").expect(0);
     assert!(site.nodes.iter().all(|node| node.ask::<u64>(&["HGET", "redfence:node", "ttl"]) <= 10_000));
 }
 
 #[cfg(feature = "serve")]
-#[test]
 fn an_idle_server_rejoins_nodes_and_is_ready_only_with_a_quorum() {
-    use crate::joins::SOON;
     use crate::support::{KillOnDrop, wait_until};
     use std::io::{Read, Write};
 
-    let Some(mut site) = Site::start(&Options::new().in_memory()) else { return };
+    let mut site = Site::start(&Options::new().in_memory());
     site.tick("");
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("socket");

@@ -1,0 +1,93 @@
+//! Helpers of the test programs `cli` and `services`.
+
+#![allow(dead_code, reason = "each program uses only some of the helpers")]
+
+#[cfg(feature = "serve")]
+pub(crate) mod daemon;
+pub(crate) mod job;
+pub(crate) mod secrets;
+pub(crate) mod servers;
+pub(crate) mod stalls;
+
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+/// Sets a long node timeout, and hides the configuration of whoever runs the tests.
+pub(crate) const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/patient.toml");
+
+/// The default, for tests that wait for frozen or dead nodes to time out.
+pub(crate) const SHORT_NODE_TIMEOUT: &str = "--node-timeout=500ms";
+
+/// What a command printed, and its exit code.
+#[derive(Debug)]
+pub(crate) struct CommandOutput {
+    pub(crate) code: i32,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+}
+
+impl CommandOutput {
+    #[track_caller]
+    pub(crate) fn expect(self, code: i32) -> Self {
+        assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.stdout, self.stderr);
+        self
+    }
+
+    /// The one JSON document on stdout.
+    #[track_caller]
+    pub(crate) fn json(&self) -> Value {
+        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error} in {self:?}"))
+    }
+
+    #[track_caller]
+    pub(crate) fn reports(&self, part: &str) -> &Self {
+        assert!(self.stderr.contains(part), "{part:?} is not in: {}", self.stderr);
+        self
+    }
+}
+
+/// A command with nothing from this test's own environment that could change it.
+pub(crate) fn command(args: &[&str]) -> Command {
+    program(env!("CARGO_BIN_EXE_redfence"), args)
+}
+
+/// The same for another program, such as a shell that starts `redfence`.
+pub(crate) fn program(name: impl AsRef<std::ffi::OsStr>, args: &[&str]) -> Command {
+    let mut command = Command::new(name);
+    for name in [
+        "REDFENCE_NODES",
+        "REDFENCE_NODE_PASSWORD",
+        "REDFENCE_NAMESPACE",
+        "REDFENCE_NO_UPGRADE_NODES",
+        "REDFENCE_SHARED",
+        "REDFENCE_STORE",
+        "REDFENCE_ALLOW_WEAK_QUORUM",
+        "RUST_LOG",
+    ] {
+        command.env_remove(name);
+    }
+    command.env("REDFENCE_CONFIG", CONFIG);
+    command.args(args).stdin(Stdio::null());
+    command
+}
+
+pub(crate) fn finish(mut command: Command) -> CommandOutput {
+    let output = command.output().expect("the binary starts");
+    let text = |bytes| String::from_utf8(bytes).expect("output is UTF-8");
+    CommandOutput {
+        code: output.status.code().expect("the command ends by itself"),
+        stdout: text(output.stdout),
+        stderr: text(output.stderr),
+    }
+}
+
+pub(crate) fn redfence(args: &[&str]) -> CommandOutput {
+    finish(command(args))
+}
+
+/// The code blocks of a page in this language.
+pub(crate) fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
+    let fence = format!("```{language}\n");
+    page.split(&fence).skip(1).filter_map(|block| block.split("```").next()).collect()
+}

@@ -1,0 +1,356 @@
+//! `redfence doctor` on real servers that are set up wrong, each in one way: it finds that, and
+//! nothing else.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::support::{
+    Cluster, EtcdCluster, Live, Options, RedisServer, Restart, ZooKeeperEnsemble, live_tests,
+    require_own_clock, wait_until,
+};
+use crate::{CommandOutput, command, finish, needing, require_etcd_backend, require_zookeeper_backend};
+
+pub(crate) fn tests() -> Vec<Live> {
+    let groups = [
+        live_tests![
+            sync:
+                sane_nodes_give_no_finding_whatever_they_keep_on_disk,
+                a_node_that_cannot_serve_is_found_with_the_reason,
+                a_node_that_is_away_and_one_that_lost_its_data_are_told_apart,
+                nodes_that_do_not_belong_together_are_found,
+                a_replaced_node_is_found_with_the_old_list,
+                an_acl_without_sorted_sets_is_found,
+                new_nodes_are_no_problem,
+                a_new_store_is_no_problem_unless_it_cannot_be_created,
+                one_server_under_two_addresses_is_found,
+                settings_that_lose_locks_are_found,
+                trust_in_restarts_that_lose_something_is_found,
+                what_a_node_does_not_tell_is_unknown_and_not_well,
+                snapshots_that_fail_are_found_before_somebody_needs_a_lock,
+                a_list_that_tolerates_too_little_is_found
+        ],
+        live_tests![sync: a_user_who_cannot_create_the_store_is_found]
+            .into_iter()
+            .map(|test| test.where_possible(require_redis_7))
+            .collect(),
+        needing(require_own_clock, live_tests![sync: a_clock_that_is_wrong_is_found]),
+        needing(require_etcd_backend, live_tests![sync: members_of_etcd_are_asked_one_by_one]),
+        needing(require_zookeeper_backend, live_tests![sync: members_of_zookeeper_are_asked_one_by_one]),
+    ];
+    groups.into_iter().flatten().collect()
+}
+
+fn sane() -> Options {
+    Options::new().in_memory()
+}
+
+/// One server set up in this way, and two sane ones.
+fn with_one(options: Options) -> [RedisServer; 3] {
+    [options.start(), sane().start(), sane().start()]
+}
+
+fn urls(nodes: &[RedisServer]) -> Vec<String> {
+    nodes.iter().map(RedisServer::url).collect()
+}
+
+fn doctor(urls: &[String], more: &[&str]) -> CommandOutput {
+    let mut doctor = command(&["doctor", "--json", "--watch", "300ms"]);
+    doctor.args(more).env("REDFENCE_NODES", urls.join(","));
+    finish(doctor)
+}
+
+/// Lets all nodes vote, as any client does.
+fn begin(urls: &[String]) {
+    let mut acquire = command(&["acquire", "first", "--ttl", "1s"]);
+    acquire.env("REDFENCE_NODES", urls.join(","));
+    finish(acquire).expect(0);
+}
+
+/// These checks, each at these nodes by their places, and the exit code.
+#[track_caller]
+fn finds(urls: &[String], more: &[&str], code: i32, expected: &[(&str, &[usize])]) -> Value {
+    let found = doctor(urls, more).expect(code).json();
+    let address = |place: &usize| {
+        let url = urls[*place].rsplit('@').next().expect("an address");
+        url.trim_start_matches("redis://").to_owned()
+    };
+    let expected: BTreeSet<(String, Vec<String>)> =
+        expected.iter().map(|(check, at)| ((*check).to_owned(), at.iter().map(address).collect())).collect();
+    let text = |value: &Value| value.as_str().expect("a text").to_owned();
+    let findings = found["findings"].as_array().expect("findings");
+    let seen = findings.iter().map(|finding| {
+        assert!(["what", "why", "next"].iter().all(|part| text(&finding[part]).len() > 5), "{finding}");
+        (text(&finding["check"]), finding["nodes"].as_array().expect("nodes").iter().map(text).collect())
+    });
+    assert_eq!(seen.collect::<BTreeSet<_>>(), expected, "{found:#}");
+    found
+}
+
+fn sane_nodes_give_no_finding_whatever_they_keep_on_disk() {
+    let nodes = with_one(sane().append_only(false));
+    let urls = urls(&nodes);
+    begin(&urls);
+    let found = finds(&urls, &[], 0, &[]);
+    let first = &found["nodes"][0];
+    assert!(first["server"].as_str().is_some_and(|server| server.contains(' ')), "{first}");
+    assert_eq!((&first["persistence"], &first["votes"]), (&"none, or snapshots".into(), &true.into()));
+    assert!(first["round_trip_ms"].as_f64().is_some() && found["trial_ms"].as_f64().is_some(), "{found}");
+}
+
+fn a_node_that_cannot_serve_is_found_with_the_reason() {
+    let nodes = with_one(sane().cluster());
+    finds(&urls(&nodes), &[], 2, &[("unusable", &[0])]);
+
+    let user = "agent on >secret ~* &* +@all -eval -evalsha";
+    let nodes = with_one(sane().user(user));
+    let mut list = urls(&nodes);
+    begin(&list);
+    list[0] = nodes[0].url_as("agent", "secret");
+    let found = finds(&list, &[], 2, &[("unusable", &[0])]);
+    assert!(found["findings"][0]["what"].as_str().is_some_and(|what| what.contains("denied")), "{found}");
+
+    nodes[1].ask::<String>(&["REPLICAOF", "127.0.0.1", &nodes[2].addr().port().to_string()]);
+    let list = urls(&nodes);
+    let replica = doctor(&list, &[]).expect(2).json();
+    assert!(
+        replica["findings"][0]["what"].as_str().is_some_and(|what| what.contains("replica")),
+        "{replica}"
+    );
+}
+
+fn a_node_that_is_away_and_one_that_lost_its_data_are_told_apart() {
+    let nodes = with_one(sane());
+    let urls = urls(&nodes);
+    begin(&urls);
+    nodes[0].restart(Restart::Empty);
+    finds(&urls, &[], 1, &[("empty", &[0])]);
+    nodes[0].kill();
+    finds(&urls, &[], 2, &[("unreachable", &[0])]);
+}
+
+/// Each of them would split the lock in two, or keep a node from voting.
+fn nodes_that_do_not_belong_together_are_found() {
+    let nodes = with_one(sane());
+    let others = with_one(sane());
+    let (urls, others) = (urls(&nodes), urls(&others));
+    begin(&urls);
+    begin(&others);
+    let mixed = [&urls[..2], &others[..1]].concat();
+    let found = finds(&mixed, &[], 2, &[("unusable", &[2])]);
+    assert!(
+        found["findings"][0]["what"].as_str().is_some_and(|what| what.contains("another cluster")),
+        "{found}"
+    );
+    let longer = [&urls[..], &others[..2]].concat();
+    let found = doctor(&longer, &[]).expect(2).json();
+    assert!(
+        found["findings"][0]["what"].as_str().is_some_and(|what| what.contains("this list has 5")),
+        "{found}"
+    );
+    nodes[0].ask::<u64>(&["HINCRBY", "redfence:node", "vote", "-1"]);
+    finds(&urls, &[], 1, &[("epochs", &[])]);
+}
+
+fn a_replaced_node_is_found_with_the_old_list() {
+    let nodes = with_one(sane());
+    let (old, successor) = (urls(&nodes), sane().start());
+    let new = [&old[..2], &[successor.url()]].concat();
+    let on =
+        |list: &[String], args: &[&str]| finish(command(&[args, &["--nodes", &list.join(",")]].concat()));
+    on(&old, &["init"]).expect(0);
+    on(&new, &["join"]).expect(0);
+    finds(&new, &[], 0, &[]);
+    finds(&old, &[], 2, &[("replaced", &[2])]);
+    assert!(on(&old, &["status", "r"]).expect(0).stdout.contains("was replaced"));
+    for args in [&["ready", "--all"][..], &["join"]] {
+        on(&old, args).expect(69).reports("was replaced").reports("next: give this client the current list");
+    }
+}
+
+fn an_acl_without_sorted_sets_is_found() {
+    let nodes = with_one(sane().user("agent on >secret ~app:* &* +@all -@sortedset"));
+    let (mut list, namespace) = (urls(&nodes), ["--namespace", "app:"]);
+    list[0] = nodes[0].url_as("agent", "secret");
+    finish(command(&["init", "--namespace", "app:", "--nodes", &list.join(",")])).expect(0);
+    let found = finds(&list, &namespace, 1, &[("index", &[0])]);
+    let advice = found["findings"][0]["next"].as_str().and_then(|next| next.split_once("NAME ")).unwrap().1;
+    nodes[0].ask::<()>(&["ACL", "SETUSER", "agent"].into_iter().chain(advice.split(' ')).collect::<Vec<_>>());
+    finds(&list, &namespace, 0, &[]);
+    assert!(nodes.iter().all(|node| !node.exists("app:redfence:index:{redfence:node}")));
+}
+
+fn new_nodes_are_no_problem() {
+    let nodes = with_one(sane());
+    let found = finds(&urls(&nodes), &[], 0, &[]);
+    assert!(found["notes"][0].as_str().is_some_and(|note| note.contains("the nodes are new")), "{found}");
+    assert!(nodes.iter().all(|node| !node.votes()));
+}
+
+/// The names of the findings about one node and a store, each in quotes.
+#[track_caller]
+fn store_checks(node: &RedisServer, store: &str, code: i32) -> String {
+    let found = doctor(&[node.url()], &["--allow-weak-quorum", "--store", store]).expect(code).json();
+    found["findings"].as_array().unwrap().iter().map(|found| found["check"].to_string()).collect()
+}
+
+fn require_redis_7() -> Result<(), String> {
+    let is_old = sane().start().ask::<String>(&["INFO", "server"]).contains("redis_version:6");
+    if is_old { Err("this check needs Redis 7".to_owned()) } else { Ok(()) }
+}
+
+fn a_user_who_cannot_create_the_store_is_found() {
+    let server = sane().user("app on >secret ~* &* +@all -hsetnx").start();
+    assert_eq!(store_checks(&server, &server.url_as("app", "secret"), 2), r#""store-schema""#);
+}
+
+fn a_new_store_is_no_problem_unless_it_cannot_be_created() {
+    let (server, other) = (sane().start(), sane().start());
+    let (url, folder) = (server.url(), tempfile::tempdir().unwrap());
+    let one = |store: &str, code| store_checks(&server, store, code);
+    let file = |name: &str| format!("sqlite:{}", folder.path().join(name).display());
+    assert_eq!([one(&url, 0), one(&file("new.db"), 0)], ["", ""]);
+    assert_eq!(one(&file("missing/new.db"), 2), r#""store-schema""#);
+    assert_eq!((server.keys("memory:*").len(), std::fs::read_dir(&folder).unwrap().count()), (0, 0));
+
+    other.ask::<()>(&["CONFIG", "SET", "appendfsync", "everysec"]);
+    assert_eq!(one(&other.url(), 1), r#""store-fsync""#);
+    other.ask::<()>(&["REPLICAOF", "127.0.0.1", &server.addr().port().to_string()]);
+    one(&other.url(), 2);
+}
+
+fn one_server_under_two_addresses_is_found() {
+    let nodes = with_one(sane());
+    let mut list = urls(&nodes);
+    list[1] = list[0].replace("127.0.0.1", "localhost");
+    let found = doctor(&list, &[]).expect(2).json();
+    let findings = found["findings"].as_array().expect("findings");
+    assert!(
+        findings[0]["what"].as_str().is_some_and(|what| what.contains("is the server behind")),
+        "{found}"
+    );
+    assert!(findings.iter().all(|finding| finding["check"] == "unusable"), "{found:#}");
+}
+
+fn settings_that_lose_locks_are_found() {
+    let evicting = sane().maxmemory_policy("allkeys-lru").config("maxmemory", "100mb");
+    let nodes = with_one(evicting);
+    let urls = urls(&nodes);
+    begin(&urls);
+    finds(&urls, &[], 2, &[("eviction", &[0])]);
+
+    // Without a limit nothing is evicted.
+    nodes[0].ask::<String>(&["CONFIG", "SET", "maxmemory", "0"]);
+    finds(&urls, &[], 0, &[]);
+
+    nodes[0].ask::<String>(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]);
+    // Beside this value, the buffers of clients that come and go are negligible.
+    nodes[0].ask::<u64>(&["SETRANGE", "ballast", "16000000", "x"]);
+    let info: String = nodes[0].ask(&["INFO", "memory"]);
+    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).expect("a number");
+    let limit = used.trim().parse::<u64>().expect("a number") / 20 * 21;
+    nodes[0].ask::<String>(&["CONFIG", "SET", "maxmemory", &limit.to_string()]);
+    finds(&urls, &[], 1, &[("memory", &[0])]);
+}
+
+fn trust_in_restarts_that_lose_something_is_found() {
+    let nodes = with_one(sane().append_fsync("everysec"));
+    let urls = urls(&nodes);
+    let mut init = command(&["init", "--trust-restarts"]);
+    init.env("REDFENCE_NODES", urls.join(","));
+    finish(init).expect(0);
+    finds(&urls, &[], 2, &[("trusted-restarts", &[0])]);
+    nodes[0].ask::<String>(&["CONFIG", "SET", "appendfsync", "always"]);
+    finds(&urls, &[], 0, &[]);
+}
+
+fn what_a_node_does_not_tell_is_unknown_and_not_well() {
+    let user = "agent on >secret ~* &* +@all -config";
+    let nodes = with_one(sane().user(user));
+    let mut list = urls(&nodes);
+    begin(&list);
+    list[0] = nodes[0].url_as("agent", "secret");
+    // INFO has the eviction policy too.
+    finds(&list, &[], 0, &[]);
+    nodes[0].ask::<String>(&["ACL", "SETUSER", "agent", "-info"]);
+    finds(&list, &[], 1, &[("restarts", &[0]), ("settings", &[0])]);
+    nodes[0].ask::<String>(&["ACL", "SETUSER", "agent", "+config", "-info"]);
+    finds(&list, &[], 1, &[("restarts", &[0])]);
+}
+
+fn snapshots_that_fail_are_found_before_somebody_needs_a_lock() {
+    let nodes = with_one(sane().config("save", "3600 1"));
+    let urls = urls(&nodes);
+    begin(&urls);
+    std::fs::create_dir(nodes[0].data_folder().join("dump.rdb")).expect("a folder in the way");
+    std::fs::write(nodes[0].data_folder().join("dump.rdb/full"), "x").expect("a file");
+    nodes[0].ask::<String>(&["BGSAVE"]);
+    let failed = || nodes[0].ask::<String>(&["INFO", "persistence"]).contains("rdb_last_bgsave_status:err");
+    wait_until(Duration::from_secs(20), failed);
+    finds(&urls, &[], 2, &[("disk", &[0])]);
+}
+
+fn a_clock_that_is_wrong_is_found() {
+    let nodes = with_one(sane().own_clock());
+    let urls = urls(&nodes);
+    begin(&urls);
+    nodes[0].shift_clock(300_000);
+    let found = finds(&urls, &[], 1, &[("clocks", &[])]);
+    assert!(found["findings"][0]["what"].as_str().is_some_and(|what| what.contains("300.0 s")), "{found}");
+}
+
+fn a_list_that_tolerates_too_little_is_found() {
+    let nodes = Cluster::with(2, &sane());
+    begin_weak(&nodes.urls());
+    finds(&nodes.urls(), &["--allow-weak-quorum"], 1, &[("size", &[])]);
+}
+
+fn begin_weak(urls: &[String]) {
+    let mut acquire = command(&["acquire", "first", "--allow-weak-quorum", "--ttl", "1s"]);
+    acquire.env("REDFENCE_NODES", urls.join(","));
+    finish(acquire).expect(0);
+}
+
+/// The number of members of a service, and each finding with the number of members that it names.
+#[track_caller]
+fn members(backend: &str, code: i32) -> (usize, Vec<(String, usize)>) {
+    let output = finish(command(&["doctor", "--json", "--backend", backend]));
+    let found = output.json();
+    // The installed etcd may deserve a warning about its version.
+    let all = found["findings"].as_array().expect("findings");
+    let (outdated, findings): (Vec<_>, Vec<_>) =
+        all.iter().partition(|finding| finding["check"] == "version");
+    output.expect(code.max(i32::from(!outdated.is_empty())));
+    let seen = findings.iter().map(|finding| {
+        let at = finding["nodes"].as_array().expect("nodes").len();
+        (finding["check"].as_str().expect("a name").to_owned(), at)
+    });
+    (found["nodes"].as_array().expect("nodes").len(), seen.collect())
+}
+
+fn found(check: &str, at: usize) -> (String, usize) {
+    (check.to_owned(), at)
+}
+
+fn members_of_etcd_are_asked_one_by_one() {
+    let backend = |urls: &[String]| format!("etcd://{}", urls.join(",").replace("http://", ""));
+    let (etcd, other) = (EtcdCluster::start(3), EtcdCluster::start(1));
+    let mut urls = etcd.urls();
+    assert_eq!(members(&backend(&urls), 0), (3, Vec::new()));
+    urls[2] = other.urls().remove(0);
+    assert_eq!(members(&backend(&urls), 2), (3, vec![found("clusters", 0)]));
+    urls[2] = "http://127.0.0.1:1".to_owned();
+    assert_eq!(members(&backend(&urls), 2), (3, vec![found("unreachable", 1)]));
+    assert_eq!(members(&backend(&other.urls()), 1), (1, vec![found("size", 0)]));
+}
+
+fn members_of_zookeeper_are_asked_one_by_one() {
+    let (alone, other) = (ZooKeeperEnsemble::start(1), ZooKeeperEnsemble::start(1));
+    let one = format!("zookeeper://{}", alone.connect_string());
+    assert_eq!(members(&one, 1), (1, vec![found("size", 0)]));
+    // Both would grant the same lock.
+    let two = format!("{one},{},127.0.0.1:1", other.connect_string());
+    let expected = vec![found("alone", 1), found("alone", 1), found("unreachable", 1)];
+    assert_eq!(members(&two, 2), (3, expected));
+}

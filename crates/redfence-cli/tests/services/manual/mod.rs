@@ -1,0 +1,134 @@
+//! The documented cron job and the shell blocks of the CLI's README, run as written.
+
+pub(crate) mod ticks;
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::Command;
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::common::blocks;
+use crate::common::job::Job;
+use crate::servers::Servers;
+use crate::support::{Live, live_tests, wait_until};
+use crate::{SOON, finish, needing, nothing, program, require_shell_tools};
+
+pub(crate) fn tests() -> Vec<Live> {
+    let groups = [
+        needing(nothing, live_tests![sync: the_cron_line_runs_its_job_on_one_machine_of_three]),
+        needing(require_shell_tools, live_tests![sync: the_shell_blocks_of_the_cli_readme_work_as_written]),
+    ];
+    groups.into_iter().flatten().collect()
+}
+
+const CLI_README: &str = include_str!("../../../README.md");
+const WAITING: &str = include_str!("../../../../../docs/waiting.md");
+
+const DOCUMENTED_NODES: &str = "redis://10.0.0.1:6379,redis://10.0.0.2:6379,redis://10.0.0.3:6379";
+
+/// The command of the cron line in `docs/waiting.md`.
+fn cron_job() -> &'static str {
+    let line = WAITING.lines().find(|line| line.contains(" * * redfence run ")).expect("a cron line");
+    line.splitn(6, ' ').last().expect("a command")
+}
+
+/// Three nodes, and a directory in place of `/usr/local/bin` that holds `redfence` and a backup job.
+struct Site {
+    nodes: Servers,
+    bin: TempDir,
+}
+
+impl Site {
+    fn start() -> Self {
+        let bin = TempDir::new().expect("a directory");
+        symlink(env!("CARGO_BIN_EXE_redfence"), bin.path().join("redfence")).expect("a link");
+        let backup = bin.path().join("backup");
+        // A child process writes it: a file that this process has open for writing cannot be executed.
+        let script = r#"printf '#!/bin/sh\necho "$REDFENCE_TOKEN $*" >>"${0%%/*}/backup.log"\n' >"$0""#;
+        finish(program("sh", &["-c", script, backup.to_str().expect("UTF-8")])).expect(0);
+        symlink(&backup, bin.path().join("backup.sh")).expect("a link");
+        fs::set_permissions(backup, fs::Permissions::from_mode(0o755)).expect("a file");
+        Self { nodes: Servers::start(3), bin }
+    }
+
+    fn localize(&self, text: &str) -> String {
+        let bin = self.bin.path().to_str().expect("UTF-8");
+        let text = text.replace(DOCUMENTED_NODES, &self.nodes.urls()).replace("/usr/local/bin", bin);
+        assert!(!text.contains("10.0.0."), "an example address remains in {text}");
+        text
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let mut shell = program("/bin/sh", &["-ec", &self.localize(script)]);
+        shell.env("PATH", self.localize("/usr/local/bin:/usr/bin:/bin"));
+        shell
+    }
+
+    /// A cron job on these nodes.
+    fn cron(&self, job: &str) -> Command {
+        let mut shell = self.shell(&format!("exec {job}"));
+        shell.env("REDFENCE_NODES", self.nodes.urls());
+        shell
+    }
+
+    /// The token and the arguments of each backup so far.
+    fn backups(&self) -> Vec<(u64, String)> {
+        let log = fs::read_to_string(self.bin.path().join("backup.log")).unwrap_or_default();
+        let fields = log.lines().filter_map(|line| line.split_once(' '));
+        fields.map(|(token, arguments)| (token.parse().expect("a token"), arguments.to_owned())).collect()
+    }
+
+    fn is_free(&self) -> bool {
+        self.nodes.redfence(&["status", "backup", "--json"]).expect(0).json()["state"] == "free"
+    }
+}
+
+fn the_cron_line_runs_its_job_on_one_machine_of_three() {
+    let (site, job) = (Site::start(), cron_job());
+    let mut machines: Vec<_> = (0..3).map(|_| Job::spawn(site.cron(job))).collect();
+    // The machine that runs the job stays for --min-hold.
+    wait_until(SOON, || {
+        machines.retain_mut(|machine| {
+            let ended = machine.process.has_ended();
+            assert!(!ended || machine.ends() == Some(0), "a machine that skips the job succeeds");
+            !ended
+        });
+        machines.len() == 1 && !site.backups().is_empty()
+    });
+    let late = finish(site.cron(job)).expect(0);
+    assert_eq!((late.stdout.as_str(), late.stderr.as_str()), ("", ""), "cron would mail this");
+    machines[0].signal(Signal::TERM);
+    machines[0].ends();
+    finish(site.cron(job)).expect(0);
+    assert_eq!(site.backups().len(), 1);
+}
+
+fn the_shell_blocks_of_the_cli_readme_work_as_written() {
+    let [install, run, primitives, script] = blocks(CLI_README, "sh")[..] else {
+        panic!("a block is not tested")
+    };
+    assert!(install.starts_with("cargo install"), "{install}");
+    let site = Site::start();
+
+    finish(site.shell(run)).expect(0);
+    let [(first, arguments)] = &site.backups()[..] else { panic!("{:?}", site.backups()) };
+    assert_eq!(arguments, "--full");
+    assert!(site.is_free());
+
+    let work = script.replace("# Work here", "echo \"$token\" # Work here");
+    let mut shell = site.shell(&work);
+    shell.env("REDFENCE_NODES", site.nodes.urls());
+    let printed = finish(shell).expect(0).stdout;
+    let second: u64 = printed.lines().next().unwrap().parse().unwrap();
+    assert!(second > *first, "{second} after {first}");
+    assert!(site.is_free());
+
+    let mut shell =
+        site.shell(&primitives.replace("./", "/usr/local/bin/backup ").replace("10.0.0.5", "leader"));
+    shell.env("REDFENCE_NODES", site.nodes.urls());
+    finish(shell).expect(0);
+    let jobs: Vec<_> = site.backups().into_iter().skip(1).map(|(_, job)| job).collect();
+    assert_eq!(jobs, ["transfer", "export", "rebuild", "scheduler"]);
+}
