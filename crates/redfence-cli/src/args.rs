@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use redfence::lock::DEFAULT_TTL;
 use redfence_proto::Owner;
 use redfence_proto::message::MAX_NUMBER;
 
@@ -12,7 +13,7 @@ use crate::doctor::DoctorArgs;
 use crate::global::Global;
 #[cfg(feature = "mcp")]
 use crate::mcp::McpArgs;
-use crate::parse::{duration, resource, ttl};
+use crate::parse::{duration, duration_text, resource, ttl};
 #[cfg(unix)]
 use crate::run::RunArgs;
 #[cfg(feature = "serve")]
@@ -174,7 +175,7 @@ pub(crate) struct AcquireArgs {
     #[arg(value_parser = resource)]
     pub(crate) resource: String,
     /// Time to live of the lock, such as 10s or 1500ms.
-    #[arg(long, value_parser = ttl, default_value = "10s")]
+    #[arg(long, value_parser = ttl, default_value = duration_text(DEFAULT_TTL))]
     pub(crate) ttl: Duration,
     /// Maximum time to wait for the lock [default: no limit].
     #[arg(long, alias = "wait", value_parser = duration, value_name = "DURATION")]
@@ -200,7 +201,7 @@ pub(crate) struct ExtendArgs {
     #[arg(long)]
     pub(crate) owner: Owner,
     /// New time to live, such as 10s or 1500ms. Never shortens the lease.
-    #[arg(long, value_parser = ttl, default_value = "10s")]
+    #[arg(long, value_parser = ttl, default_value = duration_text(DEFAULT_TTL))]
     pub(crate) ttl: Duration,
 }
 
@@ -342,8 +343,10 @@ pub(crate) struct SimulateArgs {
     /// expected; the exit code is still 1.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,FAULT,..")]
     pub(crate) fault: Vec<FaultArg>,
-    /// TTL of the lock [default: 10s; with faults 300ms, with clock-jump 2s].
-    #[arg(long, value_parser = ttl)]
+    #[arg(long, value_parser = ttl, help = format!(
+        "TTL of the lock [default: {}; with faults 300ms, with clock-jump 2s]",
+        duration_text(DEFAULT_TTL),
+    ))]
     pub(crate) ttl: Option<Duration>,
     /// Random seed [default: random; printed].
     #[arg(long)]

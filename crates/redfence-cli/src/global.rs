@@ -10,10 +10,11 @@ use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
 use redfence::credentials::{CredentialsFile, CredentialsProvider};
 use redfence::lock::Mode;
+use redfence_proto::rejoin::DEFAULT_CAP;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::parse::{address_list, duration, listen_address, optional_path};
+use crate::parse::{address_list, duration, duration_text, listen_address, optional_path};
 
 /// The options of every command.
 #[derive(Clone, Debug, Args)]
@@ -50,7 +51,7 @@ pub(crate) struct Global {
     pub(crate) node_timeout: Duration,
     /// Maximum length of the quarantine, in which no new locks are granted after a majority of the nodes has
     /// restarted together. Use the same value on every client.
-    #[arg(long, global = true, help_heading = HEADING, value_parser = duration, default_value = "30s", value_name = "DURATION")]
+    #[arg(long, global = true, help_heading = HEADING, value_parser = duration, default_value = duration_text(DEFAULT_CAP.as_duration()), value_name = "DURATION")]
     pub(crate) max_rejoin_wait: Duration,
     /// Bootstrap the nodes without an operator after a majority has lost its data. Token order then
     /// depends on the clocks.

@@ -59,6 +59,11 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     Ok(parsed)
 }
 
+/// Writes a duration as [`duration`] reads it, for the default of an option.
+pub(crate) fn duration_text(duration: Duration) -> String {
+    humantime::format_duration(duration).to_string()
+}
+
 /// Removes the quotes that an environment file may leave around a list of addresses, and turns semicolons
 /// between addresses into commas.
 pub(crate) fn address_list(text: &str) -> Result<String, std::convert::Infallible> {

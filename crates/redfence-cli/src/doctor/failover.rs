@@ -33,16 +33,16 @@ pub(super) fn judge(node: &Facts, ttl: Duration) -> Vec<Finding> {
 }
 
 fn detection(node: &Facts, ttl: Duration) -> Option<Finding> {
-    let (setting, time, next) = match node.primary()?.topology {
+    let (setting, time, command) = match node.primary()?.topology {
         Topology::Sentinel => (
             "down-after-milliseconds",
             node.sentinels.iter().filter_map(|sentinel| sentinel.down_after.clone().ok()).max()?,
-            "use a longer TTL, or on every Sentinel: SENTINEL SET NAME down-after-milliseconds MILLISECONDS",
+            "on every Sentinel: SENTINEL SET NAME",
         ),
         Topology::Cluster => (
             "cluster-node-timeout",
             Duration::from_millis(node.setting("cluster-node-timeout")?.parse().ok()?),
-            "use a longer TTL, or on every server: CONFIG SET cluster-node-timeout MILLISECONDS",
+            "on every server: CONFIG SET",
         ),
         _ => return None,
     };
@@ -51,6 +51,12 @@ fn detection(node: &Facts, ttl: Duration) -> Option<Finding> {
     (ttl < needed && node.replicas() != Some(0)).then(|| {
         let what = format!("{setting} is {time:?}, so a TTL of {ttl:?} is too short; a lease needs at least {needed:?}");
         let why = "when the primary crashes, held locks can expire before it is replaced, and their jobs are stopped";
+        let longer = format!("use a TTL of at least {}s", needed.as_millis().div_ceil(1_000));
+        // The longest detection time, in whole seconds, that this TTL outlasts.
+        let next = match (ttl * 2 / 3).saturating_sub(PROMOTION).as_secs() {
+            0 => longer,
+            seconds => format!("{longer}, or {command} {setting} {}", seconds * 1_000),
+        };
         finding(Severity::Warning, "failover-time", what, why, next)
     })
 }

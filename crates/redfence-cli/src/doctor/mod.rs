@@ -17,14 +17,15 @@ mod trial;
 use std::time::Duration;
 
 use clap::Args;
-use redfence::lock::Topology;
+use redfence::lock::{DEFAULT_TTL, Topology};
 use serde::Serialize;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::{Global, ModeArg};
 use crate::nodes::Service;
-use crate::parse::{duration, ttl};
+use crate::parse::{duration, duration_text, ttl};
+use crate::run::RUN_TTL;
 use crate::{nodes, output};
 use deployment::Deployment;
 use facts::Facts;
@@ -37,10 +38,6 @@ const SCHEMA: &str = "redfence.doctor/1";
 /// The shortest wait for the answer to a diagnostic query. `--node-timeout` can lengthen it.
 const MIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Without `--ttl`, the nodes must be fast enough for a short TTL, and a failover for the default one of a lock.
-const SHORT_TTL: Duration = Duration::from_secs(10);
-const DEFAULT_TTL: Duration = Duration::from_secs(30);
-
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -52,10 +49,11 @@ Exit codes: 0 no findings, 1 warnings, 2 problems. It acquires and releases a lo
 redfence-doctor, and changes nothing else. It takes no lock on the nodes of an older release, which that would \
 convert.")]
 pub(crate) struct DoctorArgs {
-    /// The shortest TTL that your locks use: the nodes must be fast enough for it [default: 10s].
-    /// Without it, the time of a failover is compared with the locks' default of 30s.
-    #[arg(long, value_parser = ttl)]
-    ttl: Option<Duration>,
+    #[arg(long, value_parser = ttl, default_value = duration_text(DEFAULT_TTL), help = format!(
+        "The shortest TTL that your locks use: the nodes must be fast enough for it, and it must outlast a \
+         failover. Locks have the same default, except that redfence run uses {RUN_TTL}"
+    ))]
+    ttl: Duration,
     /// How long to watch the clocks of the nodes.
     #[arg(long, value_parser = duration, default_value = "2s", value_name = "DURATION")]
     watch: Duration,
@@ -122,9 +120,8 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
             },
         );
     }
-    let shortest = args.ttl.unwrap_or(SHORT_TTL);
     // Redis nodes record the longest TTL granted, which sets the length of a quarantine.
-    let ttl = if global.backend.is_some() { shortest } else { shortest.min(global.node_timeout * 2) };
+    let ttl = if global.backend.is_some() { args.ttl } else { args.ttl.min(global.node_timeout * 2) };
     // A join would repair what is to be found, and a conversion would stop older clients.
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false).upgrade_nodes(false).ttl(ttl))?;
     if let Some(server) = postgres::examine(&locks).await {
@@ -154,7 +151,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     let trial = if is_current { trial::run(&locks, ttl).await } else { Trial::default() };
     locks.drain(nodes::drain_timeout(global)).await;
     let may_upgrade = !global.no_upgrade_nodes || global.mode() == ModeArg::Classic;
-    let wanted = Wanted { quorum: locks.quorum(), ttl: shortest, may_upgrade };
+    let wanted = Wanted { quorum: locks.quorum(), ttl: args.ttl, may_upgrade };
     let members = match &global.backend {
         Some(backend) => members::collect(global, &Service::parse(backend)?, timeout).await,
         None => Vec::new(),
@@ -164,7 +161,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
         false => members::judge(&members),
     };
     findings.extend(outage);
-    findings.extend(facts.iter().flat_map(|node| failover::judge(node, args.ttl.unwrap_or(DEFAULT_TTL))));
+    findings.extend(facts.iter().flat_map(|node| failover::judge(node, args.ttl)));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let mut findings = trial.explain(findings);
     let mut notes = Vec::new();

@@ -45,7 +45,7 @@ pub(super) struct Finding {
     pub(super) nodes: Vec<String>,
     pub(super) what: String,
     pub(super) why: &'static str,
-    pub(super) next: &'static str,
+    pub(super) next: String,
 }
 
 /// What the nodes are judged by.
@@ -136,9 +136,9 @@ pub(super) fn finding(
     check: &'static str,
     what: impl Into<String>,
     why: &'static str,
-    next: &'static str,
+    next: impl Into<String>,
 ) -> Finding {
-    Finding { severity, check, nodes: Vec::new(), what: what.into(), why, next }
+    Finding { severity, check, nodes: Vec::new(), what: what.into(), why, next: next.into() }
 }
 
 fn refused(what: String) -> Finding {

@@ -3,7 +3,7 @@
 use redfence::memory::{self, StoreError, StoreOptions, StoreUrl};
 use serde::Serialize;
 
-use super::rules::{Finding, Severity};
+use super::rules::{Finding, Severity, finding};
 use crate::failure::Failure;
 use crate::global::Global;
 
@@ -38,7 +38,8 @@ pub(super) async fn check_default(global: &Global) -> Result<(Option<Summary>, V
                        only locks, pass --store in-process";
         if finding.next == CHECK_STORE {
             finding.next =
-                "check the database and the schema that --backend names, and that its server is the primary";
+                "check the database and the schema that --backend names, and that its server is the primary"
+                    .to_owned();
         }
     }
     Ok((summary, findings))
@@ -70,7 +71,7 @@ async fn examine(url: &StoreUrl, prefix: &str, options: StoreOptions) -> (Option
                 nodes: vec![summary.name.clone()],
                 what: found.message,
                 why: "an index that is left over takes space and can slow writes, and no search uses an invalid one",
-                next: "run redfence memory vector-index with the settings that you want, or with --drop",
+                next: "run redfence memory vector-index with the settings that you want, or with --drop".to_owned(),
             }),
             memory::Severity::Info => summary.notes.push(found.message),
             _ => findings.push(Finding {
@@ -79,7 +80,7 @@ async fn examine(url: &StoreUrl, prefix: &str, options: StoreOptions) -> (Option
                 nodes: vec![summary.name.clone()],
                 what: found.message,
                 why: "a store that loses an acknowledged write lets budgets be overspent and tasks run again",
-                next: "change the setting, then run redfence doctor again",
+                next: "change the setting, then run redfence doctor again".to_owned(),
             }),
         }
     }
@@ -94,12 +95,12 @@ fn not_creatable(url: &StoreUrl, error: &StoreError) -> Finding {
         }
         (StoreUrl::Redis(_), StoreError::Denied { .. }) => "grant the store's commands; see docs/backends.md",
         (StoreUrl::Sqlite(_), _) => "create the directory, and let this user write to it",
-        _ => found.next,
+        _ => found.next.as_str(),
     };
     Finding {
         check: "store-schema",
         what: format!("the store cannot be created: {}", found.what),
-        next,
+        next: next.to_owned(),
         ..found
     }
 }
@@ -113,5 +114,5 @@ fn unusable(error: &StoreError) -> Finding {
         _ => ("store-unusable", CHECK_STORE),
     };
     let why = "values, budgets and tasks need a writable store";
-    Finding { severity: Severity::Problem, check, nodes: Vec::new(), what: error.with_causes(), why, next }
+    finding(Severity::Problem, check, error.with_causes(), why, next)
 }

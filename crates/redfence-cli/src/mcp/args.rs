@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use redfence::lock::DEFAULT_TTL;
 use redfence::memory::StoreUrl;
 
-use crate::parse::{duration, store, ttl};
+use crate::parse::{duration, duration_text, store, ttl};
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
@@ -23,7 +24,7 @@ pub(crate) struct McpArgs {
     #[arg(long, value_parser = duration, default_value = "5m", value_name = "DURATION")]
     pub(super) max_hold: Duration,
     /// How long others wait for a lock if this process is killed.
-    #[arg(long, value_parser = ttl, default_value = "10s", value_name = "DURATION")]
+    #[arg(long, value_parser = ttl, default_value = duration_text(DEFAULT_TTL), value_name = "DURATION")]
     pub(super) ttl: Duration,
     /// Start this many Redis nodes inside this process instead of using --nodes, for testing. The locks
     /// are then private to this process.

@@ -7,6 +7,9 @@ use clap::{Args, ValueEnum};
 
 use crate::parse::{duration, permits, resource, ttl};
 
+/// The default TTL of `run`, which is longer than the library's.
+pub(crate) const RUN_TTL: &str = "30s";
+
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP, override_usage = USAGE)]
 pub(crate) struct RunArgs {
@@ -21,7 +24,7 @@ pub(crate) struct RunArgs {
     shell_command: Option<OsString>,
     /// Time to live of the lock: how long others wait if this machine crashes, and the longest
     /// tolerated node outage. It is extended while the command runs.
-    #[arg(long, value_parser = ttl, default_value = "30s")]
+    #[arg(long, value_parser = ttl, default_value = RUN_TTL)]
     pub(super) ttl: Duration,
     /// Treat RESOURCE as a semaphore: up to K commands run at once, and the others wait in order. Every
     /// client must give the same K, from 1 to 1024.

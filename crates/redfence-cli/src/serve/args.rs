@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use redfence::memory::StoreUrl;
-use redfence_server::serve::Address;
+use redfence_server::serve::{Address, Options};
 
-use crate::parse::{duration, store};
+use crate::parse::{duration, duration_text, store};
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
@@ -49,10 +49,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND,..")]
     pub(super) tools: Vec<crate::mcp::Tools>,
     /// Maximum number of held and pending leases.
-    #[arg(long, default_value_t = 20_000, value_name = "N")]
+    #[arg(long, default_value_t = Options::default().max_leases, value_name = "N")]
     pub(super) max_leases: usize,
     /// Maximum TTL that a client may request.
-    #[arg(long, value_parser = positive, default_value = "5m", value_name = "DURATION")]
+    #[arg(long, value_parser = positive, default_value = duration_text(Options::default().max_ttl), value_name = "DURATION")]
     pub(super) max_ttl: Duration,
     /// Maximum total time for which a client may hold a lock [default: 24h].
     #[arg(long, value_parser = positive, value_name = "DURATION")]
@@ -62,17 +62,17 @@ pub(crate) struct ServeArgs {
     #[arg(long)]
     pub(super) unlimited_terms: bool,
     /// Maximum size of a request body, in bytes.
-    #[arg(long, value_parser = bytes, default_value_t = 16 << 20, value_name = "BYTES")]
+    #[arg(long, value_parser = bytes, default_value_t = Options::default().max_body, value_name = "BYTES")]
     pub(super) max_body: usize,
     /// Maximum number of open connections; lowered to fit the limit on open files. Half may wait for locks
     /// or events, and a quarter is kept for heartbeats, releases and probes.
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(8..), value_name = "N")]
+    #[arg(long, default_value = Options::default().max_connections.to_string(), value_parser = clap::value_parser!(u32).range(8..), value_name = "N")]
     pub(super) max_connections: u32,
     /// Maximum total size of request and response bodies in memory. Allow the process six times as much.
-    #[arg(long, value_parser = bytes, default_value_t = 64 << 20, value_name = "BYTES")]
+    #[arg(long, value_parser = bytes, default_value_t = Options::default().max_buffered, value_name = "BYTES")]
     pub(super) max_buffered: usize,
     /// Maximum number of sessions at /mcp.
-    #[arg(long, default_value_t = 500, value_name = "N")]
+    #[arg(long, default_value_t = Options::default().max_sessions, value_name = "N")]
     pub(super) max_sessions: usize,
     /// Stop when stdin ends: for a program that starts a server of its own.
     #[arg(long)]

@@ -18,3 +18,15 @@ fn the_only_node_is_down() {
     let report = report.expect(2).stdout;
     assert!(report.contains("no lock can be acquired") && !report.contains("fewer further"), "{report}");
 }
+
+#[test]
+fn help_names_the_default_ttl_of_the_library() {
+    let default = format!("[default: {:?}", redfence::lock::DEFAULT_TTL);
+    let mcp = cfg!(feature = "mcp").then_some("mcp");
+    for name in ["doctor", "acquire", "extend", "simulate"].into_iter().chain(mcp) {
+        let help = redfence(&[name, "--help"]).expect(0).stdout;
+        let option = help.split_once("--ttl <").expect("the option").1.split("  --").next().unwrap();
+        let option = option.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(option.contains(&default), "{name}: {option}");
+    }
+}

@@ -1,5 +1,7 @@
 //! The commands on Sentinel, on a cluster and in a namespace.
 
+use redfence::lock::DEFAULT_TTL;
+
 use crate::support::{
     Certificates, Issued, Live, Options, RedisCluster, RedisServer, Restart, SentinelGroup, live_tests,
 };
@@ -11,7 +13,9 @@ pub(crate) fn tests() -> Vec<Live> {
             one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deployment,
             the_certificates_of_the_nodes_reach_a_store_and_the_doctor,
             doctor_tells_single_addresses_apart,
-            a_group_that_cannot_grant_is_not_ready_and_keeps_no_key
+            a_group_that_cannot_grant_is_not_ready_and_keeps_no_key,
+            doctor_judges_sentinel_by_the_default_ttl_and_its_advice_passes,
+            doctor_judges_a_cluster_by_the_default_ttl_and_its_advice_passes
     ]
 }
 
@@ -46,11 +50,13 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
         assert_eq!(report["deployment"]["kind"], kind);
         assert_eq!(report["nodes"][0]["primary"], primary.addr().to_string());
         assert_eq!(checks(&report), [""; 0], "{report}");
-        // The Sentinel waits 60 s, which the default TTL does not outlast. The cluster waits 15 s.
+        // The Sentinel waits 60 s and the cluster 15 s. The default TTL outlasts neither.
         let is_sentinel = kind == "redis-sentinel";
         let setting =
             if is_sentinel { "down-after-milliseconds is 60s" } else { "cluster-node-timeout is 15s" };
-        run(&["doctor", "--watch", "1ms"]).expect(is_sentinel.into());
+        let plain = run(&["doctor", "--watch", "1ms"]).expect(1).stdout;
+        assert!(plain.contains(setting), "{plain}");
+        run(&["doctor", "--watch", "1ms", "--ttl", "30s"]).expect(is_sentinel.into());
         let short = run(&["doctor", "--watch", "1ms", "--ttl", "25s"]).expect(1).stdout;
         assert!(short.contains(setting), "{short}");
         run(&["simulate"]).expect(2).reports("the demos do not support");
@@ -147,4 +153,40 @@ fn a_group_that_cannot_grant_is_not_ready_and_keeps_no_key() {
     redfence(&["--nodes", &url, "--node-timeout=4s", "ready"])
         .expect(69)
         .reports("no majority of the Sentinels");
+}
+
+/// Checks that `doctor` warns of a detection time of 15 s, and that each of its two remedies ends the warning.
+fn failover_advice_is_followed(url: &str, configure: impl Fn(&[&str])) {
+    let advice = |options: &[&str]| {
+        let report = redfence(&[&["doctor", "--json", "--watch", "1ms", "--nodes", url], options].concat());
+        let report = report.json();
+        let mut findings = report["findings"].as_array().expect("findings").iter();
+        let finding = findings.find(|finding| finding["check"] == "failover-time");
+        finding.map(|finding| finding["next"].as_str().expect("advice").to_owned())
+    };
+    let plain = advice(&[]).expect("a warning for the default TTL");
+    assert_eq!(advice(&["--ttl", &format!("{DEFAULT_TTL:?}")]).as_ref(), Some(&plain));
+
+    let (longer, command) = plain.split_once(": ").expect("a command");
+    let ttl = longer.split([' ', ',']).find(|word| word.starts_with(char::is_numeric)).expect("a TTL");
+    assert_eq!(advice(&["--ttl", ttl]), None, "{plain}");
+    configure(&command.replace("NAME", SentinelGroup::NAME).split(' ').collect::<Vec<_>>());
+    assert_eq!(advice(&[]), None, "{plain}");
+
+    let short = advice(&["--ttl", "3s"]).expect("a warning");
+    assert!(!short.contains(" SET "), "no setting is short enough: {short}");
+}
+
+fn doctor_judges_sentinel_by_the_default_ttl_and_its_advice_passes() {
+    let group = SentinelGroup::start(1, 1);
+    let configure = |command: &[&str]| group.sentinels[0].ask::<()>(command);
+    configure(&["SENTINEL", "SET", SentinelGroup::NAME, "down-after-milliseconds", "15000"]);
+    failover_advice_is_followed(&group.url(), configure);
+}
+
+fn doctor_judges_a_cluster_by_the_default_ttl_and_its_advice_passes() {
+    let cluster = RedisCluster::start(&Options::new());
+    failover_advice_is_followed(&cluster.url(), |command| {
+        cluster.servers.iter().for_each(|server| server.ask::<()>(command));
+    });
 }

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::{AcquireError, ConfigError};
-use redfence::lock::{DistributedLock, LockBuilder};
+use redfence::lock::{DEFAULT_TTL, DistributedLock, LockBuilder};
 use redfence::memory::StoreUrl;
 use redfence::node::EmbeddedCluster;
 use redfence_proto::session::Mode;
@@ -74,7 +74,7 @@ impl Experiment {
             runs: 1,
             memory: StoreUrl::InProcess,
             faults: Vec::new(),
-            ttl: Duration::from_secs(10),
+            ttl: DEFAULT_TTL,
             prefix: String::new(),
             allow_weak_quorum: false,
             seed: 0,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use redfence::lock::DEFAULT_TTL;
 use rmcp::transport::streamable_http_server::session::local::LocalSessionManager;
 use rmcp::transport::{StreamableHttpServerConfig, StreamableHttpService};
 use tokio::sync::Semaphore;
@@ -12,9 +13,6 @@ use super::retention::{RESUMABLE, Retention};
 use super::session::{Session, Terms};
 use crate::service::Service;
 use crate::service::client::Client;
-
-/// How long others wait for a lock if the server is killed.
-const TTL: Duration = Duration::from_secs(10);
 
 /// Models forget to release.
 const MAX_HOLD: Duration = Duration::from_secs(300);
@@ -32,7 +30,7 @@ pub(crate) fn endpoint(
     places: Arc<Semaphore>,
     retention: Retention,
 ) -> Endpoint {
-    let terms = Terms { ttl: TTL, max_hold: MAX_HOLD.min(max_hold) };
+    let terms = Terms { ttl: DEFAULT_TTL, max_hold: MAX_HOLD.min(max_hold) };
     let mut manager = LocalSessionManager::default();
     manager.session_config.keep_alive = Some(terms.max_hold);
     manager.session_config.completed_cache_ttl = RESUMABLE;

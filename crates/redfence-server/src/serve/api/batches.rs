@@ -25,7 +25,7 @@ pub(super) struct NewLeases {
     resources: BTreeSet<String>,
     /// Milliseconds until a lock expires without a heartbeat.
     #[serde(default = "default_ttl")]
-    #[schema(default = 10_000, minimum = 1)]
+    #[schema(default = default_ttl, minimum = 1)]
     ttl_ms: u64,
     /// Maximum time to wait for all locks together, in milliseconds.
     #[serde(default)]

@@ -7,6 +7,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use redfence::Timestamp;
+use redfence::lock::DEFAULT_TTL;
 use redfence::lock::error::ExtendError;
 use redfence::proto::semaphore::parse_permit;
 use serde::{Deserialize, Serialize};
@@ -72,7 +73,7 @@ pub(super) struct NewLease {
     /// Milliseconds until the lock expires without a heartbeat. Other clients wait up to this long if the
     /// holder crashes.
     #[serde(default = "default_ttl")]
-    #[schema(default = 10_000, minimum = 1)]
+    #[schema(default = default_ttl, minimum = 1)]
     ttl_ms: u64,
     /// Maximum time to wait for a held lock, in milliseconds.
     #[serde(default)]
@@ -86,7 +87,7 @@ pub(super) struct NewLease {
 }
 
 pub(super) fn default_ttl() -> u64 {
-    10_000
+    millis(DEFAULT_TTL)
 }
 
 /// A lock that this client holds.
