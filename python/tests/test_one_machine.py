@@ -162,7 +162,7 @@ def test_a_long_path_keeps_its_socket_in_the_directory(tmp_path: Path) -> None:
 def test_an_older_server_is_replaced_and_its_leases_continue(tmp_path: Path) -> None:
     with redfence.shared(directory=tmp_path) as rf, rf.lock("a", ttl=300) as lease:
         announcement = json.loads((tmp_path / "server.lock").read_text())
-        for version, is_replaced in [("99.0.0", False), ("0.3.10", True)]:
+        for version, is_replaced in [("99.0.0", False), ("0.4.0", False), ("0.3.10", True)]:
             server = pid(tmp_path)
             (tmp_path / "server.lock").write_text(json.dumps({**announcement, "version": version}))
             with redfence.shared(directory=tmp_path) as other:

@@ -20,6 +20,9 @@ pub(super) const LOG: &str = "server.log";
 pub(super) const PREVIOUS_LOG: &str = "server.previous.log";
 pub(super) const STORE: &str = "memory.sqlite";
 
+/// The first release whose server offers everything that the clients of this build use.
+const OLDEST_USABLE_SERVER: [u64; 3] = [0, 4, 0];
+
 /// What a ready server writes to its lock file. A server of 0.3.0 writes its URL instead.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Announcement {
@@ -29,11 +32,11 @@ pub(super) struct Announcement {
 }
 
 impl Announcement {
-    pub(super) fn is_older(&self) -> bool {
-        let numbers = |version: &str| -> Vec<u64> {
-            version.split(['.', '-', '+']).map_while(|part| part.parse().ok()).collect()
-        };
-        numbers(&self.version) < numbers(env!("CARGO_PKG_VERSION"))
+    /// Whether this build must replace the server. It leaves a merely older one running, because a restart ends
+    /// the read and write locks of the server's clients.
+    pub(super) fn is_outdated(&self) -> bool {
+        let numbers = self.version.split(['.', '-', '+']).map_while(|part| part.parse::<u64>().ok());
+        numbers.lt(OLDEST_USABLE_SERVER)
     }
 }
 

@@ -113,7 +113,7 @@ impl Hold {
                 }
                 Some(running) if stopping.is_some() && running.pid == stopping => {}
                 // Leases survive a restart, and the old server's clients reconnect to the new one.
-                Some(running) if !is_new && self.stop_if_older(&running) => stopping = running.pid,
+                Some(running) if !is_new && self.stop_if_outdated(&running) => stopping = running.pid,
                 Some(running) => return Ok(Running { is_new, ..running }),
                 None => match self.lock().map_err(|error| place.failed(error))? {
                     Some(_) if is_new => return Err(Error::NotStarted(directory(), self.end_of_log())),
@@ -129,9 +129,9 @@ impl Hold {
         Err(Error::Timeout(directory()))
     }
 
-    fn stop_if_older(&self, server: &Running) -> bool {
+    fn stop_if_outdated(&self, server: &Running) -> bool {
         self.settings.may_upgrade()
-            && server.announcement.as_ref().is_none_or(Announcement::is_older)
+            && server.announcement.as_ref().is_none_or(Announcement::is_outdated)
             && server.pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok())
     }
 
