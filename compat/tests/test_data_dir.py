@@ -17,11 +17,14 @@ from released.history import releases
 
 CHECKOUT = Path(__file__).parents[2]
 
-pytestmark = [
-    pytest.mark.skipif(sys.platform != "linux", reason="setting the server's clock needs LD_PRELOAD"),
-    # The first two releases have no --data-dir.
-    pytest.mark.parametrize("release", releases(CHECKOUT)[2:], ids=lambda release: release.version),
-]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="setting the server's clock needs LD_PRELOAD")
+
+
+def since(version):
+    """Runs a test for this release and all later ones."""
+    known = releases(CHECKOUT)
+    first = [release.version for release in known].index(version)
+    return pytest.mark.parametrize("release", known[first:], ids=lambda release: release.version)
 
 
 @pytest.fixture
@@ -56,10 +59,11 @@ def serve(program, recorded, tmp_path):
     return start
 
 
-def acquire(http, resource):
-    return http.post("/v1/leases", json={"resource": resource, "ttl_ms": 60_000})
+def acquire(http, resource, **fields):
+    return http.post("/v1/leases", json={"resource": resource, "ttl_ms": 60_000, **fields})
 
 
+@since("0.3.0")
 def test_a_held_lease_continues(serve, lease):
     path = f"/v1/leases/{lease['lease_id']}"
     with serve(60) as http:
@@ -72,13 +76,38 @@ def test_a_held_lease_continues(serve, lease):
         assert acquire(http, "held").raise_for_status().json()["token"] > lease["token"]
 
 
+@since("0.3.0")
 def test_a_lease_expires_while_no_server_runs(serve, lease):
     with serve(2 * 3600) as http:
         assert http.post(f"/v1/leases/{lease['lease_id']}/heartbeat").status_code == 410
         assert acquire(http, "held").raise_for_status().json()["token"] > lease["token"]
 
 
+@since("0.3.0")
 def test_tokens_continue_from_the_log(serve, lease):
     """A new node starts its tokens at the time, so with an earlier clock only the log can supply larger ones."""
     with serve(-3600) as http:
         assert acquire(http, "released").raise_for_status().json()["token"] > lease["token"]
+
+
+@since("0.4.0")
+def test_a_reader_excludes_writers_until_it_expires(serve, recorded):
+    slot = json.loads((recorded / "reader.json").read_text())["resource"]
+    with serve(60) as http:
+        assert acquire(http, "catalog", mode="write").status_code == 409
+        assert acquire(http, "catalog", mode="read").raise_for_status().json()["resource"] != slot
+    with serve(2 * 3600) as http:
+        acquire(http, "catalog", mode="write").raise_for_status()
+
+
+@since("0.4.0")
+def test_a_term_continues_with_its_value(serve, recorded):
+    term = json.loads((recorded / "term.json").read_text())
+    path = f"/v1/leases/{term['lease_id']}"
+    with serve(60) as http:
+        leader = http.get("/v1/leaders/scheduler").raise_for_status().json()["leader"]
+        assert (leader["token"], leader["value"]) == (term["token"], "recorded leader")
+        assert acquire(http, "scheduler", mode="leader").status_code == 409
+        http.post(f"{path}/heartbeat").raise_for_status()
+        http.delete(path).raise_for_status()
+        assert acquire(http, "scheduler", mode="leader").raise_for_status().json()["token"] > term["token"]

@@ -33,6 +33,10 @@ impl Fixture {
         matches!(self.release, "0.1.0" | "0.2.0")
     }
 
+    pub(crate) fn has_delayed_tasks(self) -> bool {
+        !matches!(self.release, "0.1.0" | "0.2.0" | "0.3.0")
+    }
+
     pub(crate) fn path(self, file: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade/fixtures").join(self.commit).join(file)
     }

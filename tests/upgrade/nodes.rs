@@ -18,10 +18,13 @@ pub(crate) async fn restarted(fixture: Fixture) -> Result {
 /// identity of the process that now holds it.
 pub(crate) async fn running(fixture: Fixture) -> Result {
     let nodes = LOGS.map(|log| fixture.redis(log));
-    for node in nodes.iter().filter(|node| node.ask(&["HEXISTS", "redfence:node", "life"])) {
-        let info: redis::InfoDict = node.ask(&["INFO"]);
-        let ids = ["run_id", "master_replid"].map(|field| info.get::<String>(field).expect(field));
-        node.ask::<()>(&["HSET", "redfence:node", "life", &ids.join(".")]);
+    // The field has one name in node record 2, and another in 3.
+    for field in ["life", "incarnation"] {
+        for node in nodes.iter().filter(|node| node.ask(&["HEXISTS", "redfence:node", field])) {
+            let info: redis::InfoDict = node.ask(&["INFO"]);
+            let ids = ["run_id", "master_replid"].map(|id| info.get::<String>(id).expect(id));
+            node.ask::<()>(&["HSET", "redfence:node", field, &ids.join(".")]);
+        }
     }
     tokens_continue(fixture, &nodes).await
 }

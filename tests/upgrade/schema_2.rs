@@ -59,6 +59,9 @@ pub(crate) async fn export(fixture: Fixture) -> Result {
     vector_search(store).await?;
     metadata(store).await?;
     dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
+    if fixture.has_delayed_tasks() {
+        delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
+    }
     repeated_calls(&memory).await?;
     let reservation = Reservation::known(fixture.reservation("sqlite"), 30);
     stores::budget(&Budget::new(memory.clone(), "budget"), &reservation).await?;
@@ -88,6 +91,9 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
     repeated_write(store.as_ref()).await?;
     let memory = SharedMemory::shared(store);
     dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
+    if fixture.has_delayed_tasks() {
+        delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
+    }
     repeated_calls(&memory).await?;
     stores::continue_work(fixture, name, memory).await
 }
@@ -189,5 +195,17 @@ async fn dead_tasks(queue: &TaskQueue) -> Result {
     assert!(queue.retry("dead").await?);
     let retried = queue.claim("new worker", LONG).await?.ok_or("no task")?;
     assert_eq!((retried.task.as_str(), retried.number), ("dead", 2));
+    Ok(())
+}
+
+/// Both tasks were delayed by a century.
+async fn delayed_tasks(queue: &TaskQueue) -> Result {
+    assert_eq!(queue.claim("new worker", LONG).await?, None);
+    let year_2120 = UNIX_EPOCH + Duration::from_secs(4_733_510_400);
+    let open = queue.list_open(None, 10).await?.tasks;
+    assert!(open.iter().all(|task| task.delayed_until > Some(year_2120) && !task.claimed), "{open:?}");
+    let found: Vec<_> =
+        open.iter().map(|task| (task.task.as_str(), &task.payload[..], task.claims)).collect();
+    assert_eq!(found, [("added", &b"added"[..], 0), ("given back", &b"given back"[..], 1)]);
     Ok(())
 }
