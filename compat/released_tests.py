@@ -1,4 +1,4 @@
-"""Runs the last release's own Python and CLI tests against the current build."""
+"""Runs a release's own Python and CLI tests against the current build."""
 
 import argparse
 import os
@@ -10,7 +10,7 @@ from released import history
 from released.cli_suite import CliSuite
 from released.python_suite import PythonSuite
 from released.results import Result, SetupError, Suite
-from released.verdict import ExpectedFailure, exceptions, judge
+from released.verdict import EXCEPTIONS, ExpectedFailure, exceptions, judge
 
 CHECKOUT = Path(__file__).resolve().parents[1]
 SUITES = ("python", "cli")
@@ -34,7 +34,10 @@ def run(suite: Suite, expected: dict[str, ExpectedFailure]) -> dict[str, Result]
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suite", nargs="?", choices=SUITES, help="the suite to run (default: both)")
-    chosen = parser.parse_args().suite
+    versions = sorted(file.stem for file in EXCEPTIONS.glob("*.toml"))
+    parser.add_argument("--release", choices=versions, help="the release whose tests run (default: the last)")
+    options = parser.parse_args()
+    chosen = options.suite
 
     binary = Path(os.environ.get("REDFENCE_BIN") or CHECKOUT / "target/debug/redfence").absolute()
     if not binary.is_file():
@@ -44,12 +47,12 @@ def main() -> int:
     for variable in ("REDFENCE_UPDATE", "TRYCMD"):
         os.environ.pop(variable, None)
 
-    expected = exceptions(SUITES)
-    release = history.releases(CHECKOUT)[-1]
+    release = history.release(CHECKOUT, options.release) if options.release else history.releases(CHECKOUT)[-1]
+    expected = exceptions(SUITES, EXCEPTIONS / f"{release.version}.toml")
     passed = failed = skipped = 0
     for name in [chosen] if chosen else SUITES:
         print(f"Running the {name} tests of release {release.version} against {binary}", flush=True)
-        folder = CHECKOUT / "target/released" / name
+        folder = CHECKOUT / "target/released" / f"{release.version}-{name}"
         history.extract(CHECKOUT, release, folder)
         suite = PythonSuite(CHECKOUT, folder) if name == "python" else CliSuite(CHECKOUT, folder, binary)
         verdict = judge(run(suite, expected[name]), expected[name])

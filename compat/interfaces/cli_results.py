@@ -5,6 +5,7 @@ Not covered: other situations, and the types of fields that were null.
 
 import json
 import os
+import re
 import shlex
 import signal
 import socket
@@ -23,6 +24,9 @@ EXPERIMENTS = {
     "simulate": "simulate --workers 2 --ops 2 --seed 1",
     "agents": "agents --agents 2 --documents 4 --think 0s --no-kill --no-freeze",
 }
+
+# A short experiment can end before these faults strike, and then has no such field.
+TIMED_FAULT = re.compile(r"\.faults_injected\.(node-restart|partition-majority)\b")
 
 # These run in order on one store.
 MEMORY = {
@@ -67,7 +71,7 @@ class Results:
     def facts(self) -> Iterator[str]:
         yield from (f"{name}: exit code {code}" for name, code in self.exits.items())
         for name, document in self.documents.items():
-            yield from of_sample(f"{name}:", document)
+            yield from (fact for fact in of_sample(f"{name}:", document) if not TIMED_FAULT.search(fact))
 
 
 def observe(program: Program, *options: str) -> Results:

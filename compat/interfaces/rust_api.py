@@ -1,4 +1,4 @@
-"""The public Rust API, from rustdoc JSON (written against format version 57).
+"""The public Rust API, from rustdoc JSON.
 
 Items are named by a public path, so moving one between private modules, or between the crates,
 changes no fact.
@@ -17,6 +17,9 @@ from .rust_syntax import Syntax, tagged
 
 # A crate's name and an item's ID in that crate's JSON.
 Key = tuple[str, int]
+
+# The format is unstable. Read rustdoc's changes to it before you accept another version.
+FORMAT_VERSION, RUST_VERSION = 57, "1.95"
 
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 
@@ -54,6 +57,11 @@ class _Exports:
     """Every public path of every item, following re-exports across the crates."""
 
     def __init__(self, crates: list[Any], released: Set[str]) -> None:
+        if other := {crate["format_version"] for crate in crates} - {FORMAT_VERSION}:
+            raise RuntimeError(
+                f"rustdoc wrote JSON in format {other.pop()}, and this check reads format {FORMAT_VERSION}. "
+                f"Run it with Rust {RUST_VERSION}, for example by setting RUSTUP_TOOLCHAIN={RUST_VERSION}."
+            )
         self.crates = {crate["index"][str(crate["root"])]["name"]: crate for crate in crates}
         self.released = {fact.split()[0] for fact in released if fact.split()[1] != "is"}
         self.definitions = {

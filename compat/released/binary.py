@@ -10,7 +10,7 @@ from . import history
 def build(checkout: Path, release: history.Release) -> Path:
     """Builds it once, unoptimized, and keeps only the binary."""
     folder = checkout / "target/released"
-    binary, source = folder / f"redfence-{release.commit}", folder / "source"
+    binary, source = folder / f"redfence-{release.commit}", folder / f"source-{release.commit}"
     if not binary.is_file():
         history.extract(checkout, release, source)
         options = ["--locked", "--package=redfence-cli", "--bin=redfence", "--config=profile.dev.debug=false"]

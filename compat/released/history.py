@@ -26,6 +26,13 @@ def releases(checkout: Path) -> list[Release]:
     return [Release(*row) for row in rows]
 
 
+def release(checkout: Path, version: str) -> Release:
+    for each in releases(checkout):
+        if each.version == version:
+            return each
+    raise SetupError(f"the table of releases in {TABLE} has no row for {version}")
+
+
 def extract(checkout: Path, release: Release, folder: Path) -> None:
     """Replaces `folder` with the files of the release."""
     archive = subprocess.run(["git", "archive", f"{release.commit}^{{commit}}"], cwd=checkout, capture_output=True)

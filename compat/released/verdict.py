@@ -7,7 +7,8 @@ import tomllib
 
 from .results import Result, SetupError
 
-EXCEPTIONS = Path(__file__).with_name("exceptions.toml")
+# One file for each release whose tests run.
+EXCEPTIONS = Path(__file__).with_name("exceptions")
 
 
 @dataclass(frozen=True)
@@ -28,7 +29,7 @@ class Verdict:
     skipped: dict[str, str] = field(default_factory=dict)
 
 
-def exceptions(suites: tuple[str, ...], file: Path = EXCEPTIONS) -> dict[str, dict[str, ExpectedFailure]]:
+def exceptions(suites: tuple[str, ...], file: Path) -> dict[str, dict[str, ExpectedFailure]]:
     """The expected failures, by suite and test."""
     listed: dict[str, dict[str, ExpectedFailure]] = {suite: {} for suite in suites}
     for suite, tests in tomllib.loads(file.read_text(encoding="utf-8")).items():
@@ -45,7 +46,7 @@ def judge(results: dict[str, Result], expected: dict[str, ExpectedFailure]) -> V
     """An expected failure counts as skipped. An entry that no longer applies is a failure."""
     verdict = Verdict()
     for test in sorted(expected.keys() - results.keys()):
-        verdict.failed[test] = f"{EXCEPTIONS.name} lists this test, but the release does not have it"
+        verdict.failed[test] = "the exceptions list this test, but the release does not have it"
     for test, result in sorted(results.items()):
         entry = expected.get(test)
         if result.status == "skipped":
@@ -57,7 +58,7 @@ def judge(results: dict[str, Result], expected: dict[str, ExpectedFailure]) -> V
         elif entry.explains(result):
             verdict.skipped[test] = f"expected failure: {entry.reason}"
         elif result.status == "passed":
-            verdict.failed[test] = f"this test passes; remove it from {EXCEPTIONS.name}"
+            verdict.failed[test] = "this test passes; remove it from the release's exceptions"
         else:
-            verdict.failed[test] = f"{result.output}\n{EXCEPTIONS.name} expects a failure with {entry.output!r}"
+            verdict.failed[test] = f"{result.output}\nits exception expects a failure with {entry.output!r}"
     return verdict

@@ -6,7 +6,7 @@ import pytest
 from released import cli_suite, history
 from released.python_suite import PythonSuite
 from released.results import Result, SetupError
-from released.verdict import ExpectedFailure, exceptions, judge
+from released.verdict import EXCEPTIONS, ExpectedFailure, exceptions, judge
 from released_tests import SUITES, run
 
 LISTED = {"t": ExpectedFailure(reason="the version differs", output="0.1.0")}
@@ -44,8 +44,9 @@ def test_an_incomplete_exception_is_refused(tmp_path, text, problem):
         exceptions(SUITES, tmp_path / "exceptions.toml")
 
 
-def test_the_recorded_exceptions_are_complete():
-    assert set(exceptions(SUITES)) == set(SUITES)
+def test_the_recorded_exceptions_are_complete(checkout):
+    for release in history.releases(checkout)[2:]:
+        assert set(exceptions(SUITES, EXCEPTIONS / f"{release.version}.toml")) == set(SUITES)
 
 
 @pytest.mark.parametrize(

@@ -1,138 +1,30 @@
-"""Clients of release 0.3.0 and of this build meet on three Redis nodes, which the first new write converts.
-
-`scripts/test long fleet` runs this file. Its name keeps it out of `pytest compat`, because it builds that release.
-"""
+"""Clients of release 0.3.0 and of this build meet on three Redis nodes, which the first new write converts."""
 
 import json
-import os
 import signal
-import socket
 import subprocess
-import sys
-import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
-import httpx
 import pytest
-from interfaces.program import PATIENT, TIMEOUT, Program, next_document
-from released import binary, history
+from interfaces.program import PATIENT, Program, next_document
 
-CHECKOUT = Path(__file__).resolve().parents[1]
+from .processes import (
+    CONFIGURATION,
+    CURRENT_BINARY,
+    HELD,
+    LOST,
+    NO_QUORUM,
+    Client,
+    Node,
+    lease,
+    python_client,
+    wait_until,
+)
 
-# The last release with node record 2.
-OLD_VERSION = "0.3.0"
+OLD_VERSION, NODE_RECORD = "0.3.0", "2"
 
 UPGRADE = "upgrade this client"
 CONVERTED = "converted the node record to version 3"
-NO_QUORUM, HELD, CONFIGURATION, LOST = 69, 75, 78, 79
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.05)
-
-
-class Node:
-    """A Redis server that keeps only the dumps that a test asks for."""
-
-    def __init__(self, folder: Path) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.port = str(probe.getsockname()[1])
-        self.folder = folder
-        folder.mkdir()
-        self.start()
-
-    def start(self) -> None:
-        command = ["redis-server", "--bind", "127.0.0.1", "--port", self.port, "--save", ""]
-        self.process = subprocess.Popen(command, cwd=self.folder, stdout=subprocess.DEVNULL)
-        wait_until(lambda: self.ask("PING") == "PONG")
-
-    def stop(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def crash(self) -> None:
-        self.stop()
-        self.start()
-
-    def ask(self, *words: str) -> str:
-        command = ["redis-cli", "-p", self.port, *words]
-        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
-
-    def field(self, name: str) -> str:
-        return self.ask("HGET", "redfence:node", name)
-
-    def writes(self) -> str:
-        """Changes whenever the data does."""
-        return next(line for line in self.ask("INFO", "persistence").split() if line.startswith("rdb_changes_since"))
-
-
-@dataclass
-class Client:
-    """One release's binary, with the list of nodes."""
-
-    program: Program
-
-    def run(self, *args: str, code: int | tuple[int, ...] = 0) -> subprocess.CompletedProcess[str]:
-        with self.program.start(PATIENT, *args, stderr=subprocess.PIPE) as process:
-            stdout, stderr = process.communicate()
-        assert process.returncode in ([code] if isinstance(code, int) else code), f"{args}: {stdout}{stderr}"
-        return subprocess.CompletedProcess(args, process.returncode, stdout, stderr)
-
-    def acquire(self, resource: str, *args: str) -> Any:
-        return json.loads(self.run("acquire", resource, "--ttl=1h", *args).stdout)
-
-    @contextmanager
-    def serve(self, *args: str) -> Iterator[httpx.Client]:
-        with (
-            self.program.start("serve", "--listen=127.0.0.1:0", "--json", PATIENT, *args) as server,
-            httpx.Client(base_url=next_document(server)["url"], timeout=TIMEOUT, trust_env=False) as http,
-        ):
-            yield http
-
-
-@pytest.fixture(scope="session")
-def old_binary() -> Path:
-    if named := os.environ.get("REDFENCE_OLD_BIN"):
-        return Path(named).resolve()
-    [release] = [each for each in history.releases(CHECKOUT) if each.version == OLD_VERSION]
-    return binary.build(CHECKOUT, release)
-
-
-@pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[list[Node]]:
-    with ExitStack() as stack:
-        started = []
-        for number in range(3):
-            started.append(Node(tmp_path / f"node-{number}"))
-            stack.callback(started[-1].stop)
-        yield started
-
-
-@pytest.fixture
-def old(old_binary: Path, nodes: list[Node], tmp_path: Path) -> Client:
-    urls = ",".join(f"redis://127.0.0.1:{node.port}" for node in nodes)
-    client = Client(Program(old_binary, tmp_path, {"REDFENCE_NODES": urls}))
-    # With a floor above the clock, only the counters of the nodes can supply larger tokens.
-    client.run("init", f"--floor={time.time_ns() // 500}")
-    assert [node.field("version") for node in nodes] == ["2"] * 3
-    return client
-
-
-@pytest.fixture
-def new(old: Client) -> Client:
-    current = Path(os.environ.get("REDFENCE_BIN") or CHECKOUT / "target/debug/redfence")
-    return Client(replace(old.program, binary=current.resolve()))
-
-
-def lease(http: httpx.Client, resource: str) -> httpx.Response:
-    return http.post("/v1/leases", json={"resource": resource, "ttl_ms": 300_000})
 
 
 def test_a_running_job_is_stopped_before_the_next_holder_starts(old: Client, new: Client, tmp_path: Path) -> None:
@@ -275,17 +167,14 @@ with redfence.shared(directory=sys.argv[1]) as rf, rf.lock(sys.argv[2], ttl=300)
 
 
 @pytest.mark.parametrize("name", ["data", "long" * 25], ids=["short", "long"])
-def test_python_clients_of_a_shared_directory_outlast_the_upgrade(old_binary: Path, tmp_path: Path, name: str) -> None:
-    [release] = [each for each in history.releases(CHECKOUT) if each.version == OLD_VERSION]
-    history.extract(CHECKOUT, release, tmp_path / "old")
+def test_python_clients_of_a_shared_directory_outlast_the_upgrade(
+    old_binary: Path, old_checkout: Path, tmp_path: Path, name: str
+) -> None:
     directory = tmp_path / name
-    current = Path(os.environ.get("REDFENCE_BIN") or CHECKOUT / "target/debug/redfence").resolve()
-    new = Client(Program(current, tmp_path, {"REDFENCE_SHARED": str(directory)}))
-    environment = {"PYTHONPATH": str(tmp_path / "old/python/src"), "REDFENCE_BIN": str(old_binary)}
+    new = Client(Program(CURRENT_BINARY, tmp_path, {"REDFENCE_SHARED": str(directory)}))
 
     def old_client(resource: str) -> subprocess.Popen[str]:
-        command, pipe = [sys.executable, "-c", SHARED_CLIENT, str(directory), resource], subprocess.PIPE
-        client = subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment)
+        client = python_client(old_checkout, old_binary, SHARED_CLIENT, str(directory), resource)
         assert client.stdout is not None and int(client.stdout.readline()) > 0
         return client
 

@@ -1,6 +1,14 @@
+"""The Rust API is compatible with the releases.
+
+This reads rustdoc's unstable JSON, so it runs in `scripts/test long api`. Its name keeps it out of `pytest compat`.
+"""
+
+from pathlib import Path
+
 import pytest
 from interfaces import cargo, rust_api
 from interfaces.facts import baseline, breaks, check
+from tests.crates import MANIFEST, crate
 
 # Name: (released source, current source). Each case is a module of one small crate.
 BREAKS = {
@@ -37,23 +45,15 @@ ADDITIONS = {
     "moved": ("pub struct S; pub fn f(_: S) {}", "mod m { pub struct S; } pub use m::*; pub fn f(_: m::S) {}"),
     "shorter_path": ("pub mod m { pub struct S; }", "pub mod m { pub struct S; } pub use m::S;"),
 }
-MANIFEST = '[workspace]\n[package]\nname = "redfence"\nversion = "0.1.0"\nedition = "2024"\n[features]\n'
 
 
-@pytest.mark.rustdoc
-def test_the_rust_api_is_compatible(checkout):
-    check("rust", rust_api.facts(cargo.rustdoc(checkout), baseline("rust")))
+def test_the_rust_api_is_compatible():
+    check("rust", rust_api.facts(cargo.rustdoc(Path(__file__).parents[1]), baseline("rust")))
 
 
-def test_the_features_are_compatible(checkout):
-    check("features", cargo.features(checkout))
-
-
-def crate(folder, source="", features=""):
-    (folder / "src").mkdir(parents=True)
-    (folder / "src/lib.rs").write_text(f"#![allow(unused)]\n{source}")
-    (folder / "Cargo.toml").write_text(MANIFEST + features)
-    return folder
+def test_another_rustdoc_format_is_refused():
+    with pytest.raises(RuntimeError, match="format 999.*Rust 1.95"):
+        list(rust_api.facts([{"format_version": 999}]))
 
 
 def test_api_breaks_fail_and_additions_pass(tmp_path):
@@ -82,16 +82,3 @@ def test_new_protocol_items_are_recorded_only_up_to_0_3_0(tmp_path, version, rec
     assert ("redfence_proto::Machine::step fn()" in stable) == recorded
     assert any("proto::" in fact for fact in stable) == recorded
     assert breaks(stable, rust_api.facts(crates, stable)) == []
-
-
-@pytest.mark.parametrize(
-    ("features", "broken"),
-    [
-        ('default = ["c"]\na = []\nb = []\nc = ["a"]', []),
-        ('default = ["a"]\na = []', ["redfence/b"]),
-        ("default = []\na = []\nb = []", ["redfence/default enables a"]),
-    ],
-)
-def test_feature_breaks_fail_and_additions_pass(tmp_path, features, broken):
-    released = cargo.features(crate(tmp_path / "old", features='default = ["a"]\na = []\nb = []'))
-    assert breaks(released, cargo.features(crate(tmp_path / "new", features=features))) == broken

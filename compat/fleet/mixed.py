@@ -1,0 +1,195 @@
+"""Running clients of release 0.4.0 keep working beside those of this build, on the same nodes and stores."""
+
+import json
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import httpx
+import pytest
+from interfaces.program import Program
+
+from .processes import CHECKOUT, CURRENT_BINARY, HELD, LOST, Client, Node, lease, python_client, wait_until
+
+OLD_VERSION, NODE_RECORD = "0.4.0", "3"
+
+
+@pytest.fixture(params=["old-first", "new-first"])
+def clients(request: pytest.FixtureRequest, old: Client, new: Client) -> tuple[Client, Client]:
+    return (old, new) if request.param == "old-first" else (new, old)
+
+
+def restart_each(nodes: list[Node], joiners: tuple[Client, Client]) -> None:
+    """Every node loses its data in turn. The clients take turns to rejoin it."""
+    for number, node in enumerate(nodes):
+        node.crash()
+        joiners[number % 2].run("join")
+
+
+def test_jobs_of_both_releases_exclude_each_other_through_restarts(
+    clients: tuple[Client, Client], nodes: list[Node], tmp_path: Path
+) -> None:
+    log, counter, stop = (tmp_path / name for name in ("log", "counter", "stop"))
+    counter.write_text("0")
+    job = 'n=$(cat counter); sleep 0.02; echo $((n + 1)) >counter; echo "$REDFENCE_TOKEN" >>log'
+    runs = [0] * 4
+
+    def repeat(worker: int) -> None:
+        while not stop.exists():
+            clients[worker % 2].run("run", "job", "--ttl=20s", "-c", job)
+            runs[worker] += 1
+
+    with ThreadPoolExecutor(len(runs)) as pool:
+        workers = [pool.submit(repeat, worker) for worker in range(len(runs))]
+
+        def await_progress() -> None:
+            goal = max(runs) + 3
+            wait_until(lambda: min(runs) >= goal or any(worker.done() for worker in workers))
+
+        try:
+            for number, node in enumerate(nodes * 2):
+                await_progress()
+                node.crash()
+                clients[number % 2].run("join")
+            await_progress()
+        finally:
+            stop.touch()
+        for worker in workers:
+            worker.result()
+
+    tokens = [int(line) for line in log.read_text().split()]
+    assert tokens == sorted(set(tokens))
+    assert int(counter.read_text()) == len(tokens) == sum(runs)
+
+
+def test_a_running_job_keeps_its_lock_while_the_other_release_rejoins_every_node(
+    clients: tuple[Client, Client], nodes: list[Node], tmp_path: Path
+) -> None:
+    holder, other = clients
+    token = tmp_path / "token"
+
+    def expiry() -> float:
+        """Moves with each extension."""
+        return time.monotonic() + int(nodes[0].ask("PTTL", "job")) / 1000
+
+    job = 'echo "$REDFENCE_TOKEN" >token; until [ -e stop ]; do sleep 0.1; done'
+    with holder.program.start("run", "job", "--ttl=10s", "-c", job) as running:
+        wait_until(token.exists)
+        restart_each(nodes, (other, other))
+        copied = expiry()
+        wait_until(lambda: expiry() > copied + 1 or running.poll() is not None)
+        other.run("acquire", "job", "--nowait", code=HELD)
+        (tmp_path / "stop").touch()
+        assert running.wait() == 0
+    assert other.acquire("job", "--nowait")["token"] > int(token.read_text())
+
+
+def test_a_handle_is_extended_released_and_broken_by_the_other_release(
+    clients: tuple[Client, Client], nodes: list[Node]
+) -> None:
+    holder, other = clients
+    released, broken = holder.acquire("released"), holder.acquire("broken")
+    restart_each(nodes, clients)
+    other.run("extend", "released", "--owner", released["owner"], "--ttl=2h")
+    other.run("release", "released", "--owner", released["owner"])
+    other.run("break", "broken", "--reason=test", "--yes")
+    for resource, handle in (("released", released), ("broken", broken)):
+        holder.run("extend", resource, "--owner", handle["owner"], code=LOST)
+        assert holder.acquire(resource, "--nowait")["token"] > handle["token"]
+
+
+def test_servers_of_both_releases_share_leases_and_fence_one_store(
+    clients: tuple[Client, Client], tmp_path: Path
+) -> None:
+    store = f"--store=sqlite:{tmp_path / 'memory.sqlite'}"
+    with clients[0].serve(store) as one, clients[1].serve(store) as other:
+        first = lease(one, "plan").raise_for_status().json()
+        path, under_first = f"/v1/leases/{first['lease_id']}", {"redfence-lease": first["lease_id"]}
+        assert lease(other, "plan").status_code == 409
+        other.post(f"{path}/heartbeat").raise_for_status()
+        other.put("/v1/memory/plan", content="first", headers=under_first).raise_for_status()
+        assert other.delete(path).raise_for_status().json()["outcome"] == "released"
+
+        second = lease(other, "plan").raise_for_status().json()
+        assert second["token"] > first["token"]
+        under_second = {"redfence-lease": second["lease_id"]}
+        other.put("/v1/memory/plan", content="second", headers=under_second).raise_for_status()
+        assert one.put("/v1/memory/plan", content="late", headers=under_first).status_code in (409, 410)
+        assert one.get("/v1/memory/plan").raise_for_status().text == "second"
+
+
+def test_readers_leaders_and_delayed_tasks_are_seen_by_the_other_release(
+    clients: tuple[Client, Client], tmp_path: Path
+) -> None:
+    def acquire(http: httpx.Client, resource: str, mode: str, **fields: object) -> httpx.Response:
+        return http.post("/v1/leases", json={"resource": resource, "ttl_ms": 300_000, "mode": mode, **fields})
+
+    store = f"--store=sqlite:{tmp_path / 'memory.sqlite'}"
+    with clients[0].serve(store) as one, clients[1].serve(store) as other:
+        readers = [(http, acquire(http, "catalog", "read").raise_for_status().json()) for http in (other, one)]
+        for http, reader in readers:
+            assert acquire(other, "catalog", "write").status_code == 409
+            http.delete(f"/v1/leases/{reader['lease_id']}").raise_for_status()
+        acquire(other, "catalog", "write", wait_ms=30_000).raise_for_status()
+        assert acquire(one, "catalog", "read").status_code == 409
+
+        term = acquire(one, "scheduler", "leader", value="first").raise_for_status().json()
+        wait_until(lambda: other.get("/v1/leaders/scheduler").json()["leader"])
+        leader = other.get("/v1/leaders/scheduler").json()["leader"]
+        assert (leader["token"], leader["value"]) == (term["token"], "first")
+        assert acquire(other, "scheduler", "leader", value="second").status_code == 409
+
+        for task, delay in (("later", 3_600_000), ("now", 0)):
+            one.post("/v1/tasks/jobs", json={"task": task, "payload": "", "delay_ms": delay}).raise_for_status()
+        claim = {"holder": "worker", "claim_ms": 300_000}
+        assert other.post("/v1/tasks/jobs/claim", json=claim).raise_for_status().json()["task"] == "now"
+        assert other.post("/v1/tasks/jobs/claim", json=claim).status_code == 204
+
+
+# Holds every kind of lease while the other client starts, and then competes with it for one counter.
+SHARED_CLIENT = """
+import sys, time, redfence
+directory, name = sys.argv[1:]
+with (
+    redfence.shared(directory=directory) as rf,
+    rf.lock(f"{name}/lock", ttl=3) as lock,
+    rf.read_lock("catalog", ttl=3) as reader,
+    rf.write_lock(f"{name}/write", ttl=3) as writer,
+    rf.election(f"{name}/leader", ttl=3).campaign(name) as term,
+):
+    print("holding", flush=True)
+    sys.stdin.readline()
+    for _ in range(100):
+        rf.memory.update("count", lambda count: (count or 0) + 1, lock=True, wait=None)
+    # A lease that is held for longer than its TTL has been renewed.
+    until = time.monotonic() + 3
+    while time.monotonic() < until:
+        for lease in (lock, reader, writer, term):
+            lease.check()
+        time.sleep(0.05)
+    assert rf.election(f"{name}/leader").leader().value == name
+"""
+
+
+@pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids=["old-first", "new-first"])
+def test_clients_of_a_shared_directory_keep_every_kind_of_lease(
+    old_binary: Path, old_checkout: Path, tmp_path: Path, order: tuple[str, str]
+) -> None:
+    directory = str(tmp_path / "data")
+    builds = {"old": (old_checkout, old_binary), "new": (CHECKOUT, CURRENT_BINARY)}
+    commands = [Client(Program(binary, tmp_path, {"REDFENCE_SHARED": directory})) for _, binary in builds.values()]
+    running: list[subprocess.Popen[str]] = []
+    with ExitStack() as stack:
+        for name in order:
+            client = stack.enter_context(python_client(*builds[name], SHARED_CLIENT, directory, name))
+            stack.callback(client.kill)
+            assert client.stdout is not None and client.stdout.readline() == "holding\n"
+            running.append(client)
+            for command in commands:
+                command.run("acquire", f"{name}/lock", "--nowait", code=HELD)
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda client: client.communicate("\n"), running))
+        assert [client.returncode for client in running] == [0, 0]
+    assert [json.loads(command.run("memory", "get", "count").stdout) for command in commands] == [200, 200]
