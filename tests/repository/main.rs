@@ -2,5 +2,6 @@
 
 mod documents;
 mod imports;
+mod long_checks;
 mod rooms;
 mod rules;
