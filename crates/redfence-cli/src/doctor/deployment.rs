@@ -16,7 +16,7 @@ pub(super) struct Deployment {
     pub(super) tested: &'static str,
 }
 
-const REDIS_VERSIONS: &str = "Redis 7.0.15, Redis 8.8.0, Valkey 9.1.0";
+const REDIS_VERSIONS: &str = "Redis 6.2.6, 7.0.15, 8.8.0; Valkey 9.1.0";
 
 const QUORUM: Deployment = Deployment {
     kind: "redis-quorum",
@@ -71,7 +71,7 @@ const POSTGRES: Deployment = Deployment {
     name: "PostgreSQL, alone or with a synchronous standby",
     guaranteed: "One holder and increasing tokens, also through a restart or a synchronous promotion.",
     failover: "No locks until a primary accepts writes. Leases that last that long survive.",
-    tested: "PostgreSQL 13.23, 15.18, 18.6; PgBouncer 1.18.0",
+    tested: "PostgreSQL 15.18; PgBouncer 1.18.0",
 };
 
 const POSTGRES_ASYNCHRONOUS: Deployment = Deployment {
@@ -79,7 +79,7 @@ const POSTGRES_ASYNCHRONOUS: Deployment = Deployment {
     name: "PostgreSQL with an asynchronous standby",
     guaranteed: "The same until a promotion, which can lose the latest leases, fences and writes. Token order then depends on the clocks.",
     failover: "No locks until a primary accepts writes. A lost lease admits a second holder at once.",
-    tested: "PostgreSQL 13.23, 15.18, 18.6",
+    tested: "PostgreSQL 15.18",
 };
 
 const ETCD: Deployment = Deployment {
