@@ -1,6 +1,6 @@
 //! Runs the Rust examples of the README and the manual as documentation tests.
 
-#[cfg(all(feature = "embedded", feature = "sqlite"))]
+#[cfg(all(feature = "embedded", feature = "memory"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
 

@@ -1,0 +1,18 @@
+"""The Python example of the repository's README, run from its own text. The Rust example is a documentation test."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from support import LIMIT
+
+import redfence
+
+
+def test_three_agents_count_to_300(tmp_path, monkeypatch):
+    readme = (Path(__file__).parents[2] / "README.md").read_text()
+    [program] = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
+    monkeypatch.setenv("PYTHONPATH", str(Path(redfence.__file__).parents[1]))
+    command = [sys.executable, "-W", "error", "-c", program]
+    assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=LIMIT) == "300\n"
