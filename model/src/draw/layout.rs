@@ -1,5 +1,6 @@
 //! Where everything goes.
 
+use super::Options;
 use super::parts::shown;
 use crate::trace::{LaneKind, Moment, Trace};
 
@@ -13,8 +14,8 @@ const BOLD: usize = 44;
 const CLIENT: i32 = 84;
 const NODE: i32 = 92;
 const HEAD: i32 = 92;
-/// The same without title and legend.
-const BARE_HEAD: i32 = 42;
+/// The part of `HEAD` that holds the lane headings.
+pub(super) const NAMES: i32 = 38;
 /// Below the last step: how bars go on.
 const TAIL: i32 = 46;
 const LINE: i32 = 15;
@@ -74,11 +75,13 @@ pub(super) struct Layout {
     pub(super) keys: Vec<KeySpan>,
     /// Moments at which there is more than one holder.
     pub(super) overlaps: Vec<Span>,
+    /// Moments at which a client, given by its number, is paused.
+    pub(super) pauses: Vec<(usize, Span)>,
 }
 
 impl Layout {
     /// For this trace.
-    pub(super) fn new(trace: &Trace, bare: bool) -> Self {
+    pub(super) fn new(trace: &Trace, Options { bare, title, .. }: Options<'_>) -> Self {
         let left = if bare { BARE } else { TEXT };
         let mut x = left;
         let lanes: Vec<(String, i32)> = trace
@@ -98,9 +101,9 @@ impl Layout {
             .collect();
         let width = if bare { x + 56 } else { LEGEND.max(x + 56) };
         let letters = usize::try_from((width - 24) * 10 / TITLE_LETTERS).unwrap_or(0);
-        let title = wrap(&format!("{}: {}", trace.scenario, trace.shows), letters);
+        let title = wrap(title.unwrap_or(&format!("{}: {}", trace.scenario, trace.shows)), letters);
         let more_lines = i32::try_from(title.len() - 1).unwrap_or(0);
-        let head = if bare { BARE_HEAD } else { HEAD + more_lines * TITLE_LINE };
+        let head = if bare { NAMES } else { HEAD + more_lines * TITLE_LINE };
         let mut y = head + 28;
         let mut rows = vec![(head, y)];
         for (step, text) in trace.steps.iter().zip(&texts) {
@@ -125,7 +128,9 @@ impl Layout {
             validities: Vec::new(),
             keys: Vec::new(),
             overlaps: overlaps(trace),
+            pauses: Vec::new(),
         };
+        layout.pauses = layout.pauses_of(trace);
         layout.keys = layout.keys_of(trace);
         layout.validities = layout.validities_of(trace);
         layout
@@ -187,6 +192,15 @@ impl Layout {
     /// By which colour a lane goes: that of its client.
     pub(super) fn colour(&self, lane: &str) -> &'static str {
         self.clients.iter().position(|client| client == lane).map_or("", colour)
+    }
+
+    fn pauses_of(&self, trace: &Trace) -> Vec<(usize, Span)> {
+        let of = |(client, lane): (usize, &String)| {
+            let is_paused =
+                |moment: &Moment| moment.clients.iter().any(|it| it.lane == *lane && it.pace == "paused");
+            spans(trace, |moment| is_paused(moment).then_some(client))
+        };
+        self.clients.iter().enumerate().flat_map(of).collect()
     }
 
     fn keys_of(&self, trace: &Trace) -> Vec<KeySpan> {

@@ -5,12 +5,15 @@
 //! frames side by side at one moment are the violation.
 
 mod layout;
+mod legend;
 mod parts;
+
+use std::ops::Range;
 
 use maud::{Markup, PreEscaped, html};
 
 use crate::trace::Trace;
-use layout::Layout;
+use layout::{Layout, NAMES};
 
 /// How a trace is drawn.
 #[derive(Clone, Copy, Default)]
@@ -21,6 +24,8 @@ pub struct Options<'a> {
     pub link: Option<&'a dyn Fn(usize) -> String>,
     /// Without the sentences: for two pictures side by side.
     pub bare: bool,
+    /// Replaces the default title, which is the scenario's name and description.
+    pub title: Option<&'a str>,
 }
 
 /// The diagram as a document of its own.
@@ -31,28 +36,71 @@ pub fn svg(trace: &Trace, options: Options<'_>) -> String {
 
 /// The diagram as a part of a page.
 pub fn picture(trace: &Trace, options: Options<'_>) -> Markup {
-    let layout = Layout::new(trace, options.bare);
-    let (width, height) = (layout.width, layout.height);
-    let role = if options.link.is_some() { "group" } else { "img" };
+    let layout = Layout::new(trace, options);
+    let content = html! {
+        title { (layout.title.join(" ")) }
+        desc { (described(trace)) }
+        (paper(&layout))
+        @if !options.bare { (legend::heading(trace, &layout)) }
+        (parts::names(trace, &layout))
+        (steps(trace, &layout, options))
+    };
+    slice(&layout, "rf", role(options), 0..layout.height, &content)
+}
+
+/// The diagram in horizontal slices, so that a page can keep the lane headings in place and reveal the steps.
+///
+/// Everything that belongs to one step has a `data-step` attribute. Bars and arrows span several steps: they
+/// are inside `svg.spans`, which clips them at its height.
+pub fn sliced(trace: &Trace, options: Options<'_>) -> Markup {
+    let layout = Layout::new(trace, options);
+    let (start, _) = layout.row(0);
+    let body = html! { desc { (described(trace)) } (paper(&layout)) (steps(trace, &layout, options)) };
     html! {
-        svg xmlns="http://www.w3.org/2000/svg" class="rf" role=(role) aria-labelledby="rf-title rf-desc"
-            viewBox=(format!("0 0 {width} {height}")) width=(width) height=(height) {
-            title id="rf-title" { (trace.scenario) ": " (trace.shows) }
-            desc id="rf-desc" { (described(trace)) }
-            style { (PreEscaped(include_str!("style.css"))) }
-            rect class="paper" width=(width) height=(height) {}
-            @if !options.bare { (parts::heading(trace, &layout)) }
-            (parts::names(trace, &layout))
-            (parts::rows(trace, &layout, options))
-            (parts::ticks(trace, &layout))
-            (parts::harm(&layout))
-            (parts::lanes(trace, &layout))
-            (parts::keys(&layout))
-            (parts::validities(&layout))
-            (parts::messages(trace, &layout))
-            (parts::marks(trace, &layout))
-            (parts::values(trace, &layout))
+        div class="slices" style=(format!("--width: {}px", layout.width)) {
+            @if !options.bare {
+                (slice(&layout, "rf", "group", 0..start - NAMES, &legend::heading(trace, &layout)))
+            }
+            (slice(&layout, "rf headings", "group", start - NAMES..start, &parts::names(trace, &layout)))
+            (slice(&layout, "rf rows", role(options), start..layout.height, &body))
         }
+    }
+}
+
+fn slice(layout: &Layout, class: &str, role: &str, rows: Range<i32>, content: &Markup) -> Markup {
+    let (width, height) = (layout.width, rows.end - rows.start);
+    html! {
+        svg xmlns="http://www.w3.org/2000/svg" class=(class) role=(role)
+            viewBox=(format!("0 {} {width} {height}", rows.start)) width=(width) height=(height) { (content) }
+    }
+}
+
+/// Screen readers do not announce links inside an image.
+fn role(options: Options<'_>) -> &'static str {
+    if options.link.is_some() { "group" } else { "img" }
+}
+
+fn paper(layout: &Layout) -> Markup {
+    html! {
+        style { (PreEscaped(include_str!("style.css"))) }
+        rect class="paper" width=(layout.width) height=(layout.height) {}
+    }
+}
+
+/// Everything below the lane headings.
+fn steps(trace: &Trace, layout: &Layout, options: Options<'_>) -> Markup {
+    html! {
+        (parts::rows(trace, layout, options))
+        (parts::lanes(trace, layout))
+        svg class="spans" width=(layout.width) height=(layout.height) {
+            (parts::ticks(trace, layout))
+            (parts::harm(layout))
+            (parts::pauses(layout))
+            (parts::keys(layout))
+            (parts::validities(layout))
+            (parts::messages(trace, layout))
+        }
+        (parts::marks(trace, layout))
     }
 }
 

@@ -3,19 +3,8 @@
 use maud::{Markup, html};
 
 use super::Options;
-use super::layout::{Layout, TITLE_LINE, colour, newly};
-use crate::trace::{LaneKind, Mark, MarkKind, Message, STORED_VALUE, Trace, Unit};
-
-/// Title and legend.
-pub(super) fn heading(trace: &Trace, layout: &Layout) -> Markup {
-    let offset = |line: usize| i32::try_from(line).unwrap_or(0) * TITLE_LINE;
-    html! {
-        @for (index, line) in layout.title.iter().enumerate() {
-            text class="title" x="12" y=(22 + offset(index)) { (line) }
-        }
-        g transform=(format!("translate(0 {})", offset(layout.title.len() - 1))) { (legend(trace)) }
-    }
-}
+use super::layout::{Layout, colour, newly};
+use crate::trace::{Fence, LaneKind, Mark, MarkKind, Message, RESOURCE, STORED_VALUE, Step, Trace, Unit};
 
 /// Names of the lanes.
 pub(super) fn names(trace: &Trace, layout: &Layout) -> Markup {
@@ -43,46 +32,29 @@ pub(super) fn names(trace: &Trace, layout: &Layout) -> Markup {
     }
 }
 
-fn legend(trace: &Trace) -> Markup {
-    let left = match trace.clock.unit {
-        Unit::None => "no clocks: keys may expire at any time",
-        Unit::Tick => "+n: ticks left at the end",
-        Unit::Microsecond => "+n: milliseconds left at the end",
-    };
-    html! {
-        g class="a" {
-            rect class="bar" x="12" y="34" width="8" height="14" {}
-            rect class="bar validity line" x="110" y="34" width="16" height="14" {}
-        }
-        text class="faint" x="26" y="45" { "live key" }
-        text class="faint" x="132" y="45" { "lease validity, around the holder's keys" }
-        path class="fault" d="M 386 47 l 7 -13 l 7 13 z" {}
-        text class="faint" x="405" y="45" { "fault" }
-        rect class="harm" x="446" y="34" width="16" height="14" {}
-        text class="faint" x="468" y="45" { "two holders at once" }
-        text class="faint" x="590" y="45" { (left) }
-    }
-}
-
-/// Sentences, one row for each step, with its number.
+/// One row for each step, with its number and its sentence.
 pub(super) fn rows(trace: &Trace, layout: &Layout, options: Options<'_>) -> Markup {
     html! {
-        @if options.at == Some(0) { (row(layout, 0, "at")) }
-        (linked(options, 0, html! { text class="faint" x=(if layout.bare { 8 } else { 40 }) y=(layout.y(0) + 4) { "start" } }))
-        @for step in &trace.steps {
-            @if options.at == Some(step.number) {
-                (row(layout, step.number, "at"))
-            } @else if step.number % 2 == 0 {
-                (row(layout, step.number, "row"))
+        @for step in 0..=trace.steps.len() {
+            @let (top, bottom) = layout.row(step);
+            g class=(if options.at == Some(step) { "step at" } else { "step" }) data-step=(step)
+                data-x=[active_lane(trace, step).map(|lane| layout.x(lane).unwrap_or(layout.client_x(0)))] {
+                rect class=(if step > 0 && step % 2 == 0 { "row" } else { "paper" })
+                    width=(layout.width) y=(top) height=(bottom - top) {}
+                (linked(options, step, sentence(trace, layout, step)))
             }
-            (linked(options, step.number, sentence(trace, layout, step.number)))
         }
     }
 }
 
-fn row(layout: &Layout, step: usize, class: &str) -> Markup {
-    let (top, bottom) = layout.row(step);
-    html! { rect class=(class) x="0" width=(layout.width) y=(top) height=(bottom - top) {} }
+/// The lane on which a step happens, to which a narrow page scrolls. A mark across all lanes names none that
+/// exists, and its label is at the first.
+fn active_lane(trace: &Trace, number: usize) -> Option<&str> {
+    let step = trace.steps.get(number.checked_sub(1)?)?;
+    let marked = step.marks.last().map(|mark| &mark.lane);
+    let arrived = trace.messages.iter().find(|message| message.arrives == Some(number));
+    let changed = step.changes.first().map(|change| &change.lane);
+    marked.or(arrived.map(|message| &message.to)).or(changed).map(String::as_str)
 }
 
 fn linked(options: Options<'_>, step: usize, inner: Markup) -> Markup {
@@ -93,6 +65,9 @@ fn linked(options: Options<'_>, step: usize, inner: Markup) -> Markup {
 }
 
 fn sentence(trace: &Trace, layout: &Layout, number: usize) -> Markup {
+    if number == 0 {
+        return html! { text class="faint" x=(if layout.bare { 8 } else { 40 }) y=(layout.y(0) + 4) { "start" } };
+    }
     let step = &trace.steps[number - 1];
     let lines = &layout.texts[number - 1];
     let harms: Vec<&String> = newly(trace.moment(number - 1), &step.after).collect();
@@ -148,6 +123,16 @@ pub(super) fn harm(layout: &Layout) -> Markup {
     }
 }
 
+/// A band on a client's lane for as long as it is paused.
+pub(super) fn pauses(layout: &Layout) -> Markup {
+    html! {
+        @for (client, span) in &layout.pauses {
+            @let (top, bottom) = layout.ends(*span);
+            rect class="paused" x=(layout.client_x(*client) - 14) y=(top) width="28" height=(bottom - top) rx="3" {}
+        }
+    }
+}
+
 /// Life lines.
 pub(super) fn lanes(trace: &Trace, layout: &Layout) -> Markup {
     html! {
@@ -190,10 +175,23 @@ pub(super) fn validities(layout: &Layout) -> Markup {
 
 /// Arrows.
 pub(super) fn messages(trace: &Trace, layout: &Layout) -> Markup {
-    html! { @for message in &trace.messages { (arrow(layout, message)) } }
+    html! { @for message in &trace.messages { (arrow(layout, message, label(trace, message))) } }
 }
 
-fn arrow(layout: &Layout, message: &Message) -> Markup {
+/// A message's label, without a token that the resource ignores.
+fn label<'a>(trace: &Trace, message: &'a Message) -> &'a str {
+    let is_ignored = match trace.settings.as_ref().map(|settings| settings.fence) {
+        Some(Fence::None) => true,
+        Some(Fence::Writes) => message.label.starts_with("read"),
+        Some(Fence::LastClaim | Fence::ReadsAndWrites) | None => false,
+    };
+    match message.label.split_once(", token ") {
+        Some((request, _)) if is_ignored && message.to == RESOURCE => request,
+        _ => &message.label,
+    }
+}
+
+fn arrow(layout: &Layout, message: &Message, label: &str) -> Markup {
     let (Some(from), Some(to)) = (layout.x(&message.from), layout.x(&message.to)) else {
         return html! {};
     };
@@ -204,15 +202,15 @@ fn arrow(layout: &Layout, message: &Message) -> Markup {
     let end = message.arrives.or(message.lost).map(|step| layout.y(step));
     html! {
         g class=(owner) {
-            title { (message.from) " to " (message.to) ": " (message.label) }
+            title { (message.from) " to " (message.to) ": " (label) }
             @match (message.arrives, end) {
                 (Some(_), Some(y)) => {
                     line class=(late) x1=(from) y1=(top) x2=(to - way * 2) y2=(y) {}
                     (head(from, top, to, y))
                     @if to_resource(layout, message) {
-                        @let wide = width(&message.label) * 9 / 10;
+                        @let wide = width(label) * 9 / 10;
                         rect class="pill" x=(to - 16 - wide) y=(y - 15) width=(wide + 4) height="14" rx="3" {}
-                        text class="faint" x=(to - 14) y=(y - 4) text-anchor="end" { (message.label) }
+                        text class="faint" x=(to - 14) y=(y - 4) text-anchor="end" { (label) }
                     }
                 }
                 (None, Some(y)) => {
@@ -242,11 +240,14 @@ fn head(from: i32, top: i32, to: i32, bottom: i32) -> Markup {
     }
 }
 
-/// Faults, wins, refusals and harm.
+/// Faults, wins, refusals, violations and stored values.
 pub(super) fn marks(trace: &Trace, layout: &Layout) -> Markup {
     html! {
         @for step in &trace.steps {
-            @for mark in &step.marks { (mark_at(layout, mark, layout.y(step.number))) }
+            g data-step=(step.number) {
+                @for mark in &step.marks { (mark_at(layout, mark, layout.y(step.number))) }
+                (value(layout, step))
+            }
         }
     }
 }
@@ -262,8 +263,8 @@ fn mark_at(layout: &Layout, mark: &Mark, y: i32) -> Markup {
     html! {
         @match mark.kind {
             MarkKind::Fault => {
-                path class="fault" d=(format!("M {} {} l 9 -16 l 9 16 z", x - 9, y + 7)) {}
-                (said(x + 12, y, &mark.text, "mark fault-text"))
+                path class="fault outlined" d=(format!("M {} {} l 9 -16 l 9 16 z", x - 9, y + 7)) {}
+                (said(x + 17, y, &mark.text, "mark fault-text"))
             }
             MarkKind::Wins => g class=(layout.colour(&mark.lane)) {
                 circle class="bar" cx=(x) cy=(y) r="6" {}
@@ -288,14 +289,12 @@ fn mark_at(layout: &Layout, mark: &Mark, y: i32) -> Markup {
     }
 }
 
-/// The stored value after each accepted write.
-pub(super) fn values(trace: &Trace, layout: &Layout) -> Markup {
+/// The stored value, if this step is an accepted write.
+fn value(layout: &Layout, step: &Step) -> Markup {
     html! {
-        @for step in &trace.steps {
-            @for change in step.changes.iter().filter(|change| change.field == STORED_VALUE) {
-                @if let Some(x) = layout.x(&change.lane) {
-                    (said(x + 12, layout.y(step.number), &format!("value {} \u{2192} {}", change.before, change.after), "mark"))
-                }
+        @for change in step.changes.iter().filter(|change| change.field == STORED_VALUE) {
+            @if let Some(x) = layout.x(&change.lane) {
+                (said(x + 12, layout.y(step.number), &format!("value {} \u{2192} {}", change.before, change.after), "mark"))
             }
         }
     }

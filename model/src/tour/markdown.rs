@@ -17,11 +17,21 @@ pub fn files() -> Result<Vec<(String, String)>, Error> {
     for (number, lesson) in (1..).zip(lessons()) {
         let runs = lesson.runs()?;
         files.push((format!("{}.md", lesson.name), page(number, lesson, &runs)));
-        for (side, run) in SIDES.iter().zip(&runs) {
-            files.push((format!("{}-{side}.svg", lesson.name), svg(&run.trace, Options::default())));
+        for ((side, title), run) in SIDES.iter().zip(titles(lesson)).zip(&runs) {
+            let options = Options { title: Some(&title), ..Options::default() };
+            files.push((format!("{}-{side}.svg", lesson.name), svg(&run.trace, options)));
         }
     }
     Ok(files)
+}
+
+/// The titles of a lesson's two drawings, which other pages embed without the lesson's text.
+fn titles(Lesson { title, sides: [failure, repair], .. }: &Lesson) -> [String; 2] {
+    let continued = |text: &str| {
+        let mut letters = text.chars();
+        letters.next().map(|first| first.to_ascii_lowercase()).into_iter().chain(letters).collect::<String>()
+    };
+    [format!("{}: {}", failure.title, continued(title)), format!("The repair: {}", continued(repair.title))]
 }
 
 fn index() -> String {
@@ -29,8 +39,14 @@ fn index() -> String {
     for (number, Lesson { name, title, .. }) in (1..).zip(lessons()) {
         let _ = writeln!(text, "{number}. [{title}]({name}.md)");
     }
-    text + "\n[The limitations of Redlock](../limitations.md) is the full analysis. To step through a lesson and \
-            try other schedules, run `cargo run --bin explore` and open the tour there.\n"
+    text + "\n[The limitations of Redlock](../limitations.md) is the full analysis.\n\n\
+            ## In a browser\n\n\
+            `cargo run --bin explore` serves the explorer at `http://127.0.0.1:3000/`. It opens on the first lesson, \
+            with the failure beside its repair. Play both, or step through them with the buttons, the slider or \
+            the arrow keys. \"Step through it\" opens one run, where you can choose a different action at any \
+            step. \"Scenarios\" lists the scenarios of the lock with their verdicts.\n\n\
+            `cargo run --bin explore -- lessons DIR` writes the lessons as HTML files that need no server. Open \
+            `DIR/index.html`.\n"
 }
 
 fn page(number: usize, lesson: &Lesson, runs: &[Run; 2]) -> String {

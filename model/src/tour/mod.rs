@@ -26,7 +26,7 @@ pub const INTRODUCTION: [&str; 3] = [
      margin for clock drift. The lock protects a resource, such as a database. Here the resource stores one \
      value, and clients read it, add 1 and write it back.",
     "Each lesson runs one schedule twice: through a design that fails, and through its repair. The runs are \
-     executions of redfence's protocol code in a model, where time passes in ticks. Each lesson also links to \
+     executions of redfence's protocol code in a model, where time passes in ticks. Each lesson also names \
      a search, in which a model checker tries every schedule of the repair within small bounds.",
     "In short: a lease cannot protect data by itself. Each holder needs a fencing token, a number larger than \
      that of every earlier holder, and the resource must check it on reads and writes. redfence's tokens need no \
@@ -195,9 +195,12 @@ pub fn legend(runs: &[Run; 2]) -> String {
         ),
     ];
     let terms: String = terms.into_iter().filter(|(word, _)| uses(word)).map(|(_, text)| text).collect();
+    let is_timed = runs[0].trace.clock.unit != Unit::None;
+    let left = if is_timed { " Below a bar, +n is the number of ticks that it has left." } else { "" };
+    let pause = if uses("PAUSES") { " A purple band on a client is a pause." } else { "" };
     format!(
         "Time runs downward, and arrows are messages. A bar on a node is a key. A bar on a client is its lease, \
-         which is repeated as a dashed frame around its keys.{terms}"
+         which is repeated as a dashed frame around its keys.{pause}{left}{terms}"
     )
 }
 

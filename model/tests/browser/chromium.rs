@@ -3,6 +3,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -33,7 +34,9 @@ pub(crate) struct Browser {
 impl Browser {
     /// Starts it.
     pub(crate) fn start(program: &str) -> Self {
-        let profile = std::env::temp_dir().join(format!("redfence-browser-{}", std::process::id()));
+        static STARTED: AtomicUsize = AtomicUsize::new(0);
+        let number = STARTED.fetch_add(1, Ordering::Relaxed);
+        let profile = std::env::temp_dir().join(format!("redfence-browser-{}-{number}", std::process::id()));
         // The browser reads commands from descriptor 3 and writes answers to 4.
         let script = r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null 2>/dev/null"#;
         let mut child = Command::new("sh")
@@ -46,12 +49,7 @@ impl Browser {
                 "--disable-gpu",
                 "--disable-dev-shm-usage",
             ])
-            .args([
-                "--remote-debugging-pipe",
-                "--hide-scrollbars",
-                "--window-size=1280,720",
-                "--no-first-run",
-            ])
+            .args(["--remote-debugging-pipe", "--disable-quic", "--disable-sync", "--no-first-run"])
             .args(["--disable-background-networking", "--disable-component-update", "--disable-extensions"])
             .arg(format!("--user-data-dir={}", profile.display()))
             .arg("about:blank")
@@ -66,9 +64,21 @@ impl Browser {
         let attach = json!({"targetId": target["targetId"], "flatten": true});
         let session = browser.call("Target.attachToTarget", attach);
         browser.page = session["sessionId"].as_str().expect("a session").to_owned();
-        let size = json!({"width": 1280, "height": 720, "deviceScaleFactor": 1, "mobile": false});
-        browser.call("Emulation.setDeviceMetricsOverride", size);
+        browser.call("Page.enable", json!({}));
+        browser.call("Page.addScriptToEvaluateOnNewDocument", json!({"source": include_str!("screen.js")}));
+        browser.resize(1366, 768);
         browser
+    }
+
+    /// Sets the size of the viewport.
+    pub(crate) fn resize(&mut self, width: u32, height: u32) {
+        let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
+        self.call("Emulation.setDeviceMetricsOverride", size);
+    }
+
+    /// Keeps the pages that are opened from now on from running their scripts.
+    pub(crate) fn disable_scripts(&mut self) {
+        self.call("Emulation.setScriptExecutionDisabled", json!({"value": true}));
     }
 
     fn call(&mut self, method: &str, parameters: Value) -> Value {
@@ -97,18 +107,23 @@ impl Browser {
         }
     }
 
-    /// Goes to an address.
+    /// Goes to an address, and waits for its page to replace the present one.
     pub(crate) fn open(&mut self, address: &str) {
-        self.call("Page.navigate", json!({"url": address}));
-        self.until("document.readyState === 'complete'");
-        let address = serde_json::to_string(address).expect("text");
-        self.until(&format!("location.href === {address} || document.querySelector('main')"));
+        self.value("window.isLeft = true");
+        let navigation = self.call("Page.navigate", json!({"url": address}));
+        assert!(navigation["errorText"].is_null(), "{address}: {navigation}");
+        // A navigation to a fragment of the present page loads nothing.
+        if !navigation["loaderId"].is_null() {
+            self.until("!window.isLeft && document.querySelector('main')");
+        }
     }
 
     /// The value of an expression on the page.
     pub(crate) fn value(&mut self, expression: &str) -> Value {
         let asked = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
-        self.call("Runtime.evaluate", asked)["result"]["value"].clone()
+        let answer = self.call("Runtime.evaluate", asked);
+        assert!(answer["exceptionDetails"].is_null(), "{expression}: {answer}");
+        answer["result"]["value"].clone()
     }
 
     /// The text of an element.
@@ -150,7 +165,7 @@ impl Browser {
         let quoted = serde_json::to_string(selector).expect("text");
         self.until(&format!("document.querySelector({quoted})"));
         let middle = self.value(&format!(
-            "(() => {{ const e = document.querySelector({quoted}); e.scrollIntoView({{block: 'center'}}); \
+            "(() => {{ const e = document.querySelector({quoted}); e.scrollIntoView({{block: 'nearest'}}); \
              const r = e.getBoundingClientRect(); return [r.x + r.width / 2, r.y + r.height / 2]; }})()"
         ));
         for kind in ["mousePressed", "mouseReleased"] {
@@ -160,23 +175,36 @@ impl Browser {
         }
     }
 
-    /// Light or dark.
-    pub(crate) fn prefer(&mut self, scheme: &str) {
-        let features = json!([{"name": "prefers-color-scheme", "value": scheme}]);
+    /// Sets the preference for a media feature, such as `color-scheme`, and resets the others.
+    pub(crate) fn prefer(&mut self, feature: &str, value: &str) {
+        let features = json!([{"name": format!("prefers-{feature}"), "value": value}]);
         self.call("Emulation.setEmulatedMedia", json!({"features": features}));
+    }
+
+    /// Waits for the stepper to reach a step, and asserts that the step is on the screen, and no later one.
+    #[track_caller]
+    pub(crate) fn shows(&mut self, step: usize) {
+        self.until(&format!("document.querySelector('.position')?.innerText.startsWith('step {step} of')"));
+        self.sees(&format!("screenProblems({step})"));
+    }
+
+    /// Asserts that a function of `screen.js` finds no problem.
+    #[track_caller]
+    pub(crate) fn sees(&mut self, problems: &str) {
+        assert_eq!(self.value(problems), json!([]), "at {}", self.value("location.href"));
     }
 
     /// Saves a picture of the page, if `REDFENCE_SCREENSHOTS` names a folder.
     pub(crate) fn picture(&mut self, name: &str) {
         let Some(folder) = std::env::var_os("REDFENCE_SCREENSHOTS") else { return };
         for scheme in ["light", "dark"] {
-            self.prefer(scheme);
+            self.prefer("color-scheme", scheme);
             let shot = self.call("Page.captureScreenshot", json!({"format": "png"}));
             let bytes = decode(shot["data"].as_str().expect("a picture"));
             let file = std::path::Path::new(&folder).join(format!("{name}-{scheme}.png"));
             std::fs::write(file, bytes).expect("the folder can be written to");
         }
-        self.prefer("light");
+        self.prefer("color-scheme", "light");
     }
 }
 

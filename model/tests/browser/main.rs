@@ -1,13 +1,14 @@
 //! The page in a real browser: what is clicked and which keys are pressed is what a person would
 //! do.
 //!
-//! Without a Chromium the test is ignored, with the reason; with `REDFENCE_REQUIRE_LIVE=1` it fails
+//! Without a Chromium the tests are ignored; with `REDFENCE_REQUIRE_LIVE=1` they fail
 //! then. `REDFENCE_SCREENSHOTS=FOLDER` saves a picture of what is seen, in light and dark.
 
 #[path = "../support/server.rs"]
 mod server;
 
 mod chromium;
+mod lessons;
 
 use chromium::Browser;
 use libtest_mimic::{Arguments, Trial};
@@ -15,83 +16,95 @@ use server::Server;
 
 fn main() {
     let required = std::env::var_os("REDFENCE_REQUIRE_LIVE").is_some_and(|value| value == "1");
-    let trial = match (chromium::installed(), required) {
-        (Some(program), _) => Trial::test("a_lock_breaks_before_your_eyes", move || {
-            a_lock_breaks_before_your_eyes(&program);
+    let program = chromium::installed();
+    let trial = |name: &str, test: fn(&mut Browser)| {
+        let (program, is_ignored) = (program.clone(), program.is_none() && !required);
+        let run = move || {
+            test(&mut Browser::start(&program.ok_or("no Chromium is installed")?));
             Ok(())
-        }),
-        (None, true) => Trial::test("a_lock_breaks_before_your_eyes", || {
-            Err("REDFENCE_REQUIRE_LIVE is set, but no chromium is installed".into())
-        }),
-        (None, false) => Trial::test("no_chromium_is_installed", || Ok(())).with_ignored_flag(true),
+        };
+        Trial::test(name, run).with_ignored_flag(is_ignored)
     };
-    libtest_mimic::run(&Arguments::from_args(), vec![trial]).exit();
+    let trials = vec![
+        trial("a_lock_breaks_before_your_eyes", a_lock_breaks_before_your_eyes),
+        trial(
+            "served_lessons_keep_the_step_on_the_screen",
+            lessons::served_lessons_keep_the_step_on_the_screen,
+        ),
+        trial("lesson_files_keep_the_step_on_the_screen", lessons::lesson_files_keep_the_step_on_the_screen),
+    ];
+    libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
 
-fn a_lock_breaks_before_your_eyes(program: &str) {
+fn a_lock_breaks_before_your_eyes(browser: &mut Browser) {
     let server = Server::with(&[]);
     let page = |path: &str| format!("http://{}{path}", server.address);
-    let mut browser = Browser::start(program);
     let stands = |browser: &mut Browser, words: &str| {
-        browser.until(&format!("document.querySelector('.stepper strong')?.innerText === '{words}'"));
+        browser.until(&format!("document.querySelector('.position')?.innerText === '{words}'"));
+        browser.sees(&format!("screenProblems({})", words.split(' ').nth(1).expect("a step")));
+    };
+    let has_state = |browser: &mut Browser, step: usize| {
+        browser.until(&format!("document.querySelector('#state h2').innerText.endsWith('step {step}')"));
     };
 
     // From the verdicts to a violation.
-    browser.open(&page("/"));
+    browser.open(&page("/scenarios"));
     browser.picture("matrix");
     browser.click("#s3-empty-restart a.verdict.violated");
-    stands(&mut browser, "step 11 of 11");
-    assert!(browser.text(".sentence").contains("B has the lock"));
+    stands(browser, "step 11 of 11");
+    assert!(browser.text(".at .sentence").contains("B has the lock"));
     assert_eq!(browser.value("document.querySelectorAll('svg.rf .harm-line').length"), 1);
     browser.picture("violation");
 
     // Step by step, with keys, buttons and the slider; the address says where.
     browser.press("ArrowLeft");
-    stands(&mut browser, "step 10 of 11");
+    stands(browser, "step 10 of 11");
     browser.press("Home");
-    stands(&mut browser, "step 0 of 11");
+    stands(browser, "step 0 of 11");
     browser.press("n");
-    stands(&mut browser, "step 1 of 11");
+    stands(browser, "step 1 of 11");
     browser.press("n");
-    browser.until("document.querySelector('.sentence').innerText.includes('granted')");
-    let at = browser.text(".stepper strong");
-    browser.click(".stepper a[rel=next]");
-    browser.until(&format!("document.querySelector('.stepper strong').innerText !== '{at}'"));
+    browser.until("document.querySelector('.at .sentence').innerText.includes('granted')");
+    let at = browser.text(".position");
+    browser.click("button[name=next]");
+    browser.until(&format!("document.querySelector('.position').innerText !== '{at}'"));
     browser.press("End");
-    stands(&mut browser, "step 11 of 11");
+    stands(browser, "step 11 of 11");
 
-    // Faster than the pages come, and the first answer is the last: what was pressed last is where
-    // it ends.
+    // The first answer arrives last, and must not replace the state of a later step.
+    has_state(browser, 11);
     browser.value(
-        "{ const real = fetch; let gate; window.late = () => { gate = new Promise(open => { window.arrive = open; }); }; \
-         window.fetch = async (...asked) => { const held = gate; gate = null; await held; return real(...asked); }; late(); }",
+        "{ const real = fetch; window.fetch = async (address) => { window.fetch = real; \
+         const text = await (await real(address)).text(); \
+         await new Promise(open => { window.arrive = open; }); return { text: () => text }; }; }",
     );
-    for key in ["Home", "ArrowRight", "ArrowRight", "End", "ArrowLeft", "ArrowLeft"] {
+    browser.press("Home");
+    browser.value("window.first = refreshed; true");
+    for key in ["ArrowRight", "ArrowRight", "End", "ArrowLeft", "ArrowLeft"] {
         browser.press(key);
     }
-    browser.value("arrive()");
-    stands(&mut browser, "step 9 of 11");
-    browser.until("waiting === 0 && location.search === '?at=9'");
+    stands(browser, "step 9 of 11");
+    has_state(browser, 9);
+    browser.until("window.arrive");
+    browser.value("arrive(); first");
+    assert_eq!(browser.text("#state h2"), "Everything after step 9");
+    assert!(browser.text(".at .sentence").contains("WIPE 0"));
+    assert_eq!(browser.value("location.search"), "?at=9");
 
-    // Back while a page is on its way: what is seen and the address agree.
-    browser.value("late()");
-    browser.press("End");
-    browser.value("addEventListener('popstate', arrive, {once: true}); history.back()");
-    browser.until("waiting === 0 && location.search === '?at=' + document.querySelector('.stepper strong').innerText.split(' ')[1]");
-    browser.press("End");
-    stands(&mut browser, "step 11 of 11");
-    browser.value("(() => { const s = document.querySelector('.slider'); s.value = 9; s.dispatchEvent(new Event('change')); })()");
-    stands(&mut browser, "step 9 of 11");
-    assert!(browser.text(".sentence").contains("WIPE 0"));
+    browser.click(".step[data-step='3'] a");
+    stands(browser, "step 3 of 11");
+    browser.value("{ const s = document.querySelector('.slider'); s.value = 9; for (const e of ['input', 'change']) s.dispatchEvent(new Event(e)); }");
+    stands(browser, "step 9 of 11");
     browser.until("location.search === '?at=9'");
 
     // Another action from there; the original stays in view.
-    browser.click(".stepper a[rel=prev]");
-    stands(&mut browser, "step 8 of 11");
+    browser.click("button[name=previous]");
+    stands(browser, "step 8 of 11");
+    has_state(browser, 8);
     let taken = "[...document.querySelectorAll('.choices a')].findIndex(a => a.innerText.includes('one tick passes'))";
     let index = browser.value(taken).as_i64().expect("time can pass");
     browser.press(&(index + 1).to_string());
-    stands(&mut browser, "step 9 of 9");
+    stands(browser, "step 9 of 9");
     assert!(browser.text("h1").contains("what if?"));
     assert!(browser.text(".origin").contains("WIPE 0"), "the original trace is still in view");
     browser.picture("fork");
@@ -99,14 +112,14 @@ fn a_lock_breaks_before_your_eyes(program: &str) {
     // Its address is all there is to it, also after going back and forth.
     let address = browser.value("location.href").as_str().expect("an address").to_owned();
     browser.value("history.back()");
-    stands(&mut browser, "step 8 of 11");
+    stands(browser, "step 8 of 11");
     browser.open(&address);
-    stands(&mut browser, "step 9 of 9");
+    stands(browser, "step 9 of 9");
 
     // Side by side with the repair.
     browser.open(&page("/compare?a=s3-empty-restart/mutual-exclusion&b=s3-empty-restart-repaired"));
     assert!(browser.text(".lead").contains("cannot happen there"));
-    assert_eq!(browser.value("document.querySelectorAll('.pair svg').length"), 2);
+    assert_eq!(browser.value("document.querySelectorAll('.pair svg.rf').length"), 2);
     browser.picture("compare");
 
     // A search, and its end.
@@ -120,8 +133,7 @@ fn a_lock_breaks_before_your_eyes(program: &str) {
 
     browser.open(&page("/tour"));
     browser.click(".lesson li a");
-    browser
-        .until("document.images.length === 2 && [...document.images].every(image => image.naturalWidth > 0)");
+    stands(browser, "step 0 of 23");
     assert!(browser.text(".sides .violated").contains("B's is lost"));
     browser.picture("tour");
 }

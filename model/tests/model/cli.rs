@@ -188,3 +188,41 @@ fn the_memory_limit_abandons_one_scenario_without_a_verdict() {
     assert!(lines.contains("token-order unknown") && lines.contains("2 scenarios"), "{lines}");
     assert_eq!(explore(&["check", "--max-memory=0"]).status.code(), Some(2));
 }
+
+#[test]
+fn the_lessons_are_written_as_files_that_link_only_to_each_other_and_the_manual() {
+    let parent = format!("{}/lessons-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let folder = format!("{parent}/explorer");
+    let output = explore(&["lessons", &folder, "--manual", "../index.html"]);
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+    let read = |name: &str| std::fs::read_to_string(format!("{folder}/{name}")).expect(name);
+    let names: Vec<String> = redfence_model::tour::lessons().map(|it| format!("{}.html", it.name)).collect();
+    assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), names.len() + 1);
+    assert_eq!(read("index.html"), read(&names[0]));
+    for name in &names {
+        let page = read(name);
+        assert!(page.contains("href=\"../index.html\""), "{name}");
+        assert!(!["src=", "url(", "fetch("].iter().any(|load| page.contains(load)), "{name}");
+        for link in page.split("href=\"").skip(1).filter_map(|rest| rest.split('"').next()) {
+            let exists = match link.strip_prefix('#') {
+                Some(id) => page.contains(&format!("id=\"{id}\"")),
+                None => link == "../index.html" || names.iter().any(|name| name == link),
+            };
+            assert!(exists, "{name} links to {link}");
+        }
+    }
+
+    assert!(explore(&["lessons", &folder]).status.success());
+    assert!(!read("index.html").contains("Manual"));
+    let file = format!("{folder}/index.html");
+    let blocked = explore(&["lessons", &file]);
+    assert_eq!(blocked.status.code(), Some(1));
+    assert!(text(&blocked.stderr).contains(&file), "{}", text(&blocked.stderr));
+    for url in ["", "two words", "mailto:manual"] {
+        let refused = explore(&["lessons", &folder, "--manual", url]);
+        assert_eq!(refused.status.code(), Some(2), "{url}");
+        assert!(text(&refused.stderr).contains("expected a relative URL"), "{url}");
+    }
+    assert_eq!(explore(&["lessons"]).status.code(), Some(2));
+    std::fs::remove_dir_all(parent).expect("the files can be removed");
+}

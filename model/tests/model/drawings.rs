@@ -60,8 +60,17 @@ fn nothing_in_a_trace_can_break_out_of_the_drawing() {
     }
     trace.messages.iter_mut().for_each(|message| message.label = evil.into());
     let link = |_: usize| "\"><script>".to_owned();
-    let text = svg(&trace, Options { at: Some(3), link: Some(&link), bare: false });
+    let text = svg(&trace, Options { at: Some(3), link: Some(&link), ..Options::default() });
     assert!(!text.contains("<script") && text.contains("&lt;script&gt;"), "{text}");
+}
+
+#[test]
+fn a_read_shows_its_token_only_where_the_resource_checks_it() {
+    let lesson = redfence_model::tour::lessons().find(|lesson| lesson.name == "fence-on-writes");
+    let runs = lesson.expect("a lesson").runs().expect("the schedules are possible");
+    let [writes_only, both] = runs.map(|run| svg(&run.trace, Options::default()));
+    assert!(writes_only.contains(">read 0<") && !writes_only.contains("read 0, token"));
+    assert!(writes_only.contains("write 1, token 1") && both.contains("read 0, token 1"));
 }
 
 #[test]
@@ -70,7 +79,7 @@ fn a_trace_that_names_nobody_is_still_drawn() {
     trace.lanes.clear();
     assert!(svg(&trace, Options::default()).contains("</svg>"));
     trace.steps.clear();
-    assert!(svg(&trace, Options { at: Some(99), link: None, bare: true }).contains("start"));
+    assert!(svg(&trace, Options { at: Some(99), bare: true, ..Options::default() }).contains("start"));
 }
 
 #[test]

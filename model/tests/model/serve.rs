@@ -83,7 +83,7 @@ impl Reply {
 #[test]
 fn every_page_is_there_and_asks_nothing_of_other_hosts() {
     let server = Server::start();
-    server.get("/").says(
+    server.get("/scenarios").says(
         200,
         &[
             "What Redlock can and cannot do",
@@ -114,8 +114,9 @@ fn every_page_is_there_and_asks_nothing_of_other_hosts() {
     pair.says(200, &["first difference", "cannot happen there"]);
     server.get("/run?scenario=fact7-classic").says(200, &["Search a scenario"]);
     server.get("/style.css").says(200, &["prefers-color-scheme"]);
+    server.get("/stepper.js").says(200, &["keydown"]);
     server.get("/app.js").says(200, &["keydown"]);
-    for path in ["/", "/tour", "/trace/s3-empty-restart/mutual-exclusion", "/run"] {
+    for path in ["/", "/scenarios", "/tour", "/trace/s3-empty-restart/mutual-exclusion", "/run"] {
         let reply = server.get(path);
         assert!(reply.head.contains("default-src 'none'"), "{}", reply.head);
         let strange = reply.body.replace("http://www.w3.org/2000/svg", "");
@@ -127,6 +128,15 @@ fn every_page_is_there_and_asks_nothing_of_other_hosts() {
 }
 
 #[test]
+fn the_front_page_is_the_first_lesson_unless_it_has_a_query() {
+    let server = Server::start();
+    let front = server.get("/");
+    front.says(200, &["1. A pause loses an update", "href=\"/scenarios\""]);
+    assert_eq!(front.body, server.get("/tour/pause").body);
+    assert!(server.get("/?a=1&b").says(307, &[]).head.contains("location: /scenarios?a=1&b\r\n"));
+}
+
+#[test]
 fn every_lesson_has_a_page_whose_links_replay_its_schedule() {
     let server = Server::start();
     for lesson in redfence_model::tour::lessons() {
@@ -134,11 +144,13 @@ fn every_lesson_has_a_page_whose_links_replay_its_schedule() {
         server.get("/tour").says(200, &[&address]);
         let page = server.get(&address);
         page.says(200, &[lesson.sides[0].title, lesson.sides[1].title]);
-        let drawings = page.body.split("<img src=\"").skip(1).filter_map(|rest| rest.split('"').next());
-        let drawings: Vec<&str> = drawings.collect();
-        assert_eq!(drawings.len(), 2, "{address}");
-        server.get(drawings[0]).says(200, &[&format!("violates {}", lesson.property.name())]);
-        server.get(&drawings[1].replace("/svg", "")).says(200, &[&address]);
+        let runs = page.body.split("href=\"/path/").skip(1).filter_map(|rest| rest.split('"').next());
+        let runs: Vec<String> = runs.map(|run| format!("/path/{}", run.replace("&amp;", "&"))).collect();
+        assert_eq!(runs.len(), 2, "{address}");
+        server
+            .get(&runs[0].replace('?', "/svg?"))
+            .says(200, &[&format!("violates {}", lesson.property.name())]);
+        server.get(&runs[1]).says(200, &[&address, "step 0 of"]);
     }
     server.get("/tour/nothing").says(404, &["no lesson is named", "/tour/pause"]);
 }
@@ -152,7 +164,7 @@ fn a_comparison_marks_no_step_where_only_a_counter_differs() {
 #[test]
 fn every_scenario_of_the_registry_is_on_a_page() {
     let server = Server::start();
-    let pages = server.get("/").body + &server.get("/models").body;
+    let pages = server.get("/scenarios").body + &server.get("/models").body;
     for entry in redfence_model::registry::everything() {
         assert!(pages.contains(&format!("id=\"{}\"", entry.name)), "{}", entry.name);
     }
@@ -186,7 +198,8 @@ fn a_trace_can_be_taken_away() {
     assert!(svg.head.contains("image/svg+xml"));
     let html = server.get("/trace/s3-empty-restart/mutual-exclusion/html");
     html.says(200, &["<svg", "<style>", "whose keys"]);
-    assert!(!html.body.contains("<script") && !html.body.contains("<link"), "it needs nothing else");
+    assert!(!html.body.contains(" src=") && !html.body.contains("<link"), "it needs nothing else");
+    assert!(html.head.contains("default-src 'none'") && html.head.contains("sandbox"), "{}", html.head);
 }
 
 #[test]
@@ -241,7 +254,7 @@ fn a_search_tells_how_far_it_is_and_what_it_found() {
     assert_eq!(end["outcome"]["ok"], true, "{end}");
     assert_eq!(end["states"], end["outcome"]["expected_states"]);
     server.get("/run").says(200, &["as expected", "complete"]);
-    server.get("/").says(200, &["found as expected in this session"]);
+    server.get("/scenarios").says(200, &["found as expected in this session"]);
 }
 
 #[test]

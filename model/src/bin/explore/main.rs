@@ -3,6 +3,7 @@
 mod check;
 mod file;
 mod json;
+mod lessons;
 mod progress;
 mod semaphore;
 mod serve;
@@ -19,6 +20,9 @@ use redfence_model::scenario::{self, Size, similar};
 use redfence_model::trace;
 
 /// Model-check the lock protocol, and show Redlock's failures as counterexample traces.
+///
+/// Without a command, serves the explorer. It opens on the first lesson, which shows a failure beside its
+/// repair, step by step. The verdicts of the scenarios are at /scenarios.
 #[derive(Parser)]
 #[command(name = "explore", version, args_conflicts_with_subcommands = true)]
 struct Args {
@@ -44,8 +48,12 @@ struct Serve {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Serve the web explorer; runs when no command is given.
+    /// Serve the lessons, the scenarios and their traces to a browser; runs when no command is given.
     Serve(Serve),
+    /// Write the lessons as HTML files that need no server.
+    ///
+    /// Writes DIR/NAME.html for each lesson, and the first lesson also as DIR/index.html. Nothing is searched.
+    Lessons(lessons::Lessons),
     /// List the scenarios of every model, with what each shows.
     List {
         /// Print one JSON document.
@@ -103,6 +111,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     match args.command.unwrap_or(Command::Serve(args.serve)) {
         Command::Serve(serve) => serve_page(serve, &control),
+        Command::Lessons(lessons) => lessons.write(),
         Command::List { json } => list(json),
         Command::Check(check) => check.run(&control),
         Command::Trace { scenario, property, json, svg } => {

@@ -1,81 +1,49 @@
-// Saves page loads and adds keys. Every page is complete without it.
+// The parts of a page that need the server. Every page is complete without this script.
 "use strict";
 
-// One after another, in the order they were asked for: however late an answer is, the last wish is what is seen in the end, and
-// each key finds the page that the one before it led to.
-let turn = Promise.resolve();
-let waiting = 0;
-
-function inTurn(act) {
-  waiting += 1;
-  turn = turn.then(act).catch(console.error).then(() => { waiting -= 1; });
-  return turn;
+// Releases up to 0.4 serve the table of scenarios at "/", so a fragment that is not on this page belongs there.
+function forwardFragment() {
+  const isElsewhere = location.hash && !document.getElementById(location.hash.slice(1));
+  if (location.pathname === "/" && isElsewhere) location.replace(`/scenarios${location.hash}`);
 }
 
-// Puts the main part of another page of this server in place of this one's.
-async function go(address, record) {
+// The latest request for the parts of a trace page that depend on the step.
+let refreshed = Promise.resolve();
+
+// Replaces those parts with the ones at this address, unless the reader has moved on meanwhile.
+async function refresh(address) {
   const text = await fetch(address).then((response) => response.text()).catch(() => "");
+  if (address !== location.href) return;
   const page = new DOMParser().parseFromString(text, "text/html");
-  const main = page.querySelector("main");
-  if (!main) { location.assign(address); return; }
-  document.querySelector("main").replaceWith(main);
-  document.title = page.title;
-  if (record) history[record](null, "", address);
-  ready();
+  for (const part of document.querySelectorAll("[data-follows]")) {
+    const hadFocus = part.contains(document.activeElement);
+    part.replaceChildren(...page.getElementById(part.id)?.childNodes ?? ["The server does not answer. "]);
+    if (hadFocus) part.querySelector("a")?.focus({ preventScroll: true });
+  }
+  if (page.title) document.title = page.title;
 }
 
-const KEYS = { ArrowRight: "next", ArrowLeft: "prev", Home: "first", End: "last", n: "interesting" };
-
-// Where a key leads from the page that is seen.
-function leads(key) {
-  if (KEYS[key]) return document.querySelector(`main a[rel="${KEYS[key]}"]`);
-  return /^[1-9]$/.test(key) ? document.querySelectorAll(".choices a")[Number(key) - 1] : null;
-}
-
-document.addEventListener("keydown", (event) => {
-  if (event.altKey || event.ctrlKey || event.metaKey) return;
-  if (event.target.closest("input, select, textarea")) return;
-  if (!waiting && !leads(event.key)) return;
-  if (KEYS[event.key]) event.preventDefault();
-  // A key that is held down waits for the page.
-  if (waiting && event.repeat) return;
-  inTurn(() => { const link = leads(event.key); return link && go(link.href, "pushState"); });
+document.addEventListener("step", (event) => {
+  if (!("at" in event.target.dataset)) return;
+  const address = new URL(location.href);
+  address.searchParams.set("at", event.detail);
+  history.replaceState(null, "", address);
+  refreshed = refresh(location.href);
 });
 
-document.addEventListener("click", (event) => {
-  if (event.button || event.altKey || event.ctrlKey || event.metaKey || event.shiftKey) return;
-  const link = event.target.closest(".story a");
-  if (!link || link.hasAttribute("download")) return;
-  const href = link.getAttribute("href");
-  if (!/^\/(trace|path|file)\//.test(href)) return;
-  event.preventDefault();
-  inTurn(() => go(href, "pushState"));
+// A digit chooses what happens next, from the choices of the current step.
+document.addEventListener("keydown", async (event) => {
+  if (event.altKey || event.ctrlKey || event.metaKey || !/^[1-9]$/.test(event.key)) return;
+  await refreshed;
+  document.querySelectorAll(".choices a")[Number(event.key) - 1]?.click();
 });
 
-// Replaced, because a page that was on its way may have put its own address there meanwhile.
-addEventListener("popstate", () => {
-  const address = location.href;
-  inTurn(() => go(address, "replaceState"));
-});
-
-// The slider, and the search under way.
-function ready() {
-  const slider = document.querySelector(".slider");
-  if (slider) slider.addEventListener("change", () => {
-    const address = new URL(slider.dataset.address, location.href);
-    address.searchParams.set("at", slider.value);
-    inTurn(() => go(address.href, "replaceState")).then(() => { const next = document.querySelector(".slider"); if (next) next.focus(); });
-  });
-  const progress = document.querySelector("#progress[data-running=true]");
-  if (progress) setTimeout(() => look(progress), 400);
-}
-
+// Shows the progress of the search under way.
 async function look(progress) {
-  if (!progress.isConnected) return;
   const answer = await fetch("/run/progress").catch(() => null);
   if (!answer) { progress.querySelector("[role=status]").textContent = "the server has stopped"; return; }
   const now = await answer.json();
-  if (!now.running) { inTurn(() => progress.isConnected && go("/run", null)); return; }
+  if (!now.running) { location.replace("/run"); return; }
   for (const field of progress.querySelectorAll("[data-field]")) {
     const value = now[field.dataset.field];
     field.textContent = field.dataset.field === "seconds" ? value.toFixed(1) : String(value);
@@ -83,4 +51,7 @@ async function look(progress) {
   setTimeout(() => look(progress), 400);
 }
 
-ready();
+const progress = document.querySelector("#progress[data-running=true]");
+if (progress) setTimeout(() => look(progress), 400);
+addEventListener("hashchange", forwardFragment);
+forwardFragment();

@@ -75,7 +75,7 @@ impl IntoResponse for PageError {
                 p { "Did you mean" }
                 ul { @for (name, href) in &self.near { li { a href=(href) { (name) } } } }
             }
-            p { a href="/" { "All scenarios" } }
+            p { a href="/scenarios" { "All scenarios" } }
         };
         let page = pages::shell(title, "", &body).into_string();
         (self.status, [(axum::http::header::CONTENT_TYPE, "text/html; charset=utf-8")], page).into_response()

@@ -1,7 +1,7 @@
 //! `explore serve`: the page.
 //!
 //! Everything is rendered here and read without a script; states are computed from the path in the
-//! address. The script only saves page loads. Nothing is asked of any other host.
+//! address. Scripts add the stepper's controls and save page loads. Nothing is asked of any other host.
 
 mod error;
 mod pages;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::rejection::{FormRejection, PathRejection};
-use axum::extract::{Form, Path, Query, Request, State};
+use axum::extract::{Form, Path, Query, RawQuery, Request, State};
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, ORIGIN};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{self, Next};
@@ -30,6 +30,7 @@ use maud::Markup;
 use redfence_model::trace::Trace;
 
 use error::PageError;
+pub(crate) use pages::tour::files as lesson_files;
 use paths::Paths;
 use run::Runs;
 use story::{Export, Story};
@@ -100,7 +101,8 @@ async fn stopped(stop: Arc<AtomicBool>) {
 
 fn router(shared: Arc<AppState>) -> Router {
     Router::new()
-        .route("/", get(matrix))
+        .route("/", get(front))
+        .route("/scenarios", get(matrix))
         .route("/tour", get(tour))
         .route("/tour/{lesson}", get(lesson))
         .route("/models", get(models))
@@ -115,7 +117,8 @@ fn router(shared: Arc<AppState>) -> Router {
         .route("/run", get(run_page).post(run_start))
         .route("/run/progress", get(run_progress))
         .route("/run/cancel", post(run_cancel))
-        .route("/style.css", get(|| asset("text/css", include_str!("style.css"))))
+        .route("/style.css", get(|| asset("text/css", pages::STYLE)))
+        .route("/stepper.js", get(|| asset("text/javascript", pages::STEPPER)))
         .route("/app.js", get(|| asset("text/javascript", include_str!("app.js"))))
         .route("/favicon.ico", get(|| asset("image/svg+xml", include_str!("icon.svg"))))
         .fallback(nowhere)
@@ -137,7 +140,7 @@ async fn guard(request: Request, next: Next) -> Response {
             .into_response(),
         false => next.run(request).await,
     };
-    response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    response.headers_mut().entry(CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(POLICY));
     response
 }
 
@@ -173,6 +176,15 @@ fn page(markup: Markup) -> Answer {
     Ok(([(CONTENT_TYPE, "text/html; charset=utf-8")], markup.into_string()).into_response())
 }
 
+/// The first lesson. Links with a query lead to the table of scenarios, which releases up to 0.4 serve here;
+/// `app.js` does the same for fragments.
+async fn front(RawQuery(query): RawQuery) -> Answer {
+    match query.filter(|query| !query.is_empty()) {
+        Some(query) => Ok(Redirect::temporary(&format!("/scenarios?{query}")).into_response()),
+        None => work(|| page(pages::tour::lesson(None)?)).await,
+    }
+}
+
 async fn matrix(State(shared): State<Arc<AppState>>) -> Answer {
     page(pages::matrix::page(&shared.runs.outcomes()))
 }
@@ -183,7 +195,7 @@ async fn tour() -> Answer {
 
 async fn lesson(place: Result<Path<String>, PathRejection>) -> Answer {
     let Path(name) = place?;
-    work(move || page(pages::tour::lesson(&name)?)).await
+    work(move || page(pages::tour::lesson(Some(&name))?)).await
 }
 
 async fn models() -> Answer {

@@ -46,7 +46,7 @@ pub(in super::super) fn page(paths: &Paths, query: &HashMap<String, String>) -> 
                     section {
                         h2 { a href=(story.at(first.unwrap_or(story.len()).min(story.len()))) { (story.scenario.name) } }
                         p { (story.scenario.shows) }
-                        (picture(&story.trace, Options { at: first, bare: true, link: None }))
+                        (picture(&story.trace, Options { at: first, bare: true, ..Options::default() }))
                     }
                 }
             }

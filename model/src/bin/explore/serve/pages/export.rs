@@ -1,13 +1,18 @@
 //! A trace to take away.
 
 use axum::http::StatusCode;
-use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use maud::{DOCTYPE, PreEscaped, html};
-use redfence_model::draw::{Options, picture, svg};
+use maud::html;
+use redfence_model::draw::{Options, svg};
 
 use super::super::error::PageError;
 use super::super::story::{Export, Story};
+use super::stepper::{self, Pane, stepper};
+
+/// The HTML file's script is inline, so it runs in a sandbox without access to the server.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; base-uri 'none'; \
+                      frame-ancestors 'none'; sandbox allow-scripts";
 
 /// The file.
 pub(in super::super) fn answer(story: &Story, export: Export) -> Result<Response, PageError> {
@@ -22,24 +27,22 @@ pub(in super::super) fn answer(story: &Story, export: Export) -> Result<Response
     };
     let what = story.property().map_or("steps".into(), |property| property.name());
     let name = format!("inline; filename=\"{}-{what}.{end}\"", story.scenario.name);
-    Ok(([(CONTENT_TYPE, kind.to_owned()), (CONTENT_DISPOSITION, name)], text).into_response())
+    let policy = (export == Export::Html).then_some([(CONTENT_SECURITY_POLICY, POLICY)]);
+    Ok(([(CONTENT_TYPE, kind.to_owned()), (CONTENT_DISPOSITION, name)], policy, text).into_response())
 }
 
 /// One file that needs nothing else.
 fn alone(story: &Story) -> String {
     let trace = &story.trace;
     let title = format!("{}: {}", trace.scenario, trace.shows);
-    html! {
-        (DOCTYPE)
-        html lang="en" {
-            (super::head(&title, &html! { style { (PreEscaped(include_str!("../style.css"))) } }))
-            body { main {
-                h1 class="small" { (title) }
-                dl { @for assumption in &trace.assumptions { dt { (assumption.name) } dd { (assumption.value) } } }
-                div class="picture" { (picture(trace, Options::default())) }
-                (super::story::table(trace, None, None))
-            } }
+    let body = html! {
+        div class="stage" {
+            h1 class="small" { (title) }
+            (stepper(&[Pane { trace, heading: None, notes: Vec::new() }], None))
         }
-    }
-    .into_string()
+        p class="keys" { (stepper::keys()) }
+        (super::story::assumptions(trace))
+        (super::story::table(trace, None, None))
+    };
+    super::standalone(&title, None, &body)
 }

@@ -1,4 +1,4 @@
-//! The entry: every scenario with what is expected of it, repairs beside what they repair, and the
+//! Every scenario with what is expected of it, repairs beside what they repair, and the
 //! debate.
 
 use std::collections::BTreeMap;
@@ -36,13 +36,13 @@ const LIMITATIONS: &str = include_str!("../../../../../../docs/reference/redlock
 pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup {
     let all = scenario::all();
     shell(
-        "Verdicts",
-        "/",
+        "Scenarios",
+        "/scenarios",
         &html! {
             h1 { "What Redlock can and cannot do" }
             p class="lead" {
                 "Each row is a scenario: the shipped state machine under the listed faults. Red cells open the "
-                "shortest counterexample, step by step. New here? " a href="/tour" { "Begin with the tour" } "."
+                "shortest counterexample, step by step. New here? " a href="/" { "Begin with the tour" } "."
             }
             nav class="parts" aria-label="Parts of this page" {
                 a href="#debate" { "The debate" }

@@ -7,53 +7,64 @@ pub(super) mod matrix;
 pub(super) mod models;
 pub(super) mod run;
 pub(super) mod semaphore;
+mod stepper;
 pub(super) mod story;
 pub(super) mod tour;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-/// The head of a document; `assets` are its style and scripts.
-fn head(title: &str, assets: &Markup) -> Markup {
-    html! {
-        head {
-            meta charset="utf-8";
-            meta name="viewport" content="width=device-width, initial-scale=1";
-            meta name="color-scheme" content="light dark";
-            title { (title) }
-            (assets)
-        }
-    }
-}
+/// The style sheet of every page.
+pub(super) const STYLE: &str = concat!(include_str!("../style.css"), include_str!("../stepper.css"));
+/// The stepper's script.
+pub(super) const STEPPER: &str = include_str!("../stepper.js");
 
-/// What is around every page; `here` is the address of the part of the page it belongs to.
-pub(super) fn shell(title: &str, here: &str, main: &Markup) -> Markup {
-    let parts = [
-        ("/", "Verdicts"),
-        ("/tour", "Tour"),
-        ("/models", "Other models"),
-        ("/semaphore", "Semaphore"),
-        ("/run", "Search"),
-    ];
+/// A document; `assets` are its style and scripts, and `links` its navigation, if any.
+fn document(title: &str, assets: &Markup, links: Option<Markup>, main: &Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
-            (head(&format!("{title} \u{b7} redfence explore"), &html! {
-                link rel="icon" href="/favicon.ico";
-                link rel="stylesheet" href="/style.css";
-                script src="/app.js" defer {}
-            }))
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                title { (title) " \u{b7} redfence explore" }
+                (assets)
+            }
             body {
                 a class="skip" href="#main" { "Skip to the content" }
                 header class="top" {
                     strong { "redfence explore" }
-                    nav aria-label="Pages" {
-                        @for (href, name) in parts {
-                            a href=(href) aria-current=[(href == here).then_some("page")] { (name) }
-                        }
-                    }
+                    @if let Some(links) = links { nav aria-label="Pages" { (links) } }
                 }
                 main id="main" { (main) }
             }
         }
     }
+}
+
+/// A page of the server; `here` is the address of the section that it belongs to.
+pub(super) fn shell(title: &str, here: &str, main: &Markup) -> Markup {
+    let sections = [
+        ("/tour", "Tour"),
+        ("/scenarios", "Scenarios"),
+        ("/models", "Other models"),
+        ("/semaphore", "Semaphore"),
+        ("/run", "Search"),
+    ];
+    let assets = html! {
+        link rel="icon" href="/favicon.ico";
+        link rel="stylesheet" href="/style.css";
+        script src="/stepper.js" {}
+        script src="/app.js" defer {}
+    };
+    let links = html! {
+        @for (href, name) in sections { a href=(href) aria-current=[(href == here).then_some("page")] { (name) } }
+    };
+    document(title, &assets, Some(links), main)
+}
+
+/// A page that needs no server and no other file.
+fn standalone(title: &str, links: Option<Markup>, main: &Markup) -> String {
+    let assets = html! { style { (PreEscaped(STYLE)) } script { (PreEscaped(STEPPER)) } };
+    document(title, &assets, links, main).into_string()
 }

@@ -2,7 +2,6 @@
 
 use axum::http::StatusCode;
 use maud::{Markup, html};
-use redfence_model::draw::{Options, picture};
 use redfence_model::trace::{Change, Choice, Trace, choices};
 use redfence_model::world::{Kind, Property};
 use redfence_model::{scenario, tour};
@@ -11,6 +10,7 @@ use super::super::error::PageError;
 use super::super::story::{Source, Story};
 use super::matrix::repairs;
 use super::shell;
+use super::stepper::{self, Addressed, Pane, stepper};
 
 /// The page, after so many steps; by default after the last. A fork shows also the trace it was
 /// forked from.
@@ -31,6 +31,7 @@ pub(in super::super) fn page(
     let possible = choices(&story.scenario, &story.path[..at])?;
     let trace = &story.trace;
     let link = |step: usize| story.at(step);
+    let pane = Pane { trace, heading: None, notes: (0..=last).map(|at| standing(story, at)).collect() };
     let title = format!("{} step {at}", story.scenario.name);
     Ok(shell(
         &title,
@@ -39,19 +40,17 @@ pub(in super::super) fn page(
             h1 class="small" { (heading(story)) }
             div class="story" {
                 div {
-                div class="picture" { (picture(trace, Options { at: Some(at), link: Some(&link), bare: false })) }
-                @if let Some(origin) = origin { (forked(story, origin)) }
-            }
+                    (stepper(&[pane], Some(Addressed { at, link: &link })))
+                    @if let Some(origin) = origin { (forked(story, origin)) }
+                }
                 div class="panel" {
-                    (stepper(story, at))
-                    (standing(story, at))
                     (what_if(story, at, &possible))
                     (differences(trace, at))
                     (links(story))
                 }
             }
             (whole_state(trace, at))
-            (as_table(story, at))
+            (as_table(trace, at, &link))
         },
     ))
 }
@@ -86,68 +85,18 @@ fn forked(story: &Story, origin: &Story) -> Markup {
     }
 }
 
-/// Back, forward, to the ends, to what is interesting.
-fn stepper(story: &Story, at: usize) -> Markup {
-    let last = story.len();
-    let next = interesting(&story.trace, at);
-    html! {
-        nav class="stepper" aria-label="Steps" {
-            (go(story, "first", "\u{ab}", "start (Home)", (at > 0).then_some(0)))
-            (go(story, "prev", "\u{2039}", "one step back (left arrow)", at.checked_sub(1)))
-            strong { "step " (at) " of " (last) }
-            (go(story, "next", "\u{203a}", "one step forward (right arrow)", (at < last).then_some(at + 1)))
-            (go(story, "last", "\u{bb}", "end (End)", (at < last).then_some(last)))
-            (go(story, "interesting", "next event", "next interesting step (n)", next))
-        }
-        input class="slider" type="range" min="0" max=(last) value=(at) aria-label="Step"
-            data-address=(story.at(0)) hidden[last == 0];
-    }
-}
-
-fn go(story: &Story, rel: &str, sign: &str, title: &str, to: Option<usize>) -> Markup {
-    html! {
-        @match to {
-            Some(to) => a class="button" rel=(rel) href=(story.at(to)) title=(title) aria-label=(title) { (sign) },
-            None => span class="button off" aria-hidden="true" { (sign) },
-        }
-    }
-}
-
-/// The next step at which somebody wins, a fault happens, or something is violated.
-pub(super) fn interesting(trace: &Trace, at: usize) -> Option<usize> {
-    trace
-        .steps
-        .iter()
-        .skip(at)
-        .find(|step| !step.marks.is_empty() || !step.reached.is_empty())
-        .map(|step| step.number)
-}
-
-/// The step in words, and every property after it.
+/// The properties that still hold after a step, and those that it reaches.
 fn standing(story: &Story, at: usize) -> Markup {
-    let trace = &story.trace;
-    let moment = trace.moment(at);
-    let step = at.checked_sub(1).map(|index| &trace.steps[index]);
+    let violated = &story.trace.moment(at).violated;
+    let step = at.checked_sub(1).map(|index| &story.trace.steps[index]);
     let expect = story.scenario.expect.iter().map(|expect| expect.property);
     let always = expect.filter(|property| property.kind() == Kind::Always).map(Property::name);
     html! {
-        section aria-live="polite" {
-            p class="sentence" { @match step {
-                Some(step) => (step.sentence),
-                None => "Nothing has happened yet.",
-            } }
-            p class="standing" {
-                @for name in always {
-                    @match moment.violated.contains(&name) {
-                        true => span class="verdict violated" { "\u{2717} " (name) " violated" },
-                        false => span class="verdict holds" { "\u{2713} " (name) },
-                    }
-                    " "
-                }
-                @for name in step.map(|step| &step.reached).into_iter().flatten() {
-                    span class="verdict reached" { "reached: " (name) } " "
-                }
-            }
+        @for name in always.filter(|name| !violated.contains(name)) {
+            span class="verdict holds" { "\u{2713} " (name) } " "
+        }
+        @for name in step.map(|step| &step.reached).into_iter().flatten() {
+            span class="verdict reached" { "reached: " (name) } " "
         }
     }
 }
@@ -155,7 +104,7 @@ fn standing(story: &Story, at: usize) -> Markup {
 pub(super) fn differences(trace: &Trace, at: usize) -> Markup {
     let changes: &[Change] = at.checked_sub(1).map_or(&[], |index| &trace.steps[index].changes);
     html! {
-        section {
+        section id="changes" data-follows {
             h2 { "What this step changed" }
             @if changes.is_empty() {
                 p { "Only the messages in flight." }
@@ -174,7 +123,7 @@ pub(super) fn differences(trace: &Trace, at: usize) -> Markup {
 fn what_if(story: &Story, at: usize, possible: &[Choice]) -> Markup {
     let taken = story.path.get(at);
     html! {
-        section {
+        section id="choices" data-follows {
             h2 { "What can happen next" }
             @if possible.is_empty() { p { "No further step is possible." } }
             ol class="choices" {
@@ -182,7 +131,7 @@ fn what_if(story: &Story, at: usize, possible: &[Choice]) -> Markup {
                     @let here = taken == Some(&choice.action);
                     li class=[choice.fault.then_some("fault")] {
                         @if here {
-                            a href=(story.at(at + 1)) { (choice.sentence) } small { " \u{2014} happened here" }
+                            a href=(story.at(at + 1)) data-go=(at + 1) { (choice.sentence) } small { " \u{2014} happened here" }
                         } @else {
                             a href=(story.fork(at, choice.action)) { (choice.sentence) }
                         }
@@ -210,7 +159,7 @@ fn links(story: &Story) -> Markup {
                 @for repair in all.iter().filter(|other| repairs(other.name, &all) == Some(name)) {
                     li { a href=(compare(repair.name)) { "the same steps in " (repair.name) } }
                 }
-                @if let Some(failure) = failure { li { a href=(format!("/#{failure}")) { "repairs " (failure) } } }
+                @if let Some(failure) = failure { li { a href=(format!("/scenarios#{failure}")) { "repairs " (failure) } } }
                 @if let (Source::Chosen(Some(property)), true) = (story.source, story.len() > 0) {
                     li { a href=(format!("/compare?a={name}/{}&b={mine}", property.name())) { "side by side with the trace it was forked from" } }
                 }
@@ -221,12 +170,18 @@ fn links(story: &Story) -> Markup {
                 li { a href=(format!("/run?scenario={name}")) { "search this scenario" } }
             }
             p class="keys" {
-                kbd { "\u{2190}" } " " kbd { "\u{2192}" } " step, " kbd { "Home" } " " kbd { "End" } " ends, " kbd { "n" }
-                " next event, " kbd { "1" } "\u{2013}" kbd { "9" } " what happens next"
+                (stepper::keys()) ", " kbd { "1" } "\u{2013}" kbd { "9" } " what happens next"
             }
-            details { summary { "What is assumed" }
-                dl { @for assumption in &story.trace.assumptions { dt { (assumption.name) } dd { (assumption.value) } } }
-            }
+            (assumptions(&story.trace))
+        }
+    }
+}
+
+/// The trace's assumptions, folded.
+pub(super) fn assumptions(trace: &Trace) -> Markup {
+    html! {
+        details { summary { "What is assumed" }
+            dl { @for assumption in &trace.assumptions { dt { (assumption.name) } dd { (assumption.value) } } }
         }
     }
 }
@@ -238,7 +193,7 @@ pub(super) fn whole_state(trace: &Trace, at: usize) -> Markup {
     let changed =
         |lane: &str, field: &str| changes.iter().any(|change| change.lane == lane && change.field == field);
     html! {
-        section {
+        section id="state" data-follows {
             h2 { "Everything after step " (at) }
             div class="cards" {
                 @for lane in &trace.lanes {
@@ -272,11 +227,11 @@ fn field_label(field: &str) -> &str {
 }
 
 /// The diagram as a table.
-fn as_table(story: &Story, at: usize) -> Markup {
+pub(super) fn as_table(trace: &Trace, at: usize, link: &dyn Fn(usize) -> String) -> Markup {
     html! {
         details class="table-form" {
             summary { "The diagram as a table" }
-            (table(&story.trace, Some(at), Some(&|step| story.at(step))))
+            div id="table" data-follows { (table(trace, Some(at), Some(link))) }
         }
     }
 }
@@ -302,7 +257,7 @@ pub(in super::super) fn table(
             tbody { @for (number, moment) in trace.moments().enumerate() {
                 tr class=[(at == Some(number)).then_some("at")] {
                     th scope="row" { @match link {
-                        Some(link) => a href=(link(number)) { (number) },
+                        Some(link) => a href=(link(number)) data-go=(number) { (number) },
                         None => (number),
                     } }
                     @if timed { td { (moment.at) } }

@@ -1,74 +1,153 @@
-//! The tour: a list of lessons, and a page for each.
+//! The tour: a list of lessons, and a page for each, served or written to files.
 
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use redfence_model::tour::{self, Lesson, Run, Scene, Side};
+use redfence_model::trace::Error;
 
 use super::super::error::PageError;
 use super::super::story::spelled;
-use super::shell;
+use super::stepper::{self, Pane, stepper};
+use super::{shell, standalone};
+
+/// Where a lesson's page is read from. Files have no links to pages that only the server can compute.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Host {
+    Server,
+    Files,
+}
+
+impl Host {
+    fn address(self, lesson: &Lesson) -> String {
+        match self {
+            Self::Server => format!("/tour/{}", lesson.name),
+            Self::Files => format!("{}.html", lesson.name),
+        }
+    }
+}
 
 /// The list of lessons.
 pub(in super::super) fn page() -> Markup {
-    let body = html! {
-        article class="lesson" {
-            h1 { (tour::TITLE) }
-            @for paragraph in tour::INTRODUCTION { p { (prose(paragraph)) } }
-            ol { @for lesson in tour::lessons() { li { (link(lesson)) } } }
-        }
-    };
-    shell("Tour", "/tour", &body)
+    shell(
+        "Tour",
+        "/tour",
+        &html! { article class="lesson" { h1 { (tour::TITLE) } (contents(Host::Server)) } },
+    )
 }
 
-/// One lesson, with the failure beside its repair.
-pub(in super::super) fn lesson(name: &str) -> Result<Markup, PageError> {
-    let Some((number, lesson)) = (1..).zip(tour::lessons()).find(|(_, lesson)| lesson.name == name) else {
-        let all = tour::lessons().map(|lesson| (lesson.title.to_owned(), format!("/tour/{}", lesson.name)));
-        let text = format!("no lesson is named `{name}`");
+/// The lesson of this name, or the first.
+pub(in super::super) fn lesson(name: Option<&str>) -> Result<Markup, PageError> {
+    let mut numbered = (1..).zip(tour::lessons());
+    let Some((number, lesson)) = numbered.find(|(_, lesson)| name.is_none_or(|name| lesson.name == name))
+    else {
+        let all = tour::lessons().map(|lesson| (lesson.title.to_owned(), Host::Server.address(lesson)));
+        let text = format!("no lesson is named `{}`", name.unwrap_or_default());
         return Err(PageError::new(StatusCode::NOT_FOUND, text).near(all.collect()));
     };
+    Ok(shell(lesson.title, "/tour", &article(number, lesson, Host::Server)?))
+}
+
+/// The name and content of each file that `explore lessons` writes.
+pub(crate) fn files(manual: Option<&str>) -> Result<Vec<(String, String)>, Error> {
+    let mut files = Vec::new();
+    for (number, lesson) in (1..).zip(tour::lessons()) {
+        let links = html! { a href="#lessons" { "All lessons" } @if let Some(manual) = manual { a href=(manual) { "Manual" } } };
+        let text = standalone(lesson.title, Some(links), &article(number, lesson, Host::Files)?);
+        if number == 1 {
+            files.push(("index.html".to_owned(), text.clone()));
+        }
+        files.push((Host::Files.address(lesson), text));
+    }
+    Ok(files)
+}
+
+/// A link to a lesson on the server.
+pub(super) fn link(lesson: &Lesson) -> Markup {
+    html! { a href=(Host::Server.address(lesson)) { (lesson.title) } }
+}
+
+fn contents(host: Host) -> Markup {
+    html! {
+        @for paragraph in tour::INTRODUCTION { p { (prose(paragraph)) } }
+        ol { @for lesson in tour::lessons() { li { a href=(host.address(lesson)) { (lesson.title) } } } }
+    }
+}
+
+fn article(number: usize, lesson: &Lesson, host: Host) -> Result<Markup, Error> {
     let runs = lesson.runs()?;
     let sides = || lesson.sides.iter().zip(&runs);
-    let body = html! {
+    let panes: Vec<Pane<'_>> = ["Failure", "Repair"]
+        .into_iter()
+        .zip(sides())
+        .map(|(role, (side, run))| pane(role, side, run, host))
+        .collect();
+    let repair = lesson.sides[1].scenario;
+    Ok(html! {
         article class="lesson" {
-            h1 { (number) ". " (lesson.title) }
-            p { (prose(lesson.setting)) }
-            div class="sides" { @for (side, run) in sides() { (table(side, run)) } }
-            p class="keys" { (tour::explanation(&runs)) }
+            div class="stage" {
+                header { h1 { (number) ". " (lesson.title) } (pager(number, host)) }
+                p class="setting" {
+                    (prose(lesson.setting))
+                    @if number == 1 { " " a href="#lessons" { "New to Redlock?" } }
+                }
+                (stepper(&panes, None))
+            }
+            p class="keys" { (tour::legend(&runs)) }
+            p class="keys scripted" { (stepper::keys()) }
             h2 { "Conclusion" }
             p { (prose(lesson.conclusion)) }
             p {
-                "A " a href=(format!("/#{}", lesson.sides[1].scenario)) { "search" }
-                " of the repair finds no schedule within its bounds that violates "
-                code { (lesson.property.as_str()) } "."
-            }
-            @if let Some(next) = tour::lessons().nth(number) { p { "Next: " (link(next)) } }
-            h2 { "Every step" }
-            p { (tour::legend(&runs)) }
-            div class="drawings" { @for (side, run) in sides() {
-                section {
-                    h3 { (side.title) }
-                    div class="picture" {
-                        img src=(address(run, "/svg")) alt=(format!("{}: the steps above as a diagram", side.title));
-                    }
+                @match host {
+                    Host::Server => { "A " a href=(format!("/scenarios#{repair}")) { "search" } " of the repair" },
+                    Host::Files => { "A search of the repair, " code { "explore check " (repair) } "," },
                 }
-            } }
+                " finds no schedule within its bounds that violates " code { (lesson.property.as_str()) } "."
+            }
+            @if let Some(next) = tour::lessons().nth(number) {
+                p { a class="button primary" rel="next" href=(host.address(next)) { "Next: " (next.title) } }
+            }
+            div class="sides" { @for (side, run) in sides() { (table(side, run)) } }
+            p class="keys" { (tour::explanation(&runs)) }
+            h2 id="lessons" { (tour::TITLE) }
+            (contents(host))
         }
-    };
-    Ok(shell(lesson.title, "/tour", &body))
+    })
 }
 
-/// A link to a lesson.
-pub(super) fn link(lesson: &Lesson) -> Markup {
-    html! { a href=(format!("/tour/{}", lesson.name)) { (lesson.title) } }
+fn pager(current: usize, host: Host) -> Markup {
+    html! {
+        nav class="pager" aria-label="Lessons" { @for (number, lesson) in (1..).zip(tour::lessons()) {
+            a href=(host.address(lesson)) title=(lesson.title) aria-label=(format!("{number}. {}", lesson.title))
+                aria-current=[(number == current).then_some("page")] { (number) }
+        } }
+    }
+}
+
+fn pane<'a>(role: &str, side: &Side, run: &'a Run, host: Host) -> Pane<'a> {
+    let trace = &run.trace;
+    let heading = html! {
+        h2 { span class=(role.to_lowercase()) { (role) ":" } " " (side.title) }
+        @if host == Host::Server { a href=(start(run)) { "Step through it" } }
+    };
+    // The stepper shows the stored value itself.
+    let columns: Vec<_> = run.columns().into_iter().filter(|(heading, _)| *heading != "Value").collect();
+    let note = |at: usize| {
+        html! {
+            @for (heading, cell) in &columns { span class="fact" { (heading) " " b { (cell(trace, at)) } } " " }
+            @match run.scenes.iter().find(|(_, steps)| steps.contains(&at)) {
+                Some((Scene(caption, ..), steps)) => span class="caption" { (tour::numbers(steps)) ": " (caption) },
+                None => span class="caption" { "Press Play, or step with the arrow keys." },
+            }
+        }
+    };
+    Pane { trace, heading: Some(heading), notes: (0..=trace.steps.len()).map(note).collect() }
 }
 
 fn table(side: &Side, run: &Run) -> Markup {
     let (columns, trace) = (run.columns(), &run.trace);
-    let at = |step: usize| format!("{}&at={step}", address(run, ""));
     html! {
         section {
-            h2 { (side.title) " " a class="button" href=(at(0)) { "Step through it" } }
+            h2 { (side.title) }
             div class="wide" { table {
                 thead { tr {
                     th scope="col" { "Steps" }
@@ -76,10 +155,11 @@ fn table(side: &Side, run: &Run) -> Markup {
                     @for (heading, _) in &columns { th scope="col" { (heading) } }
                 } }
                 tbody { @for (Scene(caption, ..), steps) in &run.scenes {
+                    @let end = *steps.end();
                     tr class=[run.violates(steps).then_some("violated")] {
-                        th scope="row" { a href=(at(*steps.end())) { (tour::numbers(steps)) } }
+                        th scope="row" { a href=(format!("#step-{end}")) data-go=(end) { (tour::numbers(steps)) } }
                         td { (caption) }
-                        @for (_, cell) in &columns { td { (cell(trace, *steps.end())) } }
+                        @for (_, cell) in &columns { td { (cell(trace, end)) } }
                     }
                 } }
             } }
@@ -87,8 +167,9 @@ fn table(side: &Side, run: &Run) -> Markup {
     }
 }
 
-fn address(run: &Run, export: &str) -> String {
-    format!("/path/{}{export}?steps={}", run.trace.scenario, spelled(&run.trace.path().unwrap_or_default()))
+/// The address of a run's trace page, at step 0.
+fn start(run: &Run) -> String {
+    format!("/path/{}?steps={}&at=0", run.trace.scenario, spelled(&run.trace.path().unwrap_or_default()))
 }
 
 /// Text with code between backticks.

@@ -1,0 +1,91 @@
+//! The stepper: the diagrams of one or two traces, with one set of controls.
+//!
+//! The markup shows every diagram whole. `stepper.js` then hides what comes after the current step.
+
+use maud::{Markup, html};
+use redfence_model::draw::{Options, sliced};
+use redfence_model::trace::{STORED_VALUE, Trace, stored_value};
+
+/// A trace in a stepper.
+pub(super) struct Pane<'a> {
+    pub(super) trace: &'a Trace,
+    /// Tells two panes apart.
+    pub(super) heading: Option<Markup>,
+    /// For each step from 0, what to show beside the stored value. May be empty.
+    pub(super) notes: Vec<Markup>,
+}
+
+/// The step that a page's address selects, and the address of each step.
+#[derive(Clone, Copy)]
+pub(super) struct Addressed<'a> {
+    pub(super) at: usize,
+    pub(super) link: &'a dyn Fn(usize) -> String,
+}
+
+/// The stepper. Unless it is `addressed`, it begins at step 0 and keeps its step in the URL's fragment.
+pub(super) fn stepper(panes: &[Pane<'_>], addressed: Option<Addressed<'_>>) -> Markup {
+    let last = panes.iter().map(|pane| pane.trace.steps.len()).max().unwrap_or(0);
+    let at = addressed.map_or(last, |addressed| addressed.at);
+    let options = Options { link: addressed.map(|it| it.link), bare: panes.len() > 1, ..Options::default() };
+    html! {
+        section class="stepper" aria-label="Steps" data-at=[addressed.map(|_| at)] {
+            @if addressed.is_none() {
+                div class="anchors" { @for step in 0..=last { span id=(format!("step-{step}")) {} } }
+            }
+            div class="controls" {
+                button type="button" name="play" title="Play or pause (p)" { "Play" }
+                (button("first", "\u{ab}", "First step (Home)"))
+                (button("previous", "\u{2039}", "Previous step (left arrow)"))
+                (button("next", "\u{203a}", "Next step (right arrow)"))
+                (button("last", "\u{bb}", "Last step (End)"))
+                button type="button" name="event" title="Next acquisition, fault or violation (n)" { "Next event" }
+                input class="slider" type="range" min="0" max=(last) value=(at) aria-label="Step";
+                strong class="position" { "step " (at) " of " (last) }
+            }
+            div class="panes" { @for it in panes { (pane(it, at.min(it.trace.steps.len()), options)) } }
+        }
+    }
+}
+
+fn button(name: &str, sign: &str, label: &str) -> Markup {
+    html! { button type="button" name=(name) title=(label) aria-label=(label) { (sign) } }
+}
+
+fn pane(Pane { trace, heading, notes }: &Pane<'_>, at: usize, options: Options<'_>) -> Markup {
+    let has_value = trace.steps.iter().flat_map(|step| &step.changes).any(|it| it.field == STORED_VALUE);
+    html! {
+        section class="pane" {
+            header { @if let Some(heading) = heading { (heading) } }
+            div class="frames" aria-live="polite" {
+                @for (number, moment) in trace.moments().enumerate() {
+                    @let step = number.checked_sub(1).map(|index| &trace.steps[index]);
+                    @let is_event = step.is_some_and(|step| !step.marks.is_empty() || !step.reached.is_empty());
+                    div class=(if number == at { "frame at" } else { "frame" }) data-event[is_event] {
+                        p class="sentence" { @match step {
+                            Some(step) => { span class="ordinal" { (number) } " " (step.sentence) },
+                            None => "Nothing has happened yet.",
+                        } }
+                        p class="standing" {
+                            @if has_value { span class="fact value" { "Stored value " b { (stored_value(trace, number)) } } " " }
+                            @for name in &moment.violated {
+                                span class="verdict violated" { "\u{2717} " (name) " violated" } " "
+                            }
+                            @if let Some(note) = notes.get(number) { (note) }
+                        }
+                    }
+                }
+            }
+            div class="scroller" tabindex="0" role="group" aria-label="Diagram" {
+                (sliced(trace, Options { at: Some(at), ..options }))
+            }
+        }
+    }
+}
+
+/// Lists the stepper's keys.
+pub(super) fn keys() -> Markup {
+    html! {
+        kbd { "\u{2190}" } " " kbd { "\u{2192}" } " step, " kbd { "Home" } " " kbd { "End" } " first and last step, "
+        kbd { "n" } " next event, " kbd { "p" } " play or pause"
+    }
+}

@@ -1,0 +1,125 @@
+//! What is on the screen in the lessons, served and from files.
+
+use std::path::Path;
+use std::process::Command;
+
+use redfence_model::tour::{Lesson, lessons};
+
+use crate::chromium::Browser;
+use crate::server::Server;
+
+/// Which steps of a lesson are visited. Served pages and files share their markup, so one visit of each step
+/// is enough.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Steps {
+    All,
+    /// Those to which a key, the slider and a link lead.
+    Sample,
+}
+
+pub(crate) fn served_lessons_keep_the_step_on_the_screen(browser: &mut Browser) {
+    let server = Server::with(&[]);
+    let page = |path: &str| format!("http://{}{path}", server.address);
+    browser.open(&page("/"));
+    every_lesson(browser, Steps::Sample);
+
+    // The longest run on its trace page.
+    browser.open(&page("/tour/late-deletion"));
+    browser.click(".pane header a");
+    browser.until("location.pathname.startsWith('/path/')");
+    browser.shows(0);
+    browser.press("End");
+    browser.shows(57);
+    browser.picture("trace");
+    browser.open(&page("/trace/s3-empty-restart/mutual-exclusion/html"));
+    browser.shows(0);
+    browser.press("End");
+    browser.shows(11);
+
+    // Addresses of the table of scenarios in earlier releases.
+    for old in ["/#s3-empty-restart", "/?from=manual#s3-empty-restart"] {
+        browser.open(&page(old));
+        browser.until("location.pathname === '/scenarios' && document.querySelector('tr:target')");
+    }
+    browser.open(&page("/#step-9"));
+    browser.shows(9);
+}
+
+pub(crate) fn lesson_files_keep_the_step_on_the_screen(browser: &mut Browser) {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("browser-{}", std::process::id()));
+    let written = Command::new(env!("CARGO_BIN_EXE_explore")).arg("lessons").arg(&folder).output();
+    assert!(written.expect("explore runs").status.success());
+    let page = |name: &str| format!("file://{}/{name}", folder.display());
+    browser.open(&page("index.html"));
+    every_lesson(browser, Steps::All);
+
+    // Play ends at the last step, and then starts over.
+    browser.prefer("reduced-motion", "reduce");
+    browser.open(&page("pause.html#step-20"));
+    browser.shows(20);
+    browser.click("button[name=play]");
+    assert_eq!(browser.value("getComputedStyle(document.querySelector('.scroller')).scrollBehavior"), "auto");
+    browser.shows(23);
+    assert_eq!(browser.text("button[name=play]"), "Play");
+    assert_eq!(browser.text(".frame.at .value"), "Stored value 1");
+    browser.press("p");
+    browser.until("document.querySelector('.slider').value < 23");
+    assert_eq!(browser.text("button[name=play]"), "Pause");
+    browser.press("Home");
+    browser.shows(0);
+    assert_eq!(browser.text("button[name=play]"), "Play");
+    assert_eq!(browser.text(".frame.at .value"), "Stored value 0");
+
+    browser.resize(390, 844);
+    for (name, last) in [("late-deletion", 57), ("clock-jump", 19), ("pause", 23)] {
+        browser.open(&page(&format!("{name}.html")));
+        browser.sees("orderProblems(true)");
+        browser.sees(&format!("walkProblems({last})"));
+        browser.picture(&format!("{name}-narrow"));
+    }
+
+    browser.disable_scripts();
+    browser.open(&page("late-deletion.html"));
+    browser.sees("wholeProblems()");
+    std::fs::remove_dir_all(folder).expect("the files can be removed");
+}
+
+/// Follows "Next" from the first lesson to the last.
+fn every_lesson(browser: &mut Browser, steps: Steps) {
+    for (index, lesson) in lessons().enumerate() {
+        if index > 0 {
+            browser.click("a[rel=next]");
+        }
+        browser.until(&format!("document.querySelector('h1')?.innerText.startsWith('{}. ')", index + 1));
+        one_lesson(browser, lesson, steps);
+    }
+}
+
+fn one_lesson(browser: &mut Browser, lesson: &Lesson, steps: Steps) {
+    let [failure, repair] = lesson.runs().expect("the schedules are possible");
+    let last = failure.trace.steps.len().max(repair.trace.steps.len());
+    browser.shows(0);
+    browser.sees("orderProblems(false)");
+    match steps {
+        Steps::All => browser.sees(&format!("walkProblems({last})")),
+        Steps::Sample => browser.press("ArrowRight"),
+    }
+    browser.shows(if steps == Steps::All { last } else { 1 });
+    browser.press("Home");
+    browser.shows(0);
+    browser.press("End");
+    browser.shows(last);
+    browser.picture(lesson.name);
+
+    browser.click(".slider");
+    let middle = browser.value("Number(document.querySelector('.slider').value)").as_u64().expect("a step");
+    let middle = usize::try_from(middle).expect("a step");
+    assert!(middle.abs_diff(last / 2) <= 1, "{}: {middle}", lesson.name);
+    browser.shows(middle);
+
+    // The link is in a table below the diagrams, so the page has to scroll back.
+    let (_, ending) = failure.scenes.last().expect("a scene");
+    browser.click(&format!(".sides a[href='#step-{}']", ending.end()));
+    browser.shows(*ending.end());
+    assert!(browser.text(".pane .frame.at").contains(&format!("{} violated", lesson.property.name())));
+}
