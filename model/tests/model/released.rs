@@ -23,7 +23,7 @@ fn open(name: &str) -> Trace {
 
 #[test]
 fn a_trace_of_each_release_opens() {
-    for release in ["3f761c1", "efecec4", "7857852"] {
+    for release in ["3f761c1", "efecec4", "7857852", "65bacf0d"] {
         let trace = open(&format!("{release}/s12-plain-delete-release-safety"));
         assert_eq!(trace.mutant.as_deref(), Some("plain-delete"), "{release}");
         let last = trace.steps.last().expect("a step");
@@ -50,10 +50,14 @@ fn assert_kept(released: &Value, current: &Value, at: &str) {
 }
 
 #[test]
-fn a_trace_of_0_3_0_loses_no_field() {
-    for name in ["7857852/s10-pause-after-check-no-lost-update", "7857852/s12-plain-delete-release-safety"] {
-        let released = serde_json::from_slice(&std::fs::read(path(name)).expect("a fixture")).expect("JSON");
-        assert_kept(&released, &serde_json::to_value(open(name)).expect("JSON"), name);
+fn a_trace_of_0_3_0_or_later_loses_no_field() {
+    for release in ["7857852", "65bacf0d"] {
+        for trace in ["s10-pause-after-check-no-lost-update", "s12-plain-delete-release-safety"] {
+            let name = format!("{release}/{trace}");
+            let released =
+                serde_json::from_slice(&std::fs::read(path(&name)).expect("a fixture")).expect("JSON");
+            assert_kept(&released, &serde_json::to_value(open(&name)).expect("JSON"), &name);
+        }
     }
 }
 
