@@ -14,17 +14,19 @@ use crate::live::setup::{
 use crate::live::support::{Cluster, Live, Stopwatch, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
+    let mut tests = live_tests![
         current_thread:
             the_release_of_each_of_a_thousand_resources_is_heard,
             who_drops_a_guard_can_acquire_at_once,
             a_frozen_node_keeps_few_requests_waiting,
-            a_short_wait_ends_in_time_while_nodes_are_frozen,
-            a_thousand_waiters_take_little_memory;
+            a_short_wait_ends_in_time_while_nodes_are_frozen;
         multi_thread:
             waiters_of_one_process_cost_the_nodes_no_more_than_one,
             processes_share_a_lock_without_starving
-    ]
+    ];
+    let memory = live_tests![current_thread: a_thousand_waiters_take_little_memory];
+    tests.extend(memory.into_iter().map(|test| test.where_possible(require_procfs)));
+    tests
 }
 
 /// Scripts that the nodes have run.
@@ -116,10 +118,17 @@ async fn a_short_wait_ends_in_time_while_nodes_are_frozen() {
     }
 }
 
+const STATM: &str = "/proc/self/statm";
+
+/// What [`resident`] needs.
+pub(crate) fn require_procfs() -> Result<(), String> {
+    std::fs::read(STATM).map(drop).map_err(|error| format!("{STATM} cannot be read: {error}"))
+}
+
 /// Bytes of this process that are in memory.
-pub(crate) fn resident() -> Option<usize> {
-    let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
-    Some(pages.split(' ').nth(1)?.parse::<usize>().ok()? * 4_096)
+pub(crate) fn resident() -> usize {
+    let pages = std::fs::read_to_string(STATM).expect("procfs");
+    pages.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number") * 4_096
 }
 
 async fn a_thousand_waiters_take_little_memory() {
@@ -128,14 +137,14 @@ async fn a_thousand_waiters_take_little_memory() {
     let locks = locks(&nodes);
     warm(&locks).await;
     let guard = locks.try_acquire(NAME).await.expect("free");
-    let Some(before) = resident() else { return };
+    let before = resident();
     let mut waiting = JoinSet::new();
     for _ in 0..WAITERS {
         let locks = locks.clone();
         waiting.spawn(async move { locks.acquire_timeout(NAME, LONG).await.map(drop) });
     }
     tokio::time::sleep(ms(500)).await;
-    let taken = resident().expect("as before").saturating_sub(before);
+    let taken = resident().saturating_sub(before);
     measured("crowds", "bytes for 1000 waiters", taken);
     assert!(taken < 20 << 20, "{taken}");
     drop(guard);

@@ -9,7 +9,7 @@ use redfence::{DistributedLock, FencingToken};
 use tokio::task::JoinSet;
 
 use crate::live::checker::soak;
-use crate::live::crowds::resident;
+use crate::live::crowds::{require_procfs, resident};
 use crate::live::setup::{SOON, bootstrap, builder, measured, ms, warm};
 use crate::live::support::{Cluster, Live, Proxy, Restart, Stopwatch, live_tests};
 
@@ -20,7 +20,7 @@ const TTL: Duration = ms(2_000);
 pub(crate) fn tests() -> Vec<Live> {
     let tests = live_tests![multi_thread: workers_of_an_hour_leave_nothing_behind];
     let limit = soak(ms(180_000), ms(3_900_000));
-    tests.into_iter().map(|test| test.within(limit)).collect()
+    tests.into_iter().map(|test| test.within(limit).where_possible(require_procfs)).collect()
 }
 
 /// A counter that knows the largest token it has seen.
@@ -130,7 +130,7 @@ async fn workers_of_an_hour_leave_nothing_behind() {
         workers.spawn(worker(handles[number % handles.len()].clone(), Arc::clone(&work), rng.fork()));
     }
     let (watch, metrics) = (Stopwatch::start(), tokio::runtime::Handle::current().metrics());
-    let sample = || [resident().unwrap_or(0), metrics.num_alive_tasks()];
+    let sample = || [resident(), metrics.num_alive_tasks()];
     let (mut samples, mut faults) = (Vec::new(), 0);
     while watch.elapsed() < span {
         strike(&nodes, &proxies, &work, faults % 5, &mut rng).await;
