@@ -10,6 +10,9 @@ use redfence_proto::Ttl;
 
 use crate::output::note;
 
+/// The default TTL of `run`, which is longer than the library's.
+pub(crate) const RUN_TTL: &str = "30s";
+
 /// A resource name that can be one, whatever the nodes are.
 pub(crate) fn resource(text: &str) -> Result<String, String> {
     if text.is_empty() {

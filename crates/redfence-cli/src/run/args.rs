@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use crate::parse::{duration, permits, resource, ttl};
-
-/// The default TTL of `run`, which is longer than the library's.
-pub(crate) const RUN_TTL: &str = "30s";
+use crate::parse::{RUN_TTL, duration, permits, resource, ttl};
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP, override_usage = USAGE)]

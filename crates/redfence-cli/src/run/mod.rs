@@ -35,7 +35,7 @@ use redfence::lock::error::AcquireError;
 use rustix::process::Signal;
 
 use args::OnLost;
-pub(crate) use args::{RUN_TTL, RunArgs};
+pub(crate) use args::RunArgs;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
