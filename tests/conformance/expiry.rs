@@ -76,7 +76,11 @@ fn redis_reads_the_log_of_the_embedded_node() {
     let server = Options::new().append_only(true).start();
     server.kill();
     let data = server.data_folder();
-    std::fs::remove_dir_all(data.join("appendonlydir")).expect("the folder of the server's own log");
+    // Redis 6 has no such folder, and the copy replaces its log.
+    let own_log = data.join("appendonlydir");
+    if own_log.exists() {
+        std::fs::remove_dir_all(own_log).expect("the server's own log can be removed");
+    }
     std::fs::copy(&log, data.join("appendonly.aof")).expect("a copy");
     server.restart(Restart::KeepData);
     let mut real = Wire::connect(server.addr());

@@ -2,16 +2,20 @@
 
 use crate::pair::Pair;
 use crate::support::{Live, live_tests};
+use crate::version::only_with_redis_7_0;
 use crate::wire::{Answer, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync:
+    let mut tests = live_tests![sync:
         scripts_of_other_redlock_clients_agree,
-        conversions_and_errors_agree_in_resp2,
-        conversions_and_errors_agree_in_resp3,
         digests_agree,
         scripts_that_do_not_end_are_ended,
-    ]
+    ];
+    tests.extend(only_with_redis_7_0(live_tests![sync:
+        conversions_and_errors_agree_in_resp2,
+        conversions_and_errors_agree_in_resp3,
+    ]));
+    tests
 }
 
 /// Asks both and compares, the place of an error included.

@@ -21,6 +21,7 @@ mod protocol;
 mod redis_cli;
 mod reference;
 mod sequence;
+mod version;
 mod waitlist;
 mod wire;
 

@@ -6,6 +6,7 @@ use redfence::node::{EmbeddedNode, NodeHandle, NodeOptions};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::support::{Options, RedisServer};
+use crate::version::reworded;
 use crate::wire::{Answer, Resp, Wire, encode};
 
 /// A clock difference between two answers to one question, in milliseconds: two busy cores, and the
@@ -80,7 +81,12 @@ impl Pair {
             }
             wire.send_bytes(&bytes);
         }
-        requests.iter().map(|_| (self.embedded.read(), self.real.read())).collect()
+        let both = |_| {
+            let embedded = self.embedded.read();
+            let real = reworded(self.real.read(), &embedded);
+            (embedded, real)
+        };
+        requests.iter().map(both).collect()
     }
 
     /// Both empty, without scripts.

@@ -2,16 +2,17 @@
 
 use crate::pair::Pair;
 use crate::support::{Live, live_tests};
+use crate::version::only_with_redis_7_0;
 use crate::wire::{Answer, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync:
+    let mut tests = live_tests![sync: admin_commands_agree, a_subscriber_hears_the_same];
+    tests.extend(only_with_redis_7_0(live_tests![sync:
         bytes_agree,
-        admin_commands_agree,
-        a_subscriber_hears_the_same,
         passwords_are_asked_for_in_the_same_words,
         greetings_agree,
-    ]
+    ]));
+    tests
 }
 
 /// Inputs whose answers are the same bytes.
