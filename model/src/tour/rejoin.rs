@@ -121,8 +121,8 @@ const LONGER_TTL: Lesson = Lesson {
     title: "An extension spans a rejoin",
     setting: "Any process that knows a lease's owner value, the random content of its keys, can extend it. A \
               client can thus pass its lease to another process. Here process C extends A's lease to a \
-              longer TTL, while a node restarts and rejoins. Holders names a lease after the client that \
-              acquired it, also while C uses it.",
+              longer TTL, while a node restarts and rejoins. While C uses the lease, it is still shown \
+              as A's.",
     property: MutualExclusion,
     opening: &[
         Scene(

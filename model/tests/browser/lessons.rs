@@ -23,11 +23,12 @@ pub(crate) fn served_lessons_keep_the_step_on_the_screen(browser: &mut Browser) 
     browser.open(&page("/"));
     every_lesson(browser, Steps::Sample);
 
-    // The longest run on its trace page.
-    browser.open(&page("/tour/late-deletion"));
+    // The longest run on its trace page, which opens at the lesson's step.
+    browser.open(&page("/tour/late-deletion#step-17"));
+    browser.shows(17);
     browser.click(".pane header a");
     browser.until("location.pathname.startsWith('/path/')");
-    browser.shows(0);
+    browser.shows(17);
     browser.press("End");
     browser.shows(57);
     browser.picture("trace");
@@ -109,6 +110,8 @@ fn one_lesson(browser: &mut Browser, lesson: &Lesson, steps: Steps) {
     browser.shows(0);
     browser.press("End");
     browser.shows(last);
+    let verdict = browser.text(".pane + .pane .frame.at .holds");
+    assert_eq!(verdict, format!("\u{2713} {} holds", lesson.property.name()));
     browser.picture(lesson.name);
 
     browser.click(".slider");

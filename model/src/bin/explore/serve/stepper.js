@@ -25,6 +25,7 @@ addEventListener("DOMContentLoaded", () => {
     headings: pane.querySelector(".headings"),
     diagram: pane.querySelector(".rows"),
     spans: pane.querySelector(".spans"),
+    details: pane.querySelector(".details"),
   }));
   const last = Number(slider.max);
   const isAddressed = "at" in root.dataset;
@@ -49,6 +50,7 @@ addEventListener("DOMContentLoaded", () => {
     const row = pane.rows[step].querySelector("rect").getBBox();
     const whole = pane.diagram.viewBox.baseVal;
     pane.spans.setAttribute("height", step === end ? whole.y + whole.height : row.y + row.height);
+    if (pane.details) pane.details.href = pane.details.href.replace(/\bat=\d+$/, `at=${step}`);
     follow(pane, pane.rows[step]);
   }
 

@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use redfence_model::tour::{self, Lesson, Run, Scene, Side};
 use redfence_model::trace::Error;
+use redfence_model::world::Property;
 
 use super::super::error::PageError;
 use super::super::story::spelled;
@@ -79,7 +80,7 @@ fn article(number: usize, lesson: &Lesson, host: Host) -> Result<Markup, Error> 
     let panes: Vec<Pane<'_>> = ["Failure", "Repair"]
         .into_iter()
         .zip(sides())
-        .map(|(role, (side, run))| pane(role, side, run, host))
+        .map(|(role, (side, run))| pane(role, side, run, lesson.property, host))
         .collect();
     let repair = lesson.sides[1].scenario;
     Ok(html! {
@@ -94,7 +95,7 @@ fn article(number: usize, lesson: &Lesson, host: Host) -> Result<Markup, Error> 
             }
             p class="keys" { (tour::legend(&runs)) }
             p class="keys scripted" { (stepper::keys()) }
-            h2 { "Conclusion" }
+            h2 id="conclusion" { "Conclusion" }
             p { (prose(lesson.conclusion)) }
             p {
                 @match host {
@@ -123,16 +124,21 @@ fn pager(current: usize, host: Host) -> Markup {
     }
 }
 
-fn pane<'a>(role: &str, side: &Side, run: &'a Run, host: Host) -> Pane<'a> {
+fn pane<'a>(role: &str, side: &Side, run: &'a Run, property: Property, host: Host) -> Pane<'a> {
     let trace = &run.trace;
     let heading = html! {
         h2 { span class=(role.to_lowercase()) { (role) ":" } " " (side.title) }
-        @if host == Host::Server { a href=(start(run)) { "Step through it" } }
+        @if host == Host::Server { a class="details" href=(start(run)) { "Step through it" } }
     };
     // The stepper shows the stored value itself.
     let columns: Vec<_> = run.columns().into_iter().filter(|(heading, _)| *heading != "Value").collect();
+    let is_kept = !trace.moments().any(|moment| moment.violated.contains(&property.name()));
     let note = |at: usize| {
         html! {
+            @if is_kept && at == trace.steps.len() {
+                span class="verdict holds" { "\u{2713} " (property.name()) " holds" } " "
+                a class="fact" href="#conclusion" { "Conclusion \u{2193}" } " "
+            }
             @for (heading, cell) in &columns { span class="fact" { (heading) " " b { (cell(trace, at)) } } " " }
             @match run.scenes.iter().find(|(_, steps)| steps.contains(&at)) {
                 Some((Scene(caption, ..), steps)) => span class="caption" { (tour::numbers(steps)) ": " (caption) },
