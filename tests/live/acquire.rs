@@ -15,9 +15,10 @@ use crate::live::setup::{
     LONG, NAME, NEVER, NODE_TIMEOUT, Proxied, SOON, builder, locks, measured, ms, soon, timed, warm,
 };
 use crate::live::support::{Cluster, Live, eventually, live_tests};
+use crate::live::version::since_redis_7;
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
+    let mut tests = live_tests![
         current_thread:
             b6_two_black_holed_nodes_are_no_quorum_within_the_deadline,
             b8_held_by_another_and_redis_down_are_different_errors,
@@ -26,15 +27,22 @@ pub(crate) fn tests() -> Vec<Live> {
             b5_one_dead_node_of_three_stops_nothing_and_status_names_it,
             b6_one_black_holed_node_does_not_set_the_pace,
             b7_too_slow_for_the_ttl_says_so_with_the_figures,
-            b9_one_refusing_node_fails_nothing_and_two_leave_no_keys,
             b10_application_data_under_the_name_of_the_lock_stays_untouched,
             b10_application_data_at_one_node_does_not_stop_the_lock,
             b12_three_attempts_are_three_and_no_pause_follows_the_last,
             b13_one_attempt_is_one_and_returns_at_once,
             b15_overlapping_node_lists_do_not_both_lock,
-            b16_b17_shards_of_a_redis_cluster_are_refused_with_the_reason,
             b17b_of_one_to_five_nodes_exactly_0_0_1_1_2_may_be_dead;
-    ]
+    ];
+    // Needs min-replicas-to-write within scripts.
+    tests.extend(since_redis_7(
+        live_tests![multi_thread: b9_one_refusing_node_fails_nothing_and_two_leave_no_keys],
+    ));
+    // Needs cluster-port.
+    tests.extend(since_redis_7(
+        live_tests![multi_thread: b16_b17_shards_of_a_redis_cluster_are_refused_with_the_reason],
+    ));
+    tests
 }
 
 async fn b5_one_dead_node_of_three_stops_nothing_and_status_names_it() {

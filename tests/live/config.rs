@@ -12,9 +12,10 @@ use redfence_proto::scripts::NODE_RECORD;
 
 use crate::live::setup::{LONG, NAME, SOON, builder, field, locks, ms, warm};
 use crate::live::support::{Cluster, Live, Options, Port, RedisServer, eventually, live_tests};
+use crate::live::version::since_redis_7;
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
+    let mut tests = live_tests![
         sync:
             node_lists_that_cannot_work_are_refused_before_any_node_is_asked,
             an_acquisition_outside_a_runtime_is_refused;
@@ -25,10 +26,12 @@ pub(crate) fn tests() -> Vec<Live> {
             a_damaged_record_is_an_error_and_stays_as_it_is,
             b76_a_user_who_may_run_no_scripts_is_told_the_command,
             b76_a_user_who_may_not_run_a_command_inside_a_script_is_told_so,
-            shards_of_a_redis_cluster_are_refused,
             a_replica_is_refused,
             a_wrong_password_is_told_and_not_shown
-    ]
+    ];
+    // Needs cluster-port.
+    tests.extend(since_redis_7(live_tests![current_thread: shards_of_a_redis_cluster_are_refused]));
+    tests
 }
 
 fn build<const N: usize>(urls: [&str; N]) -> ConfigError {

@@ -9,16 +9,21 @@ use redfence::{AcquireError, DistributedLock, LockBuilder, Mode};
 
 use crate::live::setup::{LONG, NAME, builder, ms};
 use crate::live::support::{Certificates, Live, Options, Port, RedisServer, Stopwatch, live_tests, log};
+use crate::live::version::since_redis_7;
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
+    let mut tests = live_tests![
         current_thread:
-            a_lease_survives_the_rotation_of_password_ca_and_client_certificate,
             a_corrected_password_works_on_the_next_attempt,
             a_failing_provider_is_reported_and_asked_again,
             a_server_without_hello_does_not_reveal_the_password,
             a_connection_to_a_demoted_primary_is_replaced
-    ]
+    ];
+    // Needs CONFIG SET with several settings.
+    tests.extend(since_redis_7(
+        live_tests![current_thread: a_lease_survives_the_rotation_of_password_ca_and_client_certificate],
+    ));
+    tests
 }
 
 fn single(url: String) -> LockBuilder {

@@ -16,20 +16,25 @@ use crate::live::support::{
     Cluster, Live, Options, Proxy, RedisServer, Restart, Stopwatch, eventually, live_tests, wait_until,
 };
 use crate::live::tokens::next_token;
+use crate::live::version::since_redis_7;
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
+    let mut tests = live_tests![
         current_thread:
             a_node_back_from_an_old_snapshot_repeats_no_token,
             an_old_snapshot_behind_a_connection_that_a_proxy_kept_repeats_no_token,
-            a_node_that_lost_its_last_writes_repeats_no_token,
             a_node_whose_keys_were_evicted_repeats_no_token,
             a_node_that_lost_one_of_our_keys_repeats_no_token,
             a_replica_promoted_behind_the_address_repeats_no_token,
             a_master_that_was_a_replica_meanwhile_repeats_no_token;
         multi_thread:
             default_servers_back_from_old_snapshots_one_by_one_and_all_at_once
-    ]
+    ];
+    // Needs an append-only file in several parts.
+    tests.extend(since_redis_7(
+        live_tests![current_thread: a_node_that_lost_its_last_writes_repeats_no_token],
+    ));
+    tests
 }
 
 /// Tokens are issued by the first two nodes of three, and the third hears of none. The first one

@@ -17,13 +17,13 @@ use crate::live::setup::{LONG, NAME, NEVER, SOON, bootstrap, builder, hold_every
 use crate::live::support::log;
 use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, Stopwatch, eventually, live_tests};
 use crate::live::tokens::next_token;
+use crate::live::version::since_redis_7;
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
+    let mut tests = live_tests![
         current_thread:
             a_node_that_restarted_or_lost_its_data_votes_while_a_long_lease_is_held,
             a_node_whose_restarts_are_trusted_votes_at_once,
-            a_node_that_still_loads_its_data_is_waited_for,
             a_first_start_that_died_half_way_is_completed_by_the_next_client,
             a_join_that_ends_at_any_step_is_completed_by_the_next_client,
             three_joins_at_once_bring_a_node_back,
@@ -34,7 +34,10 @@ pub(crate) fn tests() -> Vec<Live> {
         multi_thread:
             many_first_attempts_at_once_start_new_nodes_and_all_win,
             a_lock_that_extends_itself_survives_the_restart_of_all_nodes_one_after_the_other
-    ]
+    ];
+    // Needs loading-process-events-interval-bytes.
+    tests.extend(since_redis_7(live_tests![current_thread: a_node_that_still_loads_its_data_is_waited_for]));
+    tests
 }
 
 const TTL: Duration = ms(1_000);

@@ -40,6 +40,7 @@ mod tokens;
 mod told;
 mod ttl;
 mod user;
+mod version;
 mod waiting;
 mod watchdog;
 

@@ -273,7 +273,7 @@ async fn a_client_without_the_list_excludes_and_wakes_waiters() {
 }
 
 async fn a_user_with_the_earlier_acl_waits_without_an_order() {
-    let rules = "earlier on >secret ~* &redfence:* +@all -@sortedset";
+    let rules = "earlier on >secret ~* resetchannels &redfence:* +@all -@sortedset";
     let nodes = Cluster::with(3, &Options::new().append_only(false).user(rules));
     let earlier = || builder(nodes.iter().map(|node| node.url_as("earlier", "secret")));
     let (mut queue, guard) = Queue::behind(&earlier().build().expect("a lock"), &nodes).await;

@@ -21,9 +21,9 @@ pub(crate) fn tests() -> Vec<Live> {
     ]
 }
 
-/// The rights that release 0.2.0 documented.
-pub(super) const RIGHTS_0_2_0: &str = "~* &redfence:* -@all +hello +info +eval +evalsha +get +set +del +pttl +pexpire \
-    +type +hmget +hset +hdel +publish +subscribe +unsubscribe +scan +strlen";
+/// The rights that release 0.2.0 documented. Redis 6 accepts a channel pattern only after `resetchannels`.
+pub(super) const RIGHTS_0_2_0: &str = "~* resetchannels &redfence:* -@all +hello +info +eval +evalsha +get +set +del \
+    +pttl +pexpire +type +hmget +hset +hdel +publish +subscribe +unsubscribe +scan +strlen";
 
 /// The rights that release 0.3.0 added to them.
 pub(super) const ADDED_IN_0_3_0: &str = "+time +zadd +zrem +zrange +zrank";

@@ -16,14 +16,14 @@ pub(super) struct Deployment {
     pub(super) tested: &'static str,
 }
 
-const REDIS_VERSIONS: &str = "Redis 6.2.6, 7.0.15, 8.8.0; Valkey 9.1.0";
+const REDIS_VERSIONS: &str = "Redis 7.0.15, Redis 8.8.0, Valkey 9.1.0";
 
 const QUORUM: Deployment = Deployment {
     kind: "redis-quorum",
     name: "Three or more independent Redis nodes",
     guaranteed: "One holder and increasing tokens while a majority keeps its data. Tokens need no clock.",
     failover: "Nothing while a majority runs.",
-    tested: REDIS_VERSIONS,
+    tested: "Redis 6.2.6, Redis 7.0.15, Redis 8.8.0, Valkey 9.1.0",
 };
 
 const SINGLE: Deployment = Deployment {
