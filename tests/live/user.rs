@@ -103,10 +103,10 @@ async fn the_documented_user_may_do_what_the_lock_needs_and_nothing_else() {
     // What was run, except by this test itself.
     let mut ran = BTreeSet::new();
     for node in nodes.iter() {
-        // From Redis 7.2 on the client library tells its name, and goes on without.
+        // The client library sends CLIENT SETINFO, and continues if that is denied. Redis 6 logs no subcommand.
+        let is_setinfo = |entry: &str| entry.contains("client|setinfo") || entry.contains("\"client\"");
         let refused: Vec<redis::Value> = node.ask(&["ACL", "LOG"]);
-        let needed: Vec<_> =
-            refused.iter().filter(|entry| !format!("{entry:?}").contains("client|setinfo")).collect();
+        let needed: Vec<_> = refused.iter().filter(|entry| !is_setinfo(&format!("{entry:?}"))).collect();
         assert!(needed.is_empty(), "{needed:?}");
         let stats: String = node.ask(&["INFO", "commandstats"]);
         let name = |line: &str| Some(line.strip_prefix("cmdstat_")?.split(':').next()?.to_owned());
