@@ -119,6 +119,16 @@ fn draw_value(rng: &mut Rng) -> &'static str {
     pick(rng, &[A, A, B, LEGACY, LEGACY, CONFLICT, "broken", "0a", "0000000072668e60000000000000000X"])
 }
 
+/// The key, value and TTL of an entry that a rejoin writes.
+fn draw_entry(rng: &mut Rng) -> String {
+    let (key, value) = (draw_key(rng), draw_value(rng));
+    // An owner value replaces a tombstone's value only if its TTL is longer. With equal TTLs, that would depend on
+    // whether a millisecond has passed.
+    let could_tie = key.starts_with(TOMBSTONE_PREFIX) && [A, B, LEGACY, CONFLICT].contains(&value);
+    let [short, long] = if could_tie { ["580000", "1180000"] } else { LIVES };
+    format!("{key} {value} {}", pick(rng, &["0", short, long]))
+}
+
 fn draw_command(rng: &mut Rng) -> Call {
     let (key, value, garbage) = (draw_key(rng), draw_value(rng), pick(rng, &GARBAGE));
     let any = pick(rng, &[&key, &key, NODE_RECORD, INDEX]);
@@ -178,9 +188,12 @@ fn draw_script(rng: &mut Rng, script: Script) -> Call {
             format!("1 {NODE_RECORD} {mode} {step}")
         }
         Script::Copy if rng.u8(0..3) == 0 => {
-            let life = |rng: &mut Rng| pick(rng, &["0", LIVES[0], LIVES[1]]);
-            let entry = |rng: &mut Rng| format!("{} {} {}", draw_key(rng), draw_value(rng), life(rng));
-            format!("1 {NODE_RECORD} {mode} write {epoch} {} {} {}", life(rng), entry(rng), entry(rng))
+            let quarantine = pick(rng, &["0", LIVES[0], LIVES[1]]);
+            format!(
+                "1 {NODE_RECORD} {mode} write {epoch} {quarantine} {} {}",
+                draw_entry(rng),
+                draw_entry(rng)
+            )
         }
         Script::Copy => {
             let (step, key) = (pick(rng, &["read", "read", "review"]), draw_key(rng));
