@@ -13,33 +13,36 @@ rf = redfence.local(use_environment=False)
 
 CONCURRENT = 3
 QUESTION = "a question from the user"
+ANSWER = " earlier answers"
 
 # One entry for each turn that has reached the model, and one for each that has failed.
 _arrived: list[None] = []
 
 
 def scripted_reply(prompt: object) -> str:
-    """Counts the earlier questions in a prompt. Like a slow model, it replies only once the turns overlap."""
+    """Counts the earlier answers in a prompt. Like a slow model, it replies only once the turns overlap."""
     _arrived.append(None)
     until = time.monotonic() + 60
     while len(_arrived) < CONCURRENT and not _a_turn_waits():
         if time.monotonic() > until:
             raise TimeoutError("the other turns did not begin")
         time.sleep(0.01)
-    return str(str(prompt).count(QUESTION) - 1)
+    # A framework can store a question before its turn ends, so the number of those depends on timing.
+    return f"{str(prompt).count(ANSWER)}{ANSWER}"
 
 
 async def compare(plain: Callable[[str, str], Awaitable[str]], locked: Callable[[str, str], Awaitable[str]]) -> None:
-    """Prints how many earlier questions each turn saw, or its error."""
+    """Prints how many earlier answers each turn saw, or its error."""
     for chat, answer in (("plain", plain), ("locked", locked)):
         _arrived.clear()
         replies = await asyncio.gather(*(_outcome(answer(chat, QUESTION)) for _ in range(CONCURRENT)))
-        print(f"{chat}: concurrent turns saw {', '.join(sorted(replies))}; the next saw {await answer(chat, QUESTION)}")
+        following = await _outcome(answer(chat, QUESTION))
+        print(f"{chat}: concurrent turns saw {', '.join(sorted(replies))}; the next saw {following}")
 
 
 async def _outcome(turn: Awaitable[str]) -> str:
     try:
-        return await turn
+        return (await turn).removesuffix(ANSWER)
     except Exception as error:
         _arrived.append(None)
         return type(error).__name__
