@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
 
 use redfence::FencingToken;
-use redfence_testing::RedisServer;
+use redfence_testing::{Options, RedisServer};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Fixture {
@@ -33,7 +34,8 @@ impl Fixture {
         matches!(self.release, "0.1.0" | "0.2.0")
     }
 
-    pub(crate) fn has_delayed_tasks(self) -> bool {
+    /// That release added delayed tasks, and operations that expire.
+    pub(crate) fn is_since_0_4_0(self) -> bool {
         !matches!(self.release, "0.1.0" | "0.2.0" | "0.3.0")
     }
 
@@ -53,7 +55,20 @@ impl Fixture {
 
     /// Starts a Redis server and replays an append-only file into it.
     pub(crate) fn redis(self, file: &str) -> RedisServer {
-        let server = RedisServer::start();
+        self.replay(file, RedisServer::start())
+    }
+
+    /// As [`Self::redis`], with the server's clock a minute after the recording.
+    pub(crate) fn redis_after_recording(self, file: &str) -> RedisServer {
+        let recorded = std::fs::read_to_string(self.path("lease.time")).expect("lease.time");
+        let recorded = UNIX_EPOCH + Duration::from_secs(recorded.trim().parse().expect("a Unix time"));
+        let age = recorded.elapsed().expect("a time in the past");
+        let server = Options::new().own_clock().start();
+        server.shift_clock(60_000 - i64::try_from(age.as_millis()).expect("an age"));
+        self.replay(file, server)
+    }
+
+    fn replay(self, file: &str, server: RedisServer) -> RedisServer {
         let log = File::open(self.path(file)).expect("an append-only file");
         let replay = Command::new("redis-cli").args(["-u", &server.url(), "--pipe"]).stdin(log).output();
         let replay = replay.expect("redis-cli runs");

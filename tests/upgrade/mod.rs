@@ -8,7 +8,7 @@ mod old_client;
 mod schema_2;
 mod stores;
 
-use redfence_testing::{Live, require_pgvector, require_postgres};
+use redfence_testing::{Live, require_own_clock, require_pgvector, require_postgres};
 
 use fixture::Fixture;
 
@@ -42,7 +42,8 @@ pub(crate) fn tests() -> Vec<Live> {
                     .needing(require_postgres),
                 Live::current_thread(&name("pgvector"), move || schema_2::pgvector(fixture))
                     .needing(require_pgvector),
-                Live::current_thread(&name("redis"), move || schema_2::redis(fixture)),
+                Live::current_thread(&name("redis"), move || schema_2::redis(fixture))
+                    .needing(require_own_clock),
                 Live::current_thread(&name("export"), move || schema_2::export(fixture)).needing(no_server),
             ]);
         }

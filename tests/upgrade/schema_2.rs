@@ -1,4 +1,6 @@
 //! Stores with schema 2 open without a migration, with everything that this schema added. So does an export.
+//!
+//! An operation can expire after an hour, so the tests make each store appear to have been written just now.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -19,6 +21,10 @@ pub(crate) async fn sqlite(fixture: Fixture) -> Result {
     let folder = tempfile::tempdir()?;
     let path = folder.path().join("store.sqlite");
     std::fs::copy(fixture.path("store.sqlite"), &path)?;
+    if fixture.is_since_0_4_0() {
+        rusqlite::Connection::open(&path)?
+            .execute("UPDATE applied SET recorded = unixepoch() * 1000000", [])?;
+    }
     let store = open(StoreUrl::Sqlite(path)).await?;
     vector_search(store.as_ref()).await?;
     continue_work(fixture, "sqlite", store).await
@@ -37,7 +43,7 @@ pub(crate) async fn pgvector(fixture: Fixture) -> Result {
 }
 
 pub(crate) async fn redis(fixture: Fixture) -> Result {
-    let server = fixture.redis("store.aof");
+    let server = fixture.redis_after_recording("store.aof");
     continue_work(fixture, "redis", open(StoreUrl::Redis(server.url())).await?).await
 }
 
@@ -59,7 +65,7 @@ pub(crate) async fn export(fixture: Fixture) -> Result {
     vector_search(store).await?;
     metadata(store).await?;
     dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
-    if fixture.has_delayed_tasks() {
+    if fixture.is_since_0_4_0() {
         delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
     }
     repeated_calls(&memory).await?;
@@ -73,6 +79,9 @@ async fn restore(fixture: Fixture, server: &PostgresServer, file: &str) -> Resul
     let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
     tokio::spawn(connection);
     client.batch_execute(&std::fs::read_to_string(fixture.path(file))?).await?;
+    if fixture.is_since_0_4_0() {
+        client.batch_execute("UPDATE public.redfence_operation SET recorded = now()").await?;
+    }
     open(StoreUrl::Postgres(url)).await
 }
 
@@ -91,7 +100,7 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
     repeated_write(store.as_ref()).await?;
     let memory = SharedMemory::shared(store);
     dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
-    if fixture.has_delayed_tasks() {
+    if fixture.is_since_0_4_0() {
         delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
     }
     repeated_calls(&memory).await?;
