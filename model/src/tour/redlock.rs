@@ -139,7 +139,8 @@ const CLOCK_JUMP: Lesson = Lesson {
     name: "clock-jump",
     title: "A clock jump creates two holders",
     setting: "Redis expires keys by its wall clock, which an operator or a time service can set forward. \
-              Two majorities may share only one node, so one wrong clock is enough.",
+              Two majorities may share only one node, so one wrong clock is enough. Fencing tokens cannot \
+              prevent the second holder, but they protect the stored value.",
     property: NoLostUpdate,
     opening: &[
         Scene(
