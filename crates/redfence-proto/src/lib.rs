@@ -8,7 +8,6 @@
 //! |---|---|
 //! | [`Session`] | One attempt on Redis nodes: acquiring, holding, extending and releasing a lock |
 //! | [`rejoin::Rejoin`] | How a new or restarted node receives the held leases and gets its vote |
-//! | [`Join`] | The epochs and token counters of a rejoin |
 //! | [`queue::Campaign`] | One acquisition on PostgreSQL, etcd or ZooKeeper |
 //! | [`acquisition::Acquisition`] | When a client that waits for a lock makes its next attempt |
 //! | [`several::Chain`] | The acquisition of several locks at once |
@@ -148,6 +147,7 @@ pub mod waiting;
 pub mod waitlist;
 
 pub use diagnosis::{Diagnosis, Refusals};
+#[allow(deprecated)]
 pub use join::Join;
 pub use message::{FencingToken, Owner, Reply, Request, Stand};
 pub use operation::Operation;

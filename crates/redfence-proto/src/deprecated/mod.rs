@@ -3,6 +3,8 @@
 
 #![allow(deprecated)]
 
+pub(crate) mod join;
+
 /// Times the wait of a node that has no vote. The hash tag keeps it in the node record's slot.
 #[deprecated(since = "0.4.0", note = "for node record 2; use `lua::Script`")]
 pub const STOPWATCH: &str = "redfence:recovery:{redfence:node}";

@@ -11,16 +11,19 @@
 //! Where no quorum votes, a *bootstrap* claims all nodes and gives each the entries of all. Leases that
 //! every node lost cannot be copied, so it also sets a *quarantine*, during which only new locks are refused.
 //!
-//! [`Join`] decides the claims, raises and admissions, `transfer` what is copied, and `roster` which servers
+//! `join` decides the claims, raises and admissions, `transfer` what is copied, and `roster` which servers
 //! belong to the cluster. Any number of runs may be under way at once, and abandoning one is safe.
 //! [`Series`] decides whether another run follows, and [`Schedule`] when a client begins a series by itself.
 
 pub(crate) mod floor;
+pub(crate) mod join;
 mod message;
 pub mod node;
+pub(crate) mod plan;
 mod roster;
 mod schedule;
 mod series;
+pub(crate) mod signs;
 mod survey;
 mod symmetry;
 #[cfg(test)]
@@ -35,11 +38,12 @@ pub use schedule::{Goal, Schedule, Seen};
 pub use series::{Sequel, Series};
 pub use survey::{Availability, Survey};
 
-use crate::join::{JoinOutcome, Plan, Step};
 use crate::mutant::mutated;
 use crate::tally::MAX_NODES;
-use crate::{Join, NodeId, NodeSet, Quorum, Reply, Request, Timestamp, Ttl};
+use crate::{NodeId, NodeSet, Quorum, Reply, Request, Timestamp, Ttl};
 use floor::Floor;
+use join::Join;
+use plan::{JoinOutcome, Plan, Step};
 use transfer::Transfer;
 
 /// The default for the longest quarantine.
@@ -296,16 +300,16 @@ impl<const MAX: usize> Rejoin<MAX> {
     /// Passes replies to the join, and carries out its next step.
     fn tell(&mut self, now: Timestamp, replies: impl IntoIterator<Item = (NodeId, Reply)>) -> Option<Step> {
         let join = self.join.as_mut()?;
-        let nodes = match replies.into_iter().find_map(|(node, reply)| join.handle(now, node, reply))? {
+        let nodes = match replies.into_iter().find_map(|(node, reply)| join.handle(node, reply))? {
             Step::Ask(nodes) => nodes,
             Step::Done(outcome) => return Some(self.done(self.survey.explain(outcome))),
-            Step::Wait(_) => unreachable!("a join that copies, and gives way to nobody, never waits"),
+            Step::Wait(_) => unreachable!("a join never waits"),
         };
         let Settings { quorum, plan, .. } = self.survey.settings;
         let early = mutated!(plan.mutants, CopyBeforeRaise) && self.copied.is_none();
         let (epoch, ends, quarantine) = match join.request(NodeId::new(0)) {
             Request::Greet { .. } => return Some(self.probe(now, nodes)),
-            Request::Admit { epoch, terms, .. } if join.is_first_start() => {
+            Request::Admit { epoch, terms, .. } if join.is_bootstrap() => {
                 (epoch, (nodes, nodes), self.survey.settings.quarantine(terms.longest))
             }
             Request::Admit { epoch, .. } if self.copied.is_none() => (epoch, (join.raised(), nodes), 0),

@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
+use super::plan::JoinOutcome;
 use super::{Availability, POLL};
-use crate::join::JoinOutcome;
 use crate::retry::Backoff;
 use crate::{NodeSet, Timestamp};
 

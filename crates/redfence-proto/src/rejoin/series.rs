@@ -3,8 +3,8 @@
 use core::time::Duration;
 
 use super::Settings;
+use super::plan::JoinOutcome;
 use crate::NodeSet;
-use crate::join::JoinOutcome;
 use crate::retry::Backoff;
 
 /// Pauses between runs that were interrupted.

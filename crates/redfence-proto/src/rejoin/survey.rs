@@ -3,11 +3,12 @@
 use core::time::Duration;
 
 use super::Settings;
+use super::join::Join;
 use super::message::Probe;
+use super::plan::{JoinOutcome, Step};
 use super::roster::Roster;
-use crate::join::{JoinOutcome, Step};
 use crate::mutant::mutated;
-use crate::{Join, NodeId, NodeSet, Reply, Request, Timestamp, Ttl};
+use crate::{NodeId, NodeSet, Reply, Request, Ttl};
 
 /// Whether the nodes can grant locks, and if not, what that depends on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -100,12 +101,12 @@ impl Survey {
         self.probes.iter().flatten().map(recorded).fold(self.settings.remembered, u64::max)
     }
 
-    /// A join that has asked for its first look.
+    /// A join that has asked for its first probe.
     pub(super) fn join<const MAX: usize>(&self) -> Join<MAX> {
         let Settings { quorum, mut plan, cap, .. } = self.settings;
         (plan.courtesy, plan.longest) =
             (Duration::ZERO, Ttl::from_millis(self.longest().min(cap.as_millis())).unwrap_or(Ttl::MIN));
-        Join::copying(quorum, plan)
+        Join::new(quorum, plan)
     }
 
     /// What the join is told of a node.
@@ -129,7 +130,7 @@ impl Survey {
             && matches!(join.request(NodeId::new(0)), Request::Greet { .. })
         {
             for node in nodes.iter() {
-                step = join.handle(Timestamp::ORIGIN, node, self.reply(node)).unwrap_or(step);
+                step = join.handle(node, self.reply(node)).unwrap_or(step);
             }
         }
         if let Step::Done(outcome) = step {

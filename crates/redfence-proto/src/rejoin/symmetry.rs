@@ -5,17 +5,18 @@
 
 use core::hash::{Hash, Hasher};
 
+use super::join::Join;
 use super::roster::Roster;
 use super::transfer::Transfer;
 use super::{Phase, Probe, Rejoin, Settings};
 use crate::message::Record;
 use crate::mutant::mutated;
-use crate::{ByNode, Join, NodeId};
+use crate::{ByNode, NodeId};
 
 impl<const MAX: usize> Rejoin<MAX> {
     /// Whether the probe under way can decide a floor. Otherwise it only matters whether a node has counters.
     fn reads_counters(&self) -> bool {
-        self.join.as_ref().is_some_and(Join::is_first_start)
+        self.join.as_ref().is_some_and(Join::is_bootstrap)
             || self.floor.has_clock()
             || mutated!(self.plan().mutants, StartWithoutSecondLook)
     }

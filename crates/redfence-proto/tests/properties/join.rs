@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
-use redfence_proto::join::{Join, JoinOutcome, Plan, Start, Step};
+use redfence_proto::join::{JoinOutcome, Plan, Start, Step};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::{NodeState, execute, perform};
 use redfence_proto::rejoin::node::Node;
@@ -197,6 +197,7 @@ proptest! {
 
     /// A `Join` on its own copies nothing. A lock that a node forgot has ended when the node votes again.
     #[test]
+    #[allow(deprecated)]
     fn a_bare_join_waits_for_the_longest_ttl_that_any_node_was_told(
         size in 3usize..=5, told in 1u64..500, lost in 0usize..5, greeted in 1usize..5,
     ) {
@@ -206,7 +207,7 @@ proptest! {
         prop_assert!(matches!(greeting, Ok(Reply::Record(_))));
         nodes[lost % size].wipe();
         prop_assume!(greeted % size > 0);
-        let (mut join, mut step) = Join::<5>::new(Quorum::of(size), settings(size, 20).plan);
+        let (mut join, mut step) = redfence_proto::Join::<5>::new(Quorum::of(size), settings(size, 20).plan);
         let mut now = Timestamp::ORIGIN;
         let outcome = loop {
             match step {

@@ -1,5 +1,8 @@
 use super::*;
-use crate::message::Stand;
+use crate::Drift;
+use crate::join::Start;
+use crate::message::{MAX_NUMBER, Terms};
+use crate::mutant::Mutants;
 use crate::node::{NodeState, execute};
 
 const PLAN: Plan = Plan {
@@ -169,7 +172,7 @@ fn who_is_woken_early_waits_on() {
     nodes[0].wipe();
     let (mut join, _) = Join::<3>::new(Quorum::of(3), PLAN);
     for _ in ["look", "claim"] {
-        for node in join.asked.iter() {
+        for node in join.inner.asked.iter() {
             let reply = execute(&mut nodes[node.index()], join.request(node)).unwrap();
             join.handle(Timestamp::ORIGIN, node, reply);
         }
@@ -217,7 +220,7 @@ fn until(join: &mut Join<3>, nodes: &mut [NodeState], kind: impl Fn(Request) -> 
         if let Some(until) = join.waits_until() {
             join.wake(until);
         }
-        let asked: Vec<_> = join.asked.iter().map(|node| (node, join.request(node))).collect();
+        let asked: Vec<_> = join.inner.asked.iter().map(|node| (node, join.request(node))).collect();
         if asked.iter().any(|(_, request)| kind(*request)) {
             return;
         }
@@ -235,7 +238,7 @@ fn a_run_that_admits_nobody_says_so() {
     for mut nodes in [vec![NodeState::default(); 3], lost] {
         let (mut join, _) = Join::<3>::new(Quorum::of(3), PLAN);
         until(&mut join, &mut nodes, |request| matches!(request, Request::Admit { .. }));
-        let at = join.asked;
+        let at = join.inner.asked;
         let last = at.iter().map(|node| join.handle(Timestamp::ORIGIN, node, Reply::Unknown)).last();
         assert_eq!(last, Some(Some(Step::Done(JoinOutcome::Stopped { at }))));
     }
@@ -287,23 +290,4 @@ fn the_numbers_end_with_an_outcome() {
     let mut nodes = members([4, MAX_NUMBER, 5]);
     nodes[2].wipe();
     assert_eq!(run(&mut nodes, &[], PLAN).0, JoinOutcome::Exhausted);
-}
-
-#[test]
-fn signs_of_a_join_are_empty_nodes_and_two_epochs() {
-    let signs = |replies: &[Reply]| {
-        let mut signs = Signs::default();
-        let called = replies.iter().enumerate().map(|(node, reply)| signs.note(NodeId::new(node), *reply));
-        (called.collect::<Vec<_>>().contains(&true), signs.forbid_a_win(Quorum::of(3)))
-    };
-    let mine = |epoch| Reply::Mine(Stand { number: 1, epoch });
-    assert_eq!(signs(&[mine(1), mine(1), Reply::Taken { number: 1 }]), (false, false));
-    assert_eq!(signs(&[mine(1), mine(1), Reply::Empty]), (true, false));
-    assert_eq!(signs(&[mine(1), Reply::Empty, Reply::Empty]), (true, true));
-    assert_eq!(signs(&[mine(1), mine(2), Reply::Unknown]), (true, true));
-    // What has called once does not call again with every later answer.
-    let mut signs = Signs::default();
-    let node = NodeId::new(0);
-    let called = [mine(1), mine(2), mine(2), Reply::Extended].map(|reply| signs.note(node, reply));
-    assert_eq!(called, [false, true, false, false]);
 }

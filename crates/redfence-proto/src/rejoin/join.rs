@@ -1,0 +1,433 @@
+//! The epochs and token counters of a rejoin (`R10`).
+//!
+//! A node that may have lost data could issue a token twice. Starting it above the other nodes' counters is
+//! not enough: an attempt that already has the node's old vote can reach another node after that node's
+//! counter was read, and win a token that the rejoined node then issues again.
+//!
+//! A join therefore reads each counter with a *raise*, which also moves the node to a new epoch. Votes of
+//! different epochs never combine, so such an attempt either shows in the counter or fails.
+//!
+//! ```text
+//! probe -> claim -> probe again -+-> raise the voters -------------+-> admit
+//!                                `-> bootstrap: mark the new nodes -'
+//! ```
+//!
+//! The claim comes before the raise, and a restart erases it, so no node is admitted with counters that were
+//! read before its latest loss. A raise names the epoch that the join saw, and no probe or claim follows it,
+//! so no node returns to an epoch. Joins can therefore overlap, and can be abandoned at any step.
+
+use core::hash::{Hash, Hasher};
+
+use super::plan::{JoinOutcome, Plan, Start, Step};
+use crate::message::{MAX_NUMBER, Record, Terms};
+use crate::mutant::mutated;
+use crate::tally::MAX_NODES;
+use crate::{ByNode, NodeId, NodeSet, Quorum, Reply, Request};
+
+/// One join, on up to `MAX` nodes. It never waits.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Join<const MAX: usize = MAX_NODES> {
+    pub(crate) quorum: Quorum,
+    pub(crate) plan: Plan,
+    pub(crate) phase: Phase,
+    /// The nodes that have not replied in this phase.
+    pub(crate) asked: NodeSet,
+    /// The latest state of each node; `None` if it did not reply to the latest probe.
+    nodes: [Option<Status>; MAX],
+    /// The nodes to admit.
+    pub(crate) claimed: NodeSet,
+    /// The largest counter that determines the floor.
+    high: u64,
+    /// The longest TTL that any node has recorded, in milliseconds.
+    pub(crate) longest: u64,
+    trusts_restarts: bool,
+    /// The first probe has been repeated before a bootstrap.
+    pub(crate) has_rechecked: bool,
+}
+
+/// What a join needs of a node record.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Status {
+    epoch: Option<u64>,
+    claim: Option<u64>,
+    counters: Counters,
+    cluster: Option<u64>,
+    has_other_size: bool,
+}
+
+/// The state of a node's token counters.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Counters {
+    /// The node is new, or has lost them.
+    Missing,
+    /// An interrupted bootstrap has recorded that the node is new.
+    Unused,
+    Kept,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Phase {
+    Probing,
+    /// Before a bootstrap, the remaining voters give up their votes.
+    Revoking,
+    Claiming,
+    ProbingAgain,
+    /// In a bootstrap, new nodes record that they have issued no token.
+    Marking,
+    Raising,
+    Admitting,
+    Done,
+}
+
+impl<const MAX: usize> Join<MAX> {
+    /// A join that awaits a probe of every node.
+    pub(crate) fn new(quorum: Quorum, plan: Plan) -> Self {
+        assert!(quorum.nodes() <= MAX, "a join of {MAX} nodes");
+        Self {
+            quorum,
+            plan,
+            phase: Phase::Probing,
+            asked: quorum.all(),
+            nodes: [None; MAX],
+            claimed: NodeSet::EMPTY,
+            high: 0,
+            longest: plan.longest.as_millis(),
+            trusts_restarts: plan.trust_restarts,
+            has_rechecked: false,
+        }
+    }
+
+    /// What to send to this node for [`Step::Ask`].
+    pub(crate) fn request(&self, node: NodeId) -> Request {
+        let epoch = self.plan.epoch;
+        let from = self.nodes[node.index()].and_then(|status| status.epoch).unwrap_or(0);
+        match self.phase {
+            Phase::Revoking => Request::Forget { from },
+            Phase::Claiming => Request::Claim { epoch },
+            Phase::Marking => Request::Begin { epoch },
+            Phase::Raising => Request::Raise { from, epoch },
+            Phase::Admitting => Request::Admit { epoch, floor: self.floor(), terms: self.terms() },
+            Phase::Probing | Phase::ProbingAgain | Phase::Done => {
+                Request::Greet { longest: self.plan.longest }
+            }
+        }
+    }
+
+    /// Takes exactly one reply for each request. Anything but a record counts as no reply.
+    pub(crate) fn handle(&mut self, node: NodeId, reply: Reply) -> Option<Step> {
+        if !self.asked.remove(node) {
+            return None;
+        }
+        let (phase, mutants, status) = (self.phase, self.plan.mutants, &mut self.nodes[node.index()]);
+        match (reply, phase) {
+            (Reply::Record(record), _) => {
+                *status = Some(Status::of(&record, self.quorum));
+                self.note(&record);
+            }
+            (_, Phase::Probing | Phase::ProbingAgain) => *status = None,
+            (_, Phase::Raising) if mutated!(mutants, UnheardRaiseCounts) => {
+                *status = status.map(|status| Status { epoch: Some(self.plan.epoch), ..status });
+            }
+            _ => {}
+        }
+        let is_complete = match phase {
+            _ if self.asked.is_empty() => true,
+            Phase::Raising => mutated!(mutants, RaiseMinority) && !self.raised().is_empty(),
+            Phase::ProbingAgain => mutated!(mutants, PartOfAnswers) && self.asked.len() == 1,
+            _ => false,
+        };
+        match phase {
+            _ if !is_complete => None,
+            Phase::Probing | Phase::Revoking => Some(self.after_probe()),
+            Phase::Claiming => Some(self.after_claims()),
+            Phase::ProbingAgain => Some(self.after_second_probe()),
+            Phase::Marking => Some(self.after_marks()),
+            Phase::Raising => Some(self.after_raises()),
+            Phase::Admitting => Some(self.after_admissions()),
+            Phase::Done => None,
+        }
+    }
+
+    /// Makes a bootstrap start above this counter too. The proof allows any larger floor.
+    pub(crate) fn raise_floor(&mut self, floor: u64) {
+        self.plan.floor = self.plan.floor.max(floor);
+    }
+
+    /// Whether the voters are a quorum, and all in one epoch.
+    pub(crate) fn is_united(&self) -> bool {
+        self.quorum.is_reached_by(self.voters().len()) && self.epochs().min() == self.epochs().max()
+    }
+
+    pub(crate) fn is_bootstrap(&self) -> bool {
+        self.claimed == self.quorum.all()
+    }
+
+    /// The voters in this join's epoch.
+    pub(crate) fn raised(&self) -> NodeSet {
+        self.those(|status| status.epoch == Some(self.plan.epoch))
+    }
+
+    pub(crate) fn with(&self, counters: Counters) -> NodeSet {
+        self.those(|status| status.counters == counters)
+    }
+
+    /// The epochs of all claims that the nodes show.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = u64> {
+        self.nodes.iter().flatten().filter_map(|status| status.claim)
+    }
+
+    fn after_probe(&mut self) -> Step {
+        let (voters, non_voters) = (self.voters(), self.those(|status| status.epoch.is_none()));
+        let silent = self.quorum.all().without(voters).without(non_voters);
+        let has_quorum = self.quorum.is_reached_by(voters.len());
+        if let Some(outcome) = self.mismatch() {
+            return self.done(outcome);
+        }
+        if self.is_united() && non_voters.is_empty() {
+            return self.done(JoinOutcome::NotNeeded);
+        }
+        if !has_quorum && !silent.is_empty() {
+            return self.done(JoinOutcome::Unanswered { silent });
+        }
+        if mutated!(self.plan.mutants, RaiseKeepsEpoch) {
+            let kept = self.epochs().next();
+            self.plan.epoch = kept.unwrap_or(self.plan.epoch);
+        }
+        let raises_first = mutated!(self.plan.mutants, RaiseBeforeClaims);
+        let has_raised = raises_first && !self.raised().is_empty();
+        if !has_quorum && !has_raised {
+            self.prepare_bootstrap(voters)
+        } else if non_voters.is_empty() || (raises_first && !has_raised) {
+            self.raise()
+        } else {
+            self.claim(non_voters)
+        }
+    }
+
+    fn prepare_bootstrap(&mut self, voters: NodeSet) -> Step {
+        let known = self.quorum.all().without(self.with(Counters::Missing));
+        let is_lost = self.plan.start == Start::UnlessLost
+            && !self.with(Counters::Kept).is_empty()
+            && !self.quorum.is_reached_by(known.len());
+        // A probe is not atomic. Another client's bootstrap can complete between two replies, which looks like
+        // a loss of data. A probe that begins now finds that bootstrap on every node.
+        if (is_lost || !voters.is_empty()) && !self.has_rechecked {
+            self.has_rechecked = true;
+            return self.ask(Phase::Probing, self.quorum.all());
+        }
+        match self.phase {
+            _ if is_lost => self.done(JoinOutcome::NumbersLost { known }),
+            _ if voters.is_empty() => self.claim(self.quorum.all()),
+            Phase::Probing => self.ask(Phase::Revoking, voters),
+            _ => self.done(JoinOutcome::Stopped { at: voters }),
+        }
+    }
+
+    fn claim(&mut self, nodes: NodeSet) -> Step {
+        self.claimed = nodes;
+        self.ask(Phase::Claiming, nodes)
+    }
+
+    fn after_claims(&mut self) -> Step {
+        let accepted = self.showing_claim();
+        if accepted.is_empty() || (self.is_bootstrap() && !self.can_bootstrap(accepted)) {
+            return self.done(JoinOutcome::Stopped { at: self.claimed.without(accepted) });
+        }
+        if !self.is_bootstrap() {
+            self.claimed = accepted;
+        }
+        if (mutated!(self.plan.mutants, RaiseBeforeClaims) && !self.raised().is_empty())
+            || (mutated!(self.plan.mutants, StartWithoutSecondLook) && self.is_bootstrap())
+        {
+            return self.admit();
+        }
+        // While the last claim was on its way, the first nodes may have been admitted, used and wiped.
+        self.high = 0;
+        self.ask(Phase::ProbingAgain, self.those(|_| true))
+    }
+
+    fn after_second_probe(&mut self) -> Step {
+        let (claimed, voters) = (self.showing_claim(), self.voters());
+        if self.is_bootstrap() {
+            let new = claimed.intersection(self.with(Counters::Missing));
+            return if !self.can_bootstrap(claimed) {
+                self.done(JoinOutcome::Stopped { at: self.claimed.without(claimed) })
+            } else if new.is_empty() || !self.with(Counters::Kept).is_empty() {
+                // If some nodes have counters, the others may have lost theirs, and must not pass for new.
+                self.admit()
+            } else {
+                self.ask(Phase::Marking, new)
+            };
+        }
+        if claimed.is_empty() || !self.quorum.is_reached_by(voters.len()) {
+            return self
+                .done(JoinOutcome::Stopped { at: self.quorum.all().without(voters).without(claimed) });
+        }
+        self.claimed = claimed;
+        self.raise()
+    }
+
+    /// Every node is marked before any is admitted, so that an interruption does not look like a loss of data.
+    fn after_marks(&mut self) -> Step {
+        let marked = self.showing_claim().without(self.with(Counters::Missing));
+        if self.can_bootstrap(marked) {
+            self.admit()
+        } else {
+            self.done(JoinOutcome::Stopped { at: self.claimed.without(marked) })
+        }
+    }
+
+    fn raise(&mut self) -> Step {
+        self.high = 0;
+        self.ask(Phase::Raising, self.voters())
+    }
+
+    fn after_raises(&mut self) -> Step {
+        let (raised, mutants) = (self.raised(), self.plan.mutants);
+        let needed = if mutated!(mutants, RaiseMinority) { 1 } else { self.quorum.needed() };
+        if raised.len() < needed {
+            let at = self.voters().without(raised);
+            return match mutated!(mutants, LookAfterRaise) && !at.is_empty() {
+                true => self.ask(Phase::Raising, at),
+                false => self.done(JoinOutcome::Stopped { at }),
+            };
+        }
+        if !self.claimed.is_empty() {
+            self.admit()
+        } else if mutated!(mutants, RaiseBeforeClaims) {
+            self.ask(Phase::Probing, self.quorum.all())
+        } else {
+            self.done(JoinOutcome::Joined {
+                admitted: NodeSet::EMPTY,
+                epoch: self.plan.epoch,
+                floor: self.high,
+            })
+        }
+    }
+
+    fn admit(&mut self) -> Step {
+        if self.floor() >= MAX_NUMBER {
+            return self.done(JoinOutcome::Exhausted);
+        }
+        self.ask(Phase::Admitting, self.claimed)
+    }
+
+    fn after_admissions(&mut self) -> Step {
+        let admitted = self.claimed.intersection(self.raised());
+        let (epoch, floor) = (self.plan.epoch, self.floor());
+        self.done(match self.is_bootstrap() {
+            true if self.quorum.is_reached_by(admitted.len()) => JoinOutcome::Started { floor },
+            false if !admitted.is_empty() => JoinOutcome::Joined { admitted, epoch, floor },
+            _ => JoinOutcome::Stopped { at: self.claimed.without(admitted) },
+        })
+    }
+
+    fn note(&mut self, record: &Record) {
+        // A counter that was read in an earlier phase may have grown since.
+        let sets_floor = match self.phase {
+            Phase::Admitting => return,
+            Phase::Raising => true,
+            Phase::ProbingAgain => self.is_bootstrap(),
+            _ => mutated!(self.plan.mutants, StartWithoutSecondLook),
+        };
+        if sets_floor {
+            let high = record.high.unwrap_or(0);
+            let overwrites = mutated!(self.plan.mutants, FloorNotLargest) && self.phase == Phase::Raising;
+            self.high = if overwrites { high } else { self.high.max(high) };
+        }
+        if let Some(terms) = record.terms {
+            self.longest = self.longest.max(terms.longest);
+            self.trusts_restarts |= terms.trusts_restarts;
+        }
+    }
+
+    /// Strictly above every counter: an old dump may hold a key whose owner could confirm the largest again.
+    fn floor(&self) -> u64 {
+        let floor = if self.is_bootstrap() { self.high.max(self.plan.floor) } else { self.high };
+        floor.saturating_add(u64::from(!mutated!(self.plan.mutants, FloorNotAbove)))
+    }
+
+    fn terms(&self) -> Terms {
+        Terms {
+            cluster: self.cluster().unwrap_or(self.plan.epoch),
+            nodes: u8::try_from(self.quorum.nodes()).unwrap_or(u8::MAX),
+            longest: self.longest,
+            trusts_restarts: self.trusts_restarts,
+        }
+    }
+
+    fn can_bootstrap(&self, nodes: NodeSet) -> bool {
+        nodes == self.quorum.all()
+            || (mutated!(self.plan.mutants, StartOnQuorum) && self.quorum.is_reached_by(nodes.len()))
+    }
+
+    /// Why the nodes cannot be one cluster, if so.
+    fn mismatch(&self) -> Option<JoinOutcome> {
+        let at = self.those(|status| status.has_other_size);
+        if !at.is_empty() {
+            return Some(JoinOutcome::OtherSize { at });
+        }
+        let at = self.those(|status| status.cluster.is_some() && status.cluster != self.cluster());
+        (!at.is_empty()).then_some(JoinOutcome::OtherCluster { at })
+    }
+
+    /// The cluster that most nodes name.
+    fn cluster(&self) -> Option<u64> {
+        let named = || self.nodes.iter().flatten().filter_map(|status| status.cluster);
+        named().max_by_key(|one| (named().filter(|other| other == one).count(), *one))
+    }
+
+    fn epochs(&self) -> impl Iterator<Item = u64> {
+        self.nodes.iter().flatten().filter_map(|status| status.epoch)
+    }
+
+    fn voters(&self) -> NodeSet {
+        self.those(|status| status.epoch.is_some())
+    }
+
+    fn showing_claim(&self) -> NodeSet {
+        self.those(|status| status.epoch.is_none() && status.claim == Some(self.plan.epoch))
+    }
+
+    fn those(&self, test: impl Fn(&Status) -> bool) -> NodeSet {
+        self.quorum.all().iter().filter(|node| self.nodes[node.index()].as_ref().is_some_and(&test)).collect()
+    }
+
+    pub(crate) fn ask(&mut self, phase: Phase, nodes: NodeSet) -> Step {
+        (self.phase, self.asked) = (phase, nodes);
+        Step::Ask(nodes)
+    }
+
+    fn done(&mut self, outcome: JoinOutcome) -> Step {
+        (self.phase, self.asked) = (Phase::Done, NodeSet::EMPTY);
+        Step::Done(outcome)
+    }
+}
+
+impl Status {
+    fn of(record: &Record, quorum: Quorum) -> Self {
+        let size = record.terms.map(|terms| usize::from(terms.nodes)).filter(|size| *size > 0);
+        Self {
+            epoch: record.epoch,
+            claim: record.joining,
+            counters: match record.high {
+                None => Counters::Missing,
+                Some(0) if record.epoch.is_none() => Counters::Unused,
+                Some(_) => Counters::Kept,
+            },
+            cluster: record.terms.map(|terms| terms.cluster),
+            has_other_size: size.is_some_and(|size| size != quorum.nodes()),
+        }
+    }
+}
+
+impl<const MAX: usize> ByNode for Join<MAX> {
+    fn hash_shared<H: Hasher>(&self, state: &mut H) {
+        let Self { quorum, plan, phase, high, longest, trusts_restarts, has_rechecked, .. } = self;
+        (quorum, plan, phase, high, longest, trusts_restarts, has_rechecked).hash(state);
+    }
+
+    fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
+        (self.nodes[node.index()], self.asked.contains(node), self.claimed.contains(node)).hash(state);
+    }
+}
