@@ -9,6 +9,7 @@
 //! | [`Script::AcquireMany`] | n locks, node record | n owners, n slot fields, hint, TTL | Granted; the number is the hint |
 //! | [`Script::RenewMany`] | n locks, node record | n owners, TTL above 1 | Extended; the life is the TTL |
 //! | [`Script::ReleaseMany`] | n locks | n owners, notice | Released |
+//! | The same, declined in any other epoch | n locks, node record | n owners, notice, `epoch`, the epoch | Released |
 //!
 //! The members share the largest of their hints, so that a node parses one number. A hint is only a proposal,
 //! and tokens are compared within one lock. Their notices are hints too.
@@ -46,6 +47,10 @@ pub fn members<'a, W: AsRef<[u8]>>(
     keys: &'a [W],
     argv: &'a [W],
 ) -> Option<Vec<Member<'a, W>>> {
+    let (keys, argv) = match required_epoch(script, keys, argv) {
+        Some(_) => (keys.split_last()?.1, &argv[..keys.len()]),
+        None => (keys, argv),
+    };
     let (locks, columns, shared) = match script {
         Script::AcquireMany => (keys.split_last()?.1, 2, 2),
         Script::RenewMany => (keys.split_last()?.1, 1, 1),
@@ -76,6 +81,15 @@ pub fn members<'a, W: AsRef<[u8]>>(
         Some(Member { lock, operation, detail })
     };
     locks.iter().enumerate().map(member).collect()
+}
+
+/// The epoch outside which a batch of releases is declined, if it names one. In that epoch, a release equals
+/// the [`Operation::End`] that needs no tombstone there.
+pub fn required_epoch<'a, W: AsRef<[u8]>>(script: Script, keys: &[W], argv: &'a [W]) -> Option<&'a W> {
+    match argv.get(keys.len()..)? {
+        [word, epoch] if script == Script::ReleaseMany && word.as_ref() == b"epoch" => Some(epoch),
+        _ => None,
+    }
 }
 
 /// The reply of a member that the batch's reply does not list. `None` if the operation cannot be a member.

@@ -133,6 +133,8 @@ impl fmt::Display for Round {
 impl fmt::Display for Input {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Reply { node, .. } if *self == Self::resent(*node) => write!(f, "resent {node}"),
+            Self::Reply { node, .. } if *self == Self::new_epoch(*node) => write!(f, "new-epoch {node}"),
             Self::Reply { node, round, reply } => write!(f, "reply {node} {round} {reply}"),
             Self::Wake => f.write_str("wake"),
             Self::Extend { ttl } => write!(f, "extend ttl {ttl}"),

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`Session`] | One attempt on Redis nodes: acquiring, holding, extending and releasing a lock |
 //! | [`rejoin::Rejoin`] | How a new or restarted node receives the held leases and gets its vote |
+//! | [`attempt::Retries`] | Whether a failed attempt is repeated before its caller learns of it |
 //! | [`queue::Campaign`] | One acquisition on PostgreSQL, etcd or ZooKeeper |
 //! | [`acquisition::Acquisition`] | When a client that waits for a lock makes its next attempt |
 //! | [`several::Chain`] | The acquisition of several locks at once |
@@ -33,6 +34,7 @@
 //!    be sent earlier if it follows that request on the same connection.
 //! 4. Deliver the remaining requests even after the session is done.
 //! 5. After each input, call [`Session::poll_timeout`], and pass [`Input::Wake`] at that time.
+//! 6. Report a request that was sent twice with [`Input::resent`], and a new epoch with [`Input::new_epoch`].
 //!
 //! A session allocates only in the output list, and does not know the name of its lock.
 //!
@@ -93,11 +95,13 @@
 //! function that `redfence` re-exports in its documented API, which is as stable as the rest of that crate.
 
 pub mod acquisition;
+pub mod attempt;
 pub mod batch;
 mod deprecated;
 pub mod diagnosis;
 mod display;
 pub mod election;
+pub mod evidence;
 pub mod handshake;
 pub mod invariants;
 pub mod join;

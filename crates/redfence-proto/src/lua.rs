@@ -66,7 +66,7 @@ pub enum Script {
     Renew,
     /// A release, which then calls the first waiter.
     Release,
-    /// A release that leaves a tombstone.
+    /// A release that leaves a tombstone, unless the node is still in a given epoch.
     End,
     /// Reads a lock.
     Inspect,
@@ -133,6 +133,12 @@ impl Script {
             Self::Renew => concat!(include_str!("lua/entries.lua"), include_str!("lua/renew.lua")),
             Self::Release => concat!("local redis, KEYS, ARGV = redis, KEYS, ARGV\n", release!()),
             Self::End => concat!(
+                "local redis, KEYS, ARGV = redis, KEYS, ARGV\n",
+                "local vote = ARGV[6] ~= 'classic' and redis.call('HMGET', KEYS[2], 'vote')[1]\n",
+                // The usual release, which creates no closure.
+                "if vote == ARGV[6] then\n",
+                release!(),
+                "end\n",
                 "local function release()\n",
                 release!(),
                 "end\n",

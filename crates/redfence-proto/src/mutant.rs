@@ -275,6 +275,23 @@ mod list {
             ConfirmCountsCopy "confirm-counts-copy";
             /// A node that was replaced is raised like any other voter.
             ReplacedNodeRaised "replaced-node-raised";
+            /// A server that returns with its node record keeps the generation of its seat.
+            SameGeneration "same-generation";
+            /// Voters in different epochs are always united in a new one.
+            NoCatchUp "no-catch-up";
+            /// A voter catches up with an epoch whose lineage lacks the voter's.
+            CatchUpAnyEpoch "catch-up-any-epoch";
+            /// A release does not compare the node's epoch with that of the grant.
+            ReleaseIgnoresEpoch "release-ignores-epoch";
+            /// A grant that was sent twice counts as answered by one reply.
+            ResendIgnored "resend-ignored";
+        }
+        /// Mutants of what a client remembers and reports.
+        CLIENT {
+            /// The TTL in a node record replaces the one that the client remembers.
+            TtlForgotten "ttl-forgotten";
+            /// A report counts the key of a node that has no vote.
+            NonVoterRefutes "non-voter-refutes";
         }
         /// Mutants of queued acquisitions.
         QUEUE {

@@ -1,5 +1,5 @@
 -- Follows the handshake. Reads or writes one page of entries for the rejoin of an epoch. Further ARGV is one of:
---   read EPOCH COUNT AFTER        answers {ms of quarantine, the last name or nil at the end, {{key, value, ms left}, ..}}
+--   read EPOCH COUNT AFTER        answers {ms of quarantine, the next AFTER or nil at the end, {{key, value, ms left}, ..}}
 --   review EPOCH COUNT AFTER      the same at a claimed node
 --   write EPOCH QUARANTINE KEY VALUE LIFE ..     a life of 0 deletes; answers 1
 -- Answers nil unless the node votes in that epoch, for `read`, or else is claimed for it.
@@ -33,7 +33,36 @@ if step == 'write' then
 end
 
 if record.scan then return false end                                   -- the index lacks the leases of older clients
-local count, after, first = tonumber(ARGV[4]), ARGV[5], 0
+local count, after, first, entries = tonumber(ARGV[4]), ARGV[5], 0, {}
+-- Entries that cannot be listed or read are reported as a quarantine, which the admitted node then waits out.
+local quarantine = math.max(redis.call('PTTL', QUARANTINE), redis.call('PTTL', UNLISTED), -1) + 1
+local function unreadable() quarantine = math.max(quarantine, tonumber(record.ttl) or 0) end
+
+-- Adds the entry of this name to the page. Returns false if the ACL denies the key.
+local function add(name)
+  local left = redis.pcall('PTTL', name)
+  if type(left) ~= 'number' then return false end
+  local value = left ~= -2 and redis.pcall('GET', name)
+  if left == -2 then redis.pcall('ZREM', INDEX, name) end
+  if is_entry(name, value, left) then entries[#entries + 1] = {name, value, left + 1} end
+  return true
+end
+
+-- The index keeps the names of expired keys. SCAN returns only keys that exist, including those that the ACL denies,
+-- so a read that meets a denied name begins again with SCAN. Returns a page, or false if SCAN is denied too.
+local CURSOR = 'redfence:cursor:'
+local function scan(cursor)
+  local page = redis.pcall('SCAN', cursor, 'COUNT', count)
+  if page.err then return false end
+  entries = {}
+  for _, name in ipairs(page[2]) do
+    local rank = redis.pcall('ZRANK', INDEX, name)
+    if type(rank) == 'table' or rank and not add(name) then unreadable() end
+  end
+  return {quarantine, page[1] ~= '0' and CURSOR .. page[1], entries}
+end
+if string.sub(after, 1, #CURSOR) == CURSOR then return scan(string.sub(after, #CURSOR + 1)) end
+
 if after ~= '' then
   first = redis.call('ZRANK', INDEX, after)
   if first then
@@ -45,21 +74,10 @@ if after ~= '' then
     redis.call('ZREM', INDEX, after)
   end
 end
--- Entries that cannot be listed or read are reported as a quarantine, which the admitted node then waits out.
-local quarantine = math.max(redis.call('PTTL', QUARANTINE), redis.call('PTTL', UNLISTED), -1) + 1
-local function unreadable() quarantine = math.max(quarantine, tonumber(record.ttl) or 0) end
 local names = redis.call('PTTL', INDEX) == -2 and {} or redis.pcall('ZRANGE', INDEX, first, first + count - 1)
-if names.err then unreadable() end
-local entries = {}
-for _, name in ipairs(names) do
-  local left = redis.pcall('PTTL', name)
-  if type(left) ~= 'number' then
-    unreadable()
-  elseif left == -2 then
-    redis.pcall('ZREM', INDEX, name)
-  else
-    local value = redis.pcall('GET', name)
-    if is_entry(name, value, left) then entries[#entries + 1] = {name, value, left + 1} end
-  end
-end
+local is_denied = false
+for _, name in ipairs(names) do is_denied = not add(name) or is_denied end
+local scanned = is_denied and scan('0')
+if scanned then return scanned end
+if is_denied or names.err then unreadable() end
 return {quarantine, names[count] or false, entries}

@@ -1,9 +1,7 @@
--- Follows the function `release`. Releases the key and leaves a tombstone, which refuses this owner from now on.
+-- Follows `vote` and `release`. Releases the key and leaves a tombstone, which refuses this owner from now on.
 -- KEYS: lock, node record. ARGV: those of `release`, the lease's TTL in ms, 'released' or 'broken', then an epoch in
 -- which no tombstone is needed, or 'always', or 'classic'.
 -- Answers 'life epoch': the life that the key had, or 0, and the epoch, or 0. Without a tombstone, answers as `release`.
-local vote = ARGV[6] ~= 'classic' and redis.call('HMGET', KEYS[2], 'vote')[1]
-if vote == ARGV[6] then return release() end
 local left = redis.call('PTTL', KEYS[1])
 left = release() == 1 and math.max(left, 1) or 0
 local tombstone, life = ENDED .. ARGV[1], math.max(left, tonumber(ARGV[4])) + 90000

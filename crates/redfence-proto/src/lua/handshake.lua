@@ -15,7 +15,7 @@ if type(server) == 'string' and type(replication) == 'string' then
 end
 
 local FIELDS = {'vote', 'claim', 'high', 'cluster', 'nodes', 'ttl', 'restarts', 'incarnation', 'seating', 'progress',
-  'scan', 'version', 'longest'}
+  'scan', 'version', 'longest', 'lineage', 'process'}
 local function read()
   local record = {}
   for at, value in ipairs(redis.call('HMGET', key, unpack(FIELDS))) do record[FIELDS[at]] = value end
@@ -53,6 +53,7 @@ if record.longest == STOP then
     if not (record.restarts == 'trusted' and before) then
       local process = before and string.match(before, '^%w+') == string.match(life, '^%w+')
       if record.vote then events = events .. (process and 'replication' or 'restart') end
+      if record.vote and process then set('process', string.match(life, '^%w+')) end
       set('vote', false)
       set('claim', false)
     end

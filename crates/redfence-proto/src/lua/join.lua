@@ -1,8 +1,9 @@
 -- Follows the handshake. Tells what this node is; with a step, first does that step of a join. Further ARGV: nothing, or
---   claim EPOCH | begin EPOCH | raise FROM EPOCH SEATING | forget FROM
---   admit EPOCH FLOOR CLUSTER NODES LONGEST RESTARTS SEATING
+--   history | claim EPOCH | begin EPOCH | raise FROM EPOCH SEATING [LINEAGE] | forget FROM [SEATING]
+--   admit EPOCH FLOOR CLUSTER NODES LONGEST RESTARTS SEATING [LINEAGE]
 -- Answers {epoch, claim, high, cluster, nodes, longest TTL, restarts, incarnation, seating, progress, scan cursor}, each a
 -- text or nil, then {ms of quarantine, time in us, what the handshake found}. Without an incarnation, INFO is denied.
+-- `history` adds {lineage or nil, 1 if this process lost the vote to a new replication id or else 0}.
 local step = ARGV[2]
 if step == 'claim' and not record.vote then
   set('claim', ARGV[3])
@@ -14,8 +15,10 @@ elseif step == 'begin' and not record.vote and record.claim == ARGV[3] and not r
 elseif step == 'raise' and record.vote == ARGV[3] then
   set('vote', ARGV[4])
   set('seating', ARGV[5] ~= '' and ARGV[5] or record.seating)
+  set('lineage', ARGV[6] or record.lineage)
 elseif step == 'forget' and record.vote == ARGV[3] then
   set('vote', false)
+  set('seating', ARGV[4] ~= '' and ARGV[4] or record.seating)
 elseif step == 'admit' and not record.vote and record.claim == ARGV[3] then
   local before = record
   redis.call('DEL', key)
@@ -23,12 +26,17 @@ elseif step == 'admit' and not record.vote and record.claim == ARGV[3] then
     'ttl', ARGV[7], 'restarts', ARGV[8], 'version', '3', 'longest', STOP)
   record = read()
   set('seating', ARGV[9] ~= '' and ARGV[9])
+  set('lineage', ARGV[10] or false)
   set('incarnation', before.incarnation)
   set('scan', before.scan)
   -- The field spares every later grant a look at the key.
   if redis.call('PTTL', QUARANTINE) ~= -2 then set('quarantine', '1') end
 end
 local time = not record.vote and redis.pcall('TIME') or {}
-return {record.vote, record.claim, record.high, record.cluster, record.nodes, record.ttl, record.restarts, life,
+local reply = {record.vote, record.claim, record.high, record.cluster, record.nodes, record.ttl, record.restarts, life,
   record.seating, record.progress, record.scan,
   math.max(redis.call('PTTL', QUARANTINE) + 1, 0), (time[1] or 0) * 1e6 + (time[2] or 0), events}
+if step == 'history' then
+  reply[15], reply[16] = record.lineage, life and record.process == string.match(life, '^%w+') and 1 or 0
+end
+return reply

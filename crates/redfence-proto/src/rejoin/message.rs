@@ -1,6 +1,6 @@
 //! The requests of a rejoin, and their responses.
 
-use super::roster::Seating;
+use super::seat::Seating;
 use crate::message::{Owner, Record, Request};
 use crate::operation::Ending;
 
@@ -13,7 +13,7 @@ pub enum Command {
     Join {
         /// The step.
         request: Request,
-        /// What a raise or an admission records of the membership.
+        /// What the node records of the membership, if the step changes its epoch.
         seating: Option<Seating>,
     },
     /// List the next entries in the order of their keys. Fails unless the node is as the run left it.

@@ -11,17 +11,22 @@
 //! Where no quorum votes, a *bootstrap* claims all nodes and gives each the entries of all. Leases that
 //! every node lost cannot be copied, so it also sets a *quarantine*, during which only new locks are refused.
 //!
-//! `join` decides the claims, raises and admissions, `transfer` what is copied, and `roster` which servers
-//! belong to the cluster. Any number of runs may be under way at once, and abandoning one is safe.
+//! `join` decides the claims, raises and admissions, `transfer` what is copied, `roster` which servers belong
+//! to the cluster, and `lineage` when voters need no new epoch.
+//!
+//! Any number of runs may be under way at once, and abandoning one is safe.
 //! [`Series`] decides whether another run follows, and [`Schedule`] when a client begins a series by itself.
 
 pub(crate) mod floor;
 pub(crate) mod join;
+mod knowledge;
+mod lineage;
 mod message;
 pub mod node;
 pub(crate) mod plan;
 mod roster;
 mod schedule;
+mod seat;
 mod series;
 pub(crate) mod signs;
 mod survey;
@@ -31,10 +36,13 @@ mod tests;
 mod transfer;
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
+pub use knowledge::{KnownEpoch, LongestTtl};
+pub use lineage::{History, Lineage};
 pub use message::{Command, Entry, Kind, Page, Probe, Response};
-pub use roster::{Seat, Seating};
 pub use schedule::{Goal, Schedule, Seen};
+pub use seat::{Seat, Seating};
 pub use series::{Sequel, Series};
 pub use survey::{Availability, Survey};
 
@@ -44,6 +52,7 @@ use crate::{NodeId, NodeSet, Quorum, Reply, Request, Timestamp, Ttl};
 use floor::Floor;
 use join::Join;
 use plan::{JoinOutcome, Plan, Step};
+use survey::Commands;
 use transfer::Transfer;
 
 /// The default for the longest quarantine.
@@ -112,19 +121,24 @@ pub struct Rejoin<const MAX: usize = MAX_NODES> {
     copied: Option<u64>,
     /// Voters without a seat are asked only once, so that a faulty one stops nothing.
     has_displaced: bool,
+    /// The epoch that voters were asked to catch up with since the last pause.
+    caught_up: Option<u64>,
+    /// What the raises and admissions under way record.
+    lineage: Option<Lineage>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Phase {
     Probing {
         probes: Vec<Option<Probe>>,
+        histories: BTreeMap<NodeId, History>,
         nodes: NodeSet,
         start: Timestamp,
         round_trip: Option<Duration>,
     },
     Waiting(Timestamp),
-    /// Voters without a seat give up their vote.
-    Displacing,
+    /// Before the join, voters without a seat give up their vote, or voters catch up. A probe follows.
+    Preparing(Commands),
     /// A claim, raise or admission.
     Joining,
     /// The join's request for these nodes is held back.
@@ -147,6 +161,8 @@ impl<const MAX: usize> Rejoin<MAX> {
             rivals: None,
             copied: None,
             has_displaced: false,
+            caught_up: None,
+            lineage: None,
         };
         let step = rejoin.probe(now, all);
         (rejoin, step)
@@ -156,13 +172,7 @@ impl<const MAX: usize> Rejoin<MAX> {
     pub fn command(&self, node: NodeId) -> Command {
         let seen = self.survey.probes[node.index()].as_ref().and_then(|probe| probe.record.epoch);
         match (&self.phase, &self.join) {
-            (Phase::Displacing, _) => {
-                let vote = self.survey.unseated.iter().find(|(unseated, _)| *unseated == node);
-                Command::Join {
-                    request: Request::Forget { from: vote.map_or(0, |vote| vote.1) },
-                    seating: None,
-                }
-            }
+            (Phase::Preparing(commands), _) => commands.get(&node).cloned().unwrap_or(Command::Probe),
             (Phase::Joining, Some(join)) => {
                 let request = join.request(node);
                 let seats = matches!(request, Request::Raise { .. } | Request::Admit { .. });
@@ -180,6 +190,27 @@ impl<const MAX: usize> Rejoin<MAX> {
         }
     }
 
+    /// The lineage to send with the current raises or admissions. A node records it if they change its epoch.
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.lineage.clone()
+    }
+
+    /// Whether the host should reconnect to each node after its current command. The server may have a
+    /// successor, to which its address now leads.
+    pub fn reconnects(&self) -> bool {
+        matches!(self.phase, Phase::Preparing(_)) && self.lineage.is_none()
+    }
+
+    /// Supplies the history that came with a node's response to a probe. Call it before
+    /// [`handle`](Self::handle). Without histories, no voter catches up.
+    pub fn learn(&mut self, node: NodeId, history: History) {
+        if let Phase::Probing { histories, .. } = &mut self.phase
+            && self.asked.contains(node)
+        {
+            histories.insert(node, history);
+        }
+    }
+
     /// Supplies the wall clock in microseconds, and the largest token that this client has seen. Call it
     /// before each [`handle`](Self::handle): a bootstrap starts above the latest values. Without it, a
     /// bootstrap starts above the nodes' counters and the plan's floor.
@@ -194,17 +225,19 @@ impl<const MAX: usize> Rejoin<MAX> {
         }
         let complete = self.asked.is_empty();
         match (&mut self.phase, response) {
-            (Phase::Probing { probes, nodes, start, round_trip }, response) => {
+            (Phase::Probing { probes, histories, nodes, start, round_trip }, response) => {
                 if let Response::Probed(probe) = response {
                     round_trip.get_or_insert(now.since(*start));
                     probes[node.index()] = Some(probe);
                 }
                 let (probes, nodes, round_trip) =
                     complete.then(|| (core::mem::take(probes), *nodes, round_trip.unwrap_or_default()))?;
-                self.survey = Survey::new(self.survey.settings.clone(), probes);
-                self.probed(now, nodes, round_trip)
+                let survey =
+                    Survey::with_histories(self.survey.settings.clone(), probes, core::mem::take(histories));
+                let before = core::mem::replace(&mut self.survey, survey);
+                self.take_seats(&before.roster.seats).or_else(|| self.probed(now, nodes, round_trip))
             }
-            (Phase::Displacing, _) => complete.then(|| self.probe(now, self.survey.settings.quorum.all())),
+            (Phase::Preparing(_), _) => complete.then(|| self.probe(now, self.survey.settings.quorum.all())),
             (Phase::Joining, response) => {
                 let reply = if let Response::Probed(probe) = response {
                     Reply::Record(probe.record)
@@ -250,6 +283,29 @@ impl<const MAX: usize> Rejoin<MAX> {
         &self.survey.settings.plan
     }
 
+    /// After the last probe, fixes the generations of the claimed nodes. `before`: the seats before the claims.
+    fn take_seats(&mut self, before: &[Seat]) -> Option<Step> {
+        let join = self.join.as_ref().filter(|join| join.phase == join::Phase::ProbingAgain)?;
+        let Survey { settings, probes, roster, .. } = &mut self.survey;
+        // The join also admits a node whose reply to the claim was lost.
+        for node in settings.quorum.all().iter() {
+            let probe =
+                probes[node.index()].as_ref().filter(|probe| probe.record.joining == Some(join.plan.epoch));
+            let (Some(probe), Some(index)) = (probe, roster.seat_of(node)) else { continue };
+            // Another run may have taken over since this node replied. A greater generation would displace the
+            // server that it admits.
+            let seat = roster.seats[index];
+            if before.get(index).is_some_and(|old| old.generation < seat.generation)
+                && !seat.precedes(probe.time)
+            {
+                let at = join.claimed;
+                return Some(self.done(JoinOutcome::Stopped { at }));
+            }
+            roster.admit(node, probe, &settings.places, join.is_bootstrap(), settings.plan.mutants);
+        }
+        None
+    }
+
     fn probed(&mut self, now: Timestamp, nodes: NodeSet, round_trip: Duration) -> Option<Step> {
         if self.join.is_none() {
             if let Some(step) = self.hold_back(now, round_trip) {
@@ -269,9 +325,12 @@ impl<const MAX: usize> Rejoin<MAX> {
     fn hold_back(&mut self, now: Timestamp, round_trip: Duration) -> Option<Step> {
         let (survey, courtesy) = (&self.survey, self.plan().courtesy);
         if !survey.unseated.is_empty() && !self.has_displaced {
-            let nodes = survey.unseated.iter().map(|(node, _)| *node).collect();
-            (self.phase, self.has_displaced) = (Phase::Displacing, true);
-            return Some(self.ask(nodes));
+            self.has_displaced = true;
+            return Some(self.prepare(survey.unseated.clone()));
+        }
+        if let Some((lineage, raises)) = survey.catch_up().filter(|_| self.caught_up.is_none()) {
+            (self.caught_up, self.lineage) = (Some(lineage.epoch), Some(lineage));
+            return Some(self.prepare(raises));
         }
         let excused = survey.settings.stragglers.intersection(survey.voters());
         if survey.is_united() && survey.strays().without(excused).is_empty() {
@@ -306,6 +365,10 @@ impl<const MAX: usize> Rejoin<MAX> {
             Step::Wait(_) => unreachable!("a join never waits"),
         };
         let Settings { quorum, plan, .. } = self.survey.settings;
+        if join.phase == join::Phase::Raising && !self.survey.histories.is_empty() {
+            let seen = nodes.iter().filter_map(|node| self.survey.lineage(node));
+            self.lineage = Some(Lineage::after(plan.epoch, seen));
+        }
         let early = mutated!(plan.mutants, CopyBeforeRaise) && self.copied.is_none();
         let (epoch, ends, quarantine) = match join.request(NodeId::new(0)) {
             Request::Greet { .. } => return Some(self.probe(now, nodes)),
@@ -349,7 +412,15 @@ impl<const MAX: usize> Rejoin<MAX> {
 
     fn probe(&mut self, now: Timestamp, nodes: NodeSet) -> Step {
         let probes = vec![None; self.survey.probes.len()];
-        self.phase = Phase::Probing { probes, nodes, start: now, round_trip: None };
+        self.lineage = None;
+        self.phase =
+            Phase::Probing { probes, histories: BTreeMap::new(), nodes, start: now, round_trip: None };
+        self.ask(nodes)
+    }
+
+    fn prepare(&mut self, commands: Commands) -> Step {
+        let nodes = commands.keys().copied().collect();
+        self.phase = Phase::Preparing(commands);
         self.ask(nodes)
     }
 
@@ -359,12 +430,17 @@ impl<const MAX: usize> Rejoin<MAX> {
     }
 
     fn wait(&mut self, until: Timestamp) -> Step {
-        (self.phase, self.asked) = (Phase::Waiting(until), NodeSet::EMPTY);
+        (self.phase, self.asked, self.caught_up) = (Phase::Waiting(until), NodeSet::EMPTY, None);
         Step::Wait(until)
     }
 
     fn done(&mut self, outcome: JoinOutcome) -> Step {
         (self.phase, self.asked) = (Phase::Done, NodeSet::EMPTY);
-        Step::Done(outcome)
+        let Some(epoch) = self.caught_up.filter(|_| outcome == JoinOutcome::NotNeeded) else {
+            return Step::Done(outcome);
+        };
+        let floor =
+            self.survey.probes.iter().flatten().filter_map(|probe| probe.record.high).max().unwrap_or(0);
+        Step::Done(JoinOutcome::Joined { admitted: NodeSet::EMPTY, epoch, floor })
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::message::{Command, Entry, Kind, Page, Probe, Response};
-use super::roster::Seating;
+use super::seat::Seating;
 use crate::message::Record;
 use crate::mutant::{Mutants, mutated};
 use crate::node::{Entries, NodeState, Obstacle, Store, execute_mutated};
@@ -56,7 +56,7 @@ impl Node {
             Command::Probe => self.probe(),
             Command::Join { request, ref seating } => {
                 let _ = execute_mutated(&mut self.state, request, mutants);
-                if self.state.record.epoch.is_some_and(|epoch| before.epoch != Some(epoch)) {
+                if self.state.record.epoch != before.epoch {
                     self.seating = seating.clone().or(self.seating.take().filter(|_| before.epoch.is_some()));
                 }
                 self.probe()

@@ -1,37 +1,21 @@
 //! Which servers are the cluster's nodes (`R22`).
 //!
-//! A cluster of N nodes has N seats. A server that joins without a seat takes one, and the raise of that
-//! join records a higher generation of the seat on a quorum. The seat's previous server is then *replaced*:
-//! no later run raises or admits it, so lists that differ in one address cannot both have a quorum.
+//! Quorums intersect only if each node is one server. But a node can be replaced, or copied by promoting a
+//! replica, while its old server still answers some client. A copy looks exactly like a restart.
 //!
-//! Each seat also records a digest of its server's address. It tells a node that is back with old data from
-//! one that was replaced, and keeps the seats of silent nodes free. A client that spells the addresses
-//! differently goes by the position in its list. A wrong guess costs the silent node its vote until it has
-//! rejoined. Only the servers of a cluster that is older than its roster are trusted by their address.
-
-use core::fmt;
-use core::str::FromStr;
+//! A cluster of N nodes therefore has N seats, and every admission takes a greater generation of its seat,
+//! which the raise records on a quorum. A voter with an older generation is never raised again. That rule is
+//! proved, and allows any server to rejoin as a new one.
+//!
+//! The rest of this module keeps two servers from taking a seat from each other for ever. Each seat records a
+//! digest of its server's address, and an old server at another address is *replaced*. A client that spells
+//! the addresses differently goes by the node record, and then by the position in its list. A wrong guess costs
+//! a silent node its vote until it has rejoined.
 
 use super::message::Probe;
+use super::seat::{Seat, Seating};
+use crate::mutant::{Mutants, mutated};
 use crate::{NodeId, NodeSet};
-
-/// One place in the cluster.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Seat {
-    /// How often it was given to a server. 0 for the servers of a cluster that is older than its roster.
-    pub generation: u64,
-    /// A digest of the address that the server had then.
-    pub place: u64,
-}
-
-/// A node's own seat, and all seats as it knows them.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Seating {
-    /// An index into `roster`.
-    pub seat: usize,
-    /// One entry for each node.
-    pub roster: Vec<Seat>,
-}
 
 /// The membership that follows from one probe of all nodes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -40,86 +24,161 @@ pub(super) struct Roster {
     pub(super) taken: Vec<Option<NodeId>>,
     /// Servers whose seat belongs to another server, which is not in this client's list.
     pub(super) replaced: NodeSet,
-    /// Voters that need a new seat, and so must rejoin as if they had lost their data.
+    /// Voters that need a new generation, and so must rejoin as if they had lost their data.
     pub(super) displaced: NodeSet,
+    /// Servers that return to their seat with an older generation.
+    pub(super) outdated: NodeSet,
+    /// Of these, the ones that have voted beside a successor with the same address.
+    pub(super) superseded: NodeSet,
+    /// Of these, the ones whose seat has since been recorded at another address.
+    pub(super) moved: NodeSet,
+}
+
+/// A server that has responded.
+struct Server<'a> {
+    node: NodeId,
+    probe: &'a Probe,
+    place: u64,
+    /// Its seat, according to its own record.
+    own: Option<(usize, Seat)>,
+    /// It has not restarted since it voted, so its record is not from an old dump.
+    is_same_process: bool,
 }
 
 impl Roster {
     /// `places` has a digest of each node's address. If it is empty, membership is not tracked.
-    pub(super) fn of(probes: &[Option<Probe>], places: &[u64]) -> Self {
+    pub(super) fn of(probes: &[Option<Probe>], places: &[u64], same_process: NodeSet) -> Self {
         let clusters = || probes.iter().flatten().filter_map(|probe| Some(probe.record.terms?.cluster));
         // The join refuses nodes of different clusters.
         if places.len() != probes.len() || clusters().min() != clusters().max() {
             return Self::default();
         }
-        let seating =
-            |probe: &Probe| probe.seating.clone().filter(|known| known.roster.len() == places.len());
-        let nodes =
-            || probes.iter().enumerate().filter_map(|(at, probe)| Some((NodeId::new(at), probe.as_ref()?)));
-        let known = nodes().filter_map(|(_, probe)| seating(probe)).map(|known| known.roster);
-        let latest = known.reduce(|one, other| one.into_iter().zip(other).map(|(a, b)| a.max(b)).collect());
-        let seats = latest.unwrap_or_else(|| {
-            let mut seats: Vec<_> = places.iter().map(|&place| Seat { generation: 0, place }).collect();
-            // The voters of an older cluster have no seats yet, so rival runs must agree on an order.
-            if !probes.iter().flatten().all(is_new) {
-                seats.sort_unstable();
-            }
-            seats
-        });
-        let mut roster = Self { taken: vec![None; seats.len()], seats, ..Self::default() };
-
-        let mut seatless = Vec::new();
-        for (node, probe) in nodes() {
-            let own = seating(probe).map(|own| (own.seat, own.roster[own.seat].generation));
-            match own {
-                Some((seat, generation))
-                    if roster.is_free(seat) && generation == roster.seats[seat].generation =>
-                {
-                    roster.taken[seat] = Some(node);
-                }
-                _ => seatless.push((node, probe, own)),
-            }
-        }
+        let mut roster =
+            Self { seats: latest(probes, places), taken: vec![None; places.len()], ..Self::default() };
+        let server = |index: usize| {
+            let (node, probe) = (NodeId::new(index), probes[index].as_ref()?);
+            let own = seating(probe, places).map(|own| (own.seat, own.roster[own.seat]));
+            Some(Server {
+                node,
+                probe,
+                place: places[index],
+                own,
+                is_same_process: same_process.contains(node),
+            })
+        };
+        let mut servers: Vec<_> = (0..probes.len()).filter_map(server).collect();
+        // A list can have both a voter and its copy.
+        servers.sort_by_key(|server| !server.votes());
+        servers.retain(|server| !roster.keep_seat(server));
         let held: Vec<_> = roster.taken.iter().map(Option::is_some).collect();
-        let at = |roster: &Self, node: usize| roster.find(|seat| seat.place == places[node]);
         for silent in (0..probes.len()).filter(|node| probes[*node].is_none()) {
-            if let Some(seat) = at(&roster, silent) {
+            if let Some(seat) = roster.at(places[silent]) {
                 roster.taken[seat] = Some(NodeId::new(silent));
             }
         }
-        let has_changed = roster.seats.iter().any(|seat| seat.generation > 0);
-        seatless.sort_by_key(|(node, ..)| at(&roster, node.index()).is_none());
-        for (node, probe, own) in seatless {
-            let is_new = is_new(probe);
-            let is_founder = !is_new && own.is_none_or(|(seat, generation)| generation == 0 && held[seat]);
-            // If its successor is in this list too, it was not replaced: that node took the wrong seat.
-            let may_move = is_new || own.is_some_and(|(seat, _)| held[seat]);
-            let seat = at(&roster, node.index())
-                .or_else(|| roster.find(|seat| is_founder && seat.generation == 0))
-                .or_else(|| Some(node.index()).filter(|seat| may_move && roster.is_free(*seat)))
-                .or_else(|| roster.find(|_| may_move));
-            let Some(seat) = seat else {
-                roster.replaced.insert(node);
-                continue;
-            };
-            roster.taken[seat] = Some(node);
-            let Seat { generation, place } = roster.seats[seat];
-            // Once a server has been replaced, one at an unknown address may be that server.
-            if !is_founder || generation > 0 || (has_changed && place != places[node.index()]) {
-                roster.seats[seat] =
-                    Seat { generation: generation.saturating_add(1), place: places[node.index()] };
-                if probe.record.epoch.is_some() {
-                    roster.displaced.insert(node);
-                }
-            }
-        }
+        servers.sort_by_key(|server| {
+            (roster.at(server.place).is_none(), roster.former_seat(server).is_none(), server.node)
+        });
+        servers.iter().for_each(|server| roster.assign_seat(server, &held));
         roster
     }
 
-    /// What to record at this node.
+    /// Takes the next generation of this node's seat, for its admission.
+    pub(super) fn admit(
+        &mut self,
+        node: NodeId,
+        probe: &Probe,
+        places: &[u64],
+        is_bootstrap: bool,
+        mutants: Mutants,
+    ) {
+        let Some(index) = self.seat_of(node) else { return };
+        let is_replacement = is_new(probe) || seating(probe, places).is_some_and(|own| own.seat != index);
+        if mutated!(mutants, SameGeneration) && !is_replacement && !self.outdated.contains(node) {
+            return;
+        }
+        let seat = &mut self.seats[index];
+        seat.generation = seat.next_generation(probe.time, is_replacement);
+        // To a client with other spellings, an interrupted bootstrap must not look like a move of most nodes.
+        if is_replacement || !is_bootstrap {
+            seat.place = places[node.index()];
+        }
+    }
+
+    pub(super) fn seat_of(&self, node: NodeId) -> Option<usize> {
+        self.taken.iter().position(|taken| *taken == Some(node))
+    }
+
+    /// What a raise or an admission records at this node.
     pub(super) fn seating(&self, node: NodeId) -> Option<Seating> {
-        let seat = self.taken.iter().position(|taken| *taken == Some(node))?;
-        Some(Seating { seat, roster: self.seats.clone() })
+        Some(Seating { seat: self.seat_of(node)?, roster: self.seats.clone() })
+    }
+
+    /// What to record at a voter whose seat another server has, so that it does not later pass for an old dump.
+    pub(super) fn vacated(&self, node: NodeId, probe: &Probe) -> Option<Seating> {
+        let (seat, mut roster) = (probe.seating.as_ref()?.seat, self.seats.clone());
+        *roster.get_mut(seat)? = Seat::VACATED;
+        self.replaced.union(self.superseded).contains(node).then_some(Seating { seat, roster })
+    }
+
+    /// Seats a server that has the latest generation. Returns whether it has.
+    fn keep_seat(&mut self, server: &Server<'_>) -> bool {
+        let Some((seat, own)) = server.own.filter(|_| !server.has_vacated()) else { return false };
+        let keeps = self.is_free(seat) && own.generation == self.seats[seat].generation;
+        if keeps {
+            self.taken[seat] = Some(server.node);
+        }
+        keeps
+    }
+
+    /// `held`: the seats whose latest servers have responded.
+    fn assign_seat(&mut self, server: &Server<'_>, held: &[bool]) {
+        let &Server { node, probe, place, own, .. } = server;
+        // A server of a cluster that is older than its roster.
+        let is_founder = !is_new(probe)
+            && !server.has_vacated()
+            && own.is_none_or(|(seat, own)| own.generation == 0 && held[seat]);
+        let is_original =
+            |seat: &Seat| if server.votes() { seat.generation == 0 } else { seat.replacements() == 0 };
+        // If its successor is in this list too, it was not replaced: that node took the wrong seat.
+        let may_move = is_new(probe) || own.is_some_and(|(seat, _)| held[seat]);
+        let seat = self
+            .at(place)
+            .or_else(|| self.former_seat(server))
+            .or_else(|| self.find(|seat| is_founder && is_original(seat)))
+            .or_else(|| Some(node.index()).filter(|seat| may_move && self.is_free(*seat)))
+            .or_else(|| self.find(|_| may_move));
+        let Some(seat) = seat else {
+            self.replaced.insert(node);
+            return;
+        };
+        self.taken[seat] = Some(node);
+        let latest = self.seats[seat];
+        // Once any server has been admitted, a founder at an unknown address may be its predecessor.
+        let is_known = latest.place == place || self.seats.iter().all(|seat| seat.generation == 0);
+        if server.votes() && !(is_founder && latest.generation == 0 && is_known) {
+            self.displaced.insert(node);
+        }
+        let Some((_, own)) = own.filter(|(former, _)| *former == seat) else { return };
+        self.outdated.insert(node);
+        if server.votes() || server.has_vacated() {
+            self.superseded.insert(node);
+        } else if latest.place != place && latest.place != own.place {
+            self.moved.insert(node);
+        }
+    }
+
+    /// The seat of a non-voter whose record may be an old dump of that seat's latest server, at any address.
+    fn former_seat(&self, server: &Server<'_>) -> Option<usize> {
+        let (seat, own) = server.own.filter(|(seat, _)| !server.votes() && self.is_free(*seat))?;
+        let latest = self.seats[seat];
+        let may_be_dump =
+            !server.has_vacated() && !server.is_same_process && own.replacements() >= latest.replacements();
+        (own.place == latest.place || may_be_dump).then_some(seat)
+    }
+
+    fn at(&self, place: u64) -> Option<usize> {
+        self.find(|seat| seat.place == place)
     }
 
     fn is_free(&self, seat: usize) -> bool {
@@ -131,31 +190,34 @@ impl Roster {
     }
 }
 
+impl Server<'_> {
+    const fn votes(&self) -> bool {
+        self.probe.record.epoch.is_some()
+    }
+
+    fn has_vacated(&self) -> bool {
+        !self.votes() && self.own.is_some_and(|(_, own)| own == Seat::VACATED)
+    }
+}
+
+/// The greatest generation of each seat that any node knows.
+fn latest(probes: &[Option<Probe>], places: &[u64]) -> Vec<Seat> {
+    let known = probes.iter().flatten().filter_map(|probe| Some(seating(probe, places)?.roster.clone()));
+    let latest = known.reduce(|one, other| one.into_iter().zip(other).map(|(a, b)| a.max(b)).collect());
+    latest.unwrap_or_else(|| {
+        let mut seats: Vec<_> = places.iter().map(|&place| Seat { generation: 0, place }).collect();
+        // The voters of an older cluster have no seats yet, so rival runs must agree on an order.
+        if !probes.iter().flatten().all(is_new) {
+            seats.sort_unstable();
+        }
+        seats
+    })
+}
+
+fn seating<'a>(probe: &'a Probe, places: &[u64]) -> Option<&'a Seating> {
+    probe.seating.as_ref().filter(|known| known.roster.len() == places.len())
+}
+
 fn is_new(probe: &Probe) -> bool {
     probe.record.epoch.is_none() && probe.record.high.unwrap_or(0) == 0
-}
-
-impl fmt::Display for Seating {
-    /// As the node record holds it: `1 3:77 1:12 1:40`.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.seat)?;
-        self.roster.iter().try_for_each(|seat| write!(f, " {}:{}", seat.generation, seat.place))
-    }
-}
-
-impl FromStr for Seating {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let seat = |word: &str| {
-            let (generation, place) = word.split_once(':')?;
-            Some(Seat { generation: generation.parse().ok()?, place: place.parse().ok()? })
-        };
-        let mut words = text.split(' ');
-        let own = words.next().and_then(|word| word.parse().ok());
-        match (own, words.map(seat).collect::<Option<Vec<_>>>()) {
-            (Some(seat), Some(roster)) if seat < roster.len() => Ok(Self { seat, roster }),
-            _ => Err("a seating is an index followed by GENERATION:PLACE for each node"),
-        }
-    }
 }

@@ -1,12 +1,16 @@
 //! What one probe of all nodes implies: whether locks are available, and what a rejoin has to do.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
 use super::Settings;
 use super::join::Join;
-use super::message::Probe;
-use super::plan::{JoinOutcome, Step};
+use super::lineage::{History, Lineage};
+use super::message::{Command, Probe};
+use super::plan::{JoinOutcome, Start, Step};
 use super::roster::Roster;
+use super::seat::Seating;
+use crate::evidence::Source;
 use crate::mutant::mutated;
 use crate::{NodeId, NodeSet, Reply, Request, Ttl};
 
@@ -29,21 +33,60 @@ pub struct Survey {
     /// `None` for a node that did not respond, or was replaced.
     pub(super) probes: Vec<Option<Probe>>,
     pub(super) roster: Roster,
-    /// Voters without a seat, and their epochs.
-    pub(super) unseated: Vec<(NodeId, u64)>,
+    /// Empty if the host reports none.
+    pub(super) histories: BTreeMap<NodeId, History>,
+    /// For each server that may have a successor, the command that revokes its vote.
+    pub(super) unseated: Commands,
 }
+
+/// One command for each of some nodes.
+pub(super) type Commands = BTreeMap<NodeId, Command>;
 
 impl Survey {
     /// `probes` has one item for each node: `None` if it did not respond.
-    pub fn new(settings: Settings, mut probes: Vec<Option<Probe>>) -> Self {
-        let mut roster = Roster::of(&probes, &settings.places);
+    pub fn new(settings: Settings, probes: Vec<Option<Probe>>) -> Self {
+        Self::with_histories(settings, probes, BTreeMap::new())
+    }
+
+    /// The same with the nodes' histories, which tell more of the servers that were replaced.
+    pub fn with_histories(
+        settings: Settings,
+        probes: Vec<Option<Probe>>,
+        histories: BTreeMap<NodeId, History>,
+    ) -> Self {
+        let same_process =
+            histories.iter().filter(|(_, history)| history.same_process).map(|(node, _)| *node);
+        let mut roster = Roster::of(&probes, &settings.places, same_process.collect());
         if mutated!(settings.plan.mutants, ReplacedNodeRaised) {
             roster.replaced = NodeSet::EMPTY;
         }
-        let vote = |node: NodeId| Some((node, probes[node.index()].as_ref()?.record.epoch?));
-        let unseated = roster.replaced.union(roster.displaced).iter().filter_map(vote).collect();
-        roster.replaced.iter().for_each(|node| probes[node.index()] = None);
-        Self { settings, probes, roster, unseated }
+        let mut survey = Self { settings, probes, roster, histories, unseated: Commands::new() };
+        survey.exclude_old_servers();
+        survey
+    }
+
+    fn exclude_old_servers(&mut self) {
+        let Roster { replaced, displaced, outdated, superseded, moved, .. } = self.roster;
+        let Settings { quorum, plan, .. } = self.settings;
+        // The command also makes the host reconnect, so it goes to some servers that have no vote to revoke.
+        let mut unseated = replaced.intersection(self.voters()).union(displaced).union(superseded);
+        // A bootstrap of old servers would found a second cluster beside their successors.
+        if !quorum.is_reached_by(self.voters().without(replaced).len()) {
+            unseated =
+                unseated.union(outdated.intersection(self.those(|probe| probe.record.joining.is_none())));
+            if plan.start == Start::UnlessLost {
+                let moved = if quorum.is_blocked_by(moved.len()) { moved } else { NodeSet::EMPTY };
+                self.roster.replaced = replaced.union(superseded).union(moved);
+                self.roster.displaced = displaced.without(superseded);
+            }
+        }
+        let revoke = |node: NodeId| {
+            let probe = self.probes[node.index()].as_ref()?;
+            let request = Request::Forget { from: probe.record.epoch.unwrap_or(0) };
+            Some((node, Command::Join { request, seating: self.roster.vacated(node, probe) }))
+        };
+        self.unseated = unseated.iter().filter_map(revoke).collect();
+        self.roster.replaced.iter().for_each(|node| self.probes[node.index()] = None);
     }
 
     /// Whether the nodes can grant locks.
@@ -70,6 +113,23 @@ impl Survey {
     /// The servers that were replaced by others, and never vote again.
     pub fn replaced(&self) -> NodeSet {
         self.roster.replaced
+    }
+
+    /// The servers that have voted beside another server of their seat, under the same address.
+    pub fn superseded(&self) -> NodeSet {
+        self.roster.superseded
+    }
+
+    /// What this node's keys are evidence of. `None` if it did not respond.
+    pub fn source(&self, node: NodeId) -> Option<Source> {
+        if self.roster.replaced.contains(node) {
+            return Some(Source::NonVoter);
+        }
+        Some(match self.probes[node.index()].as_ref()?.quarantine {
+            _ if !self.voters().contains(node) => Source::NonVoter,
+            0 => Source::Voter,
+            _ => Source::Quarantined,
+        })
     }
 
     /// How long it takes until this node grants locks, if it rejoins now. `None` if it grants them, or did
@@ -107,6 +167,49 @@ impl Survey {
         (plan.courtesy, plan.longest) =
             (Duration::ZERO, Ttl::from_millis(self.longest().min(cap.as_millis())).unwrap_or(Ttl::MIN));
         Join::new(quorum, plan)
+    }
+
+    /// The lineage of this voter's epoch, as far as the voter knows it.
+    pub(super) fn lineage(&self, node: NodeId) -> Option<Lineage> {
+        let epoch = self.probes[node.index()].as_ref()?.record.epoch?;
+        let recorded = self.histories.get(&node).and_then(|history| history.lineage.clone());
+        Some(
+            recorded
+                .filter(|lineage| lineage.epoch == epoch)
+                .unwrap_or(Lineage { epoch, earlier: Vec::new() }),
+        )
+    }
+
+    /// An existing epoch that all other voters can enter, and the raises that take them there.
+    pub(super) fn catch_up(&self) -> Option<(Lineage, Commands)> {
+        let (voters, mutants) = (self.voters().without(self.settings.stragglers), self.settings.plan.mutants);
+        if !self.settings.quorum.is_reached_by(voters.len()) || mutated!(mutants, NoCatchUp) {
+            return None;
+        }
+        let probe = |node: NodeId| self.probes[node.index()].as_ref();
+        let towards = |ahead: NodeId| {
+            let lineage = self.lineage(ahead)?;
+            let raise = |node| {
+                let from = probe(node)?.record.epoch?;
+                let seating = match (&probe(node)?.seating, &probe(ahead)?.seating) {
+                    (None, None) => None,
+                    (Some(Seating { seat, roster: own }), Some(Seating { roster, .. }))
+                        if own.get(*seat)?.generation == roster.get(*seat)?.generation =>
+                    {
+                        Some(Seating { seat: *seat, roster: roster.clone() })
+                    }
+                    _ => return None,
+                };
+                let command =
+                    Command::Join { request: Request::Raise { from, epoch: lineage.epoch }, seating };
+                (lineage.earlier.contains(&from) || mutated!(mutants, CatchUpAnyEpoch))
+                    .then_some((node, command))
+            };
+            let behind = voters.intersection(self.those(|probe| probe.record.epoch != Some(lineage.epoch)));
+            let raises: Commands = behind.iter().map(raise).collect::<Option<_>>()?;
+            (!raises.is_empty()).then_some((lineage, raises))
+        };
+        voters.iter().filter_map(towards).min_by_key(|(lineage, _)| lineage.epoch)
     }
 
     /// What the join is told of a node.

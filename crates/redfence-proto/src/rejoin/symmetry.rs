@@ -30,18 +30,19 @@ impl<const MAX: usize> Rejoin<MAX> {
 
 impl<const MAX: usize> ByNode for Rejoin<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        let Self { survey, phase, join, asked: _, floor, rivals, copied, has_displaced } = self;
+        let Self { survey, phase, join, asked: _, floor, rivals, copied, has_displaced, caught_up, lineage } =
+            self;
         let Settings { quorum, plan, cap, remembered, exact_floor, places: _, previous, stragglers: _ } =
             &survey.settings;
         (quorum, plan, cap, remembered, exact_floor, previous, floor, rivals, copied).hash(state);
         survey.roster.hash_shared(state);
-        (core::mem::discriminant(phase), join.is_some(), has_displaced).hash(state);
+        (core::mem::discriminant(phase), join.is_some(), has_displaced, caught_up, lineage).hash(state);
         join.iter().for_each(|join| join.hash_shared(state));
         match phase {
             Phase::Probing { start, round_trip, .. } => (start, round_trip).hash(state),
             Phase::Waiting(until) => until.hash(state),
             Phase::Transferring(transfer, _) => transfer.hash_shared(state),
-            Phase::Displacing | Phase::Joining | Phase::Done => {}
+            Phase::Preparing(_) | Phase::Joining | Phase::Done => {}
         }
     }
 
@@ -55,18 +56,16 @@ impl<const MAX: usize> ByNode for Rejoin<MAX> {
             self.survey.probes.get(at).and_then(Option::as_ref).map(|probe| probe.record.epoch).hash(state);
         }
         match &self.phase {
-            Phase::Probing { probes, nodes, .. } => {
+            Phase::Probing { probes, histories, nodes, .. } => {
                 let probe = probes.get(at).and_then(Option::as_ref);
-                (nodes.contains(node), probe.is_some()).hash(state);
+                (nodes.contains(node), probe.is_some(), histories.get(&node)).hash(state);
                 probe.into_iter().for_each(|probe| self.hash_probe(probe, state));
             }
             Phase::Transferring(transfer, held) => {
                 held.contains(node).hash(state);
                 transfer.hash_node(node, state);
             }
-            Phase::Displacing => {
-                self.survey.unseated.iter().find(|vote| vote.0 == node).map(|vote| vote.1).hash(state);
-            }
+            Phase::Preparing(commands) => commands.get(&node).hash(state),
             Phase::Waiting(_) | Phase::Joining | Phase::Done => {}
         }
     }
@@ -78,8 +77,7 @@ impl ByNode for Roster {
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        let seat = self.taken.iter().position(|taken| *taken == Some(node));
-        (seat, self.replaced.contains(node), self.displaced.contains(node)).hash(state);
+        (self.seat_of(node), self.replaced.contains(node), self.displaced.contains(node)).hash(state);
     }
 }
 

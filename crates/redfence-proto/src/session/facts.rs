@@ -22,10 +22,14 @@ pub(super) struct Facts {
     pub(super) signed: NodeSet,
     /// Nodes whose grant has no definite answer: it may still be done there.
     pub(super) unanswered: NodeSet,
-    /// Nodes that were sent a restoration while a grant was unanswered. No reply settles both.
+    /// Nodes that were sent a second grant while the first was unanswered. No reply settles both.
     pub(super) doubted: NodeSet,
     /// Nodes that were down or had no vote at the grant. A rejoin may copy the key to them.
     pub(super) away: NodeSet,
+    /// The smallest epoch of any grant before the release. `None` where no rejoin copies keys.
+    pub(super) epoch: Option<u64>,
+    /// The rejoin that drew this epoch may not have read the index before the grant.
+    pub(super) is_epoch_new: bool,
     /// The longest life asked for any key.
     pub(super) longest: Ttl,
     /// What a release leaves at the nodes.
@@ -45,6 +49,8 @@ impl Facts {
             unanswered,
             doubted: none,
             away: none,
+            epoch: None,
+            is_epoch_new: false,
             longest,
             tombstone: None,
             is_final: false,
@@ -53,7 +59,14 @@ impl Facts {
 
     /// Notes what an answer tells whatever the phase.
     pub(super) fn note(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
-        let is_grant = matches!(round, Round::Grant | Round::Restore(_));
+        let is_grant = round.sets_key();
+        if let (Round::Grant, Reply::Mine(stand), Mode::Fenced) = (round, reply, config.mode)
+            && config.quorum.nodes() > 1
+            && !mutated!(config.mutants, ReleaseIgnoresEpoch)
+        {
+            let is_fixed = |epoch: &u64| self.tombstone.is_some() || *epoch < stand.epoch;
+            self.epoch = self.epoch.filter(is_fixed).or(Some(stand.epoch));
+        }
         if let Reply::Mine(Stand { number, .. }) | Reply::Taken { number } = reply
             && (is_grant || round == Round::Confirm)
         {
@@ -84,6 +97,24 @@ impl Facts {
         if granted || (is_grant && reply != Reply::Unknown) {
             self.unanswered.remove(node);
         }
+    }
+
+    /// A release needs no tombstone at a node that is still in the epoch of the grant, unless a grant may follow.
+    pub(super) fn choose_tombstone(&mut self, config: &Config) {
+        if config.mode == Mode::Fenced && !self.doubted.is_empty() {
+            self.bury(Ending::Released);
+        }
+        self.compare_epochs();
+    }
+
+    /// Makes every release compare the node's epoch with that of the grant. Returns whether none has so far.
+    pub(super) fn compare_epochs(&mut self) -> bool {
+        let begins = self.epoch.is_some() && self.tombstone.is_none();
+        if begins {
+            self.tombstone =
+                Some(Tombstone { ending: Ending::Released, ttl: self.longest, unless: self.epoch });
+        }
+        begins
     }
 
     /// From now on every release leaves a tombstone.
@@ -130,7 +161,7 @@ impl Facts {
 
 impl ByNode for Facts {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        (self.start, self.best, self.longest, self.tombstone).hash(state);
+        (self.start, self.best, self.longest, self.tombstone, self.epoch, self.is_epoch_new).hash(state);
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {

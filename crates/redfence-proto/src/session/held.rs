@@ -96,10 +96,6 @@ impl<const MAX: usize> HeldPhase<MAX> {
         (self.mode == Mode::Fenced).then_some(FencingToken::from_wire(self.stand.number))
     }
 
-    pub(super) fn epoch(&self) -> u64 {
-        self.stand.epoch
-    }
-
     pub(super) fn valid_until(&self) -> Timestamp {
         self.valid_until
     }

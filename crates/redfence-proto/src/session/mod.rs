@@ -29,7 +29,7 @@ use core::time::Duration;
 
 use super::message::{FencingToken, Owner, Reply, Request};
 use super::mutant::{Mutants, mutated};
-use super::operation::{Ending, Operation, Tombstone};
+use super::operation::{Ending, Operation};
 use super::retry::Backoff;
 use super::symmetry::ByNode;
 use super::tally::{MAX_NODES, NodeId, NodeSet, Quorum};
@@ -118,6 +118,16 @@ pub enum Round {
     Release,
 }
 
+impl Round {
+    /// [`Input`] is a closed type, so the host's notices are replies to a round that is never sent.
+    const NOTICE: Self = Self::Restore(u32::MAX);
+
+    /// Whether its request can create a key.
+    pub const fn sets_key(self) -> bool {
+        matches!(self, Self::Grant | Self::Restore(_))
+    }
+}
+
 /// What the host tells a session.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
@@ -139,6 +149,20 @@ pub enum Input {
     },
     /// The holder is done, or the caller gave up.
     Release,
+}
+
+impl Input {
+    /// A request that [sets the key](Round::sets_key) has left for this node twice, so one copy may be
+    /// executed at any later time. Pass it before the reply to the other copy.
+    pub const fn resent(node: NodeId) -> Self {
+        Self::Reply { node, round: Round::NOTICE, reply: Reply::Unknown }
+    }
+
+    /// This node granted the key in an epoch that [is new](crate::rejoin::KnownEpoch::is_new). Pass it after a
+    /// reply to the grant, if the session [asks for it](Session::asks_for_new_epoch).
+    pub const fn new_epoch(node: NodeId) -> Self {
+        Self::Reply { node, round: Round::NOTICE, reply: Reply::Empty }
+    }
 }
 
 /// What a session tells its host.
@@ -301,6 +325,13 @@ impl<const MAX: usize> Session<MAX> {
         let input = match input {
             // No node of this lock: only the time it tells is heard.
             Input::Reply { node, .. } if !config.quorum.all().contains(node) => Input::Wake,
+            Input::Reply { node, round: Round::NOTICE, .. } => {
+                self.facts.is_epoch_new |= input == Input::new_epoch(node);
+                if input == Input::resent(node) && !mutated!(config.mutants, ResendIgnored) {
+                    self.facts.doubted.insert(node);
+                }
+                return;
+            }
             other => other,
         };
         // In every phase: a key that was set must be deleted in the end, and the largest number
@@ -418,6 +449,11 @@ impl<const MAX: usize> Session<MAX> {
         self.facts.signed
     }
 
+    /// Whether [`Input::new_epoch`] would matter: the grant has missed a node that may be rejoining.
+    pub fn asks_for_new_epoch(&self) -> bool {
+        !self.facts.away.is_empty() && !self.facts.is_epoch_new
+    }
+
     fn decide(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
         match acquiring.decide(&self.facts, config, now) {
@@ -465,7 +501,7 @@ impl<const MAX: usize> Session<MAX> {
         {
             out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::Released }));
         }
-        self.choose_tombstone(config);
+        self.facts.choose_tombstone(config);
         let there = match mutated!(config.mutants, ReleaseOnlySigned) {
             true => self.facts.signed,
             false => self.may_have_key(config, now),
@@ -481,29 +517,13 @@ impl<const MAX: usize> Session<MAX> {
     }
 
     /// Also nodes that were silent, whose grant may still be done, and nodes to which a rejoin may have
-    /// copied the key. Not those that have just said that the key is another's.
+    /// copied the key. A failed attempt omits those that have just refused it for another key.
     fn may_have_key(&self, config: &Config, now: Timestamp) -> NodeSet {
-        let facts = &self.facts;
+        let (facts, has_won) = (&self.facts, !matches!(self.phase, Phase::Acquiring(_)));
         match config.mode == Mode::Fenced && !facts.signed.is_empty() {
-            true if now >= facts.start + config.settling_time() => config.quorum.all(),
+            true if has_won || now >= facts.start + config.settling_time() => config.quorum.all(),
             true => facts.at_risk().union(facts.away),
             false => facts.at_risk(),
-        }
-    }
-
-    /// Most releases need no tombstone, because they reach every key.
-    fn choose_tombstone(&mut self, config: &Config) {
-        let facts = &mut self.facts;
-        if !facts.doubted.is_empty() {
-            facts.bury(Ending::Released);
-        }
-        // The release is not repeated at a node that was away, although a rejoin may have given it the key.
-        if let Phase::Held(held) = &self.phase
-            && config.mode == Mode::Fenced
-            && !facts.away.without(facts.signed).is_empty()
-        {
-            let (ending, ttl, unless) = (Ending::Released, facts.longest, Some(held.epoch()));
-            facts.tombstone.get_or_insert(Tombstone { ending, ttl, unless });
         }
     }
 

@@ -1,14 +1,17 @@
-//! When nothing is left behind.
+//! Removing every key of a lease, including those that its owner has never seen (`R5`, `R12`, `R21`).
 //!
-//! A release goes to every node that may hold our key, also to those that did not answer (`R5`,
-//! `R12`). It is sent again while such a node has not said that the key is gone. A node whose grant
-//! is *unknown* may do it after the release (an old connection's bytes can be read late), so there
-//! "not mine" is not the last word: the release is repeated until the node has said so again after a
-//! number of rounds.
+//! One deletion at each node is not enough. A grant without a reply can be executed after it, and a rejoin can
+//! copy the key from a slow node to one that has already deleted it. Later rejoins spread such a key to a
+//! quorum, where it blocks the lock for its whole TTL.
 //!
-//! A key that a release misses can be copied to a quorum by later rejoins. So once a node fails to
-//! answer, the release leaves tombstones at all nodes. A release by owner value and a break always do, and
-//! succeed only when a quorum of one epoch has one (`R21`).
+//! The release is therefore repeated at every node that may have the key, and leaves tombstones at all nodes if
+//!
+//! - such a node fails to reply,
+//! - a grant is still in doubt after the node has replied, or
+//! - a node that had the key has left the epoch of the grant, as it does before a rejoin reads it.
+//!
+//! A release by owner value and a break always leave tombstones, and succeed only when a quorum of one epoch
+//! has one. Classic grants ignore tombstones, so there a doubt ends after a number of repetitions.
 
 use core::hash::{Hash, Hasher};
 
@@ -64,7 +67,7 @@ pub(super) struct ReleasePhase<const MAX: usize> {
     certain: NodeSet,
     /// Nodes whose latest release failed.
     missed: NodeSet,
-    /// Nodes that are yet to be asked for a tombstone.
+    /// Nodes that are yet to be asked for a tombstone, or to compare their epoch.
     owed: NodeSet,
     /// Nodes that have written one, with their epochs.
     tombstones: Votes<MAX>,
@@ -175,6 +178,10 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         now: Timestamp,
         out: &mut Vec<Output>,
     ) -> bool {
+        // The first releases left before any grant had named an epoch.
+        if facts.compare_epochs() {
+            self.owed = facts.at_risk().union(facts.away);
+        }
         let open = self.unsettled(facts, config);
         facts.is_final = self.by_owner && self.is_final(config);
         self.leave_tombstones(facts, config, now, open, out);
@@ -197,7 +204,9 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         // After the horizon every key has ended by itself: there is nothing left to delete. Only
         // the holder knows the TTL.
         let over = now >= self.horizon && !self.by_owner;
-        if !self.report && (open.is_empty() || spent || over) {
+        // Any outstanding reply can show that the key was copied.
+        let is_complete = open.is_empty() && (facts.epoch.is_none() || self.asked.is_empty());
+        if !self.report && (is_complete || spent || over) {
             return true;
         }
         // A node that still owes an answer is not asked again: requests to one node are done in
@@ -213,7 +222,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         false
     }
 
-    /// Asks every other node for a tombstone, once a node that may have the key has failed or is overdue.
+    /// Asks every other node for a tombstone, once a key may outlast the release.
     fn leave_tombstones(
         &mut self,
         facts: &mut Facts,
@@ -223,7 +232,12 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         out: &mut Vec<Output>,
     ) {
         let missed = if now >= self.report_by { self.missed.union(self.asked) } else { self.missed };
-        if Self::may_bury(facts, config) && !open.intersection(missed).is_empty() {
+        let rejoining = if facts.is_epoch_new { facts.away } else { NodeSet::EMPTY };
+        let unreached = missed.intersection(open.union(facts.signed).union(rejoining));
+        let doubtful = open.intersection(facts.in_doubt()).without(self.asked);
+        if Self::may_bury(facts, config)
+            && (self.may_be_copied(facts) || !unreached.union(doubtful).is_empty())
+        {
             facts.bury(Ending::Released);
             self.owed = config.quorum.all().without(missed).without(self.tombstones.those(|_| true));
         }
@@ -233,6 +247,12 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             let request = Request::Release { owner: facts.owner };
             out.push(Output::Send { to, round: Round::Release, request });
         }
+    }
+
+    /// Whether a node that had the key has left the epoch of the grant.
+    fn may_be_copied(&self, facts: &Facts) -> bool {
+        let moved = self.tombstones.those(|vote| facts.epoch.is_some_and(|epoch| epoch != vote.epoch));
+        !moved.intersection(facts.signed).is_empty()
     }
 
     fn may_bury(facts: &Facts, config: &Config) -> bool {
@@ -275,6 +295,9 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
         // Where the grant is unknown, "not mine" may be older than the key. Classic grants ignore tombstones.
         let refusing = self.tombstones.those(|_| config.mode == Mode::Fenced);
+        if self.may_be_copied(facts) {
+            return config.quorum.all().without(refusing);
+        }
         let doubtful = match mutated!(config.mutants, AbsentSettles) {
             true => NodeSet::EMPTY,
             false => facts.in_doubt().without(self.certain).without(refusing),

@@ -14,6 +14,7 @@
 //! [`node`] is one node's side, and [`scripts`] the same in Lua. [`Waiter`] is the client's side, and the
 //! state of an [`Acquisition`](crate::acquisition::Acquisition) while it is listed.
 
+mod departure;
 pub mod node;
 pub mod scripts;
 #[cfg(test)]
@@ -22,6 +23,7 @@ mod waiter;
 
 use core::time::Duration;
 
+pub use departure::Departure;
 pub use waiter::{Config, Input, Output, Reply, Waiter};
 
 /// What a node tells a waiter that has entered its list.

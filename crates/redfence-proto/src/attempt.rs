@@ -1,0 +1,92 @@
+//! Whether a failed attempt is repeated before its caller learns of it.
+//!
+//! Some failures say nothing about the lock: the attempt met its own key, or nodes that are about to rejoin.
+
+use crate::Quorum;
+use crate::join::Signs;
+use crate::session::AcquireFailure;
+
+/// A failed attempt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Failure {
+    /// The session's verdict.
+    pub reason: AcquireFailure,
+    /// What its replies show of the epochs.
+    pub signs: Signs,
+    /// A resent grant found a key that its first copy may have set.
+    pub lost_a_reply: bool,
+    /// How many nodes had no vote, or were in quarantine.
+    pub non_voting: usize,
+    /// How many nodes could not be reached.
+    pub unreachable: usize,
+    /// The attempt used a turn in the wait list.
+    pub is_listed: bool,
+}
+
+/// What follows a failed attempt.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Next {
+    /// Another attempt at once, with a new owner value.
+    Repeat,
+    /// Another attempt, if a rejoin restores the quorum [in time](crate::rejoin::Schedule::patience).
+    AwaitRejoin,
+    /// Start a rejoin in the background, and report the failure.
+    StartRejoin,
+    /// Report the failure.
+    Report,
+}
+
+/// The attempts that a caller sees as one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Retries {
+    has_repeated: bool,
+}
+
+impl Retries {
+    /// Decides what follows this failure.
+    pub fn after(&mut self, quorum: Quorum, failure: Failure) -> Next {
+        let Failure { reason, signs, lost_a_reply, non_voting, unreachable, is_listed } = failure;
+        if lost_a_reply && reason != AcquireFailure::GivenUp && !self.has_repeated {
+            self.has_repeated = true;
+            return Next::Repeat;
+        }
+        let lacks_voters = non_voting > 0 && quorum.is_blocked_by(non_voting + unreachable);
+        match lacks_voters || signs.forbid_a_win(quorum) {
+            // The turn would expire during the wait.
+            true if is_listed => Next::StartRejoin,
+            true => Next::AwaitRejoin,
+            false => Next::Report,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failure() -> Failure {
+        let (reason, signs) = (AcquireFailure::NoQuorum, Signs::default());
+        Failure { reason, signs, lost_a_reply: false, non_voting: 0, unreachable: 0, is_listed: false }
+    }
+
+    #[test]
+    fn a_lost_reply_is_repeated_once_unless_the_caller_has_given_up() {
+        let (mut retries, lost) = (Retries::default(), Failure { lost_a_reply: true, ..failure() });
+        let failures = [Failure { reason: AcquireFailure::GivenUp, ..lost }, lost, lost];
+        let next = failures.map(|failure| retries.after(Quorum::of(3), failure));
+        assert_eq!(next, [Next::Report, Next::Repeat, Next::Report]);
+    }
+
+    #[test]
+    fn a_rejoin_is_awaited_only_if_it_can_complete_the_quorum() {
+        for (non_voting, unreachable, is_listed, next) in [
+            (1, 1, false, Next::AwaitRejoin),
+            (1, 1, true, Next::StartRejoin),
+            (1, 0, false, Next::Report),
+            (0, 2, false, Next::Report),
+        ] {
+            let failure = Failure { non_voting, unreachable, is_listed, ..failure() };
+            assert_eq!(Retries::default().after(Quorum::of(3), failure), next, "{failure:?}");
+        }
+    }
+}

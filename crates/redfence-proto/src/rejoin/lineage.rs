@@ -1,0 +1,65 @@
+//! Letting a voter catch up with an existing epoch (`R26`).
+//!
+//! If voters in different epochs were always united in a new one, two clients that each cannot reach a
+//! different node would draw epochs for ever: each strands the node that the other needs. But a voter cannot
+//! be moved to just any epoch, because a round that a rejoin has made fail could then still win.
+//!
+//! Each epoch therefore records some epochs that preceded it, and any client may raise a voter from one of
+//! those. Nothing is copied, since that voter has kept its data.
+
+use core::fmt;
+use core::num::ParseIntError;
+use core::str::FromStr;
+
+/// A voter that is further behind costs one new epoch.
+const MAX_EARLIER: usize = 16;
+
+/// An epoch, and some of those that preceded it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Lineage {
+    /// The epoch. A raise by release 0.4.0 leaves a node with the lineage of its previous one.
+    pub epoch: u64,
+    /// Epochs that its run saw before the first raise, and their predecessors. The latest come first.
+    pub earlier: Vec<u64>,
+}
+
+/// What a node reports of its past, in addition to a [`Probe`](super::Probe).
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct History {
+    /// The lineage that a raise or an admission recorded last.
+    pub lineage: Option<Lineage>,
+    /// The node lost its vote because its replication id changed, and has not restarted since.
+    pub same_process: bool,
+}
+
+impl Lineage {
+    /// The lineage of a new epoch, whose run has seen these.
+    pub(super) fn after(epoch: u64, seen: impl Iterator<Item = Self>) -> Self {
+        let by_distance = |seen: Self| [seen.epoch].into_iter().chain(seen.earlier).enumerate();
+        let (mut all, mut earlier): (Vec<_>, _) = (seen.flat_map(by_distance).collect(), Vec::new());
+        all.sort_unstable();
+        for (_, epoch) in all {
+            if earlier.len() < MAX_EARLIER && !earlier.contains(&epoch) {
+                earlier.push(epoch);
+            }
+        }
+        Self { epoch, earlier }
+    }
+}
+
+impl fmt::Display for Lineage {
+    /// As the node record holds it: the epoch and its predecessors, separated by spaces.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.epoch)?;
+        self.earlier.iter().try_for_each(|epoch| write!(f, " {epoch}"))
+    }
+}
+
+impl FromStr for Lineage {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut earlier = text.split(' ').map(str::parse).collect::<Result<Vec<_>, _>>()?;
+        Ok(Self { epoch: earlier.remove(0), earlier })
+    }
+}

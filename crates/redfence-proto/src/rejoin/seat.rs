@@ -1,0 +1,75 @@
+//! A seat and its generations, as the node record holds them.
+
+use core::fmt;
+use core::str::FromStr;
+
+/// Every admission adds a multiple of this to the generation. The remainder counts the servers that took the
+/// seat without its data, which are the only admissions that release 0.4.0 counts.
+const STRIDE: u64 = 1 << 20;
+
+/// A clock beyond this many milliseconds, in the year 2248, must not exhaust the generations.
+const MAX_CLOCK: u64 = 1 << 43;
+
+/// One place in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Seat {
+    /// Grows with every admission. 0 for the servers of a cluster that is older than its roster.
+    pub generation: u64,
+    /// A digest of the address that the server had then.
+    pub place: u64,
+}
+
+/// A node's own seat, and all seats as it knows them.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Seating {
+    /// An index into `roster`.
+    pub seat: usize,
+    /// One entry for each node.
+    pub roster: Vec<Seat>,
+}
+
+impl Seat {
+    /// What a server records of its own seat once a client has found it voting beside its successor.
+    pub(super) const VACATED: Self = Self { generation: 0, place: 0 };
+
+    pub(super) const fn replacements(self) -> u64 {
+        self.generation % STRIDE
+    }
+
+    /// Whether this generation was chosen before `time`, in microseconds on the clock of the seat's server.
+    pub(super) const fn precedes(self, time: u64) -> bool {
+        time / 1_000 < MAX_CLOCK && self.generation / STRIDE < time / 1_000
+    }
+
+    /// The next generation. Safety needs only a greater one. Following the server's clock also puts it above
+    /// those that abandoned runs have left on silent nodes, which would otherwise cost the server its vote.
+    pub(super) const fn next_generation(self, time: u64, is_replacement: bool) -> u64 {
+        let strides = if self.precedes(time) { time / 1_000 } else { self.generation / STRIDE + 1 };
+        strides.saturating_mul(STRIDE).saturating_add(self.replacements() + is_replacement as u64)
+    }
+}
+
+impl fmt::Display for Seating {
+    /// As the node record holds it: `1 3:77 1:12 1:40`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.seat)?;
+        self.roster.iter().try_for_each(|seat| write!(f, " {}:{}", seat.generation, seat.place))
+    }
+}
+
+impl FromStr for Seating {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let seat = |word: &str| {
+            let (generation, place) = word.split_once(':')?;
+            Some(Seat { generation: generation.parse().ok()?, place: place.parse().ok()? })
+        };
+        let mut words = text.split(' ');
+        let own = words.next().and_then(|word| word.parse().ok());
+        match (own, words.map(seat).collect::<Option<Vec<_>>>()) {
+            (Some(seat), Some(roster)) if seat < roster.len() => Ok(Self { seat, roster }),
+            _ => Err("a seating is an index followed by GENERATION:PLACE for each node"),
+        }
+    }
+}

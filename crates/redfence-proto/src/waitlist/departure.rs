@@ -1,0 +1,52 @@
+//! Removing a waiter's entry from a node that failed to remove it.
+//!
+//! A node that returns with the entry would reserve the lock for it, for a whole turn.
+
+use core::time::Duration;
+
+use crate::Timestamp;
+
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// One waiter's entry at one node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Departure {
+    is_listed: bool,
+    has_failed: bool,
+    /// When the list expires unless another waiter polls it.
+    expiry: Option<Timestamp>,
+}
+
+impl Departure {
+    /// The node has listed the entry.
+    pub const fn entered(&mut self) {
+        self.is_listed = true;
+    }
+
+    /// A request to remove the entry has ended, with or without a reply.
+    pub const fn left(&mut self, has_reply: bool) {
+        self.has_failed = !has_reply;
+    }
+
+    /// Once the waiter has ended: the pause after which to send that request again, if it is needed.
+    pub fn retry(&mut self, now: Timestamp, list_life: Duration) -> Option<Duration> {
+        let expiry = *self.expiry.get_or_insert(now + list_life);
+        (self.is_listed && self.has_failed && now < expiry).then_some(PAUSE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listed_entry_is_removed_again_until_the_node_replies_or_the_list_expires() {
+        let (mut departure, start, life) = (Departure::default(), Timestamp::ORIGIN, PAUSE * 8);
+        departure.left(false);
+        assert_eq!(departure.retry(start, life), None);
+        departure.entered();
+        assert_eq!([start, start + life].map(|now| departure.retry(now, life)), [Some(PAUSE), None]);
+        departure.left(true);
+        assert_eq!(departure.retry(start, life), None);
+    }
+}
