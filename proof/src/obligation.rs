@@ -17,7 +17,7 @@ pub const FIRST_STATE: &str = "first-state";
 /// A question to a prover.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Obligation {
-    /// [`FIRST_STATE`], `goal`, `possible`, or the name of the step.
+    /// [`FIRST_STATE`], `lemma`, `goal`, `possible`, or the name of the step.
     pub part: String,
     /// The conjunct, the goal or the state.
     pub about: String,
@@ -45,14 +45,21 @@ impl Rules {
             }
             all.push(conjunct.ask(FIRST_STATE, text, &writer.now(&conjunct.formula)?));
         }
-        let invariant = writer.invariant()?;
-        for goal in &self.goals {
-            all.push(goal.ask("goal", format!("{base}{invariant}"), &writer.now(&goal.formula)?));
+        for (index, lemma) in self.lemmas.iter().enumerate() {
+            let premises = writer.premises(lemma, &self.lemmas[..index])?;
+            all.push(lemma.ask("lemma", format!("{base}{premises}"), &writer.now(&lemma.formula)?));
         }
+        for goal in &self.goals {
+            let premises = writer.premises(goal, &self.lemmas)?;
+            all.push(goal.ask("goal", format!("{base}{premises}"), &writer.now(&goal.formula)?));
+        }
+        let premises = self.conjuncts.iter().map(|conjunct| writer.premises(conjunct, &self.lemmas));
+        let premises: Vec<_> = premises.collect::<Result<_, _>>()?;
         for action in &self.actions {
             let (step, writer) = self.step(action)?;
-            for conjunct in &self.conjuncts {
-                all.push(conjunct.ask(&action.name, step.clone(), &writer.after(&conjunct.formula)?));
+            for (conjunct, premises) in self.conjuncts.iter().zip(&premises) {
+                let text = format!("{base}{premises}{step}");
+                all.push(conjunct.ask(&action.name, text, &writer.after(&conjunct.formula)?));
             }
         }
         Ok(all)
@@ -74,10 +81,10 @@ impl Rules {
             text: text + "(check-sat)\n",
         };
         let mut all = vec![possible(FIRST_STATE, start)];
+        let invariant = writer.assume(&self.conjuncts)?;
         for action in &self.actions {
-            all.push(possible(&action.name, self.step(action)?.0));
+            all.push(possible(&action.name, format!("{base}{invariant}{}", self.step(action)?.0)));
         }
-        let invariant = writer.invariant()?;
         for state in &self.possible {
             let formula = writer.now(&state.formula)?;
             all.push(possible(
@@ -88,11 +95,10 @@ impl Rules {
         Ok(all)
     }
 
-    /// The state before has the invariant, the step happens, and this is the state after.
+    /// The guards of a step, and the state after it.
     fn step<'r>(&'r self, action: &Action) -> Result<(String, Writer<'r>), String> {
         let mut writer = Writer { rules: self, changed: BTreeSet::new() };
-        let mut text = writer.base()? + &writer.invariant()?;
-        writeln!(text, "; {}: {}", action.name, action.words).map_err(broken)?;
+        let mut text = format!("; {}: {}\n", action.name, action.words);
         for parameter in &self.parameters {
             text += &declaration(parameter);
         }
@@ -157,9 +163,25 @@ impl Writer<'_> {
         Ok(text)
     }
 
-    fn invariant(&self) -> Result<String, String> {
+    /// What a claim may assume of the state before a step: the invariant, or the facts that it names.
+    fn premises(&self, claim: &Claim, lemmas: &[Claim]) -> Result<String, String> {
+        let Rules { conjuncts, uses, .. } = self.rules;
+        let Some((_, names)) = uses.iter().find(|(name, _)| *name == claim.name) else {
+            return self.assume(conjuncts);
+        };
+        let named = names.iter().map(|name| {
+            let fact = conjuncts.iter().chain(lemmas).find(|fact| fact.name == *name);
+            fact.ok_or_else(|| {
+                format!("`{}` uses `{name}`, which is no conjunct or earlier lemma", claim.name)
+            })
+        });
+        let own = conjuncts.iter().filter(|conjunct| conjunct.name == claim.name);
+        self.assume(own.chain(named.collect::<Result<Vec<_>, _>>()?))
+    }
+
+    fn assume<'c>(&self, claims: impl IntoIterator<Item = &'c Claim>) -> Result<String, String> {
         let assert = |claim: &Claim| Ok(format!("(assert {}) ; {}\n", self.now(&claim.formula)?, claim.name));
-        self.rules.conjuncts.iter().map(assert).collect()
+        claims.into_iter().map(assert).collect()
     }
 
     fn define(&self, name: &str, variables: &[String], result: &str, body: &str) -> Result<String, String> {
@@ -275,6 +297,26 @@ mod tests {
                  (conjunct C \"\" true) (action flip \"\" (when) (then {effects}))"
             );
             assert!(Rules::parse(&rules).unwrap().obligations().is_err(), "{effects}");
+        }
+    }
+
+    fn with_lemmas(uses: &str) -> Result<Vec<Obligation>, String> {
+        let claims = r#"(conjunct C "" c) (conjunct D "" d) (lemma K "" k) (lemma L "" l) (goal G "" g)"#;
+        Rules::parse(&format!("{claims} {uses}"))?.obligations()
+    }
+
+    #[test]
+    fn a_claim_assumes_only_what_it_uses() {
+        let all = with_lemmas("(uses L D K)").unwrap();
+        let lemma = all.iter().find(|one| one.file_name() == "lemma-L.smt2").unwrap();
+        let asserted: Vec<_> = lemma.text.lines().filter(|line| line.starts_with("(assert")).collect();
+        assert_eq!(asserted, ["(assert d) ; D", "(assert k) ; K", "(assert (not l))"]);
+    }
+
+    #[test]
+    fn a_circular_argument_is_refused() {
+        for uses in ["(uses K K)", "(uses K L)", "(uses G G)", "(uses C G)"] {
+            assert!(with_lemmas(uses).is_err(), "{uses}");
         }
     }
 

@@ -12,6 +12,8 @@
 //! | `(start formula ..)` | the first state |
 //! | `(conjunct name "words" formula)` | a part of the invariant |
 //! | `(goal name "words" formula)` | what the invariant must imply |
+//! | `(lemma name "words" formula)` | a consequence of the invariant, which other obligations can use |
+//! | `(uses name fact ..)` | the only other conjuncts and lemmas that the obligations of `name` assume |
 //! | `(action name "words" (when guard ..) (then effect ..))` | a step |
 //! | `(possible name "words" formula)` | a state that the invariant must allow |
 //! | `(wrong name "words" (in place old new) ..)` | an edit that must break the proof; `(action ..)` adds a step |
@@ -145,6 +147,10 @@ pub struct Rules {
     pub conjuncts: Vec<Claim>,
     /// What it must imply.
     pub goals: Vec<Claim>,
+    /// Consequences of the invariant. Each may use only those before it.
+    pub(crate) lemmas: Vec<Claim>,
+    /// The premises of the claims that do not assume the whole invariant.
+    pub(crate) uses: Vec<(String, Vec<String>)>,
     /// The steps.
     pub actions: Vec<Action>,
     /// States that must be possible.
@@ -170,6 +176,11 @@ impl Rules {
         Self::parse(include_str!("../rules/exclusion.rules"))
     }
 
+    /// The rules of the shipped code that concern copied and replaced servers.
+    pub fn seats() -> Result<Self, String> {
+        Self::parse(include_str!("../rules/seats.rules"))
+    }
+
     /// A guarded resource that compares tokens.
     pub fn fence() -> Result<Self, String> {
         Self::parse(include_str!("../rules/fence.rules"))
@@ -180,6 +191,7 @@ impl Rules {
         Ok(vec![
             ("version-2", Self::version_2()?),
             ("exclusion", Self::exclusion()?),
+            ("seats", Self::seats()?),
             ("fence", Self::fence()?),
         ])
     }
@@ -208,6 +220,8 @@ impl Rules {
             ("axiom", rest) => self.axioms.push(claim(rest)?),
             ("conjunct", rest) => self.conjuncts.push(claim(rest)?),
             ("goal", rest) => self.goals.push(claim(rest)?),
+            ("lemma", rest) => self.lemmas.push(claim(rest)?),
+            ("uses", [name, facts @ ..]) => self.uses.push((word(name)?, each(facts, word)?)),
             ("possible", rest) => self.possible.push(claim(rest)?),
             ("action", rest) => self.actions.push(action(rest)?),
             ("wrong", rest) => self.edits.push(edit(rest, true, &self.goals)?),

@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn no_step_reads_what_is_not_kept() {
         let unkept = |term: &Term| term.mentions(&|word| UNKEPT.contains(&word));
-        for rules in [Rules::version_2().unwrap(), Rules::exclusion().unwrap()] {
+        for rules in [Rules::version_2().unwrap(), Rules::exclusion().unwrap(), Rules::seats().unwrap()] {
             // `finality` is a goal.
             assert!(rules.definitions.iter().all(|one| one.name == "finality" || !unkept(&one.body)));
             for action in &rules.actions {

@@ -5,7 +5,7 @@
 //! `REDFENCE_REQUIRE_LIVE=1` they fail then. At the end stands how many obligations each prover has
 //! proved, and in which time. The files of the obligations stay in `target/tmp/proof`.
 //!
-//! For the exclusion proof, cvc5 and all but a few wrong variants run only with `--ignored`.
+//! For the proofs of exclusion and of seats, cvc5 and all but a few wrong variants run only with `--ignored`.
 
 mod questions;
 mod report;
@@ -16,15 +16,19 @@ use redfence_proof::rules::Rules;
 
 use questions::Version;
 
-/// The wrong variants of the exclusion proof that every run checks. They concern quorums, clock drift, grants and rejoins.
-const QUICK_CONTROLS: [&str; 4] = ["minority", "no-margin", "grant-beside-rival", "no-copy"];
+/// The long proofs, and those of their wrong variants that every run checks.
+const QUICK_CONTROLS: [(&str, &[&str]); 2] = [
+    ("exclusion", &["minority", "no-margin", "grant-beside-rival", "no-copy"]),
+    ("seats", &["same-generation", "limit-copies-of-a-majority"]),
+];
 
 fn main() {
     let arguments = Arguments::from_args();
     let mut trials = Vec::new();
     for (name, rules) in Rules::all().expect("the rules are readable") {
         let version: &'static Version = Box::leak(Box::new(Version::new(name, rules)));
-        let is_long = name == "exclusion";
+        let controls = QUICK_CONTROLS.iter().find(|(long, _)| *long == name).map(|(_, controls)| *controls);
+        let (is_long, controls) = (controls.is_some(), controls.unwrap_or_default());
         for prover in Prover::ALL {
             for part in version.parts() {
                 let test = format!("{name}::{prover}::{part}");
@@ -36,14 +40,14 @@ fn main() {
             let test = format!("{name}::possible::{}", possibility.about);
             trials.push(trial(test, Prover::Z3, move || version.is_possible(possibility)));
         }
-        for control in QUICK_CONTROLS.into_iter().filter(|_| is_long) {
+        for &control in controls {
             assert!(
                 version.rules.edits.iter().any(|edit| edit.name == control),
                 "{name} has no variant {control}"
             );
         }
         for edit in &version.rules.edits {
-            let is_long = is_long && !QUICK_CONTROLS.contains(&edit.name.as_str());
+            let is_long = is_long && !controls.contains(&edit.name.as_str());
             if edit.breaks {
                 let test = format!("{name}::wrong::{}", edit.name);
                 trials
