@@ -66,6 +66,7 @@ impl<'t> Replay<'t> {
         let (best, buried, tally) = Default::default();
         let mut replay = Self { world, rounds, runs, attempts, longest, best, buried, tally };
         replay.world.set("origin", &[], origin);
+        replay.world.set("closings", &[], 1);
         replay.world.set("closed", &[origin], 1);
         (0..quorum.nodes()).for_each(|node| replay.world.set("epoch", &[index(node)], origin));
         for one in replay.leases() {

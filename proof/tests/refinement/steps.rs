@@ -51,7 +51,7 @@ fn stand_beside<'r>(rules: &'r Rules, node: &NodeState, request: &Content) -> Mi
     match *request {
         Content::Command(Command::Join { request: Request::Raise { from, epoch }, .. }) => {
             world.set("closed", &[number(epoch)], 1);
-            world.set("looked", &[number(epoch), 0, number(from)], 1);
+            world.set("lineage", &[number(epoch), number(from)], 1);
         }
         Content::Command(Command::Join { request: Request::Admit { epoch, floor, .. }, .. }) => {
             world.set("closed", &[number(epoch)], 1);

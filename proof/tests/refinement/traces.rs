@@ -170,7 +170,7 @@ fn late_raise(mutants: Mutants) -> Result<(), String> {
 #[test]
 fn a_late_raise_of_a_join_that_has_ended_takes_no_node_back() {
     late_raise(Mutants::NONE).unwrap();
-    refused(late_raise(Mutants::only(Mutant::RaiseAnyEpoch)), "by (looked R N (epoch N))");
+    refused(late_raise(Mutants::only(Mutant::RaiseAnyEpoch)), "by (lineage R (epoch N))");
 }
 
 /// Why a host passes one answer for each request to a join, and no second or late one: it would count
