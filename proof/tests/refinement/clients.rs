@@ -7,6 +7,7 @@ use redfence_proto::session::{AutoExtend, Config, Event};
 use redfence_proto::{Input, Output, Owner, Session, Timestamp, Ttl};
 
 use crate::attempts::config;
+use crate::lists::List;
 use crate::mirror::owner;
 use crate::system::{Content, Message, System};
 use crate::trace::{Asker, Fact, Role};
@@ -18,6 +19,7 @@ pub(crate) struct Client {
     pub(crate) session: Session<5>,
     config: Config,
     role: Role,
+    list: List,
     /// Its own clock, in milliseconds.
     pub(crate) now: u64,
     /// The token that it has won.
@@ -29,13 +31,18 @@ impl System<'_> {
         Ttl::from_millis([300, 1_000, 3_000][self.dice.usize(..3)]).expect("a TTL")
     }
 
+    /// How many sessions believe that they hold the lock.
+    pub(crate) fn holders(&self) -> usize {
+        self.clients.iter().filter(|client| client.session.held().is_some()).count()
+    }
+
     fn attempts(&self) -> usize {
         self.clients.iter().filter(|client| client.role == Role::Holder).count()
     }
 
     /// Most attempts wait until they have a chance.
     pub(crate) fn begin_if_one_more_may(&mut self) -> Result<(), String> {
-        let free = self.nodes.iter().filter(|node| {
+        let free = self.list.iter().map(|host| &self.nodes[*host]).filter(|node| {
             node.state.record.epoch.is_some() && node.state.lock.is_none() && node.quarantine == 0
         });
         if self.attempts() == ATTEMPTS || (!self.quorum.is_reached_by(free.count()) && self.dice.u8(..4) > 0)
@@ -79,8 +86,8 @@ impl System<'_> {
             Role::Check => Session::check(&config, owner, now, &mut out),
             Role::End => Session::end(&config, owner, ending, now, &mut out),
         };
-        let client = self.clients.len();
-        self.clients.push(Client { session, config, role, now: 0, token: None });
+        let (client, list) = (self.clients.len(), self.any_list());
+        self.clients.push(Client { session, config, role, list, now: 0, token: None });
         self.record(Fact::Begins { role, owner })?;
         self.outputs(client, out)?;
         Ok(client)
@@ -101,13 +108,13 @@ impl System<'_> {
 
     fn outputs(&mut self, client: usize, out: Vec<Output>) -> Result<(), String> {
         for output in out {
-            let Client { session, config, now, token, .. } = &mut self.clients[client];
+            let Client { session, config, list, now, token, .. } = &mut self.clients[client];
             let fact = match output {
                 Output::Send { to, round, request } => {
                     let operation = session.operation(config, round, request);
                     let (from, content) = (Asker::Client(client, round), Content::Operation(operation));
-                    let message = |node| Message { from, node, content: content.clone() };
-                    self.wire.extend(to.iter().map(|node| message(node.index())));
+                    let message = |node| Message::new(from, node, content.clone());
+                    self.wire.extend(to.iter().map(|node| message(list[node.index()])));
                     Fact::Sends { client, round, operation }
                 }
                 Output::Event(event) => {

@@ -221,7 +221,11 @@ impl<'t> Replay<'t> {
                     self.step("claim", &[("J", self.run(epoch)?), ("N", n)])?;
                 }
                 Request::Raise { epoch, .. } if moved => {
-                    self.step("raise", &[("J", self.run(epoch)?), ("N", n)])?
+                    let j = self.run(epoch)?;
+                    self.step("raise", &[("J", j), ("N", n)])?;
+                    if heard_by.is_some_and(|run| run != j) {
+                        self.count("caught up");
+                    }
                 }
                 Request::Admit { epoch, .. } if moved => self.admits(self.run(epoch)?, n, &deed.after)?,
                 Request::Forget { .. } if moved => self.step("restart", &[("N", n)])?,

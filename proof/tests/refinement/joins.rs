@@ -10,9 +10,10 @@ use redfence_proto::message::{Record, Terms};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::NodeState;
 use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{Command, DEFAULT_CAP, Rejoin, Response, Settings};
+use redfence_proto::rejoin::{Command, DEFAULT_CAP, History, Lineage, Rejoin, Response, Settings};
 use redfence_proto::{Drift, NodeId, NodeSet, Quorum, Request, Timestamp, Ttl};
 
+use crate::lists::List;
 use crate::mirror::{Mirror, ensure, number};
 use crate::system::{Content, Message, System};
 use crate::trace::{Asker, Deed, Fact, Work};
@@ -25,7 +26,9 @@ pub(crate) struct Joiner {
     rejoin: Rejoin<5>,
     run: usize,
     epoch: u64,
-    nodes: usize,
+    list: List,
+    /// The position whose responses it never gets, and which it therefore leaves behind.
+    unreachable: Option<usize>,
     /// It has claimed all nodes: a bootstrap.
     claims_all: bool,
     is_closed: bool,
@@ -43,8 +46,8 @@ pub(crate) enum State {
 }
 
 impl Joiner {
-    fn new(run: usize, settings: Settings, dice: &mut Rng) -> (Self, Step) {
-        let (epoch, nodes, now) = (settings.plan.epoch, settings.quorum.nodes(), Timestamp::ORIGIN);
+    fn new(run: usize, settings: Settings, list: List, dice: &mut Rng) -> (Self, Step) {
+        let (epoch, now) = (settings.plan.epoch, Timestamp::ORIGIN);
         let (mut rejoin, step) = Rejoin::new(settings, now);
         if dice.bool() {
             rejoin.observe(dice.u64(1..9), dice.u64(..9));
@@ -54,7 +57,8 @@ impl Joiner {
                 rejoin,
                 run,
                 epoch,
-                nodes,
+                list,
+                unreachable: None,
                 claims_all: false,
                 is_closed: false,
                 now,
@@ -91,28 +95,25 @@ impl Joiner {
         let (mut asked, mut claims, mut raises) = (Vec::new(), 0, 0);
         for node in nodes.iter() {
             let command = self.rejoin.command(node);
-            if let Command::Join {
-                request:
-                    request @ (Request::Claim { epoch }
-                    | Request::Raise { epoch, .. }
-                    | Request::Admit { epoch, .. }),
-                ..
-            } = command
-            {
-                ensure(epoch == self.epoch, || format!("{request:?} is not of this run's epoch"))?;
+            if let Command::Join { request, .. } = command {
+                if let Request::Claim { epoch } | Request::Admit { epoch, .. } = request {
+                    ensure(epoch == self.epoch, || format!("{request:?} is not of this run's epoch"))?;
+                }
                 claims += usize::from(matches!(request, Request::Claim { .. }));
-                raises += usize::from(matches!(request, Request::Raise { .. }));
+                // A raise into another run's epoch is a catch-up, and closes nothing.
+                raises += usize::from(matches!(request, Request::Raise { epoch, .. } if epoch == self.epoch));
             }
             asked.push(Message {
                 from: Asker::Join(self.run),
-                node: node.index(),
+                node: self.list[node.index()],
                 content: Content::Command(command),
+                lineage: self.rejoin.lineage(),
             });
         }
         let closes = self.is_under_way() && !self.is_closed && (self.claims_all || raises > 0);
         let fact = closes.then_some(Fact::Closes { run: self.run, is_bootstrap: self.claims_all });
         self.is_closed |= closes;
-        self.claims_all |= claims == self.nodes;
+        self.claims_all |= claims == self.list.len();
         Ok((asked, fact))
     }
 }
@@ -146,18 +147,20 @@ fn settings(quorum: Quorum, epoch: u64, mutants: Mutants, dice: &mut Rng) -> Set
 impl System<'_> {
     /// Somebody finds nodes that should join; sometimes where none should.
     pub(crate) fn join_if_called_for(&mut self) -> Result<(), String> {
-        let first = self.nodes[0].state.record.epoch;
+        let first = self.nodes[self.list[0]].state.record.epoch;
         let votes =
             |Node { state, .. }: &Node| !state.restarted && state.record.epoch == first && first.is_some();
-        let is_settled = self.nodes.iter().all(votes);
+        let is_settled = self.list.iter().all(|host| votes(&self.nodes[*host]));
         let is_under_way = self.joiners.iter().any(Joiner::is_under_way);
         let is_unlikely = is_settled || (is_under_way && !self.rivals);
         if (is_unlikely && self.dice.u8(..if is_settled { 30 } else { 6 }) > 0) || self.joiners.len() == RUNS
         {
             return Ok(());
         }
+        let run = self.join()?;
+        self.joiners[run].unreachable = (self.dice.u8(..4) == 0).then(|| self.dice.usize(..self.list.len()));
         // A run that is much faster than the clients overtakes their rounds.
-        if self.dice.u8(..3) == 0 { self.join_at_once().map(drop) } else { self.join().map(drop) }
+        if self.dice.u8(..3) == 0 { self.finish(run).map(drop) } else { Ok(()) }
     }
 
     pub(crate) fn join(&mut self) -> Result<usize, String> {
@@ -166,12 +169,13 @@ impl System<'_> {
         let epoch = self.dice.u64(1 << 20..1 << 53);
         let mut settings = settings(self.quorum, epoch, self.mutants, &mut self.dice);
         settings.plan.trust_restarts = self.trusted;
-        settings.places = (0..self.nodes.len() as u64).collect();
+        let list = self.any_list();
+        settings.places = list.iter().map(|host| self.place(*host)).collect();
         if !self.clients.is_empty() && self.dice.bool() {
             (settings.cap, settings.remembered) = (self.any_ttl(), self.any_ttl().as_millis());
         }
         self.record(Fact::Draws(settings.clone()))?;
-        let (joiner, step) = Joiner::new(run, settings, &mut self.dice);
+        let (joiner, step) = Joiner::new(run, settings, list, &mut self.dice);
         self.joiners.push(joiner);
         self.joiner_goes_on(run, Some(step))?;
         Ok(run)
@@ -184,8 +188,22 @@ impl System<'_> {
         }
     }
 
-    pub(crate) fn tell_joiner(&mut self, run: usize, node: NodeId, response: Response) -> Result<(), String> {
-        let step = self.joiners[run].hear(node, response);
+    pub(crate) fn tell_joiner(
+        &mut self,
+        run: usize,
+        node: NodeId,
+        response: Response,
+        lineage: Option<Lineage>,
+    ) -> Result<(), String> {
+        let joiner = &mut self.joiners[run];
+        let response = if joiner.unreachable == Some(node.index()) { Response::Failed } else { response };
+        if matches!(response, Response::Probed(_)) {
+            // Safety must not depend on `same_process`.
+            joiner
+                .rejoin
+                .learn(node, History { lineage, same_process: self.lists_differ && self.dice.bool() });
+        }
+        let step = joiner.hear(node, response);
         self.joiner_goes_on(run, step)
     }
 
@@ -210,6 +228,10 @@ impl System<'_> {
     /// A run from its beginning to its end, while nothing else happens.
     pub(crate) fn join_at_once(&mut self) -> Result<JoinOutcome, String> {
         let run = self.join()?;
+        self.finish(run)
+    }
+
+    fn finish(&mut self, run: usize) -> Result<JoinOutcome, String> {
         loop {
             match self.joiners[run].state {
                 State::Done(outcome) => return Ok(outcome),
@@ -253,7 +275,8 @@ fn check_one(rules: &Rules, mutants: Mutants, dice: &mut Rng) -> Result<bool, St
     for (node, state) in nodes.iter_mut().enumerate().filter(|_| !is_new) {
         mirror.stand_beside(node, replace(&mut state.state, dice));
     }
-    let (mut joiner, step) = Joiner::new(OWN as usize, settings(quorum, OWN, mutants, dice), dice);
+    let (mut joiner, step) =
+        Joiner::new(OWN as usize, settings(quorum, OWN, mutants, dice), (0..nodes.len()).collect(), dice);
     let mut wire: Vec<Message> = Vec::new();
     let mut next = Some(step);
     loop {
@@ -269,15 +292,15 @@ fn check_one(rules: &Rules, mutants: Mutants, dice: &mut Rng) -> Result<bool, St
             next = joiner.wake();
             continue;
         }
-        let Message { from, node, content } = wire.swap_remove(dice.usize(..wire.len()));
+        let Message { from, node, content, .. } = wire.swap_remove(dice.usize(..wire.len()));
         match content {
             Content::Response(response) if from != Asker::Nobody => {
                 next = joiner.hear(NodeId::new(node), response)
             }
             // The command is given up, and arrives all the same.
             Content::Command(_) if dice.u8(..40) == 0 => {
-                wire.push(Message { from: Asker::Nobody, node, content });
-                wire.push(Message { from, node, content: Content::Response(Response::Failed) });
+                wire.push(Message::new(Asker::Nobody, node, content));
+                wire.push(Message::new(from, node, Content::Response(Response::Failed)));
             }
             Content::Command(command) => {
                 if dice.u8(..disturbance) == 0 {
@@ -287,7 +310,7 @@ fn check_one(rules: &Rules, mutants: Mutants, dice: &mut Rng) -> Result<bool, St
                 let work = Work::Command(command, response.clone());
                 let deed = Deed { node, from, work, after: nodes[node].clone() };
                 mirror.follow(&deed).map_err(|rule| format!("{rule}\n  {deed:?}"))?;
-                wire.push(Message { from, node, content: Content::Response(response) });
+                wire.push(Message::new(from, node, Content::Response(response)));
             }
             _ => {}
         }

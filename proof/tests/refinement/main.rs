@@ -1,21 +1,25 @@
 //! The shipped code keeps to the rules that are proved: every step of its nodes, sessions and rejoins
-//! is one of `rules/version-2.rules` and of `rules/exclusion.rules`, which are evaluated here from the
-//! same text that the provers are asked about.
+//! is one of `rules/version-2.rules` and of `rules/exclusion.rules`, or with copied servers of
+//! `rules/seats.rules`. They are evaluated here from the same text that the provers are asked about.
 //!
 //! The sources are those that ship, built once more with mutants (`model/proto`), so that the tests
 //! can show what a difference is.
 
 mod attempts;
 mod clients;
+mod copies;
 mod exclusion;
 mod joins;
+mod lists;
 mod mirror;
 mod rounds;
 mod schedules;
+mod seats;
 mod steps;
 mod system;
 mod trace;
 mod traces;
+mod wins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -41,7 +45,9 @@ const SURVIVORS: &[(Mutant, &str)] = &[
     (Mutant::CapMoves, "the rules have no maximum hold"),
     (Mutant::LongerLifeForgotten, "a key may stay as long as it likes"),
     (Mutant::AbsentSettles, "a key may stay as long as it likes"),
-    (Mutant::ReplacedNodeRaised, "the rules have one fixed set of nodes"),
+    (Mutant::NoCatchUp, "a run may always draw a new epoch"),
+    (Mutant::ReleaseIgnoresEpoch, "a key may stay as long as it likes"),
+    (Mutant::ResendIgnored, "a key may stay as long as it likes"),
 ];
 
 fn rules() -> Rules {
@@ -94,7 +100,7 @@ fn every_join_takes_proved_steps_whatever_happens_to_the_nodes_between_them() {
 fn every_run_takes_proved_steps_and_wins_what_is_proved_to_be_a_win() {
     let rules = rules();
     let mut taken: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut wins, mut later, mut restored, mut joined, mut started) = (0, 0, 0, 0, 0);
+    let (mut wins, mut later, mut restored, mut joined, mut started, mut catch_ups) = (0, 0, 0, 0, 0, 0);
     for seed in 0..1_500 {
         let system = run(Some(&rules), Mutants::NONE, seed).unwrap();
         let mirror = system.tokens.expect("it was given the rules");
@@ -109,6 +115,7 @@ fn every_run_takes_proved_steps_and_wins_what_is_proved_to_be_a_win() {
                 _ => {}
             }
         }
+        catch_ups += mirror.catch_ups;
         wins += mirror.wins.len();
         later += mirror.wins.len().saturating_sub(1);
     }
@@ -116,6 +123,7 @@ fn every_run_takes_proved_steps_and_wins_what_is_proved_to_be_a_win() {
     println!("{joined} joins and {started} first starts that ended well; steps: {taken:?}");
     assert!(wins > 1_000 && later > 300, "{wins} wins, {later} of them after another");
     assert!(restored > 100 && joined > 100 && started > 100, "{restored}, {joined}, {started}");
+    assert!(catch_ups > 50, "{catch_ups} voters caught up");
     let described: BTreeSet<&str> = rules.actions.iter().map(|action| action.name.as_str()).collect();
     assert_eq!(taken.keys().copied().collect::<BTreeSet<_>>(), described, "steps that no run takes");
     assert!(taken.values().all(|times| *times >= 50), "{taken:?}");
@@ -128,7 +136,9 @@ fn every_lease_that_the_code_believes_valid_is_a_valid_round() {
     println!("{tally:?}");
     let wins = ["won grant", "won extension", "won renewal", "won check", "won break"];
     let copies = ["copied lease", "copied conflict", "copied tombstone", "pruned lease", "partial page"];
-    for what in rules.actions.iter().map(|action| action.name.as_str()).chain(wins).chain(copies) {
+    for what in
+        rules.actions.iter().map(|action| action.name.as_str()).chain(wins).chain(copies).chain(["caught up"])
+    {
         assert!(tally.get(what).is_some_and(|times| *times >= 10), "too few of `{what}`: {tally:?}");
     }
 }
@@ -142,13 +152,15 @@ fn many_more_executions_keep_to_the_exclusion_rules() {
 /// Runs all checks in small batches, and prints the first step of the mutant that is not proved.
 fn survives(mutant: Mutant, batches: u64) -> bool {
     let (tokens, exclusion, mutants) = (rules(), exclusion_rules(), Mutants::only(mutant));
+    let seats = copies::rules();
     let found = (0..batches).try_for_each(|batch| {
         let seeds = 3 * batch..3 * batch + 3;
         steps::check(&tokens, mutants, batch, 500)?;
         attempts::check(&tokens, mutants, batch, 100)?;
         joins::check(&tokens, mutants, batch, 50)?;
         seeds.clone().try_for_each(|seed| run(Some(&tokens), mutants, seed).map(drop))?;
-        excludes(&exclusion, mutants, seeds).map(drop)
+        excludes(&exclusion, mutants, seeds.clone())?;
+        copies::check(&seats, mutants, seeds).map(drop)
     });
     let verdict = found.as_ref().err().and_then(|error| error.lines().next());
     println!("{:26} {}", mutant.name(), verdict.unwrap_or("survives"));

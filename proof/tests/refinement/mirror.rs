@@ -27,6 +27,8 @@ pub(crate) struct Mirror<'r> {
     pub(crate) runs: BTreeMap<u64, i64>,
     /// How often each step was taken.
     pub(crate) taken: BTreeMap<&'static str, u64>,
+    /// How often a run has raised a node into the epoch of another.
+    pub(crate) catch_ups: u64,
     quorum: Quorum,
     /// Each client's owner value, and the largest token that was won before it began.
     clients: Vec<(Owner, u64)>,
@@ -45,6 +47,7 @@ impl<'r> Mirror<'r> {
             world,
             runs: BTreeMap::new(),
             taken: BTreeMap::new(),
+            catch_ups: 0,
             quorum,
             clients: Vec::new(),
             wins: Vec::new(),
@@ -145,8 +148,11 @@ impl<'r> Mirror<'r> {
             Work::Operation(operation, Ok(reply)) => self.performs(n, operation, reply, after)?,
             Work::Command(ref command, Response::Probed(ref probe)) => {
                 let request = if let Command::Join { request, .. } = *command { Some(request) } else { None };
+                let before = self.world.value("epoch", &[n]);
                 request.map_or(Ok(()), |request| self.joins(n, request, probe.record, after))?;
                 if let Asker::Join(run) = deed.from {
+                    self.catch_ups +=
+                        u64::from(![before, index(run)].contains(&self.world.value("epoch", &[n])));
                     self.hears(index(run), n, request, probe.record)?;
                 }
             }

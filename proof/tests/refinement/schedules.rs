@@ -18,8 +18,7 @@ type Schedule = fn(Mutants) -> Result<System<'static>, String>;
 fn needs_its_safeguard(schedule: Schedule, mutant: Mutant, rule: &str) {
     let outcome = |mutants| {
         let system = schedule(mutants).expect("the schedule can be followed");
-        let holders = system.clients.iter().filter(|client| client.session.held().is_some()).count();
-        (holders, replay(&exclusion_rules(), system.quorum, &system.trace).err())
+        (system.holders(), replay(&exclusion_rules(), system.quorum, &system.trace).err())
     };
     assert_eq!(outcome(Mutants::NONE), (1, None));
     let (holders, error) = outcome(Mutants::only(mutant));
@@ -66,13 +65,15 @@ fn late_claim_at_a_source(mutants: Mutants) -> Result<System<'static>, String> {
     system.deliver_all(|message| message.from == run && !claims(message))?;
     system.join_at_once()?;
     system.wipe(0)?;
+    // Without a later clock, the run would give way to the generation that the other run took.
+    system.has_clocks = true;
     let late =
         system.wire.iter_mut().find(|message| claims(message) && message.node == 1).ok_or("no claim")?;
     let content = std::mem::replace(&mut late.content, Content::Response(Response::Failed));
     let reads = |message: &Message| matches!(message.content, Content::Command(Command::Read { .. }));
     system.deliver_all(|message| message.from == run && !reads(message))?;
     system.wipe(1)?;
-    system.deliver(Message { from: Asker::Nobody, node: 1, content }, Fate::Answered)?;
+    system.deliver(Message::new(Asker::Nobody, 1, content), Fate::Answered)?;
     system.deliver_all(|message| message.from == run)?;
     assert!(system.nodes[0].state.record.epoch.is_some(), "node 0 is admitted");
     system.acquire(&[0, 3, 4])?;

@@ -5,17 +5,20 @@
 //! rules assume: a server is greeted before anything else is asked of it, no claim is executed twice,
 //! and a run hears one response to each command.
 
+use std::collections::BTreeMap;
+
 use fastrand::Rng;
 use redfence_proof::rules::Rules;
 use redfence_proto::mutant::{Mutant, Mutants};
 use redfence_proto::node::{NodeState, execute_mutated, perform};
 use redfence_proto::operation::Operation;
 use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{Command, Response};
-use redfence_proto::{Input, NodeId, Quorum, Reply, Request, Ttl};
+use redfence_proto::rejoin::{Command, Lineage, Response};
+use redfence_proto::{Input, Quorum, Reply, Request, Ttl};
 
 use crate::clients::{ATTEMPTS, Client};
 use crate::joins::{Joiner, RUNS};
+use crate::lists::{Addresses, List};
 use crate::mirror::{ASSUMPTION, Mirror, owner};
 use crate::trace::{Asker, Deed, Fact, Work};
 
@@ -27,7 +30,18 @@ pub(crate) struct System<'r> {
     pub(crate) dice: Rng,
     pub(crate) mutants: Mutants,
     pub(crate) quorum: Quorum,
+    /// The state of each host.
     pub(crate) nodes: Vec<Node>,
+    /// The lineage that each host has recorded.
+    lineages: BTreeMap<usize, Option<Lineage>>,
+    /// The hosts that new clients should use.
+    pub(crate) list: List,
+    /// `None` if each node has one host.
+    pub(crate) addresses: Option<Addresses>,
+    /// Some clients use a node's other host.
+    pub(crate) lists_differ: bool,
+    /// Probes report a wall clock, with arbitrary values.
+    pub(crate) has_clocks: bool,
     /// Older states, with which a node may come back.
     dumps: Vec<(usize, Node)>,
     /// An operator vouches that restarts lose nothing.
@@ -50,6 +64,14 @@ pub(crate) struct Message {
     pub(crate) from: Asker,
     pub(crate) node: usize,
     pub(crate) content: Content,
+    /// What a command asks the node to record, or what the node had recorded when it responded.
+    pub(crate) lineage: Option<Lineage>,
+}
+
+impl Message {
+    pub(crate) fn new(from: Asker, node: usize, content: Content) -> Self {
+        Self { from, node, content, lineage: None }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -87,6 +109,11 @@ impl<'r> System<'r> {
             mutants,
             quorum,
             nodes: vec![Node::default(); nodes],
+            lineages: BTreeMap::new(),
+            list: (0..nodes).collect(),
+            addresses: None,
+            lists_differ: false,
+            has_clocks: false,
             dumps: Vec::new(),
             clients: Vec::new(),
             joiners: Vec::new(),
@@ -120,6 +147,7 @@ impl<'r> System<'r> {
                 self.a_joiner_dies();
                 Ok(())
             }
+            132..148 | 185..191 if self.skips_a_fault() => Ok(()),
             132..136 => self.restart(node),
             136..141 => self.wipe(node),
             141..146 => self.return_with_a_dump(),
@@ -131,6 +159,7 @@ impl<'r> System<'r> {
             165..185 => self.any_tick(),
             185..195 if self.tokens.is_some() => self.key_ends(node),
             195..203 if self.tokens.is_some() => self.neighbour(node),
+            185..191 if self.addresses.is_some() => self.move_node(self.position(node).index()),
             203..230 if !self.parked.is_empty() => {
                 let message = self.parked.swap_remove(self.dice.usize(..self.parked.len()));
                 self.deliver(message, Fate::Answered)
@@ -212,7 +241,8 @@ impl<'r> System<'r> {
 
     /// All servers start again, and some or all have lost their data.
     fn power_cut(&mut self) -> Result<(), String> {
-        let losses = self.dice.u8(..=3);
+        // With copied servers, nothing is proved once a quorum has lost its data.
+        let losses = self.dice.u8(..=if self.addresses.is_some() { 1 } else { 3 });
         (0..self.nodes.len()).try_for_each(|node| {
             if self.dice.u8(..3) < losses { self.wipe(node) } else { self.restart(node) }
         })
@@ -268,13 +298,13 @@ impl<'r> System<'r> {
     }
 
     pub(crate) fn deliver(&mut self, message: Message, fate: Fate) -> Result<(), String> {
-        let Message { from, node, ref content } = message;
+        let Message { from, node, ref content, ref lineage } = message;
         let silence = match (from, content) {
             (Asker::Client(client, round), &Content::Reply(reply)) => {
-                return self.hear(client, Input::Reply { node: NodeId::new(node), round, reply });
+                return self.hear(client, Input::Reply { node: self.position(node), round, reply });
             }
             (Asker::Join(run), Content::Response(response)) => {
-                return self.tell_joiner(run, NodeId::new(node), response.clone());
+                return self.tell_joiner(run, self.position(node), response.clone(), lineage.clone());
             }
             (_, Content::Reply(_) | Content::Response(_)) => return Ok(()),
             (_, Content::Operation(_)) => Content::Reply(Reply::Unknown),
@@ -282,17 +312,28 @@ impl<'r> System<'r> {
         };
         // A session knows which request a reply belongs to. A run hears one response to each.
         let unheard = if matches!(from, Asker::Join(_)) { Asker::Nobody } else { from };
+        let node = self.route(node);
+        let before = self.nodes[node].state.record.epoch;
         let answer = match fate {
             Fate::Late => None,
             Fate::Unheard => self.execute(node, unheard, content)?.and(None),
             Fate::Answered | Fate::Twice => self.execute(node, from, content)?,
         };
+        if self.nodes[node].state.record.epoch.is_some_and(|epoch| before != Some(epoch)) {
+            self.lineages.insert(node, lineage.clone());
+        }
+        if let (Fate::Twice, Asker::Client(client, round)) = (fate, from)
+            && round.sets_key()
+        {
+            self.hear(client, Input::resent(self.position(node)))?;
+        }
         let is_claim =
             matches!(content, Content::Command(Command::Join { request: Request::Claim { .. }, .. }));
         if fate == Fate::Late || (fate == Fate::Twice && !is_claim) {
             self.parked.push(Message { from: unheard, ..message });
         }
-        self.wire.push(Message { from, node, content: answer.unwrap_or(silence) });
+        let lineage = self.lineages.get(&node).cloned().flatten();
+        self.wire.push(Message { from, node, content: answer.unwrap_or(silence), lineage });
         Ok(())
     }
 
@@ -311,7 +352,10 @@ impl<'r> System<'r> {
                 (Work::Operation(operation, reply), Content::Reply(reply.unwrap_or(Reply::Refused)))
             }
             Content::Command(ref command) => {
-                let response = after.execute(command, self.page, self.mutants);
+                let mut response = after.execute(command, self.page, self.mutants);
+                if let (Response::Probed(probe), true) = (&mut response, self.has_clocks) {
+                    probe.time = self.dice.u64(1 << 50..1 << 51);
+                }
                 (Work::Command(command.clone(), response.clone()), Content::Response(response))
             }
             Content::Reply(_) | Content::Response(_) => return Ok(None),

@@ -5,7 +5,7 @@ use redfence_proto::operation::Operation;
 use redfence_proto::rejoin::node::Node;
 use redfence_proto::rejoin::{Command, Response, Settings};
 use redfence_proto::session::Event;
-use redfence_proto::{Owner, Reply, Round, Timestamp};
+use redfence_proto::{Owner, Reply, Request, Round, Timestamp};
 
 /// One entry of a trace. Clients and runs are numbered in the order of their beginnings.
 #[derive(Clone, Debug)]
@@ -64,6 +64,13 @@ pub(crate) enum Asker {
     Join(usize),
     /// Nobody waits for the answer.
     Nobody,
+}
+
+impl Deed {
+    /// The request, if it is a step of a join.
+    pub(crate) fn join_request(&self) -> Option<Request> {
+        if let Work::Command(Command::Join { request, .. }, _) = self.work { Some(request) } else { None }
+    }
 }
 
 impl Fact {

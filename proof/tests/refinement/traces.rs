@@ -145,7 +145,7 @@ fn late_raise(mutants: Mutants) -> Result<(), String> {
     }
     system.deliver_all(|message| raises(message) && message.node == 0)?;
     let late: Vec<Message> = system.wire.extract_if(.., |message| raises(message)).collect();
-    let unknown = |raise: &Message| Message { content: Content::Response(Response::Failed), ..*raise };
+    let unknown = |raise: &Message| Message::new(raise.from, raise.node, Content::Response(Response::Failed));
     system.wire.extend(late.iter().map(unknown));
     system.deliver_all(|message| message.from == Asker::Join(run))?;
     assert!(!system.joiners[run].is_under_way(), "one node of five is no quorum");

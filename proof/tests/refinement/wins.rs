@@ -1,0 +1,50 @@
+//! The leases and tokens that sessions have won in a trace, as rounds of `rules/seats.rules`.
+//!
+//! The replay checks every reply and every win, so a wrong choice here cannot hide a fault.
+
+use std::collections::BTreeMap;
+
+use redfence_proto::session::Event;
+use redfence_proto::{Owner, Quorum, Reply, Round};
+
+use crate::rounds::{Guess, guess};
+use crate::trace::{Asker, Deed, Fact, Role, Work};
+
+/// A round that a session has reported as won. Positions are indices into the trace.
+#[derive(Debug)]
+pub(crate) struct Win {
+    pub(crate) owner: Owner,
+    /// `None` for a lease.
+    pub(crate) token: Option<u64>,
+    pub(crate) ttl: u64,
+    pub(crate) start: usize,
+    pub(crate) end: usize,
+    pub(crate) replies: Vec<usize>,
+}
+
+pub(crate) fn wins(trace: &[Fact], quorum: Quorum) -> Vec<Win> {
+    let mut wins = Vec::new();
+    for Guess { client, role, owner, ttl, start, win, replies, .. } in guess(trace, quorum) {
+        let Some(end) = win.filter(|_| role != Role::End) else { continue };
+        wins.push(Win { owner, token: None, ttl, start, end, replies });
+        if let Fact::Reports { event: Event::Acquired { token: Some(token), .. }, .. } = trace[end] {
+            let replies = votes(&trace[..end], client, token.get());
+            wins.push(Win { owner, token: Some(token.get()), ttl, start, end, replies });
+        }
+    }
+    wins
+}
+
+/// The votes for this token, in the epoch that has the most.
+fn votes(trace: &[Fact], client: usize, token: u64) -> Vec<usize> {
+    let mut votes: BTreeMap<u64, BTreeMap<usize, usize>> = BTreeMap::new();
+    for (at, fact) in trace.iter().enumerate() {
+        if let Fact::Does(Deed { node, from, work: Work::Operation(_, Ok(Reply::Mine(vote))), .. }) = *fact
+            && matches!(from, Asker::Client(asker, Round::Grant | Round::Confirm) if asker == client)
+            && vote.number == token
+        {
+            votes.entry(vote.epoch).or_default().insert(node, at);
+        }
+    }
+    votes.into_values().max_by_key(BTreeMap::len).unwrap_or_default().into_values().collect()
+}
