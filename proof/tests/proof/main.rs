@@ -38,7 +38,11 @@ fn main() {
         }
         for possibility in &version.possible {
             let test = format!("{name}::possible::{}", possibility.about);
-            trials.push(trial(test, Prover::Z3, move || version.is_possible(possibility)));
+            // Models of the whole invariant of seats are slow to find. Its example schedules always run.
+            let is_slow = name == "seats" && possibility.part == "possible";
+            trials.push(
+                trial(test, Prover::Z3, move || version.is_possible(possibility)).with_ignored_flag(is_slow),
+            );
         }
         for &control in controls {
             assert!(
