@@ -35,17 +35,21 @@ fn the_wrong_rules_that_the_text_names_exist() {
         "start-without-second-look",
         "floor-not-largest",
         "all-lost",
+        "catch-up-backwards",
+        "catch-up-without-vote",
     ] {
         assert!(rules.edits.iter().any(|edit| edit.breaks && edit.name == name), "{name}");
     }
 }
 
 #[test]
-fn the_text_lists_every_limit_of_the_exclusion_proof() {
+fn the_text_lists_every_limit_of_the_proofs() {
     let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/proof.md")).unwrap();
-    let rules = Rules::exclusion().unwrap();
-    let limits =
-        rules.examples.iter().map(|(name, _)| name.as_str()).filter(|name| name.starts_with("limit-"));
+    let (exclusion, seats) = (Rules::exclusion().unwrap(), Rules::seats().unwrap());
+    let examples = exclusion.examples.iter().map(|(name, _)| name.as_str());
+    let limits = examples
+        .chain(seats.edits.iter().map(|edit| edit.name.as_str()))
+        .filter(|name| name.starts_with("limit-"));
     let listed = document.split('`').filter(|name| name.starts_with("limit-"));
     assert_eq!(limits.collect::<BTreeSet<_>>(), listed.collect());
 }
