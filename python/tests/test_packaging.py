@@ -2,6 +2,7 @@
 
 import re
 import runpy
+import subprocess
 import sys
 import tempfile
 from pathlib import Path
@@ -45,3 +46,18 @@ def test_a_missing_binary_is_explained_and_leaves_no_directory(tmp_path, monkeyp
     with pytest.raises(redfence.RedfenceError, match=r"not found.*Client\(url\)"):
         redfence.local()
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_program_that_outlives_its_heartbeat_thread_exits_without_a_warning(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(Path(redfence.__file__).parents[1]))
+    program = """
+import threading, redfence
+rf = redfence.local(use_environment=False)
+with rf.lock("job"):
+    threads = [thread for thread in threading.enumerate() if thread.name == "redfence"]
+assert threads
+while threads:
+    threads.pop().join()
+"""
+    ended = subprocess.run([sys.executable, "-W", "error", "-c", program], capture_output=True, check=True, timeout=120)
+    assert b"ResourceWarning" not in ended.stderr

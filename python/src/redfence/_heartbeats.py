@@ -10,7 +10,6 @@ import logging
 import math
 import socket
 import threading
-import weakref
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -40,6 +39,13 @@ class _Job:
     exchange: Exchange
     done: Callable[[Exchange], object]
     expiry: float = math.inf
+
+
+class _Alarm(socket.socket):
+    """Closes without a ResourceWarning, also during interpreter shutdown, when `weakref.finalize` no longer runs."""
+
+    def __del__(self) -> None:
+        self.close()
 
 
 class Heartbeats:
@@ -103,11 +109,10 @@ class Heartbeats:
             threading.Thread(target=self._run, args=[alarm], name="redfence", daemon=True).start()
 
     def _new_alarm(self) -> tuple[socket.socket, socket.socket]:
-        pair = socket.socketpair()
-        for end in pair:
+        alarm, trigger = (_Alarm(fileno=end.detach()) for end in socket.socketpair())
+        for end in alarm, trigger:
             end.setblocking(False)
-            weakref.finalize(self, end.close).atexit = False
-        return pair
+        return alarm, trigger
 
     def _run(self, alarm: socket.socket) -> None:
         # Check again after releasing: a caller that added work just before found the thread still running.
