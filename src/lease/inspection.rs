@@ -37,6 +37,8 @@ pub struct Inspection {
     pub waiters: Vec<Waiter>,
     /// The server behind a Redis node.
     pub server: Option<Server>,
+    /// Whether `holder` counts for or against any owner. It does not at a node that may have lost data.
+    pub(crate) is_conclusive: bool,
 }
 
 /// The Redis server that answered for a node.
@@ -109,6 +111,7 @@ impl Inspection {
             rejoining: false,
             waiters: Vec::new(),
             server: None,
+            is_conclusive: true,
         }
     }
 }

@@ -245,7 +245,7 @@ impl<A> Report<A> {
                 }
             }
             Availability::Blocked(JoinOutcome::Replaced { .. }) => {
-                "this list has a node that was replaced: use the current list".to_owned()
+                "this list has a node that was replaced: use the current list; if this is it, stop the old servers and run redfence init".to_owned()
             }
             Availability::Blocked(_) => "the nodes cannot rejoin: redfence join shows why".to_owned(),
             _ => return None,

@@ -62,37 +62,38 @@ const NO_TTL: Duration = Duration::MAX;
 impl Overview {
     /// Combines the replies that [`inspect`](super::DistributedLock::inspect) returns.
     pub fn of(seen: &Report<Result<Inspection, NodeError>>, quorum: Quorum) -> Self {
-        let mut holders = BTreeMap::<&str, Vec<Duration>>::new();
+        let mut holders = BTreeMap::<&str, Vec<&Inspection>>::new();
         let known = || seen.iter().filter_map(|node| node.answer.as_ref().ok());
         for (node, holder) in known().filter_map(|node| Some((node, node.holder.as_deref()?))) {
-            holders.entry(holder).or_default().push(node.remaining.unwrap_or(NO_TTL));
+            holders.entry(holder).or_default().push(node);
         }
         // While the nodes are upgraded, one lease has two values. The older is valid on every node.
         for value in holders.keys().copied().collect::<Vec<_>>() {
-            if let Some(lives) = converted(value).and_then(|new| holders.remove(new.as_str())) {
-                holders.entry(value).or_default().extend(lives);
+            if let Some(keys) = converted(value).and_then(|new| holders.remove(new.as_str())) {
+                holders.entry(value).or_default().extend(keys);
             }
         }
         let others = seen.count(|answer| matches!(answer, Err(NodeError::NotALock(_))));
-        let silent = seen.count(Result::is_err) - others;
+        let unknown =
+            seen.count(Result::is_err) - others + known().filter(|node| !node.is_conclusive).count();
         // A copy that could belong to several owners counts for each of them.
         if holders.len() > 1
             && let Some(shared) = holders.remove(Owner::CONFLICT.to_string().as_str())
         {
-            holders.values_mut().for_each(|lives| lives.extend(&shared));
+            holders.values_mut().for_each(|keys| keys.extend(&shared));
         }
-        let counts: Vec<_> = holders.iter().map(|(owner, lives)| (*owner, lives.len())).collect();
-        let most_keys = holders.into_iter().max_by_key(|(_, lives)| lives.len());
-        let (holder, mut lives) = most_keys.map_or((None, Vec::new()), |(owner, lives)| (Some(owner), lives));
+        let lives = |keys: &[&Inspection]| -> Vec<_> {
+            keys.iter().filter(|key| key.is_conclusive).map(|key| key.remaining.unwrap_or(NO_TTL)).collect()
+        };
+        let counts: Vec<_> = holders.iter().map(|(owner, keys)| (*owner, lives(keys).len())).collect();
+        let most_keys = holders.into_iter().max_by_key(|(_, keys)| (lives(keys).len(), keys.len()));
+        let (holder, keys) = most_keys.map_or((None, Vec::new()), |(owner, keys)| (Some(owner), keys));
+        let (held_on, mut lives) = (keys.len(), lives(&keys));
         lives.sort_unstable_by(|a, b| b.cmp(a));
-        let held_on = lives.len();
-        // A node that has lost its vote may also have lost the key, unless no lock was ever granted.
-        let used = known().any(|node| node.record.high.is_some() || node.rejoin_in > Some(Duration::ZERO));
-        let forgot = known().filter(|node| used && node.rejoin_in.is_some() && node.holder.is_none()).count();
-        let state = match held_on {
+        let state = match lives.len() {
             _ if others > quorum.spare() => LockState::NotALock,
             keys if quorum.is_reached_by(keys) => LockState::Held,
-            keys if quorum.is_reached_by(keys + silent + forgot) => LockState::Unknown,
+            keys if quorum.is_reached_by(keys + unknown) => LockState::Unknown,
             _ => LockState::Free,
         };
         // The quorum is gone when the shortest of its lives ends.
@@ -100,7 +101,7 @@ impl Overview {
         // An attempt under way is no holder yet.
         let labelled = known().filter(|node| state == LockState::Held && node.holder.as_deref() == holder);
         let label = labelled.filter_map(|node| node.label.clone()).max_by_key(|label| label.since);
-        let hopeless = counts.into_iter().filter(|(_, keys)| !quorum.is_reached_by(keys + silent + forgot));
+        let hopeless = counts.into_iter().filter(|(_, keys)| !quorum.is_reached_by(keys + unknown));
         let leftovers = hopeless.map(|(owner, _)| owner.to_owned()).collect();
         let waiters = waiters(known());
         Self { state, holder: holder.map(str::to_owned), held_on, remaining, label, leftovers, waiters }
@@ -140,7 +141,7 @@ pub struct Listing {
 impl Listing {
     pub(super) fn of(
         told: Report<Result<Vec<(String, Inspection)>, NodeError>>,
-        mut without_vote: NodeSet,
+        is_conclusive: impl Fn(NodeId, bool) -> bool,
         quorum: Quorum,
     ) -> Self {
         let mut seen = BTreeMap::<String, Vec<(NodeId, Inspection)>>::new();
@@ -150,17 +151,16 @@ impl Listing {
                 Ok(locks) => locks.into_iter().for_each(|(resource, lock)| {
                     seen.entry(resource).or_default().push((node, lock));
                 }),
-                Err(error) => {
-                    without_vote.remove(node);
-                    failed.push(NodeReport { node, address, answer: error });
-                }
+                Err(error) => failed.push(NodeReport { node, address, answer: error }),
             }
         }
         let sum_up = |(resource, known): (String, Vec<(NodeId, Inspection)>)| {
-            let forgot = without_vote.without(known.iter().map(|(node, _)| *node).collect()).iter();
-            let forgot = forgot
-                .map(|node| (node, Inspection { rejoin_in: Some(Duration::MAX), ..Inspection::free() }));
-            let known = known.into_iter().chain(forgot).map(|(node, lock)| (node, Ok(lock)));
+            let covered: NodeSet =
+                known.iter().map(|(node, _)| *node).chain(failed.iter().map(|line| line.node)).collect();
+            let free = quorum.all().without(covered).iter().map(|node| (node, Inspection::free()));
+            let known = known.into_iter().chain(free).map(|(node, lock)| {
+                (node, Ok(Inspection { is_conclusive: is_conclusive(node, lock.holder.is_some()), ..lock }))
+            });
             let silent = failed.iter().map(|line| (line.node, Err(line.answer.clone())));
             let line = |(node, answer)| NodeReport { node, address: String::new(), answer };
             (resource, Overview::of(&known.chain(silent).map(line).collect(), quorum))
@@ -260,6 +260,16 @@ mod tests {
     }
 
     #[test]
+    fn r27_the_key_of_a_non_voter_counts_neither_for_nor_against_an_owner() {
+        let dump = |owner| held(owner, 1).map(|key| Inspection { is_conclusive: false, ..key });
+        for owner in ["a", "ended"] {
+            let seen = overview([dump(owner), held("a", 1), free()]);
+            assert_eq!((seen.state, seen.holder.as_deref()), (LockState::Unknown, Some("a")));
+            assert!(!seen.leftovers.contains(&"a".to_owned()));
+        }
+    }
+
+    #[test]
     fn a_key_without_a_ttl_has_no_end() {
         let endless = || Ok(Inspection { holder: Some("a".to_owned()), ..Inspection::free() });
         let seen = overview([endless(), endless(), free()]);
@@ -272,7 +282,7 @@ mod tests {
         let told = [Ok(lock("a")), Err(NodeError::Denied(String::new())), Ok(Vec::new())];
         let line = |(i, answer)| NodeReport { node: NodeId::new(i), address: i.to_string(), answer };
         let listing =
-            Listing::of(told.into_iter().enumerate().map(line).collect(), NodeSet::EMPTY, Quorum::of(3));
+            Listing::of(told.into_iter().enumerate().map(line).collect(), |_, _| true, Quorum::of(3));
         assert_eq!(listing.locks["jobs/1"].state, LockState::Unknown);
         assert_eq!(listing.failed.len(), 1);
     }

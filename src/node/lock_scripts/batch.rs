@@ -33,6 +33,11 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
         }
         None => 0,
     };
+    let (epoch, record) = match batch::required_epoch(script, keys, argv) {
+        Some(required) if super::whole(required) != Some(epoch) => return Some(Ok(Reply::Int(DECLINED))),
+        Some(_) => (0, None),
+        None => (epoch, record),
+    };
     let mut reply = vec![Reply::bulk(epoch.to_string())];
     for (index, member) in (1..).zip(&members) {
         // An error has changed nothing.

@@ -13,10 +13,12 @@ use crate::proto::validity::Ttl;
 
 /// Runs the script, unless the call is unusual or a conversion is under way.
 pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<Result<Reply, Fault>> {
-    let step = if step.is_empty() { None } else { Some(parse(step)?) };
+    let tells_history = matches!(step, [name] if name == "history");
+    let step = if step.is_empty() || tells_history { None } else { Some(parse(step)?) };
     let now = i64::try_from(state.space.now().checked_mul(1_000)?).ok()?;
     let quarantine = state.space.left(QUARANTINE.as_bytes());
-    let process = format!("{}.", state.identity.run_id);
+    let run_id = state.identity.run_id.to_string();
+    let process = format!("{run_id}.");
     let mut node = Resource::new(state, b"", Some(record), b"")?;
     if node.field(b"scan").is_some() {
         return None;
@@ -31,16 +33,22 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
     let before = node.record().ok()?.epoch;
     let events = match (voted && before.is_none(), is_same_process) {
         (false, _) => "",
-        (true, true) => "replication",
+        (true, true) => {
+            node.put(b"process", run_id.as_bytes());
+            "replication"
+        }
         (true, false) => "restart",
     };
 
-    if let Some((request, seating)) = step {
+    if let Some((request, recorded)) = step {
         node.perform(Operation::Request(request)).ok()?;
         let has_moved = node.record().ok()?.epoch != before;
         let seats = has_moved || matches!(request, Request::Raise { from, .. } if before == Some(from));
-        if seats && !seating.is_empty() {
+        if let Some(seating) = recorded.first().filter(|seating| seats && !seating.is_empty()) {
             node.put(b"seating", seating);
+        }
+        if let Some(lineage) = recorded.get(1).filter(|_| seats) {
+            node.put(b"lineage", lineage);
         }
         if has_moved && before.is_none() && quarantine != -2 {
             node.put(b"quarantine", b"1");
@@ -53,21 +61,25 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
     reply.extend(["seating", "progress", "scan"].map(field));
     let time = if node.field(b"vote").is_some() { 0 } else { now };
     reply.extend([Reply::Int(quarantine.saturating_add(1).max(0)), Reply::Int(time), Reply::bulk(events)]);
+    if tells_history {
+        let is_same_process = node.field(b"process").is_some_and(|process| process == run_id.as_bytes());
+        reply.extend([field("lineage"), Reply::Int(is_same_process.into())]);
+    }
     Some(Ok(Reply::Array(reply)))
 }
 
-/// A step as this library writes it, and the seating that it records.
-fn parse(step: &[Bytes]) -> Option<(Request, &[u8])> {
+/// A step as this library writes it, and the seating and lineage that it records.
+fn parse(step: &[Bytes]) -> Option<(Request, &[Bytes])> {
     let number = |text: &Bytes| whole(text).filter(|number| *number <= MAX_NUMBER);
     let (name, rest) = step.split_first()?;
     Some(match (&name[..], rest) {
-        (b"claim", [epoch]) => (Request::Claim { epoch: number(epoch)? }, &[][..]),
-        (b"begin", [epoch]) => (Request::Begin { epoch: number(epoch)? }, &[][..]),
-        (b"forget", [from]) => (Request::Forget { from: number(from)? }, &[][..]),
-        (b"raise", [from, epoch, seating]) => {
-            (Request::Raise { from: number(from)?, epoch: number(epoch)? }, &seating[..])
+        (b"claim", [epoch, ..]) => (Request::Claim { epoch: number(epoch)? }, &[][..]),
+        (b"begin", [epoch, ..]) => (Request::Begin { epoch: number(epoch)? }, &[][..]),
+        (b"forget", [from] | [from, _]) => (Request::Forget { from: number(from)? }, &rest[1..]),
+        (b"raise", [from, epoch, _, ..]) => {
+            (Request::Raise { from: number(from)?, epoch: number(epoch)? }, &rest[2..])
         }
-        (b"admit", [epoch, floor, cluster, nodes, longest, restarts, seating])
+        (b"admit", [epoch, floor, cluster, nodes, longest, restarts, _, ..])
             if restarts == TRUSTED || restarts == CHECKED =>
         {
             let terms = Terms {
@@ -76,7 +88,7 @@ fn parse(step: &[Bytes]) -> Option<(Request, &[u8])> {
                 longest: number(longest)?,
                 trusts_restarts: restarts == TRUSTED,
             };
-            (Request::Admit { epoch: number(epoch)?, floor: number(floor)?, terms }, &seating[..])
+            (Request::Admit { epoch: number(epoch)?, floor: number(floor)?, terms }, &rest[6..])
         }
         _ => return None,
     })

@@ -120,16 +120,17 @@ impl Survey {
         self.roster.superseded
     }
 
-    /// What this node's keys are evidence of. `None` if it did not respond.
-    pub fn source(&self, node: NodeId) -> Option<Source> {
-        if self.roster.replaced.contains(node) {
-            return Some(Source::NonVoter);
+    /// What this node's keys are evidence of.
+    pub fn source(&self, node: NodeId) -> Source {
+        // Nodes that have never been bootstrapped have lost nothing, and can hold the locks of other clients.
+        let is_unused =
+            self.those(|probe| probe.record.high.is_some()).is_empty() && self.next_quarantine().is_zero();
+        match &self.probes[node.index()] {
+            _ if is_unused && self.replaced().is_empty() => Source::Voter,
+            Some(Probe { quarantine: 0, .. }) if self.voters().contains(node) => Source::Voter,
+            _ if self.voters().contains(node) => Source::Quarantined,
+            _ => Source::NonVoter,
         }
-        Some(match self.probes[node.index()].as_ref()?.quarantine {
-            _ if !self.voters().contains(node) => Source::NonVoter,
-            0 => Source::Voter,
-            _ => Source::Quarantined,
-        })
     }
 
     /// How long it takes until this node grants locks, if it rejoins now. `None` if it grants them, or did

@@ -8,11 +8,12 @@ use tokio::sync::oneshot;
 use super::client::Redlock;
 use super::holder::{Failed, Holder};
 use crate::backend::Wanted;
-use crate::backend::redlock::wire::{Answer, Precedence};
+use crate::backend::redlock::wire::Precedence;
 use crate::lease::LeaseHandle;
 use crate::lease::clock::until;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeAnswer, NodeError};
+use crate::proto::attempt::{Failure, Next, Retries};
 use crate::proto::join::Signs;
 use crate::proto::rejoin::Goal;
 use crate::proto::session::{AcquireFailure, Config};
@@ -31,7 +32,7 @@ impl Redlock {
         mut note: impl FnMut(Owner),
     ) -> Result<LeaseHandle, AcquireError> {
         self.releases.have_left(&wanted.resource).await;
-        let (first, mut may_repeat) = (self.cluster.clock.now(), true);
+        let (first, mut retries) = (self.cluster.clock.now(), Retries::default());
         loop {
             let (began, owner) = (self.cluster.clock.now(), wanted.owner(&*self.cluster.entropy));
             let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
@@ -40,31 +41,26 @@ impl Redlock {
                 Ok(hold) => return Ok(hold),
                 Err(failed) => failed,
             };
-            let lost = failed.report.nodes_with(&Answer::of_a_lost_reply().answer);
-            if !lost.is_empty() && failed.reason != AcquireFailure::GivenUp && std::mem::take(&mut may_repeat)
-            {
-                continue;
+            let Failed { reason, signs, lost_a_reply, ref report, .. } = failed;
+            let failure = Failure {
+                reason,
+                signs,
+                lost_a_reply,
+                non_voting: report.count(|answer| *answer == NodeAnswer::Empty),
+                unreachable: report
+                    .count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Unreachable(_)))),
+                is_listed: matches!(wanted.precedence, Precedence::Listed(_)),
+            };
+            match retries.after(self.cluster.quorum, failure) {
+                Next::Repeat => continue,
+                Next::AwaitRejoin if self.joins.settled(Goal::Grant, first, began, wanted.deadline).await => {
+                    continue;
+                }
+                Next::StartRejoin => _ = self.joins.call(),
+                Next::AwaitRejoin | Next::Report => {}
             }
-            let empty = failed.report.count(|answer| *answer == NodeAnswer::Empty) > 0;
-            let in_vain = failed.signs.forbid_a_win(self.cluster.quorum);
-            let concerned = in_vain || (empty && self.is_outvoted(&failed));
-            // A waiter's turn would expire while it waits for the join here.
-            let queued = matches!(wanted.precedence, Precedence::Listed(_));
-            if concerned && queued {
-                self.joins.call();
-            }
-            if !concerned || queued || !self.joins.settled(Goal::Grant, first, began, wanted.deadline).await {
-                return Err(self.error(wanted, failed));
-            }
+            return Err(self.error(wanted, failed));
         }
-    }
-
-    /// Whether nodes without a vote and unreachable ones together leave no quorum.
-    fn is_outvoted(&self, failed: &Failed) -> bool {
-        let out = |answer: &NodeAnswer| {
-            matches!(answer, NodeAnswer::Empty | NodeAnswer::Failed(NodeError::Unreachable(_)))
-        };
-        self.cluster.quorum.is_blocked_by(failed.report.count(out))
     }
 
     async fn vote(&self, wanted: &Wanted, owner: Owner) -> Result<Result<LeaseHandle, Failed>, AcquireError> {
@@ -93,6 +89,7 @@ impl Redlock {
             elapsed: Duration::ZERO,
             report: self.cluster.silence(),
             signs: Signs::default(),
+            lost_a_reply: false,
         })))
     }
 

@@ -164,7 +164,7 @@ impl Call {
     fn heard(&mut self, (node, serial, mut answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
         // No release of a call follows an unanswered request.
         if let (Some(round), _) = self.exchange.heard((node, serial, &mut answer), &self.span, outbox) {
-            let Answer { reply, answer } = answer;
+            let Answer { reply, answer, .. } = answer;
             if Some(round) == self.round {
                 let sign =
                     if matches!(reply, Reply::Mine(Stand { epoch: 0, .. })) { Reply::Empty } else { reply };
@@ -232,10 +232,8 @@ async fn ask_alone(
         return Ok(visit.ask().await.remove(0));
     };
     Ok(match holder(node, Arc::clone(&question.keys)).await?.filter(|(holder, _)| *holder == owner) {
-        Some((_, life)) => {
-            Answer { reply: Reply::Mine(Stand { number: life, epoch: 0 }), answer: NodeAnswer::Ready }
-        }
-        None => Answer { reply: Reply::NotMine, answer: NodeAnswer::NotMine },
+        Some((_, life)) => Answer::new(Reply::Mine(Stand { number: life, epoch: 0 }), NodeAnswer::Ready),
+        None => Answer::new(Reply::NotMine, NodeAnswer::NotMine),
     })
 }
 

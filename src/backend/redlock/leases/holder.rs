@@ -15,7 +15,7 @@ use super::exchange::Exchange;
 use super::table::{Entry, Outbox, Signal};
 use super::watch::{Watch, Watched};
 use crate::backend::Wanted;
-use crate::backend::redlock::wire::{Answer, Precedence};
+use crate::backend::redlock::wire::{Answer, Delivery, Precedence};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::Step;
 use crate::lease::report::{NodeAnswer, Report};
@@ -34,6 +34,7 @@ pub(super) struct Failed {
     pub(super) report: Report,
     /// Whether nodes must join.
     pub(super) signs: Signs,
+    pub(super) lost_a_reply: bool,
 }
 
 pub(super) type Verdict = Result<Lease, Failed>;
@@ -50,6 +51,7 @@ pub(super) struct Holder {
     said: Vec<NodeAnswer>,
     /// Since the attempt or the latest extension began.
     signs: Signs,
+    lost_a_reply: bool,
     /// Nodes that answered the first request without granting it.
     ungranted: NodeSet,
     /// Nodes that have not answered it.
@@ -158,6 +160,7 @@ impl Holder {
             exchange: Exchange { precedence: precedence.clone(), ..exchange },
             start,
             signs: Signs::default(),
+            lost_a_reply: false,
             ungranted: NodeSet::EMPTY,
             decided: Some(decided),
             lease: None,
@@ -249,7 +252,19 @@ impl Holder {
         if round != Round::Release && self.signs.note(node, answer.reply) {
             self.watch.joins.call();
         }
+        self.lost_a_reply |= answer.delivery == Delivery::ReplyLost;
+        if round.sets_key() && answer.delivery != Delivery::Once {
+            self.input(Input::resent(node));
+        }
         self.input(Input::Reply { node, round, reply: answer.reply });
+        let Exchange { cluster, session, .. } = &self.exchange;
+        let is_new = |node: &NodeId| cluster.nodes[node.index()].epoch().is_new(self.start);
+        if round == Round::Grant
+            && session.asks_for_new_epoch()
+            && let Some(node) = session.signed().iter().find(is_new)
+        {
+            self.input(Input::new_epoch(node));
+        }
     }
 
     /// A grant removes the winner from that node's wait list. The other nodes must be told.
@@ -346,7 +361,16 @@ impl Holder {
                     AcquireFailure::ValidityExhausted => "too_slow",
                     AcquireFailure::GivenUp => "cancelled",
                 });
-                self.decide(Err(Failed { reason, elapsed, report, signs: self.signs }), outbox);
+                self.decide(
+                    Err(Failed {
+                        reason,
+                        elapsed,
+                        report,
+                        signs: self.signs,
+                        lost_a_reply: self.lost_a_reply,
+                    }),
+                    outbox,
+                );
             }
             Event::Extended { round, valid_until } => {
                 let validity = valid_until.since(clock.now());

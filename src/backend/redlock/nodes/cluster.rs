@@ -10,8 +10,10 @@ use redis::Value;
 
 use super::common::Common;
 use super::node::Node;
+use crate::backend::redlock::wire::handshake::Greeting;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
+use crate::proto::evidence::Source;
 use crate::proto::join::{Plan, Start};
 use crate::proto::message::MAX_NUMBER;
 use crate::proto::patience::Wait;
@@ -92,7 +94,12 @@ impl Cluster {
             places: self.nodes.iter().map(|node| rejoin::place(&node.address)).collect(),
             previous: 0,
             stragglers: NodeSet::EMPTY,
-            remembered: self.nodes.iter().map(|node| node.greetings().remembered).max().unwrap_or(0),
+            remembered: self
+                .nodes
+                .iter()
+                .map(|node| node.greetings().remembered.as_millis())
+                .max()
+                .unwrap_or(0),
             exact_floor: wish.floor.is_some(),
         }
     }
@@ -100,18 +107,27 @@ impl Cluster {
     /// Probes every node without writing anything.
     pub(crate) async fn survey(&self) -> Survey {
         let peeked = self.each(|node| async move { node.peek().await }).await;
-        let probes = peeked.iter().map(|line| Some(line.answer.as_ref().ok()?.probe.clone()));
-        Survey::new(self.rejoin(self.wish()), probes.collect())
+        self.survey_of(peeked.iter().map(|line| line.answer.as_ref().ok()))
     }
 
-    /// The nodes that respond but have no vote.
-    pub(crate) async fn without_vote(&self) -> NodeSet {
+    /// Takes one item for each node: `None` if it did not respond.
+    pub(super) fn survey_of<'a>(&self, greetings: impl Iterator<Item = Option<&'a Greeting>>) -> Survey {
+        let greetings: Vec<_> = greetings.collect();
+        let probes = greetings.iter().map(|greeting| greeting.map(|greeting| greeting.probe.clone()));
+        let history = |node: NodeId| Some((node, greetings[node.index()]?.history.clone()));
+        let histories = self.quorum.all().iter().filter_map(history).collect();
+        Survey::with_histories(self.rejoin(self.wish()), probes.collect(), histories)
+    }
+
+    /// What a report may conclude from this node's keys. Classic locks do not depend on votes.
+    pub(super) fn source(&self, survey: &Survey, node: NodeId) -> Source {
+        if self.layout.is_fenced { survey.source(node) } else { Source::Voter }
+    }
+
+    /// The same for every node, from a new probe.
+    pub(crate) async fn sources(&self) -> Vec<Source> {
         let survey = self.survey().await;
-        self.quorum
-            .all()
-            .iter()
-            .filter(|node| self.layout.is_fenced && survey.remaining(*node).is_some())
-            .collect()
+        self.quorum.all().iter().map(|node| self.source(&survey, node)).collect()
     }
 
     /// Raises the token floor of the voting nodes, and can declare their restarts safe.

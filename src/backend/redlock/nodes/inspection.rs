@@ -13,7 +13,6 @@ use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::reply;
 use crate::lease::Inspection;
 use crate::lease::report::{NodeError, NodeReport, Report};
-use crate::proto::rejoin::Survey;
 
 impl Cluster {
     /// Asks every node for all its locks.
@@ -38,14 +37,13 @@ impl Cluster {
             }
         };
         let answers = self.each(ask).await;
-        let probes = answers.iter().map(|report| Some(report.answer.as_ref().ok()?.0.probe.clone()));
-        let survey = Survey::new(self.rejoin(self.wish()), probes.collect());
+        let survey = self.survey_of(answers.iter().map(|report| Some(&report.answer.as_ref().ok()?.0)));
         let fenced = self.layout.is_fenced;
         let mut all = Vec::new();
         for NodeReport { node, address, answer } in answers {
             let rejoin_in = survey.remaining(node).filter(|_| fenced);
             let answer = answer.and_then(|(Greeting { probe, .. }, seen)| {
-                if fenced && survey.replaced().contains(node) {
+                if fenced && survey.replaced().union(survey.superseded()).contains(node) {
                     return Err(NodeError::Replaced);
                 }
                 let seen = seen?;
@@ -54,6 +52,9 @@ impl Cluster {
                 }
                 Ok(Inspection {
                     rejoin_in,
+                    is_conclusive: self
+                        .source(&survey, node)
+                        .is_conclusive(seen.holder.is_some(), self.settings.mutants),
                     rejoining: probe.quarantine > 0 || probe.record.joining.is_some(),
                     ..seen
                 })

@@ -11,6 +11,7 @@ use crate::backend::redlock::wire::handshake::{self, Greeting};
 use crate::lease::report::NodeError;
 use crate::proto::handshake::{Due, Handshakes};
 use crate::proto::patience::Traffic;
+use crate::proto::rejoin::{KnownEpoch, LongestTtl};
 use crate::proto::{NodeId, Timestamp};
 use crate::sync::Mutex;
 
@@ -30,10 +31,8 @@ pub(crate) struct Node {
 #[derive(Default)]
 pub(super) struct Greetings {
     pub(super) handshakes: Handshakes,
-    /// The longest TTL that the node has reported or granted, even if it has lost its data since.
-    pub(super) remembered: u64,
-    /// The node's epoch; 0 if it had none.
-    pub(super) epoch: u64,
+    pub(super) remembered: LongestTtl,
+    epoch: KnownEpoch,
     /// Why the node cannot be asked for locks.
     objection: Option<NodeError>,
     /// The log has told that restarts of the node cannot be seen.
@@ -58,6 +57,10 @@ impl Node {
 
     pub(super) fn greetings(&self) -> MutexGuard<'_, Greetings> {
         self.greetings.lock()
+    }
+
+    pub(crate) fn epoch(&self) -> KnownEpoch {
+        self.greetings().epoch
     }
 
     pub(super) fn objection(&self) -> Option<NodeError> {
@@ -125,7 +128,7 @@ impl Node {
         let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());
         let mut known = self.greetings();
         known.handshakes.complete(now, blind);
-        known.epoch = greeting.probe.record.epoch.unwrap_or(0);
+        known.epoch.note(greeting.probe.record.epoch, now);
         drop(known);
         if greeting.scan.is_some() && self.converting.try_lock().is_ok() {
             self.common.tasks.spawn(Arc::clone(self).convert_in_background());
@@ -162,7 +165,7 @@ impl Node {
             tracing::error!(node = %self.address, %objection, "this node cannot be used");
         }
         if let (None, Some(terms), Some(high)) = (&objection, record.terms, record.high) {
-            self.greetings().remembered = terms.longest;
+            self.greetings().remembered.reported(terms.longest, self.common.settings.mutants);
             self.common.highest.fetch_max(high, Ordering::Relaxed);
         }
     }

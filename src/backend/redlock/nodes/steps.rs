@@ -12,7 +12,7 @@ use crate::lease::report::NodeError;
 use crate::proto::Request;
 use crate::proto::lua::Script;
 use crate::proto::operation::Ending;
-use crate::proto::rejoin::{Command, Entry, Kind, Page, Response, Seating};
+use crate::proto::rejoin::{Command, Entry, History, Kind, Lineage, Page, Response, Seating};
 use crate::spans;
 
 /// Names in one page: a few milliseconds of a node's time.
@@ -23,18 +23,27 @@ type RawPage = (u64, Option<String>, Vec<(String, String, u64)>);
 
 impl Node {
     /// Executes one command of a rejoin. None is sent twice: a late copy could arrive in a later part of the run.
-    pub(crate) async fn execute(self: &Arc<Self>, command: Command) -> Result<Response, NodeError> {
-        match command {
-            Command::Probe => match (self.probe().await?.probe, self.objection()) {
-                // One server is one voter, and has one seat.
-                (probe, Some(error @ NodeError::SameServer(_))) if probe.record.epoch.is_some() => Err(error),
-                (probe, _) => Ok(Response::Probed(probe)),
-            },
+    /// A raise or an admission records `lineage`, and a probe also returns the node's history.
+    pub(crate) async fn execute(
+        self: &Arc<Self>,
+        command: Command,
+        lineage: Option<Lineage>,
+    ) -> Result<(Response, Option<History>), NodeError> {
+        let response = match command {
+            Command::Probe => {
+                let Greeting { probe, history, .. } = self.probe().await?;
+                return match self.objection() {
+                    // One server is one voter, and has one seat.
+                    Some(error @ NodeError::SameServer(_)) if probe.record.epoch.is_some() => Err(error),
+                    _ => Ok((Response::Probed(probe), Some(history))),
+                };
+            }
             Command::Join { request, seating } => {
-                let (name, step) = join_step(request, seating);
+                let (name, mut step) = join_step(request, seating);
+                step.extend(lineage.map(|lineage| lineage.to_string()));
                 let span = spans::request("redis", &self.address, name);
                 let value: Value = self.step(Script::Join, (name, step)).instrument(span).await?;
-                Ok(Response::Probed(Greeting::read(&value)?.probe))
+                Response::Probed(Greeting::read(&value)?.probe)
             }
             Command::Read { epoch, claimed, after } => {
                 let step = (if claimed { "review" } else { "read" }, epoch, PAGE, after.unwrap_or_default());
@@ -43,15 +52,16 @@ impl Node {
                 if page.is_none() && self.convert().await? {
                     page = self.step(Script::Copy, &step).await?;
                 }
-                page.map_or(Ok(Response::Failed), |page| self.decode(page).map(Response::Page))
+                page.map_or(Ok(Response::Failed), |page| self.decode(page).map(Response::Page))?
             }
             Command::Write { epoch, quarantine, entries } => {
                 let entries: Vec<_> = entries.into_iter().map(|entry| self.encode(entry)).collect();
                 let written: Option<u8> =
                     self.step(Script::Copy, ("write", epoch, quarantine, entries)).await?;
-                Ok(written.map_or(Response::Failed, |_| Response::Written))
+                written.map_or(Response::Failed, |_| Response::Written)
             }
-        }
+        };
+        Ok((response, None))
     }
 
     /// Performs the handshake.

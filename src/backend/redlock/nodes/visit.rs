@@ -59,7 +59,7 @@ impl Visit {
     /// The answers to one call of a direct message, unless they need [`conclude`](Self::conclude).
     pub(crate) fn read(&self, call: Call, reply: &Result<Value, RedisError>) -> Option<Vec<Answer>> {
         let answers = self.message.read(call, reply.as_ref().ok()?)?;
-        let epoch = self.node.greetings().epoch;
+        let epoch = self.node.epoch().get().unwrap_or(0);
         let is_plain = self.node.objection().is_none()
             && !answers.iter().any(|answer| self.is_unconfirmed(answer, epoch));
         is_plain.then(|| self.noted(self.message.members(call), answers))
@@ -128,7 +128,7 @@ impl Visit {
         };
         let answers = answers.unwrap_or_else(|failure| self.failed(failure));
         match self.message.first().was_sent(node.id) {
-            true => answers.into_iter().map(Answer::of_two).collect(),
+            true => answers.into_iter().map(Answer::resent).collect(),
             false => answers,
         }
     }
@@ -165,7 +165,7 @@ impl Visit {
         connection: &Connection,
         mut answers: Vec<Answer>,
     ) -> Result<Vec<Answer>, RedisError> {
-        let (node, known) = (&self.node, self.node.greetings().epoch);
+        let (node, known) = (&self.node, self.node.epoch().get().unwrap_or(0));
         // The request may have been sent behind the handshake that raised it.
         if let Some(objection) = node.objection().filter(|_| self.message.first().is_for_a_lock()) {
             let grants = answers.iter_mut().filter(|answer| matches!(answer.reply, Reply::Mine(_)));
@@ -225,7 +225,7 @@ impl Visit {
     /// Notes what the answers say about the node.
     fn noted(&self, questions: &[Arc<Question>], answers: Vec<Answer>) -> Vec<Answer> {
         let (node, now, mut answered, mut granted) = (&self.node, self.node.common.clock.now(), false, 0);
-        for (question, Answer { reply, answer }) in questions.iter().zip(&answers) {
+        for (question, Answer { reply, answer, .. }) in questions.iter().zip(&answers) {
             #[cfg(feature = "metrics")]
             // A panic of the user's recorder must not end the driver.
             drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -247,8 +247,7 @@ impl Visit {
             }
         }
         node.traffic.lock().note(answered, now);
-        let mut known = node.greetings();
-        known.remembered = known.remembered.max(granted);
+        node.greetings().remembered.granted(granted);
         answers
     }
 

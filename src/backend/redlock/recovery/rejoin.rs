@@ -12,7 +12,9 @@ use tracing::Instrument;
 use crate::backend::redlock::nodes::{Cluster, Wish};
 use crate::lease::report::NodeError;
 use crate::proto::join::{JoinOutcome, Step};
-use crate::proto::rejoin::{self, Availability, Command, Rejoin, Response, Seen, Sequel, Series, Survey};
+use crate::proto::rejoin::{
+    self, Availability, Command, History, Lineage, Rejoin, Response, Seen, Sequel, Series, Survey,
+};
 use crate::proto::{NodeId, NodeSet, Request};
 use crate::spans;
 
@@ -47,7 +49,7 @@ impl JoinStep {
             Command::Join { request: Request::Begin { .. }, .. } => Self::Begin(nodes),
             Command::Join { request: Request::Raise { .. }, .. } => Self::Raise(nodes),
             Command::Join { request: Request::Admit { .. }, .. } => Self::Admit(nodes),
-            Command::Join { request: Request::Forget { .. }, .. } => Self::Forget(nodes),
+            Command::Join { request: Request::Forget { from: 1.. }, .. } => Self::Forget(nodes),
             _ => return None,
         })
     }
@@ -196,23 +198,27 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
         for (id, command) in commands {
             let stand_in = self.stand_ins.get_mut(&id);
             let response = stand_in.map(|node| node.execute(&command, usize::MAX, cluster.settings.mutants));
+            let (lineage, reconnects) = (rejoin.lineage(), rejoin.reconnects());
             open.push(async move {
                 match response {
-                    Some(response) => (id, Ok(response)),
-                    None => (id, execute(cluster, id, command).await),
+                    Some(response) => (id, Ok((response, None))),
+                    None => (id, execute(cluster, id, (command, lineage), reconnects).await),
                 }
             });
         }
         loop {
             let (id, response) = open.next().await?;
             self.refused.remove(&id);
-            let response = response.unwrap_or_else(|error| {
+            let (response, history) = response.unwrap_or_else(|error| {
                 if is_refusal(&error) && matches!(step, Some(JoinStep::Raise(_))) {
                     self.stragglers.insert(id);
                 }
                 self.refused.insert(id, error);
-                Response::Failed
+                (Response::Failed, None)
             });
+            if let Some(history) = history {
+                rejoin.learn(id, history);
+            }
             rejoin.observe(cluster.clock.unix_micros(), cluster.highest.load(Ordering::Relaxed));
             if let Some(step) = rejoin.handle(cluster.clock.now(), id, response) {
                 return Some(step);
@@ -226,16 +232,25 @@ fn is_refusal(error: &NodeError) -> bool {
     !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_))
 }
 
-fn execute(cluster: &Cluster, id: NodeId, command: Command) -> BoxFuture<'_, Result<Response, NodeError>> {
+fn execute(
+    cluster: &Cluster,
+    id: NodeId,
+    (command, lineage): (Command, Option<Lineage>),
+    reconnects: bool,
+) -> BoxFuture<'_, Result<(Response, Option<History>), NodeError>> {
     Box::pin(async move {
         let node = &cluster.nodes[id.index()];
-        match command {
+        let response = match command {
             Command::Probe | Command::Join { .. } => {
                 let own = Arc::clone(node);
-                cluster.within(node, async move { own.execute(command).await }).await?
+                cluster.within(node, async move { own.execute(command, lineage).await }).await.flatten()
             }
             // A page takes longer than a vote, and is bounded by the connection's own limit.
-            Command::Read { .. } | Command::Write { .. } => node.execute(command).await,
+            Command::Read { .. } | Command::Write { .. } => node.execute(command, None).await,
+        };
+        if let Some(connection) = node.link.current().filter(|_| reconnects) {
+            node.link.close(connection, "its address may lead to another server now").await;
         }
+        response
     })
 }

@@ -15,12 +15,9 @@ use crate::backend::redlock::wire::{Listing, Precedence};
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::acquisition::Input;
-use crate::proto::waitlist::{Config, Obstacle, Reply, Standing, scripts};
+use crate::proto::waitlist::{Config, Departure, Obstacle, Reply, Standing, scripts};
 use crate::proto::{NodeId, NodeSet};
 use crate::sync::Mutex;
-
-/// The pause before an entry is removed again from a node that did not answer.
-const LEAVE_AGAIN: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug)]
 enum Request {
@@ -77,11 +74,14 @@ struct Courier {
 impl Courier {
     /// Each request waits for the previous one, so that none overtakes another.
     async fn serve(&self, node: &Node, mut lane: UnboundedReceiver<(Request, TaskTrackerToken)>) {
-        let (mut was_listed, mut is_left_behind) = (false, false);
+        let mut departure = Departure::default();
         while let Some((request, _token)) = lane.recv().await {
             let answer = self.send(node, request).await;
-            was_listed |= matches!((request, &answer), (Request::Enter(_), Ok(Some(_))));
-            is_left_behind |= matches!((request, &answer), (Request::Leave, Err(_))) && was_listed;
+            match (request, &answer) {
+                (Request::Enter(_), Ok(Some(_))) => departure.entered(),
+                (Request::Leave, answer) => departure.left(answer.is_ok()),
+                _ => {}
+            }
             let _ = self.inputs.send(match (request, answer) {
                 (Request::Enter(_), Ok(value)) => {
                     Input::Reply(node.id, value.and_then(standing).map_or(Reply::Denied, Reply::Listed))
@@ -92,11 +92,9 @@ impl Courier {
                 (Request::Update, Ok(None)) | (Request::Leave, _) => continue,
             });
         }
-        // A node that returns with the entry would reserve the lock for it, for a whole turn.
-        let end = node.common.clock.now() + Duration::from_millis(self.life);
-        while is_left_behind && node.common.clock.now() < end {
-            node.common.clock.sleep(LEAVE_AGAIN).await;
-            is_left_behind = self.send(node, Request::Leave).await.is_err();
+        while let Some(pause) = departure.retry(node.common.clock.now(), Duration::from_millis(self.life)) {
+            node.common.clock.sleep(pause).await;
+            departure.left(self.send(node, Request::Leave).await.is_ok());
         }
     }
 

@@ -15,7 +15,8 @@ use crate::proto::{Operation, Reply, Request, Stand, Ttl};
 /// What the members of a batch have in common.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Kind {
-    Release,
+    /// With the epoch in which its members need no tombstone.
+    Release(Option<u64>),
     Renew(Ttl),
     Acquire(Ttl),
 }
@@ -38,7 +39,10 @@ impl Kind {
             }
             (Operation::Renew { ttl, .. }, _) if !question.is_check() => Some(Self::Renew(ttl)),
             (Operation::Request(Request::Release { .. }), _) if !question.keys.shares_channel => {
-                Some(Self::Release)
+                Some(Self::Release(None))
+            }
+            (Operation::End { tombstone, .. }, _) if !question.keys.shares_channel => {
+                tombstone.unless.map(|epoch| Self::Release(Some(epoch)))
             }
             _ => None,
         }
@@ -48,17 +52,20 @@ impl Kind {
     pub(super) fn command(self, members: &[Arc<Question>], loads: bool) -> Cmd {
         let layout = &members[0].keys.layout;
         let script = layout.get(match self {
-            Self::Release => Script::ReleaseMany,
+            Self::Release(_) => Script::ReleaseMany,
             Self::Renew(_) => Script::RenewMany,
             Self::Acquire(_) => Script::AcquireMany,
         });
-        let record = (self != Self::Release).then_some(&layout.record);
+        let record = (self != Self::Release(None)).then_some(&layout.record);
         let mut cmd = Cmd::with_capacity(5 + 4 * members.len(), 128 + 96 * members.len());
         cmd.arg(script.name(loads)).arg(members.len() + record.iter().len());
         members.iter().fold(&mut cmd, |cmd, member| cmd.arg(&member.keys.lock)).arg(record);
         members.iter().fold(&mut cmd, |cmd, member| cmd.arg(member.operation.owner().map(Shown)));
         match self {
-            Self::Release => cmd.arg(members.iter().map(|member| member.told).max().map(Shown)),
+            Self::Release(epoch) => {
+                cmd.arg(members.iter().map(|member| member.told).max().map(Shown));
+                cmd.arg(epoch.map(|epoch| ("epoch", epoch)))
+            }
             Self::Renew(ttl) => cmd.arg(ttl.as_millis()),
             Self::Acquire(ttl) => {
                 members.iter().fold(&mut cmd, |cmd, member| cmd.arg(Shown(member.keys.slot)));
@@ -90,8 +97,8 @@ pub(super) fn outcomes<'a>(
         }
         _ => Outcome::Usual(match usual(member.operation, epoch) {
             _ if member.is_for_a_lock() => granted(Stand { number, epoch }),
-            Some(reply @ Reply::Mine(_)) => Answer { reply, answer: NodeAnswer::Extended },
-            _ => Answer { reply: Reply::Released, answer: NodeAnswer::Released },
+            Some(reply @ Reply::Mine(_)) => Answer::new(reply, NodeAnswer::Extended),
+            _ => Answer::new(Reply::Released, NodeAnswer::Released),
         }),
     };
     (rest.is_empty() && last <= members.len()).then(|| (1..).zip(members).map(outcome))

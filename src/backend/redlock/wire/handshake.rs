@@ -14,7 +14,7 @@ use crate::backend::redlock::transport::{Connection, Fault, Sight};
 use crate::lease::report::NodeError;
 use crate::proto::lua::Script;
 use crate::proto::message::{Record, Terms};
-use crate::proto::rejoin::Probe;
+use crate::proto::rejoin::{History, Probe};
 use crate::proto::scripts::info_prelude;
 
 /// What the node record says where a restart does not take the node's vote.
@@ -24,6 +24,8 @@ pub(crate) const TRUSTED: &str = "trusted";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Greeting {
     pub(crate) probe: Probe,
+    /// Only a handshake asks for it.
+    pub(crate) history: History,
     /// `None` where INFO is denied: restarts of the node cannot be seen.
     pub(crate) life: Option<String>,
     /// Where the search for the leases of older clients continues, while it is incomplete.
@@ -41,7 +43,8 @@ impl Greeting {
     fn parse(value: &Value) -> Option<Self> {
         let (record, rest) = value.as_sequence()?.split_first_chunk()?;
         let [epoch, joining, high, cluster, nodes, longest, restarts, life] = record;
-        let [seating, progress, scan, Value::Int(quarantine), Value::Int(time), events] = rest else {
+        let [seating, progress, scan, Value::Int(quarantine), Value::Int(time), events, history @ ..] = rest
+        else {
             return None;
         };
         let number = |value: &Value| match value {
@@ -62,8 +65,13 @@ impl Greeting {
             progress: number(progress)?.unwrap_or(0),
             time: u64::try_from(*time).unwrap_or(0),
         };
+        let history = History {
+            lineage: history.first().and_then(text).and_then(|lineage| lineage.parse().ok()),
+            same_process: history.get(1) == Some(&Value::Int(1)),
+        };
         Some(Self {
             probe,
+            history,
             life: text(life).map(str::to_owned),
             scan: number(scan)?,
             events: text(events)?.to_owned(),
@@ -129,7 +137,7 @@ async fn handshake(
 ) -> Result<Greeting, Fault> {
     let run = || async {
         let text = connection.sight().script(&layout.get(Script::Join).text);
-        let value = match connection.query(("EVAL", &*text, 1, &layout.record, mode)).await {
+        let value = match connection.query(("EVAL", &*text, 1, &layout.record, mode, "history")).await {
             Err(error) if reply::is_wrong_type(&error) => {
                 return Err(reply::which_key(connection, &layout.no_resource(), &error).await.into());
             }

@@ -131,7 +131,7 @@ impl Message {
             None if matches!(reply, Value::Int(DECLINED) | Value::ServerError(_)) => {
                 members.iter().map(|_| Outcome::Declined).collect()
             }
-            None => return Ok(vec![Answer::failed(strange(&reply)).of_two(); members.len()]),
+            None => return Ok(vec![Answer::voided(strange(&reply)); members.len()]),
         };
         let failure = reply.clone().extract_error().err();
         let members = members.iter().zip(outcomes);

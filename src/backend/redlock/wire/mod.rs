@@ -12,4 +12,4 @@ pub(crate) mod reply;
 pub(crate) use message::{Call, Message};
 pub(crate) use precedence::{Listing, Precedence, ReleaseNotice};
 pub(crate) use question::{Question, Tag};
-pub(crate) use reply::Answer;
+pub(crate) use reply::{Answer, Delivery};

@@ -20,34 +20,44 @@ use crate::proto::{Operation, Reply, Request, Stand, Ttl};
 pub(crate) struct Answer {
     pub(crate) reply: Reply,
     pub(crate) answer: NodeAnswer,
+    pub(crate) delivery: Delivery,
+}
+
+/// How often a request has left for its node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Delivery {
+    Once,
+    /// On two connections. The node may execute the unanswered copy later.
+    Twice,
+    /// The same, and the second copy of a grant found a key that the first may have set.
+    ReplyLost,
 }
 
 impl Answer {
+    pub(crate) const fn new(reply: Reply, answer: NodeAnswer) -> Self {
+        Self { reply, answer, delivery: Delivery::Once }
+    }
+
     pub(crate) fn failed(error: NodeError) -> Self {
         let reply = match error {
             NodeError::NoAnswer(_) => Reply::Unknown,
             _ => Reply::Refused,
         };
-        Self { reply, answer: NodeAnswer::Failed(error) }
+        Self::new(reply, NodeAnswer::Failed(error))
     }
 
     /// The node has done it, and that must not count. The key is there, and has to be released.
     pub(crate) fn voided(error: NodeError) -> Self {
-        Self { reply: Reply::Unknown, answer: NodeAnswer::Failed(error) }
+        Self::new(Reply::Unknown, NodeAnswer::Failed(error))
     }
 
-    /// A repeated grant has found a key that its first copy may have set.
     pub(crate) fn of_a_lost_reply() -> Self {
-        Self::failed(NodeError::NoAnswer("the reply to the first try was lost".into()))
+        let error = NodeError::NoAnswer("the reply to the first try was lost".into());
+        Self { delivery: Delivery::ReplyLost, ..Self::failed(error) }
     }
 
-    /// The question was sent twice, on two connections: the node may read the other copy later. That
-    /// one copy failed, or that the key is another's now, says nothing of the other.
-    pub(crate) fn of_two(mut self) -> Self {
-        if matches!(self.reply, Reply::Taken { .. } | Reply::Refused) {
-            self.reply = Reply::Unknown;
-        }
-        self
+    pub(crate) fn resent(self) -> Self {
+        Self { delivery: self.delivery.max(Delivery::Twice), ..self }
     }
 }
 
@@ -128,7 +138,7 @@ pub(crate) async fn which_key(connection: &Connection, keys: &Keys, error: &Redi
 }
 
 pub(super) fn granted(stand: Stand) -> Answer {
-    Answer { reply: Reply::Mine(stand), answer: NodeAnswer::Granted { number: stand.number } }
+    Answer::new(Reply::Mine(stand), NodeAnswer::Granted { number: stand.number })
 }
 
 /// Whether an acquisition found the key set under its own owner.
@@ -138,7 +148,7 @@ pub(super) fn has_own_key(value: &Value) -> bool {
 
 fn taken(number: u64, left: i64) -> Answer {
     let remaining = u64::try_from(left).ok().map(Duration::from_millis);
-    Answer { reply: Reply::Taken { number }, answer: NodeAnswer::Taken { remaining } }
+    Answer::new(Reply::Taken { number }, NodeAnswer::Taken { remaining })
 }
 
 /// What an answer says; one that says nothing to us is a failure.
@@ -184,7 +194,7 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
             _ => return None,
         },
     };
-    Some(Answer { reply, answer })
+    Some(Answer::new(reply, answer))
 }
 
 pub(crate) fn text(value: &Value) -> Option<&str> {
