@@ -91,9 +91,10 @@ fn draw_batch(rng: &mut Rng, locks: usize) -> Call {
     let count = if locks > 3 { rng.usize(2..=MAX_MEMBERS) } else { rng.usize(2..5) };
     let members: Vec<_> = (0..count).map(|_| draw_lock(rng, locks)).collect();
     let numbers = ["0", "0", "5", "5", "6", "7", "4101", "4294967301", "4294967302", "9007199254740991"];
-    let mut line = vec![(count + usize::from(script != Script::ReleaseMany)).to_string()];
+    let has_record = script != Script::ReleaseMany || rng.bool();
+    let mut line = vec![(count + usize::from(has_record)).to_string()];
     line.extend(members.iter().map(|(lock, ..)| lock.clone()));
-    line.extend((script != Script::ReleaseMany).then(|| NODE_RECORD.to_owned()));
+    line.extend(has_record.then(|| NODE_RECORD.to_owned()));
     line.extend(members.iter().map(|(.., owner)| (*owner).to_owned()));
     if script == Script::AcquireMany {
         line.extend(members.iter().map(|(_, slot, _)| slot.clone()));
@@ -104,6 +105,8 @@ fn draw_batch(rng: &mut Rng, locks: usize) -> Call {
     if script != Script::ReleaseMany {
         let odd = if script == Script::RenewMany { pick(rng, &["1", "abc"]) } else { "abc" };
         line.push(if rng.u8(..20) == 0 { odd } else { pick(rng, &["600000", "1200000"]) }.to_owned());
+    } else if has_record {
+        line.extend(["epoch", pick(rng, &["1", "1", "1", "2"])].map(str::to_owned));
     }
     let denied = By::Denied(pick(rng, &["ZADD", "ZADD", "EXISTS", "MGET", "PTTL"]));
     Call::Script(script, pick(rng, &[By::Text, By::Digest, denied]), line)
@@ -163,7 +166,7 @@ impl Server {
     /// The members of a batch as calls of the single script, each with its usual answer in this epoch.
     fn singles(script: Script, line: &[String], epoch: &str) -> Vec<(Vec<String>, Answer)> {
         let (keys, argv) = line[1..].split_at(line[0].parse().expect("a number of keys"));
-        let (count, ttl) = (keys.len() - usize::from(script != Script::ReleaseMany), &argv[argv.len() - 1]);
+        let (count, ttl) = (keys.iter().filter(|key| *key != NODE_RECORD).count(), &argv[argv.len() - 1]);
         let stand = |number| Answer::Bulk(format!("{number} {epoch}").into_bytes());
         let single = |at: usize| {
             let (lock, owner) = (&keys[at], &argv[at]);

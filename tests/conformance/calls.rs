@@ -176,7 +176,7 @@ fn contents(dump: &Answer) -> Contents {
     let row = |row: &Answer| {
         let Answer::Array(parts) = row else { panic!("no row: {row:?}") };
         let [key, field, mut value, life] = [0, 1, 2, 3].map(|at| text(&parts[at]));
-        if field == "incarnation" {
+        if field == "incarnation" || field == "process" {
             value.retain(|char| !char.is_ascii_hexdigit());
         }
         Row { key, field, value, life: rounded(life.parse().expect("a life")) }

@@ -113,7 +113,20 @@ fn corners() -> Vec<Vec<Call>> {
         let line = format!("1 {NODE_RECORD} upgrade read 1 9 _");
         Call::Script(Script::Copy, By::Denied(denied), words(&line))
     };
+    let history = || on_record(Script::Join, "history");
+    let scan = || on_record(Script::Copy, "read 1 99 redfence:cursor:0");
     vec![
+        vec![
+            claim(),
+            admit(),
+            Call::restart(true),
+            history(),
+            claim(),
+            admit(),
+            Call::restart(false),
+            history(),
+        ],
+        vec![claim(), write(570_000), admit(), set("other", LEGACY), scan()],
         vec![claim(), admit(), set("res", LEGACY), confirm(4)],
         vec![claim(), admit(), set("res", LEGACY), record("high 7"), confirm(7)],
         vec![record("high 7 version 2"), claim(), admit()],

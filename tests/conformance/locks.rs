@@ -177,14 +177,17 @@ fn draw_script(rng: &mut Rng, script: Script) -> Call {
         }
         Script::Inspect => format!("2 {LOCK} {NODE_RECORD} {SLOT}"),
         Script::Join => {
-            let seating = pick(rng, &["_", "0", "1"]);
-            let step =
-                match pick(rng, &["", "", "claim", "claim", "begin", "raise", "forget", "admit", "CLAIM"]) {
-                    "" => String::new(),
-                    "raise" => format!("raise {epoch} 2 {seating}"),
-                    "admit" => format!("admit {epoch} 9 1 3 600000 checked {seating}"),
-                    step => format!("{step} {epoch}"),
-                };
+            let (seating, lineage) = (pick(rng, &["_", "0", "1"]), pick(rng, &["", "1", "2"]));
+            let step = match pick(
+                rng,
+                &["", "history", "claim", "claim", "begin", "raise", "forget", "admit", "CLAIM"],
+            ) {
+                step @ ("" | "history") => step.to_owned(),
+                "raise" => format!("raise {epoch} 2 {seating} {lineage}"),
+                "admit" => format!("admit {epoch} 9 1 3 600000 checked {seating} {lineage}"),
+                "forget" => format!("forget {epoch} {seating}"),
+                step => format!("{step} {epoch}"),
+            };
             format!("1 {NODE_RECORD} {mode} {step}")
         }
         Script::Copy if rng.u8(0..3) == 0 => {

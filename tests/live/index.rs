@@ -1,14 +1,20 @@
 //! The index of leases and tombstones, which a rejoin reads.
 
-use redfence_proto::lua::INDEX;
+use redfence_proto::lua::{INDEX, QUARANTINE};
 
+use crate::live::joins::work_until_it_votes;
 use crate::live::setup::{
-    NAME, SOON, diskless, hold_everywhere, keys_expired, locks, measured, ms, reach_all,
+    LONG, NAME, SOON, bootstrap, builder, diskless, hold_everywhere, keys_expired, locks, measured, ms,
+    reach_all,
 };
-use crate::live::support::{Live, RedisServer, live_tests};
+use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![current_thread: ordinary_use_removes_the_names_of_expired_keys]
+    live_tests![
+        current_thread:
+            ordinary_use_removes_the_names_of_expired_keys,
+            a_name_that_the_acl_denies_causes_a_quarantine_only_while_its_key_exists
+    ]
 }
 
 async fn ordinary_use_removes_the_names_of_expired_keys() {
@@ -35,4 +41,31 @@ async fn ordinary_use_removes_the_names_of_expired_keys() {
         reach_all(&locks).await;
     }
     measured("index", "grants until 601 names were gone", grants);
+}
+
+async fn a_name_that_the_acl_denies_causes_a_quarantine_only_while_its_key_exists() {
+    let options =
+        Options::new().append_only(false).user("shop on >secret ~shop:* ~redfence:* allchannels +@all");
+    let nodes = Cluster::with(3, &options);
+    bootstrap(&nodes).await;
+    let shop = builder(nodes.iter().map(|node| node.url_as("shop", "secret")))
+        .prefix("shop:")
+        .build()
+        .expect("a lock");
+    let billing = builder(nodes.urls()).ttl(LONG * 100).auto_join(false).build().expect("a lock");
+    let (cart, mut last) = (shop.acquire_timeout("cart", SOON).await.expect("free"), 0);
+    // An expired lock, and enough other data for several pages.
+    let fill =
+        "redis.call('ZADD', KEYS[1], 0, 'expired') for n = 1, 3000 do redis.call('SET', 'data' .. n, n) end";
+    nodes.iter().for_each(|node| node.ask::<()>(&["EVAL", fill, "1", INDEX]));
+
+    nodes[0].restart(Restart::Empty);
+    work_until_it_votes(&shop, &nodes[0], &mut last).await;
+    assert_eq!(nodes[0].get("shop:cart"), Some(cart.owner().to_string()));
+    assert!(!nodes[0].exists(QUARANTINE));
+
+    let _held = hold_everywhere(&billing, &nodes, "held").await;
+    nodes[1].restart(Restart::Empty);
+    work_until_it_votes(&shop, &nodes[1], &mut last).await;
+    assert!(nodes[1].pttl(QUARANTINE) >= nodes[2].pttl("held"));
 }

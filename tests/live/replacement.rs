@@ -9,13 +9,14 @@ use crate::live::nodes_restart::extend;
 use crate::live::setup::{
     LONG, NAME, SOON, bootstrap, builder, diskless, epoch, hold_everywhere, locks, reach_all, soon,
 };
-use crate::live::support::{Cluster, Live, Restart, live_tests};
+use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, eventually, live_tests};
 use crate::live::tokens::next_token;
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
         current_thread:
             a_replaced_node_never_votes_again,
+            the_originals_of_promoted_replicas_grant_nothing,
             a_node_back_from_an_old_dump_at_its_own_address_rejoins
     ]
 }
@@ -60,6 +61,34 @@ async fn a_replaced_node_never_votes_again() {
         let second = old.try_acquire(NAME).await;
         assert!(second.is_err() && !c.votes(), "two holders: {guard:?} and {second:?}");
     }
+}
+
+async fn the_originals_of_promoted_replicas_grant_nothing() {
+    let options = Options::new().append_only(false).config("repl-diskless-sync-delay", "0");
+    let (originals, copies) = (Cluster::with(3, &options), Cluster::with(3, &options));
+    bootstrap(&originals).await;
+    let (old, mut urls, mut last) = (locks(&originals), originals.urls(), 0);
+    next_token(&old, &mut last).await;
+    for (index, (original, copy)) in originals.iter().zip(copies.iter()).enumerate() {
+        let address = original.addr();
+        copy.ask::<()>(&["REPLICAOF", &address.ip().to_string(), &address.port().to_string()]);
+        let is_synchronized =
+            || copy.ask::<String>(&["INFO", "replication"]).contains("master_link_status:up");
+        eventually(SOON, is_synchronized).await;
+        copy.ask::<()>(&["REPLICAOF", "NO", "ONE"]);
+        urls[index] = copy.url();
+        let new = builder(urls.clone()).build().expect("a lock");
+        new.join(|_| {}).await.expect("Redis nodes");
+        next_token(&new, &mut last).await;
+
+        let guard = new.acquire_timeout(NAME, SOON).await.expect("free");
+        old.join(|_| {}).await.expect("Redis nodes");
+        let second = old.try_acquire(NAME).await;
+        assert!(second.is_err() && !original.votes(), "node {index}: {guard:?} and {second:?}");
+        guard.release().await;
+        assert!(new.drain(SOON).await && old.drain(SOON).await);
+    }
+    assert!(copies.iter().all(RedisServer::votes));
 }
 
 async fn a_node_back_from_an_old_dump_at_its_own_address_rejoins() {

@@ -63,3 +63,17 @@ impl FromStr for Lineage {
         Ok(Self { epoch: earlier.remove(0), earlier })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r26_a_lineage_keeps_the_nearest_epochs_once_each() {
+        let seen = ["8 7 3", "7 3 2"].map(|text| text.parse().unwrap());
+        assert_eq!(Lineage::after(9, seen.into_iter()).to_string(), "9 7 8 3 2");
+        let long = Lineage { epoch: 40, earlier: (1..40).rev().collect() };
+        assert_eq!(Lineage::after(41, [long].into_iter()).earlier, Vec::from_iter((25..=40).rev()));
+        assert!("".parse::<Lineage>().is_err() && "9 x".parse::<Lineage>().is_err());
+    }
+}

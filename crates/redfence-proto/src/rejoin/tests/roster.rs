@@ -254,3 +254,67 @@ fn a_seating_is_read_as_it_is_written() {
         assert!(text.parse::<Seating>().is_err(), "{text:?}");
     }
 }
+
+/// Moves a node to a copy of its server at `place`, and returns the original.
+fn copy(cluster: &mut Cluster, node: usize, place: u64) -> Server {
+    let original = (cluster.nodes[node].clone(), cluster.settings.places[node]);
+    (cluster.nodes[node].state.restarted, cluster.settings.places[node]) = (true, place);
+    assert_admitted(cluster.run(), &[node]);
+    original
+}
+
+#[test]
+fn r22_the_original_of_a_copy_stays_replaced_after_a_restart() {
+    let mut cluster = Cluster::voting(3);
+    let mut original = copy(&mut cluster, 2, 200);
+    swap(&mut cluster, &mut original);
+    for restarted in [false, true] {
+        cluster.nodes[2].state.restarted = restarted;
+        assert_eq!(cluster.run(), JoinOutcome::NotNeeded);
+        assert_eq!((cluster.survey().replaced(), cluster.epoch(2)), (set(&[2]), None));
+    }
+}
+
+#[test]
+fn the_originals_of_a_majority_are_bootstrapped_only_by_an_operator() {
+    for (first_place, restarted) in [(100, false), (200, true)] {
+        let mut cluster = Cluster::voting(3);
+        let originals =
+            [(0, first_place), (1, first_place + 1)].map(|(node, place)| copy(&mut cluster, node, place));
+        for (node, original) in originals.into_iter().enumerate() {
+            (cluster.nodes[node], cluster.settings.places[node]) = original;
+            cluster.nodes[node].state.restarted = restarted;
+        }
+        cluster.settings.plan.start = Start::UnlessLost;
+        assert_eq!([cluster.run(), cluster.run()], [JoinOutcome::Replaced { at: set(&[0, 1]) }; 2]);
+        assert!(cluster.only_probed(2));
+        cluster.settings.plan.start = Start::Always;
+        assert_all_seated(&mut cluster);
+    }
+}
+
+#[test]
+fn a_dump_of_an_older_generation_rejoins_under_another_spelling() {
+    for mut cluster in [Cluster::voting(3), without_roster(3)] {
+        let mut dump = copy(&mut cluster, 2, 200);
+        dump.0.state.restarted = true;
+        swap(&mut cluster, &mut dump);
+        assert_admitted(cluster.run(), &[2]);
+        assert_all_seated(&mut cluster);
+    }
+}
+
+#[test]
+fn an_interrupted_run_needs_no_operator_under_other_spellings() {
+    let (mut one, mut all) = (Cluster::voting(3), Cluster::voting(3));
+    one.nodes[0].state.restarted = true;
+    all.restart_all();
+    for mut start in [one, all] {
+        start.settings.plan.start = Start::UnlessLost;
+        let places = core::mem::replace(&mut start.settings.places, vec![7, 8, 9]);
+        for mut cluster in interrupted(&start) {
+            cluster.settings.places.clone_from(&places);
+            assert_all_seated(&mut cluster);
+        }
+    }
+}
