@@ -114,7 +114,7 @@ fn corners() -> Vec<Vec<Call>> {
         Call::Script(Script::Copy, By::Denied(denied), words(&line))
     };
     let history = || on_record(Script::Join, "history");
-    let scan = || on_record(Script::Copy, "read 1 99 redfence:cursor:0");
+    let scan = || on_record(Script::Copy, "read 1 99 redfence:cursor:7");
     vec![
         vec![
             claim(),

@@ -49,19 +49,23 @@ local function add(name)
 end
 
 -- The index keeps the names of expired keys. SCAN returns only keys that exist, including those that the ACL denies,
--- so a read that meets a denied name begins again with SCAN. Returns a page, or false if SCAN is denied too.
+-- so a read that meets a denied name begins again with SCAN. Returns a page, or false if SCAN or INFO is denied.
+-- A cursor names its incarnation, because a node whose restarts are trusted keeps its vote but not its order of keys.
 local CURSOR = 'redfence:cursor:'
 local function scan(cursor)
   local page = redis.pcall('SCAN', cursor, 'COUNT', count)
-  if page.err then return false end
+  if page.err or not life then return false end
   entries = {}
   for _, name in ipairs(page[2]) do
     local rank = redis.pcall('ZRANK', INDEX, name)
     if type(rank) == 'table' or rank and not add(name) then unreadable() end
   end
-  return {quarantine, page[1] ~= '0' and CURSOR .. page[1], entries}
+  return {quarantine, page[1] ~= '0' and CURSOR .. page[1] .. ' ' .. life, entries}
 end
-if string.sub(after, 1, #CURSOR) == CURSOR then return scan(string.sub(after, #CURSOR + 1)) end
+if string.sub(after, 1, #CURSOR) == CURSOR then
+  local cursor, incarnation = string.match(after, '(%d+) (.*)')
+  return incarnation == life and scan(cursor)
+end
 
 if after ~= '' then
   first = redis.call('ZRANK', INDEX, after)
