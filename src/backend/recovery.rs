@@ -5,7 +5,7 @@ use super::redlock::{JoinStep, Wish};
 use crate::lease::Inspection;
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeError, Report};
-use crate::proto::NodeId;
+use crate::proto::evidence::Source;
 use crate::proto::join::JoinOutcome;
 
 /// A valid resource name, for probes that are about the nodes.
@@ -47,14 +47,9 @@ impl Backend {
         }
     }
 
-    /// Probes the nodes. The result tells whether a node's key, or its absence, counts in a report.
-    pub(crate) async fn evidence(&self) -> impl Fn(NodeId, bool) -> bool + use<> {
-        let (sources, mutants) = match self.as_redlock() {
-            Some(redlock) => (redlock.cluster.sources().await, redlock.cluster.settings.mutants),
-            None => Default::default(),
-        };
-        move |node: NodeId, has_key| {
-            sources.get(node.index()).is_none_or(|source| source.is_conclusive(has_key, mutants))
-        }
+    /// What a report may conclude from each Redis node's keys. Empty on the other back ends.
+    pub(crate) async fn sources(&self) -> Vec<Source> {
+        let Some(redlock) = self.as_redlock() else { return Vec::new() };
+        redlock.cluster.sources().await
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Label;
+use crate::proto::evidence::Source;
 use crate::proto::message::Record;
 use crate::proto::replication::Wait;
 
@@ -37,8 +38,8 @@ pub struct Inspection {
     pub waiters: Vec<Waiter>,
     /// The server behind a Redis node.
     pub server: Option<Server>,
-    /// Whether `holder` counts for or against any owner. It does not at a node that may have lost data.
-    pub(crate) is_conclusive: bool,
+    /// Whether `holder` counts for or against an owner.
+    pub(crate) source: Source,
 }
 
 /// The Redis server that answered for a node.
@@ -111,7 +112,7 @@ impl Inspection {
             rejoining: false,
             waiters: Vec::new(),
             server: None,
-            is_conclusive: true,
+            source: Source::Voter,
         }
     }
 }

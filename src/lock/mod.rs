@@ -192,8 +192,8 @@ impl DistributedLock {
     /// ```
     pub async fn list(&self) -> Listing {
         let backend = &self.inner.backend;
-        let (is_conclusive, told) = futures_util::future::join(backend.evidence(), backend.list()).await;
-        Listing::of(told, is_conclusive, self.quorum())
+        let (sources, told) = futures_util::future::join(backend.sources(), backend.list()).await;
+        Listing::of(told, &sources, self.quorum())
     }
 
     /// Releases a lock by its owner value: for scripts, and after a crash. Prefer

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeError, NodeReport, Report};
 use crate::lease::{Inspection, Label, Waiter};
+use crate::proto::evidence::Source;
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Quorum};
 
 /// Whether a lock is held, according to the nodes that replied.
@@ -75,7 +76,7 @@ impl Overview {
         }
         let others = seen.count(|answer| matches!(answer, Err(NodeError::NotALock(_))));
         let unknown =
-            seen.count(Result::is_err) - others + known().filter(|node| !node.is_conclusive).count();
+            seen.count(Result::is_err) - others + known().filter(|node| !node.source.refutes()).count();
         // A copy that could belong to several owners counts for each of them.
         if holders.len() > 1
             && let Some(shared) = holders.remove(Owner::CONFLICT.to_string().as_str())
@@ -83,9 +84,17 @@ impl Overview {
             holders.values_mut().for_each(|keys| keys.extend(&shared));
         }
         let lives = |keys: &[&Inspection]| -> Vec<_> {
-            keys.iter().filter(|key| key.is_conclusive).map(|key| key.remaining.unwrap_or(NO_TTL)).collect()
+            keys.iter()
+                .filter(|key| key.source.confirms())
+                .map(|key| key.remaining.unwrap_or(NO_TTL))
+                .collect()
         };
-        let counts: Vec<_> = holders.iter().map(|(owner, keys)| (*owner, lives(keys).len())).collect();
+        let may_hold = |keys: &[&Inspection]| {
+            quorum.is_reached_by(unknown + keys.iter().filter(|key| key.source.refutes()).count())
+        };
+        let hopeless = holders.iter().filter(|(_, keys)| !may_hold(keys));
+        let leftovers: Vec<_> = hopeless.map(|(owner, _)| (*owner).to_owned()).collect();
+        let owners = holders.len();
         let most_keys = holders.into_iter().max_by_key(|(_, keys)| (lives(keys).len(), keys.len()));
         let (holder, keys) = most_keys.map_or((None, Vec::new()), |(owner, keys)| (Some(owner), keys));
         let (held_on, mut lives) = (keys.len(), lives(&keys));
@@ -93,7 +102,7 @@ impl Overview {
         let state = match lives.len() {
             _ if others > quorum.spare() => LockState::NotALock,
             keys if quorum.is_reached_by(keys) => LockState::Held,
-            keys if quorum.is_reached_by(keys + unknown) => LockState::Unknown,
+            _ if may_hold(&[]) || leftovers.len() < owners => LockState::Unknown,
             _ => LockState::Free,
         };
         // The quorum is gone when the shortest of its lives ends.
@@ -101,8 +110,6 @@ impl Overview {
         // An attempt under way is no holder yet.
         let labelled = known().filter(|node| state == LockState::Held && node.holder.as_deref() == holder);
         let label = labelled.filter_map(|node| node.label.clone()).max_by_key(|label| label.since);
-        let hopeless = counts.into_iter().filter(|(_, keys)| !quorum.is_reached_by(keys + unknown));
-        let leftovers = hopeless.map(|(owner, _)| owner.to_owned()).collect();
         let waiters = waiters(known());
         Self { state, holder: holder.map(str::to_owned), held_on, remaining, label, leftovers, waiters }
     }
@@ -141,7 +148,7 @@ pub struct Listing {
 impl Listing {
     pub(super) fn of(
         told: Report<Result<Vec<(String, Inspection)>, NodeError>>,
-        is_conclusive: impl Fn(NodeId, bool) -> bool,
+        sources: &[Source],
         quorum: Quorum,
     ) -> Self {
         let mut seen = BTreeMap::<String, Vec<(NodeId, Inspection)>>::new();
@@ -159,7 +166,13 @@ impl Listing {
                 known.iter().map(|(node, _)| *node).chain(failed.iter().map(|line| line.node)).collect();
             let free = quorum.all().without(covered).iter().map(|node| (node, Inspection::free()));
             let known = known.into_iter().chain(free).map(|(node, lock)| {
-                (node, Ok(Inspection { is_conclusive: is_conclusive(node, lock.holder.is_some()), ..lock }))
+                (
+                    node,
+                    Ok(Inspection {
+                        source: sources.get(node.index()).copied().unwrap_or(Source::Voter),
+                        ..lock
+                    }),
+                )
             });
             let silent = failed.iter().map(|line| (line.node, Err(line.answer.clone())));
             let line = |(node, answer)| NodeReport { node, address: String::new(), answer };
@@ -261,12 +274,20 @@ mod tests {
 
     #[test]
     fn r27_the_key_of_a_non_voter_counts_neither_for_nor_against_an_owner() {
-        let dump = |owner| held(owner, 1).map(|key| Inspection { is_conclusive: false, ..key });
+        let dump = |owner| held(owner, 1).map(|key| Inspection { source: Source::NonVoter, ..key });
         for owner in ["a", "ended"] {
             let seen = overview([dump(owner), held("a", 1), free()]);
             assert_eq!((seen.state, seen.holder.as_deref()), (LockState::Unknown, Some("a")));
             assert!(!seen.leftovers.contains(&"a".to_owned()));
         }
+    }
+
+    #[test]
+    fn the_key_of_a_node_in_quarantine_counts_only_for_its_owner() {
+        let copy = |owner| held(owner, 1).map(|key| Inspection { source: Source::Quarantined, ..key });
+        assert_eq!(overview([copy("a"), held("a", 1), free()]).state, LockState::Held);
+        let seen = overview([copy("ended"), held("a", 1), free()]);
+        assert_eq!((seen.state, seen.leftovers), (LockState::Unknown, vec!["ended".to_owned()]));
     }
 
     #[test]
@@ -281,8 +302,7 @@ mod tests {
         let lock = |owner| vec![("jobs/1".to_owned(), held(owner, 5).unwrap())];
         let told = [Ok(lock("a")), Err(NodeError::Denied(String::new())), Ok(Vec::new())];
         let line = |(i, answer)| NodeReport { node: NodeId::new(i), address: i.to_string(), answer };
-        let listing =
-            Listing::of(told.into_iter().enumerate().map(line).collect(), |_, _| true, Quorum::of(3));
+        let listing = Listing::of(told.into_iter().enumerate().map(line).collect(), &[], Quorum::of(3));
         assert_eq!(listing.locks["jobs/1"].state, LockState::Unknown);
         assert_eq!(listing.failed.len(), 1);
     }

@@ -1,7 +1,5 @@
 //! What a report may conclude from the lock key that it has read at one node (`R27`).
 
-use crate::mutant::{Mutants, mutated};
-
 /// Whether a node has its latest data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Source {
@@ -14,12 +12,13 @@ pub enum Source {
 }
 
 impl Source {
-    /// Whether the key, or its absence, counts for or against any owner. Otherwise the node counts as silent.
-    pub fn is_conclusive(self, has_key: bool, mutants: Mutants) -> bool {
-        match self {
-            Self::Voter => true,
-            Self::Quarantined => has_key,
-            Self::NonVoter => has_key && mutated!(mutants, NonVoterRefutes),
-        }
+    /// Whether the node's key counts towards its owner's quorum.
+    pub fn confirms(self) -> bool {
+        self != Self::NonVoter
+    }
+
+    /// Whether the node counts against every owner whose key it lacks. Otherwise it counts as silent.
+    pub fn refutes(self) -> bool {
+        self == Self::Voter
     }
 }

@@ -16,7 +16,7 @@ pub enum Command {
         /// What the node records of the membership, if the step changes its epoch.
         seating: Option<Seating>,
     },
-    /// List the next entries in the order of their keys. Fails unless the node is as the run left it.
+    /// List the next entries. Fails unless the node is as the run left it.
     Read {
         /// The epoch of the run.
         epoch: u64,

@@ -126,6 +126,7 @@ impl Survey {
         let is_unused =
             self.those(|probe| probe.record.high.is_some()).is_empty() && self.next_quarantine().is_zero();
         match &self.probes[node.index()] {
+            _ if mutated!(self.settings.plan.mutants, NonVoterRefutes) => Source::Voter,
             _ if is_unused && self.replaced().is_empty() => Source::Voter,
             Some(Probe { quarantine: 0, .. }) if self.voters().contains(node) => Source::Voter,
             _ if self.voters().contains(node) => Source::Quarantined,

@@ -136,7 +136,11 @@ impl<const MAX: usize> ReleasePhase<MAX> {
                 self.absent.remove(node);
             }
             Reply::NotMine if late => self.straggler(facts, node, out),
-            Reply::NotMine if self.released.contains(node) => {}
+            Reply::NotMine if self.released.contains(node) => {
+                if self.rounds >= DOUBTS {
+                    self.certain.insert(node);
+                }
+            }
             // Our earlier release may have been the one that did it.
             Reply::NotMine if self.unsure.contains(node) && facts.signed.contains(node) => {
                 self.released.insert(node);

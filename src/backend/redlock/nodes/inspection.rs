@@ -52,9 +52,7 @@ impl Cluster {
                 }
                 Ok(Inspection {
                     rejoin_in,
-                    is_conclusive: self
-                        .source(&survey, node)
-                        .is_conclusive(seen.holder.is_some(), self.settings.mutants),
+                    source: self.source(&survey, node),
                     rejoining: probe.quarantine > 0 || probe.record.joining.is_some(),
                     ..seen
                 })
