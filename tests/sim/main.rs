@@ -5,6 +5,7 @@
 //! or of right and wrong. `swarm` draws a whole run from one seed and does it. `judge` looks at the
 //! log afterwards: the same rules that judge the model, and whether the machine and the nodes did
 //! what `proto` says. `sweep` does many seeds and adds up. `scripted` has runs that are written.
+//! `progress` draws a second run from each seed, in which no key expires.
 //! `docs/testing.md` explains how to run and to replay.
 
 mod counterexamples;
@@ -13,6 +14,7 @@ mod election;
 mod judge;
 mod mutants;
 mod primitives;
+mod progress;
 mod recovery;
 mod scripted;
 mod stage;
@@ -123,6 +125,7 @@ fn a_sweep_finds_nothing_wrong_and_meets_every_mark() {
     summary.assert_clean();
     let ran = [summary.promises, summary.revoked, summary.copied, summary.batched];
     assert!(!ran.contains(&0), "a mechanism never ran");
+    assert!(summary.progress.episodes.keys().eq(&progress::Episode::ALL), "an episode never ran");
     let mut missing = summary.missing();
     if asked.is_none() {
         missing.retain(|mark| !RARE.contains(mark));

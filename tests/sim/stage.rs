@@ -31,7 +31,7 @@ pub(crate) struct Stage {
     clients: u8,
 }
 
-/// A client, alone on its host.
+/// A client and its host.
 #[derive(Clone)]
 pub(crate) struct Client {
     pub(crate) host: Host,
@@ -72,8 +72,15 @@ impl Stage {
 
     /// The same with a mutant in the clients and the nodes.
     pub(crate) fn mutated(nodes: usize, clients: usize, mutants: Mutants) -> Self {
+        let tick = Duration::from_millis(5);
+        let mut shape = Shape { nodes, tick, latency: tick, ..shape(clients, 1_000, 500) };
+        shape.lock.mutants = mutants;
+        Self::shaped(shape)
+    }
+
+    pub(crate) fn shaped(shape: Shape) -> Self {
         let (orders, queues): (Vec<_>, Vec<_>) =
-            (0..clients).map(|_| mpsc::unbounded_channel::<Order>()).unzip();
+            (0..shape.workers).map(|_| mpsc::unbounded_channel::<Order>()).unzip();
         let queues = RefCell::new(queues.into_iter().map(Some).collect::<Vec<_>>());
         #[expect(clippy::arc_with_non_send_sync, reason = "a world runs on one thread")]
         let job: Job = Arc::new(move |mut worker| {
@@ -85,16 +92,22 @@ impl Stage {
                 }
             })
         });
-        let tick = Duration::from_millis(5);
-        let mut shape = Shape { nodes, tick, latency: tick, ..shape(clients, 1_000, 500) };
-        shape.lock.mutants = mutants;
         Self { world: World::new(shape, &job), orders, clients: 0 }
     }
 
     /// A client on the next free host. It has the default settings, apart from those of `configure`.
     pub(crate) fn client(&mut self, configure: impl FnOnce(LockBuilder) -> LockBuilder + 'static) -> Client {
-        let (host, orders) = (Host::Worker(self.clients), self.orders[usize::from(self.clients)].clone());
         self.clients += 1;
+        self.client_on(self.clients - 1, configure)
+    }
+
+    /// The same on a given host.
+    pub(crate) fn client_on(
+        &mut self,
+        index: u8,
+        configure: impl FnOnce(LockBuilder) -> LockBuilder + 'static,
+    ) -> Client {
+        let (host, orders) = (Host::Worker(index), self.orders[usize::from(index)].clone());
         let caller = order(&orders, |worker| {
             let locks = configure(worker.recorded_client()).build().expect("valid settings");
             std::future::ready(Caller::new(worker, locks))
@@ -156,9 +169,7 @@ impl Stage {
     #[track_caller]
     pub(crate) fn assert_safe(self) {
         let tail = self.world.tail();
-        let findings = judge::judge(&self.world.log.take(), &self.world);
-        let violations = findings.violations.iter().map(ToString::to_string);
-        let wrong: Vec<_> = violations.chain(findings.exposed).chain(findings.problems).collect();
+        let wrong = judge::judge(&self.world.log.take(), &self.world).wrong();
         assert!(wrong.is_empty(), "{tail}\n{wrong:#?}");
     }
 

@@ -1,5 +1,6 @@
 //! Many seeds, on all cores, added up.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::io::{IsTerminal, Write as _};
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use redfence_proto::mutant::Mutants;
 use redfence_testing::marks::Mark;
 
+use crate::progress;
 use crate::swarm::Run;
 use crate::swarm::draw::{Drawn, Strategy};
 use crate::timeline::MUTUAL_EXCLUSION;
@@ -58,6 +60,7 @@ pub(crate) struct Summary {
     /// Runs that lost updates, and how many.
     pub(crate) losing_runs: u64,
     pub(crate) lost: i64,
+    pub(crate) progress: progress::Totals,
     /// Seeds that failed, and what there is to say.
     pub(crate) failures: BTreeMap<u64, String>,
 }
@@ -99,14 +102,14 @@ impl Sweep {
                             return;
                         }
                         let failed = self.one(seed, &summary);
-                        if failed && self.hasty {
+                        if failed.is_some() && self.hasty {
                             next.store(self.seeds.end, Ordering::Relaxed);
                         }
                         if self.progress {
                             lock(&summary).report(begun, &self.seeds);
                         }
-                        if failed && self.progress {
-                            eprintln!("failed; {}", replay(seed, self.strategy));
+                        if let Some(replay) = failed.filter(|_| self.progress) {
+                            eprintln!("failed; {replay}");
                         }
                     }
                 });
@@ -117,26 +120,40 @@ impl Sweep {
         summary
     }
 
-    /// One seed; true if it failed.
-    fn one(&self, seed: u64, summary: &Mutex<Summary>) -> bool {
+    /// Runs one seed. If it fails, returns the command that replays it.
+    fn one(&self, seed: u64, summary: &Mutex<Summary>) -> Option<String> {
         let mut drawn = Drawn::new(seed, self.strategy);
         drawn.shape.lock.mutants = self.mutants;
         // A panic, of our assertions or of turmoil's, is a finding like any other, and needs its
         // seed.
         let run = std::panic::catch_unwind(|| crate::swarm::run(&drawn));
+        let second = (self.strategy == Strategy::Fenced)
+            .then(|| std::panic::catch_unwind(|| progress::run(seed, self.mutants)));
         let mut summary = lock(summary);
         match run {
             Ok(run) => summary.add(seed, &run),
             Err(panic) => {
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
-                summary
-                    .failures
-                    .insert(seed, format!("panicked: {text}\n{drawn}\n{}", replay(seed, self.strategy)));
+                let text = format!("{}{drawn}\n{}", panicked(&*panic), replay(seed, self.strategy));
+                summary.failures.insert(seed, text);
             }
         }
-        summary.failures.contains_key(&seed)
+        let failure = second.and_then(|second| match second {
+            Ok(run) => {
+                summary.progress.add(&run.totals);
+                (!run.wrong.is_empty()).then(|| run.to_string())
+            }
+            Err(panic) => Some(panicked(&*panic)),
+        });
+        if let Some(text) = failure {
+            summary.failures.entry(seed).or_insert(text + &progress::replay(seed));
+        }
+        summary.failures.get(&seed)?.lines().last().map(str::to_owned)
     }
+}
+
+fn panicked(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    format!("panicked: {}\n", text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic"))
 }
 
 fn lock(summary: &Mutex<Summary>) -> std::sync::MutexGuard<'_, Summary> {
@@ -298,6 +315,9 @@ impl fmt::Display for Summary {
         writeln!(f, "  {} runs lost updates: {} in all", self.losing_runs, self.lost)?;
         for (hardships, (runs, losing)) in &self.worlds {
             writeln!(f, "    {losing} of {runs} with {hardships}")?;
+        }
+        if self.strategy == Some(Strategy::Fenced) {
+            self.progress.fmt(f)?;
         }
         write!(f, "  failures: {}", self.failures.len())
     }

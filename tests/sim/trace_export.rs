@@ -141,6 +141,7 @@ impl Exporter<'_> {
             What::Crashed => self.fault(*at, *host, "crashes"),
             What::Wiped => self.fault(*at, *host, "has lost its data"),
             What::TurnedBack => self.fault(*at, *host, "has older data"),
+            What::CopyOf(_) => self.fault(*at, *host, "starts as a copy"),
             What::Evicted { lock, record } => {
                 let text = match (lock, record) {
                     (Some(_), true) => "drops a lock and its record",

@@ -56,6 +56,12 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
+    /// Everything that is wrong with a run whose faults excuse nothing.
+    pub(crate) fn wrong(self) -> Vec<String> {
+        let violations = self.violations.iter().map(|found| format!("{}: {found}", found.property()));
+        violations.chain(self.exposed).chain(self.problems).collect()
+    }
+
     /// How often each property was broken.
     pub(crate) fn by_property(&self) -> BTreeMap<&'static str, u64> {
         let mut count = BTreeMap::new();

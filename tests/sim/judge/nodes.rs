@@ -34,6 +34,8 @@ struct Node {
     saved: Keyspace,
     /// The record belongs to another life of the server.
     restarted: bool,
+    /// If it is a copy: the first server of its node.
+    origin: Option<Host>,
     scripts: HashSet<Script>,
     /// Read and not answered: what the answer must be.
     expected: BTreeMap<(u64, u64), Expected>,
@@ -61,13 +63,21 @@ pub(crate) struct Nodes {
     mutants: Mutants,
     quorum: Quorum,
     joins: Joins,
+    /// For the first server of each node: the server of that node that was admitted last.
+    admitted: BTreeMap<Host, Host>,
 }
 
 impl Nodes {
     /// Those of a world that has not begun.
     pub(crate) fn of(world: &World) -> Self {
         let quorum = Quorum::of(world.shape.nodes);
-        Self { nodes: BTreeMap::new(), mutants: world.shape.lock.mutants, quorum, joins: Joins::default() }
+        Self {
+            nodes: BTreeMap::new(),
+            mutants: world.shape.lock.mutants,
+            quorum,
+            joins: Joins::default(),
+            admitted: BTreeMap::new(),
+        }
     }
 
     /// What a node keeps about a resource: its record, the number, and the lock key.
@@ -83,6 +93,11 @@ impl Nodes {
         voting.map(|(host, node)| (*host, &node.data))
     }
 
+    /// Whether another server of the same node was admitted after this one.
+    pub(super) fn is_replaced(&self, host: Host) -> bool {
+        self.admitted.get(&self.nodes[&host].origin.unwrap_or(host)).is_some_and(|latest| *latest != host)
+    }
+
     pub(crate) fn see(&mut self, entry: &Entry, findings: &mut Findings) {
         let Entry { host: host @ Host::Node(_), what, at } = entry else { return };
         let node = self.nodes.entry(*host).or_default();
@@ -91,6 +106,9 @@ impl Nodes {
                 None => {
                     let Some(step) = node.read(served, self.mutants, findings) else { return };
                     findings.batched += u64::from(served.is_batched());
+                    if step.before.record.epoch.is_none() && step.after.record.epoch.is_some() {
+                        self.admitted.insert(node.origin.unwrap_or(*host), *host);
+                    }
                     let wrong = votes::at_one_node(&step);
                     let run = self.joins.see(self.quorum, *host, served, &step);
                     let told = |text| format!("{host} at {at}us, {:?}: {text}", served.call);
@@ -110,6 +128,11 @@ impl Nodes {
                 node.saved = node.data.clone();
             }
             What::TurnedBack => node.data = node.saved.clone(),
+            What::CopyOf(original) => {
+                let Node { data, origin, .. } = &self.nodes[original];
+                let (data, origin) = (data.clone(), origin.or(Some(*original)));
+                self.nodes.insert(*host, Node { data, origin, restarted: true, ..Node::default() });
+            }
             What::Crashed => {
                 node.expected.clear();
                 node.scripts.clear();

@@ -160,10 +160,15 @@ impl<'a> Protection<'a> {
         }
     }
 
-    /// The voters that pass the test, if they form a quorum.
+    /// The voters that pass the test, if they form a quorum. A join can unite voters of different epochs, but
+    /// a replaced server counts only in the epoch that it has.
     fn quorum_that(&self, nodes: &Nodes, test: impl Fn(Host, &Keyspace) -> bool) -> Option<Vec<Host>> {
-        let found: Vec<_> =
-            nodes.voters().filter(|(node, data)| test(*node, data)).map(|(node, _)| node).collect();
-        Quorum::of(self.world.shape.nodes).is_reached_by(found.len()).then_some(found)
+        let (mut current, mut by_epoch) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for (node, data) in nodes.voters().filter(|(node, data)| test(*node, data)) {
+            current.extend((!nodes.is_replaced(node)).then_some(node));
+            by_epoch.entry(data.record.epoch).or_default().push(node);
+        }
+        let quorum = Quorum::of(self.world.shape.nodes);
+        [current].into_iter().chain(by_epoch.into_values()).find(|found| quorum.is_reached_by(found.len()))
     }
 }

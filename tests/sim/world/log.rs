@@ -48,6 +48,8 @@ pub(crate) enum What {
     Saved(u64),
     /// A node has the data that were copied last.
     TurnedBack,
+    /// A new server starts with the current data of this one.
+    CopyOf(Host),
     /// A node has read a member of a batch, and done nothing for it.
     Declined(Box<Served>),
     /// A node has read a request of ours, and will answer this.
@@ -187,6 +189,12 @@ impl Log {
         std::mem::take(&mut self.inner().entries)
     }
 
+    /// The last entries, one on each line.
+    pub(super) fn tail(&self, last: usize) -> String {
+        let entries = &self.inner().entries;
+        entries[entries.len().saturating_sub(last)..].iter().map(|entry| format!("{entry}\n")).collect()
+    }
+
     /// How many entries there are.
     pub(crate) fn len(&self) -> usize {
         self.inner().entries.len()
@@ -249,6 +257,7 @@ impl fmt::Display for Entry {
             What::Muffled(how) => write!(f, "! a notification of it: {how:?}"),
             What::Saved(_) => f.write_str("its data are copied"),
             What::TurnedBack => f.write_str("! has older data"),
+            What::CopyOf(original) => write!(f, "! starts as a copy of {original}"),
             What::Served(served) => write!(f, "{served}"),
             What::Declined(served) => write!(f, "{served}, and declines it"),
             What::Touched(millis) => write!(f, "reads a command of the client's own, its clock {millis}ms"),

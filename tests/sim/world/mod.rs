@@ -7,6 +7,7 @@
 pub(crate) mod call;
 pub(crate) mod capture;
 pub(crate) mod clock;
+mod copies;
 mod links;
 pub(crate) mod log;
 pub(crate) mod memory;
@@ -425,6 +426,11 @@ impl World {
         self.votes.all()[usize::from(index)].epoch.is_some()
     }
 
+    /// The epoch that each server has shown last.
+    pub(crate) fn epochs(&self) -> Vec<Option<u64>> {
+        self.votes.all().iter().map(|vote| vote.epoch).collect()
+    }
+
     /// What becomes of the notifications of a node from now on.
     pub(crate) fn muffle(&mut self, index: u8, muffle: Option<Muffled>) {
         self.fault(
@@ -504,9 +510,7 @@ impl World {
 
     /// The last `REDFENCE_SIM_LAST` entries of the log, for the message of a failure.
     pub(crate) fn tail(&self) -> String {
-        let entries = self.log.collect(|entry| Some(entry.clone()));
-        let last = crate::number("REDFENCE_SIM_LAST").unwrap_or(40);
-        entries[entries.len().saturating_sub(last)..].iter().map(|entry| format!("{entry}\n")).collect()
+        self.log.tail(crate::number("REDFENCE_SIM_LAST").unwrap_or(40))
     }
 
     /// Writes to the log that something was done to a host.

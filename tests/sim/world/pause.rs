@@ -62,6 +62,8 @@ struct Inner {
     connections: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
     /// For each address: whether a firewall rejects what is sent to it.
     refusals: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
+    /// Addresses that lead to another server than the one they name.
+    routes: Mutex<BTreeMap<String, String>>,
     odds: Mutex<(PauseOdds, fastrand::Rng)>,
     clock: Option<HostClock>,
     on_pause: Box<dyn Fn(Pause) + Send + Sync>,
@@ -108,6 +110,7 @@ impl PauseSwitch {
             suspended: Mutex::default(),
             connections: Mutex::default(),
             refusals: Mutex::default(),
+            routes: Mutex::default(),
             odds,
             clock,
             on_pause,
@@ -162,6 +165,16 @@ impl PauseSwitch {
     pub(super) fn refusal(&self, address: &str) -> Arc<AtomicBool> {
         let mut refusals = self.0.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(refusals.entry(address.to_owned()).or_default())
+    }
+
+    pub(super) fn route(&self, address: String, server: String) {
+        self.0.routes.lock().unwrap_or_else(PoisonError::into_inner).insert(address, server);
+    }
+
+    /// The server that a new connection to this address reaches.
+    pub(super) fn resolve(&self, address: &str) -> String {
+        let routes = self.0.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        routes.get(address).map_or(address, String::as_str).to_owned()
     }
 
     fn spans(&self) -> std::sync::MutexGuard<'_, Vec<(u64, u64)>> {

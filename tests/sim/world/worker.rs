@@ -35,7 +35,7 @@ impl Connector for Roads {
             if self.0.refusal(address).load(Ordering::Relaxed) {
                 return Err(std::io::ErrorKind::ConnectionRefused.into());
             }
-            let stream = TcpStream::connect(address).await?;
+            let stream = TcpStream::connect(self.0.resolve(address)).await?;
             Ok(Box::new(PausableStream::to(address, stream, &self.0)) as Box<dyn ByteStream>)
         })
     }

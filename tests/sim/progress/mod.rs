@@ -1,0 +1,127 @@
+//! The second run of every seed, whose TTLs are so long that no key expires.
+//!
+//! `episodes` injects faults, `moves` copies servers, and `property` checks progress once the faults have
+//! stopped. The judge then checks the log as it does for any run. Clocks are exact and no client dies, so it
+//! excuses nothing.
+
+mod episodes;
+mod fleet;
+mod moves;
+mod property;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use redfence_proto::mutant::Mutants;
+
+use crate::judge;
+pub(crate) use episodes::Episode;
+use fleet::Fleet;
+
+/// A finished run.
+pub(crate) struct Run {
+    pub(crate) wrong: Vec<String>,
+    pub(crate) totals: Totals,
+    pub(crate) hash: u64,
+    /// The settings and the end of the log.
+    tail: String,
+}
+
+/// The figures of one or more runs.
+#[derive(Default)]
+pub(crate) struct Totals {
+    pub(crate) episodes: BTreeMap<Episode, u64>,
+    /// Released locks that were granted again.
+    granted: u64,
+    /// The longest time from the end of the faults to a change of epoch.
+    last_epoch: Duration,
+    /// The longest wait for a released lock.
+    last_grant: Duration,
+}
+
+pub(crate) fn run(seed: u64, mutants: Mutants) -> Run {
+    let mut fleet = Fleet::new(seed, mutants);
+    let mut totals = Totals::default();
+    let episodes = Episode::draw(&mut fleet.dice);
+    for episode in &episodes {
+        *totals.episodes.entry(*episode).or_default() += 1;
+        episode.play(&mut fleet);
+    }
+    let stalls = property::check(&mut fleet, &mut totals);
+    let world = &fleet.stage.world;
+    let (hash, tail) = (world.log.hash(), format!("{:?}\n{episodes:?}\n{}", world.shape, world.tail()));
+    let mut wrong = judge::judge(&world.log.take(), world).wrong();
+    wrong.extend(world.log.restless().map(|host| format!("{host} does not come to rest")));
+    wrong.extend(stalls);
+    Run { wrong, totals, hash, tail }
+}
+
+/// The command that repeats a run.
+pub(crate) fn replay(seed: u64) -> String {
+    format!("replay: REDFENCE_SIM_SEED={seed} cargo test --test sim -- one_progress_run --nocapture")
+}
+
+impl fmt::Display for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.tail)?;
+        self.wrong.iter().try_for_each(|wrong| writeln!(f, "WRONG: {wrong}"))
+    }
+}
+
+impl Totals {
+    pub(crate) fn add(&mut self, other: &Self) {
+        for (episode, count) in &other.episodes {
+            *self.episodes.entry(*episode).or_default() += count;
+        }
+        self.granted += other.granted;
+        self.last_epoch = self.last_epoch.max(other.last_epoch);
+        self.last_grant = self.last_grant.max(other.last_grant);
+    }
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { episodes, granted, last_epoch, last_grant } = self;
+        writeln!(f, "  progress runs: {episodes:?}")?;
+        writeln!(f, "    epochs settled within {last_epoch:.1?}")?;
+        writeln!(f, "    {granted} released locks were granted within {last_grant:.1?}")
+    }
+}
+
+/// Replays `REDFENCE_SIM_SEED` and prints its last `REDFENCE_SIM_LAST` events.
+#[test]
+fn one_progress_run() {
+    let asked = crate::number("REDFENCE_SIM_SEED");
+    let run = run(asked.unwrap_or(0), Mutants::NONE);
+    if asked.is_some() {
+        eprintln!("{run}{}", run.totals);
+    }
+    assert_eq!(run.wrong, Vec::<String>::new());
+}
+
+#[test]
+fn a_seed_determines_its_progress_run() {
+    for seed in 0..3 {
+        assert_eq!(run(seed, Mutants::NONE).hash, run(seed, Mutants::NONE).hash, "seed {seed}");
+    }
+}
+
+/// Takes `REDFENCE_SIM_FROM` and `REDFENCE_SIM_SEEDS`, as the whole sweep does.
+#[test]
+#[ignore = "a part of the sweep; run it alone to cover more seeds"]
+fn only_progress_runs() {
+    let from = crate::number("REDFENCE_SIM_FROM").unwrap_or(0);
+    let seeds = from..from + crate::number("REDFENCE_SIM_SEEDS").unwrap_or(crate::QUICK);
+    let (mut totals, mut failed) = (Totals::default(), Vec::new());
+    for seed in seeds {
+        let run = run(seed, Mutants::NONE);
+        totals.add(&run.totals);
+        if let Some(wrong) = run.wrong.first() {
+            eprintln!("seed {seed}, {:?}: {wrong}", run.totals.episodes.keys());
+            failed.push(seed);
+        }
+    }
+    eprintln!("{totals}");
+    assert!(failed.is_empty(), "seeds that failed: {failed:?}\n{}", replay(failed[0]));
+}
