@@ -8,6 +8,7 @@
 //! `progress` draws a second run from each seed, in which no key expires.
 //! `docs/testing.md` explains how to run and to replay.
 
+mod by_owner;
 mod counterexamples;
 mod deadlines;
 mod election;
@@ -16,6 +17,7 @@ mod mutants;
 mod primitives;
 mod progress;
 mod recovery;
+mod retries;
 mod scripted;
 mod stage;
 mod swarm;
@@ -23,6 +25,7 @@ mod sweep;
 mod timeline;
 mod trace_export;
 mod two_holders;
+mod voided_grants;
 mod waiters;
 mod world;
 

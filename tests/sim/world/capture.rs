@@ -1,11 +1,11 @@
 //! A node's connection, listened to: which requests of ours it has read, when, and what it
 //! answered.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use redfence_proto::batch::{self, DECLINED};
@@ -152,6 +152,9 @@ fn notifications(bytes: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (messages, rest)
 }
 
+/// For each node: an error that replaces the reply to its next grant.
+pub(super) type GrantErrors = Arc<Mutex<BTreeMap<Host, &'static str>>>;
+
 /// What listens to all connections of one node.
 #[derive(Clone)]
 pub(super) struct Tap {
@@ -161,6 +164,7 @@ pub(super) struct Tap {
     pub(super) votes: Votes,
     pub(super) muffle: Muffle,
     pub(super) joiner: Joiner,
+    pub(super) grant_errors: GrantErrors,
 }
 
 /// A stream into a node, listened to.
@@ -233,6 +237,17 @@ impl<S> Capture<S> {
         }
     }
 
+    /// These replies with an injected error in place of the first, if one is due.
+    fn with_error(&self, replies: &[u8]) -> Option<Vec<u8>> {
+        let request = self.open.front()?.first()?.call.request()?;
+        if !matches!(request, Request::Acquire { .. }) || !matches!(replies.first(), Some(b'$' | b'*')) {
+            return None;
+        }
+        let error =
+            self.tap.grant_errors.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.tap.node)?;
+        Some([format!("-{error}\r\n").as_bytes(), &replies[Frame::parse(replies)?.1..]].concat())
+    }
+
     fn answered(&mut self, bytes: &[u8]) {
         for frame in self.answers.feed(bytes) {
             if matches!(frame, Frame::Push(_)) {
@@ -284,6 +299,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Capture<S> {
             || buf.windows(5).any(|bytes| bytes == b":-3\r\n")
         {
             this.offered(buf);
+        }
+        if let Some(bytes) = this.with_error(buf) {
+            let written = Pin::new(&mut this.stream).poll_write(cx, &bytes)?;
+            assert_eq!(written, Poll::Ready(bytes.len()), "the stream has room for the error");
+            this.answered(buf);
+            return Poll::Ready(Ok(buf.len()));
         }
         let muffled = this.tap.muffle.get();
         if muffled.is_none() && this.late.is_empty() {

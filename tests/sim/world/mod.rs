@@ -30,7 +30,7 @@ use redfence_proto::{NodeId, Owner};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::{TcpListener, TcpStream};
 
-use capture::{Capture, Muffle, Muffled, Tap};
+use capture::{Capture, GrantErrors, Muffle, Muffled, Tap};
 use clock::{EPOCH_MICROS, HostClock, TrueTime, WorkerClock, micros};
 use links::Straggle;
 use log::{Log, What};
@@ -138,6 +138,7 @@ pub(crate) struct World {
     muffles: Vec<Muffle>,
     /// Whoever is in the middle of a join.
     joiner: Joiner,
+    grant_errors: GrantErrors,
     /// The data that a node had once, if somebody has kept them.
     saved: BTreeMap<u8, Snapshot>,
     /// Nodes whose server goes on when they start again: only its connections were broken.
@@ -214,6 +215,7 @@ impl World {
             votes: Votes::default(),
             muffles: Vec::new(),
             joiner: Joiner::default(),
+            grant_errors: GrantErrors::default(),
             saved: BTreeMap::new(),
             unbroken: Arc::default(),
         };
@@ -262,6 +264,7 @@ impl World {
             votes: self.votes.clone(),
             muffle,
             joiner: Arc::clone(&self.joiner),
+            grant_errors: Arc::clone(&self.grant_errors),
         };
         let connections = Arc::new(AtomicU64::new(0));
         let unbroken = Arc::clone(&self.unbroken);
@@ -441,6 +444,12 @@ impl World {
             },
         );
         self.muffles[usize::from(index)].set(muffle);
+    }
+
+    /// A node executes its next grant or batch of grants, and then replies with this error.
+    pub(crate) fn fail_next_grant(&mut self, index: u8, error: &'static str) {
+        self.fault(Host::Node(index), format!("its next grant ends with {error}"));
+        self.grant_errors.lock().unwrap_or_else(PoisonError::into_inner).insert(Host::Node(index), error);
     }
 
     /// A firewall forgets the connection that a worker has to a node: it carries nothing any more,

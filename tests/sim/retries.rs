@@ -1,0 +1,60 @@
+//! Requests that a client repeats without its caller's knowledge.
+
+use redfence_proto::waitlist::scripts::LIST_PREFIX;
+
+use crate::stage::{SECOND, Stage};
+use crate::world::resp::Frame;
+use crate::world::{Host, World};
+
+const JOB: &str = "job";
+
+/// The resent grants find their own keys, which is no vote.
+#[test]
+fn a_single_attempt_is_repeated_after_its_grant_replies_are_lost() {
+    let mut stage = Stage::new(3, 1);
+    let client = stage.client(|builder| builder);
+    stage.warm(&client, SECOND);
+    stage.pass(SECOND * 2);
+    let call = client.start(async |caller| caller.locks.lock(JOB).max_attempts(1).acquire().await);
+    let mut first = None;
+    for node in 0..3 {
+        stage.world.slow(client.host, Host::Node(node), SECOND / 100);
+    }
+    for node in 0..3 {
+        stage.until("the key is set", |world| world.key(node, JOB).is_some());
+        first = stage.world.key(node, JOB).map(|(owner, _)| owner);
+        assert!(stage.world.forget_connection(client.host, Host::Node(node)));
+    }
+    let guard = stage.finish(&call).unwrap_or_else(|error| panic!("{error}\n{}", stage.world.tail()));
+    assert_ne!(Some(guard.owner()), first, "the second attempt has a new owner");
+    stage.call(&client, async |_| guard.release().await);
+    stage.pass(SECOND / 10);
+    assert_eq!([0, 1, 2].map(|node| stage.world.key(node, JOB)), [None; 3]);
+    stage.assert_safe();
+}
+
+/// The remaining life of the node's only wait list, in milliseconds.
+fn list_life(world: &World, node: u8) -> Option<i64> {
+    let list = world.command(node, &["KEYS", &format!("{LIST_PREFIX}*")]).words().pop()?;
+    let Frame::Int(life) = world.command(node, &["PTTL", &list]) else { panic!("PTTL returns a number") };
+    Some(life)
+}
+
+#[test]
+fn a_waiter_leaves_a_node_that_was_unreachable_when_it_gave_up() {
+    let mut stage = Stage::new(3, 2);
+    let [holder, waiter] = [(); 2].map(|()| stage.client(|builder| builder));
+    stage.call(&holder, async |caller| caller.acquire(JOB, SECOND * 30, SECOND).await).expect("free");
+    let call = waiter.start(async |caller| caller.locks.acquire_timeout(JOB, SECOND / 2).await.is_ok());
+    stage.until("the waiter is listed", |world| list_life(world, 0).is_some());
+    stage.pass(SECOND / 10);
+    stage.world.refuse(waiter.host, 0, true);
+    assert!(!stage.finish(&call));
+    stage.pass(SECOND / 2);
+    assert_eq!(list_life(&stage.world, 1), None);
+    assert!(list_life(&stage.world, 0) > Some(1_500), "the entry would outlast this run");
+
+    stage.world.refuse(waiter.host, 0, false);
+    assert!(stage.world.run_until(SECOND, |world| list_life(world, 0).is_none()), "the entry remains");
+    stage.assert_safe();
+}
