@@ -13,6 +13,7 @@ mod counterexamples;
 mod deadlines;
 mod election;
 mod judge;
+mod missing_leases;
 mod mutants;
 mod primitives;
 mod progress;

@@ -3,6 +3,7 @@
 
 use redfence_proto::mutant::Mutants;
 
+use crate::progress;
 use crate::swarm::draw::Strategy;
 use crate::sweep::Sweep;
 
@@ -35,6 +36,28 @@ fn a_sweep_finds_mutants() {
     for mutant in QUICK {
         let found = find(mutant, 60);
         assert!(found.is_some(), "{mutant} was not found in 60 seeds");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
+fn progress_runs_find_mutants() {
+    for (name, symptom) in [
+        ("same-generation", "are holders at the same time"),
+        ("resend-ignored", "is not granted"),
+        ("no-catch-up", "epochs still change"),
+        ("release-ignores-epoch", "is not granted"),
+    ] {
+        let mutants = Mutants::named(name).expect("a mutant");
+        let finds =
+            |seed: &u64| progress::run(*seed, mutants).wrong.iter().any(|wrong| wrong.contains(symptom));
+        let seed = (0..500).find(finds).unwrap_or_else(|| panic!("{name} was not found"));
+        assert_eq!(
+            progress::run(seed, Mutants::NONE).wrong,
+            Vec::<String>::new(),
+            "seed {seed} without {name}"
+        );
+        eprintln!("{name}: seed {seed}");
     }
 }
 

@@ -103,8 +103,10 @@ struct Run {
     claimed: BTreeSet<Host>,
     /// Nodes that it has looked at since all of them had taken its claim.
     looked: BTreeSet<Host>,
-    asked_to_rise: BTreeSet<Host>,
-    /// And the bound of all numbers that each of them told.
+    has_raised: bool,
+    /// Its position among the epochs, in the order in which they got their first voter.
+    rank: Option<usize>,
+    /// The nodes that were raised, each with the bound of its counters.
     raised: BTreeMap<Host, u64>,
 }
 
@@ -137,24 +139,31 @@ impl Joins {
             | Request::Admit { epoch, .. } => epoch,
             _ => return None,
         };
+        let ranked = self.0.values().filter(|run| run.rank.is_some()).count();
+        let left = before.record.epoch.and_then(|epoch| self.0.get(&epoch)?.rank);
         let run = self.0.entry(epoch).or_insert_with(|| Run { from: served.from, ..Run::default() });
         let entered = before.record.epoch != Some(epoch) && after.record.epoch == Some(epoch);
+        let is_known = run.from == served.from || run.rank.is_some();
+        if entered {
+            run.rank.get_or_insert(ranked);
+        }
         match request {
+            // Any client may let a voter catch up with an epoch that already has one.
+            Request::Raise { from, .. } if is_known => {
+                run.has_raised = true;
+                let again = entered && run.raised.insert(node, after.record.high.unwrap_or(0)).is_some();
+                first([
+                    (from == epoch, "a run takes an epoch that is in use"),
+                    (again, "a node was raised into one epoch twice"),
+                    (entered && left >= run.rank, "a node was raised into an earlier epoch"),
+                ])
+            }
             _ if run.from != served.from => Some("two runs have one epoch"),
             Request::Claim { .. } => {
-                if after.record.joining == Some(epoch) && run.asked_to_rise.is_empty() {
+                if after.record.joining == Some(epoch) && !run.has_raised {
                     run.claimed.insert(node);
                 }
                 None
-            }
-            Request::Raise { .. } => {
-                if entered {
-                    run.raised.insert(node, after.record.high.unwrap_or(0));
-                }
-                let again = !run.asked_to_rise.insert(node);
-                let used = before.record.epoch == Some(epoch);
-                let again = again.then_some("a run has asked a node twice to leave its epoch");
-                again.or(used.then_some("a run takes an epoch that is in use"))
             }
             Request::Begin { .. } => run.begins(all).err(),
             Request::Admit { floor, .. } if entered => run.admits(quorum, node, floor).err(),
@@ -177,7 +186,7 @@ impl Run {
         if !self.claimed.contains(&node) {
             return Err("a node was admitted that was not claimed before the others were raised");
         }
-        if self.asked_to_rise.is_empty() {
+        if !self.has_raised {
             return self.begins(quorum.nodes());
         }
         // Which of the raised nodes the run has heard is not known here: it must have heard a quorum.

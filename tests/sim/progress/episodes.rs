@@ -41,18 +41,19 @@ impl Episode {
     /// Restarts come late, because they spread a leftover key until it blocks its lock.
     pub(super) fn draw(dice: &mut fastrand::Rng) -> Vec<Self> {
         let early = [Self::SlowRelease, Self::ResentGrant, Self::Partition];
-        let mut episodes: Vec<_> = (0..dice.u8(1..=2)).filter_map(|_| dice.choice(early)).collect();
-        episodes.extend(match dice.u8(..8) {
-            0 => Some(Self::MoveOne),
-            1 => Some(Self::MoveAll),
+        let count = if dice.u8(..6) == 0 { 2 } else { 1 };
+        let mut episodes: Vec<_> = (0..count).filter_map(|_| dice.choice(early)).collect();
+        episodes.extend(match dice.u8(..20) {
+            0 | 1 => Some(Self::MoveOne),
+            2 => Some(Self::MoveAll),
             _ => None,
         });
-        episodes.extend(match dice.u8(..3) {
+        episodes.extend(match dice.u8(..6) {
             0 => Some(Self::RollingRestart),
-            1 => Some(Self::FullRestart),
+            1 | 2 => Some(Self::FullRestart),
             _ => None,
         });
-        episodes.extend((dice.u8(..4) == 0).then_some(Self::DifferentNodes));
+        episodes.extend((dice.u8(..5) == 0).then_some(Self::DifferentNodes));
         episodes
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use redfence::lock::ReleaseOutcome;
 use redfence::lock::clock::Clock;
 use redfence::{LockBuilder, LockGuard};
 use redfence_proto::Quorum;
@@ -53,7 +54,7 @@ impl Fleet {
     /// Returns once every client is connected to voting nodes.
     pub(super) fn new(seed: u64, mutants: Mutants) -> Self {
         let mut dice = fastrand::Rng::with_seed(seed ^ 0x7072_6f67);
-        let nodes = if dice.u8(..3) == 0 { 5 } else { 3 };
+        let nodes = if dice.u8(..4) == 0 { 5 } else { 3 };
         let (latency, node_timeout) = (TICK * dice.u32(1..=3), if dice.bool() { 500 } else { 1_500 });
         let mut shape = Shape { seed, nodes, tick: TICK, latency, ..shape(CLIENTS, 1, node_timeout) };
         (shape.lock.ttl, shape.lock.cap, shape.lock.mutants) = (TTL, CAP, mutants);
@@ -163,11 +164,27 @@ impl Fleet {
         }));
     }
 
+    /// The same with a portable lease, whose release the caller repeats while its outcome is unknown.
+    fn compete_portably(&mut self, client: usize, name: &str) {
+        let (name, hold) = (name.to_owned(), self.up_to(SECOND / 2));
+        self.calls.push(self.clients[client].start(async move |caller| {
+            let Ok(lease) = caller.locks.lock(&name).timeout(SECOND).acquire_portable().await else { return };
+            caller.clock.sleep(hold).await;
+            if !caller.release(&lease).await {
+                while lease.release().await.outcome == ReleaseOutcome::Unknown {
+                    caller.clock.sleep(SECOND).await;
+                }
+            }
+        }));
+    }
+
     /// Each client competes for the lock with a probability of one half.
     pub(super) fn contend(&mut self, name: &str) {
         for client in 0..CLIENTS {
-            if self.dice.bool() {
-                self.compete(client, name);
+            match self.dice.u8(..8) {
+                0 => self.compete_portably(client, name),
+                1..4 => self.compete(client, name),
+                _ => {}
             }
         }
     }

@@ -55,11 +55,11 @@ fn last_change_of_epoch(fleet: &mut Fleet) -> Duration {
     let elapsed = || Duration::from_micros(time.now() - start);
     let (mut epochs, mut changed) = (fleet.stage.world.epochs(), Duration::ZERO);
     for client in (0..CLIENTS).cycle() {
-        if changed > BOUND || elapsed() > changed + QUIET {
+        if changed > BOUND || elapsed() >= changed + QUIET {
             break;
         }
         fleet.touch(client);
-        fleet.stage.world.run_until(SECOND * 2 / 3, |world| {
+        fleet.stage.world.run_until(SECOND, |world| {
             if std::mem::replace(&mut epochs, world.epochs()) != epochs {
                 changed = elapsed();
             }

@@ -126,13 +126,13 @@ fn on_lock(script: Script, argv: &[&str]) -> Option<Operation> {
 
 fn on_node(argv: &[&str]) -> Option<Call> {
     Some(Call::Operation(Operation::Request(match *argv {
-        ["peek"] => return Some(Call::Peek),
-        [_] => Request::Greet { longest: Ttl::MIN },
-        [_, "claim", epoch, _] => Request::Claim { epoch: number(epoch)? },
-        [_, "begin", epoch, _] => Request::Begin { epoch: number(epoch)? },
-        [_, "raise", from, epoch, _] => Request::Raise { from: number(from)?, epoch: number(epoch)? },
-        [_, "forget", from, _] => Request::Forget { from: number(from)? },
-        [_, "admit", epoch, floor, cluster, nodes, longest, restarts, _] => {
+        ["peek"] | ["peek", "history"] => return Some(Call::Peek),
+        [_] | [_, "history"] => Request::Greet { longest: Ttl::MIN },
+        [_, "claim", epoch, ..] => Request::Claim { epoch: number(epoch)? },
+        [_, "begin", epoch, ..] => Request::Begin { epoch: number(epoch)? },
+        [_, "raise", from, epoch, ..] => Request::Raise { from: number(from)?, epoch: number(epoch)? },
+        [_, "forget", from, ..] => Request::Forget { from: number(from)? },
+        [_, "admit", epoch, floor, cluster, nodes, longest, restarts, ..] => {
             let terms = Terms {
                 cluster: number(cluster)?,
                 nodes: nodes.parse().ok()?,

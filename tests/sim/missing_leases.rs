@@ -1,0 +1,111 @@
+//! Valid leases that a node does not show, because it has loaded an old dump or could not index them.
+
+use std::time::Duration;
+
+use redfence::lock::{LockState, Overview};
+use redfence_proto::lua::{INDEX, UNLISTED};
+use redfence_proto::mutant::Mutants;
+
+use crate::stage::{Client, SECOND, Stage};
+use crate::world::Host;
+use crate::world::stateless::Handle;
+
+const JOB: &str = "job";
+const TTL: Duration = Duration::from_secs(3);
+
+#[track_caller]
+fn acquire(stage: &mut Stage, client: &Client) -> Handle {
+    stage.call(client, async |caller| caller.acquire(JOB, TTL, TTL * 3).await).expect("granted in time")
+}
+
+fn load_dumps(stage: &mut Stage, nodes: &[u8]) {
+    for &node in nodes {
+        assert!(stage.world.turn_back(node));
+        stage.world.restart(Host::Node(node));
+    }
+    stage.pass(SECOND / 10);
+}
+
+/// Every node loads a dump from before the first lock, so only the client remembers a TTL.
+fn dump_without_a_ttl(mutants: Mutants) -> Stage {
+    let mut stage = Stage::mutated(3, 1, mutants);
+    let client = stage.client(|builder| builder);
+    stage.finish(&Stage::join(&client, |_| {}));
+    (0..3).for_each(|node| stage.world.save(node));
+    acquire(&mut stage, &client);
+    load_dumps(&mut stage, &[0, 1, 2]);
+    acquire(&mut stage, &client);
+    stage
+}
+
+#[test]
+fn the_quarantine_lasts_for_a_ttl_that_only_the_client_remembers() {
+    dump_without_a_ttl(Mutants::NONE).assert_safe();
+}
+
+/// A lease rests on two of three nodes, one of which loads a dump with an earlier lease. Returns the valid
+/// owner, and what `list` and `inspect` report before the node rejoins.
+fn dump_with_an_earlier_lease(mutants: Mutants) -> (String, [Overview; 2]) {
+    let mut stage = Stage::mutated(3, 2, mutants);
+    let [client, operator] = [(); 2].map(|()| stage.client(|builder| builder.auto_join(false)));
+    stage.warm(&client, TTL);
+    let earlier = acquire(&mut stage, &client);
+    stage.pass(SECOND / 10);
+    stage.world.save(0);
+    stage.call(&client, async move |caller| caller.release_owner(earlier).await);
+    stage.world.refuse(client.host, 2, true);
+    let valid = acquire(&mut stage, &client);
+    load_dumps(&mut stage, &[0]);
+    let overviews = stage.call(&operator, async |caller| {
+        let listed = caller.locks.list().await.locks.remove(JOB).expect("listed");
+        [listed, Overview::of(&caller.locks.inspect(JOB).await.expect("a valid name"), caller.locks.quorum())]
+    });
+    let owners = [0, 1, 2].map(|node| stage.world.key(node, JOB).map(|(owner, _)| owner));
+    assert_eq!(owners, [Some(earlier.owner), Some(valid.owner), None]);
+    stage.assert_safe();
+    (valid.owner.to_string(), overviews)
+}
+
+#[test]
+fn a_non_voting_node_does_not_make_a_valid_lease_a_leftover() {
+    let (valid, overviews) = dump_with_an_earlier_lease(Mutants::NONE);
+    for overview in overviews {
+        assert!(overview.state == LockState::Unknown && !overview.leftovers.contains(&valid), "{overview:?}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
+fn old_dumps_find_the_mutants_of_the_client() {
+    let mutant = |name| Mutants::named(name).expect("a mutant");
+    assert!(dump_without_a_ttl(mutant("ttl-forgotten")).had_two_holders());
+    let (valid, [listed, _]) = dump_with_an_earlier_lease(mutant("non-voter-refutes"));
+    assert!(listed.leftovers.contains(&valid), "{listed:?}");
+}
+
+/// The embedded node has no ACL, so this run writes what a denied `ZADD` leaves: a marker instead of an index
+/// entry. The control omits the marker.
+#[test]
+fn a_lease_outside_the_index_is_protected_through_a_rolling_restart() {
+    for is_marked in [true, false] {
+        let mut stage = Stage::new(3, 2);
+        let [holder, rival] = [(); 2].map(|()| stage.client(|builder| builder.max_rejoin_wait(SECOND / 2)));
+        acquire(&mut stage, &holder);
+        stage.pass(SECOND / 10);
+        for node in 0..3 {
+            stage.world.command(node, &["DEL", INDEX]);
+            if is_marked {
+                let life = stage.world.key(node, JOB).expect("the key").1.as_millis().to_string();
+                stage.world.command(node, &["SET", UNLISTED, "1", "PX", &life]);
+            }
+        }
+        for node in 0..3 {
+            stage.restart_empty(node);
+            Stage::join(&rival, |_| {});
+            stage.until("the node votes", |world| world.votes(node));
+            assert_eq!(stage.world.key(node, JOB), None, "the lease cannot be copied");
+        }
+        acquire(&mut stage, &rival);
+        assert_eq!(stage.had_two_holders(), !is_marked);
+    }
+}
