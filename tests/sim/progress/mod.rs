@@ -5,6 +5,7 @@
 //! excuses nothing.
 
 mod episodes;
+mod exemptions;
 mod fleet;
 mod moves;
 mod property;
@@ -17,6 +18,7 @@ use redfence_proto::mutant::Mutants;
 
 use crate::judge;
 pub(crate) use episodes::Episode;
+use exemptions::Exemption;
 use fleet::Fleet;
 
 /// A finished run.
@@ -34,6 +36,8 @@ pub(crate) struct Totals {
     pub(crate) episodes: BTreeMap<Episode, u64>,
     /// Released locks that were granted again.
     granted: u64,
+    /// Runs in which a released lock was not granted, for a known reason.
+    exempt: BTreeMap<Exemption, u64>,
     /// The longest time from the end of the faults to a change of epoch.
     last_epoch: Duration,
     /// The longest wait for a released lock.
@@ -74,6 +78,9 @@ impl Totals {
         for (episode, count) in &other.episodes {
             *self.episodes.entry(*episode).or_default() += count;
         }
+        for (exemption, runs) in &other.exempt {
+            *self.exempt.entry(*exemption).or_default() += runs;
+        }
         self.granted += other.granted;
         self.last_epoch = self.last_epoch.max(other.last_epoch);
         self.last_grant = self.last_grant.max(other.last_grant);
@@ -82,10 +89,13 @@ impl Totals {
 
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { episodes, granted, last_epoch, last_grant } = self;
+        let Self { episodes, granted, exempt, last_epoch, last_grant } = self;
         writeln!(f, "  progress runs: {episodes:?}")?;
         writeln!(f, "    epochs settled within {last_epoch:.1?}")?;
-        writeln!(f, "    {granted} released locks were granted within {last_grant:.1?}")
+        writeln!(
+            f,
+            "    {granted} released locks were granted within {last_grant:.1?}; exempt runs: {exempt:?}"
+        )
     }
 }
 

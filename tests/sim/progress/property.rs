@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Totals;
+use super::exemptions::Exemption;
 use super::fleet::{CAP, CLIENTS, Fleet};
 use crate::stage::{Pending, SECOND};
 use crate::world::Host;
@@ -37,14 +38,23 @@ pub(super) fn check(fleet: &mut Fleet, totals: &mut Totals) -> Vec<String> {
                 (totals.granted, totals.last_grant) = (totals.granted + 1, totals.last_grant.max(wait))
             }
             Err(error) => {
-                let key = |server: &u8| Some(fleet.stage.world.key(*server, &name)?.0.short().to_string());
+                let key = |server: &u8| Some(fleet.stage.world.key(*server, &name)?.0);
                 let keys: Vec<_> = fleet.servers.iter().map(key).collect();
+                if let Some(exemption) = Exemption::of(fleet, &keys, &error) {
+                    totals.exempt.insert(exemption, 1);
+                    continue;
+                }
+                let keys: Vec<_> =
+                    keys.iter().map(|key| key.map(|owner| owner.short().to_string())).collect();
                 wrong
                     .push(format!("the released lock {name} is not granted; its keys are {keys:?}: {error}"));
             }
         }
     }
-    fleet.finish_calls();
+    // Without a quorum, a portable release never finishes.
+    if wrong.is_empty() && !totals.exempt.contains_key(&Exemption::SeatRetaken) {
+        fleet.finish_calls();
+    }
     wrong
 }
 
