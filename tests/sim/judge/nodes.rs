@@ -63,8 +63,8 @@ pub(crate) struct Nodes {
     mutants: Mutants,
     quorum: Quorum,
     joins: Joins,
-    /// For the first server of each node: the server of that node that was admitted last.
-    admitted: BTreeMap<Host, Host>,
+    /// For the first server of each node: the rank of the latest epoch that admitted a server, and that server.
+    admitted: BTreeMap<Host, (Option<usize>, Host)>,
 }
 
 impl Nodes {
@@ -93,9 +93,11 @@ impl Nodes {
         voting.map(|(host, node)| (*host, &node.data))
     }
 
-    /// Whether another server of the same node was admitted after this one.
+    /// Whether another server of the same node was admitted in a later epoch.
     pub(super) fn is_replaced(&self, host: Host) -> bool {
-        self.admitted.get(&self.nodes[&host].origin.unwrap_or(host)).is_some_and(|latest| *latest != host)
+        self.admitted
+            .get(&self.nodes[&host].origin.unwrap_or(host))
+            .is_some_and(|(_, latest)| *latest != host)
     }
 
     pub(crate) fn see(&mut self, entry: &Entry, findings: &mut Findings) {
@@ -106,11 +108,13 @@ impl Nodes {
                 None => {
                     let Some(step) = node.read(served, self.mutants, findings) else { return };
                     findings.batched += u64::from(served.is_batched());
-                    if step.before.record.epoch.is_none() && step.after.record.epoch.is_some() {
-                        self.admitted.insert(node.origin.unwrap_or(*host), *host);
-                    }
                     let wrong = votes::at_one_node(&step);
                     let run = self.joins.see(self.quorum, *host, served, &step);
+                    if let (None, Some(epoch)) = (step.before.record.epoch, step.after.record.epoch) {
+                        let admission = (self.joins.rank(epoch), *host);
+                        let latest = self.admitted.entry(node.origin.unwrap_or(*host)).or_insert(admission);
+                        *latest = admission.max(*latest);
+                    }
                     let told = |text| format!("{host} at {at}us, {:?}: {text}", served.call);
                     findings.problems.extend(wrong.into_iter().chain(run).map(told));
                 }

@@ -115,6 +115,11 @@ struct Run {
 pub(super) struct Joins(BTreeMap<u64, Run>);
 
 impl Joins {
+    /// The position of an epoch that has had a voter.
+    pub(super) fn rank(&self, epoch: u64) -> Option<usize> {
+        self.0.get(&epoch)?.rank
+    }
+
     /// One step at one node of so many: what is wrong with it.
     pub(super) fn see(
         &mut self,
@@ -140,7 +145,7 @@ impl Joins {
             _ => return None,
         };
         let ranked = self.0.values().filter(|run| run.rank.is_some()).count();
-        let left = before.record.epoch.and_then(|epoch| self.0.get(&epoch)?.rank);
+        let left = before.record.epoch.and_then(|epoch| self.rank(epoch));
         let run = self.0.entry(epoch).or_insert_with(|| Run { from: served.from, ..Run::default() });
         let entered = before.record.epoch != Some(epoch) && after.record.epoch == Some(epoch);
         let is_known = run.from == served.from || run.rank.is_some();
