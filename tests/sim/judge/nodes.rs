@@ -34,6 +34,8 @@ struct Node {
     saved: Keyspace,
     /// The record belongs to another life of the server.
     restarted: bool,
+    /// If it is a copy: the first server of its node.
+    origin: Option<Host>,
     scripts: HashSet<Script>,
     /// Read and not answered: what the answer must be.
     expected: BTreeMap<(u64, u64), Expected>,
@@ -61,13 +63,21 @@ pub(crate) struct Nodes {
     mutants: Mutants,
     quorum: Quorum,
     joins: Joins,
+    /// For the first server of each node: the rank of the latest epoch that admitted a server, and that server.
+    admitted: BTreeMap<Host, (Option<usize>, Host)>,
 }
 
 impl Nodes {
     /// Those of a world that has not begun.
     pub(crate) fn of(world: &World) -> Self {
         let quorum = Quorum::of(world.shape.nodes);
-        Self { nodes: BTreeMap::new(), mutants: world.shape.lock.mutants, quorum, joins: Joins::default() }
+        Self {
+            nodes: BTreeMap::new(),
+            mutants: world.shape.lock.mutants,
+            quorum,
+            joins: Joins::default(),
+            admitted: BTreeMap::new(),
+        }
     }
 
     /// What a node keeps about a resource: its record, the number, and the lock key.
@@ -83,6 +93,13 @@ impl Nodes {
         voting.map(|(host, node)| (*host, &node.data))
     }
 
+    /// Whether another server of the same node was admitted in a later epoch.
+    pub(super) fn is_replaced(&self, host: Host) -> bool {
+        self.admitted
+            .get(&self.nodes[&host].origin.unwrap_or(host))
+            .is_some_and(|(_, latest)| *latest != host)
+    }
+
     pub(crate) fn see(&mut self, entry: &Entry, findings: &mut Findings) {
         let Entry { host: host @ Host::Node(_), what, at } = entry else { return };
         let node = self.nodes.entry(*host).or_default();
@@ -93,6 +110,11 @@ impl Nodes {
                     findings.batched += u64::from(served.is_batched());
                     let wrong = votes::at_one_node(&step);
                     let run = self.joins.see(self.quorum, *host, served, &step);
+                    if let (None, Some(epoch)) = (step.before.record.epoch, step.after.record.epoch) {
+                        let admission = (self.joins.rank(epoch), *host);
+                        let latest = self.admitted.entry(node.origin.unwrap_or(*host)).or_insert(admission);
+                        *latest = admission.max(*latest);
+                    }
                     let told = |text| format!("{host} at {at}us, {:?}: {text}", served.call);
                     findings.problems.extend(wrong.into_iter().chain(run).map(told));
                 }
@@ -110,6 +132,11 @@ impl Nodes {
                 node.saved = node.data.clone();
             }
             What::TurnedBack => node.data = node.saved.clone(),
+            What::CopyOf(original) => {
+                let Node { data, origin, .. } = &self.nodes[original];
+                let (data, origin) = (data.clone(), origin.or(Some(*original)));
+                self.nodes.insert(*host, Node { data, origin, restarted: true, ..Node::default() });
+            }
             What::Crashed => {
                 node.expected.clear();
                 node.scripts.clear();

@@ -7,6 +7,7 @@
 pub(crate) mod call;
 pub(crate) mod capture;
 pub(crate) mod clock;
+mod copies;
 mod links;
 pub(crate) mod log;
 pub(crate) mod memory;
@@ -29,7 +30,7 @@ use redfence_proto::{NodeId, Owner};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::{TcpListener, TcpStream};
 
-use capture::{Capture, Muffle, Muffled, Tap};
+use capture::{Capture, GrantErrors, Muffle, Muffled, Tap};
 use clock::{EPOCH_MICROS, HostClock, TrueTime, WorkerClock, micros};
 use links::Straggle;
 use log::{Log, What};
@@ -137,6 +138,7 @@ pub(crate) struct World {
     muffles: Vec<Muffle>,
     /// Whoever is in the middle of a join.
     joiner: Joiner,
+    grant_errors: GrantErrors,
     /// The data that a node had once, if somebody has kept them.
     saved: BTreeMap<u8, Snapshot>,
     /// Nodes whose server goes on when they start again: only its connections were broken.
@@ -213,6 +215,7 @@ impl World {
             votes: Votes::default(),
             muffles: Vec::new(),
             joiner: Joiner::default(),
+            grant_errors: GrantErrors::default(),
             saved: BTreeMap::new(),
             unbroken: Arc::default(),
         };
@@ -261,6 +264,7 @@ impl World {
             votes: self.votes.clone(),
             muffle,
             joiner: Arc::clone(&self.joiner),
+            grant_errors: Arc::clone(&self.grant_errors),
         };
         let connections = Arc::new(AtomicU64::new(0));
         let unbroken = Arc::clone(&self.unbroken);
@@ -425,6 +429,11 @@ impl World {
         self.votes.all()[usize::from(index)].epoch.is_some()
     }
 
+    /// The epoch that each server has shown last.
+    pub(crate) fn epochs(&self) -> Vec<Option<u64>> {
+        self.votes.all().iter().map(|vote| vote.epoch).collect()
+    }
+
     /// What becomes of the notifications of a node from now on.
     pub(crate) fn muffle(&mut self, index: u8, muffle: Option<Muffled>) {
         self.fault(
@@ -435,6 +444,12 @@ impl World {
             },
         );
         self.muffles[usize::from(index)].set(muffle);
+    }
+
+    /// A node executes its next grant or batch of grants, and then replies with this error.
+    pub(crate) fn fail_next_grant(&mut self, index: u8, error: &'static str) {
+        self.fault(Host::Node(index), format!("its next grant ends with {error}"));
+        self.grant_errors.lock().unwrap_or_else(PoisonError::into_inner).insert(Host::Node(index), error);
     }
 
     /// A firewall forgets the connection that a worker has to a node: it carries nothing any more,
@@ -504,9 +519,7 @@ impl World {
 
     /// The last `REDFENCE_SIM_LAST` entries of the log, for the message of a failure.
     pub(crate) fn tail(&self) -> String {
-        let entries = self.log.collect(|entry| Some(entry.clone()));
-        let last = crate::number("REDFENCE_SIM_LAST").unwrap_or(40);
-        entries[entries.len().saturating_sub(last)..].iter().map(|entry| format!("{entry}\n")).collect()
+        self.log.tail(crate::number("REDFENCE_SIM_LAST").unwrap_or(40))
     }
 
     /// Writes to the log that something was done to a host.
