@@ -43,7 +43,7 @@ impl Episode {
         let early = [Self::SlowRelease, Self::ResentGrant, Self::Partition];
         let count = if dice.u8(..6) == 0 { 2 } else { 1 };
         let mut episodes: Vec<_> = (0..count).filter_map(|_| dice.choice(early)).collect();
-        episodes.extend(match dice.u8(..20) {
+        episodes.extend(match dice.u8(..32) {
             0 | 1 => Some(Self::MoveOne),
             2 => Some(Self::MoveAll),
             _ => None,
