@@ -15,6 +15,8 @@ pub(super) enum Exemption {
     /// An address led new connections to both an original and its copy, and the original took its seat back.
     /// The remaining voters are no quorum, and clients refuse a bootstrap with the superseded copy.
     SeatRetaken,
+    /// The lock would be free but for keys on copies, whose owners sent their releases to the originals.
+    ReleasedAtOriginal,
 }
 
 impl Exemption {
@@ -23,7 +25,13 @@ impl Exemption {
         let blocks = |nodes: usize| nodes > fleet.spare();
         let owners = || keys.iter().flatten();
         if blocks(owners().filter(|owner| **owner != Owner::CONFLICT).count()) {
-            return None;
+            let is_unexplained = |(node, key): &(u8, &Option<Owner>)| {
+                key.is_some_and(|owner| {
+                    owner != Owner::CONFLICT && !was_released_at_original(fleet, *node, owner)
+                })
+            };
+            return (!blocks((0..).zip(keys).filter(is_unexplained).count()))
+                .then_some(Self::ReleasedAtOriginal);
         }
         if blocks(owners().count()) {
             return Some(Self::Conflict);
@@ -33,6 +41,15 @@ impl Exemption {
         (fleet.had_cached_address && is_refused && has_reclaimed_an_original(fleet))
             .then_some(Self::SeatRetaken)
     }
+}
+
+/// Whether the node's first server has read this owner's release, and its latest server has not.
+fn was_released_at_original(fleet: &Fleet, node: u8, owner: Owner) -> bool {
+    let reached = fleet.stage.world.log.collect(|entry| match &entry.what {
+        What::Served(served) if served.call.request() == Some(Request::Release { owner }) => Some(entry.host),
+        _ => None,
+    });
+    reached.contains(&Host::Node(node)) && !reached.contains(&Host::Node(fleet.servers[usize::from(node)]))
 }
 
 /// Whether a join has claimed an original after its vote was revoked.
