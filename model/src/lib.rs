@@ -32,6 +32,7 @@
 //! general    clients without any policy, around the same nodes
 //! leadership candidates and an observer (the shipped machines of an election): a stateright model
 //! queue      contenders in a queue of etcd or ZooKeeper (the shipped machine), and an abstract service
+//! recovery   copied servers, catching up and progress (the shipped sessions and rejoins): a stateright model
 //! rwlock     readers and writers on a gate and two slots (the shipped entry): a stateright model
 //! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model
 //! several    clients that each take two of three locks (the shipped chain): a stateright model
@@ -48,6 +49,7 @@ pub mod general;
 pub mod leadership;
 pub mod model;
 pub mod queue;
+pub mod recovery;
 pub mod registry;
 pub mod report;
 pub mod rwlock;

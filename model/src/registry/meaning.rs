@@ -16,6 +16,8 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
         "turn-seen" => "the first waiter learns that its turn has come",
         "progress" => "some waiter is served if no further fault occurs",
         "bounded-overtaking" => "a waiter is overtaken by later ones only a bounded number of times",
+        "released-lock-granted" => "once faults stop and every owner has released the lock, it is granted",
+        "epochs-settle" => "once faults stop, only a bounded number of joins change an epoch",
         "at-most-k-holders" => "there are no more holders than permits",
         "refusal-is-final" => "no copy of a refused write is applied later",
         "late-holder-refused" => "a holder is refused after its successor has read the value",

@@ -9,6 +9,7 @@ mod locks;
 mod meaning;
 mod memory;
 mod primitives;
+mod recovery;
 mod search;
 mod waitlist;
 
@@ -90,10 +91,11 @@ pub struct Finding {
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 12] = [
+    let models: [Vec<Entry>; 13] = [
         main,
         locks::queues(),
         locks::any_client(),
+        recovery::entries(),
         waitlist::entries(),
         locks::semaphores(),
         primitives::several(),

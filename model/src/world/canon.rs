@@ -199,7 +199,7 @@ impl Node {
         hasher.write_u64(self.word(place));
         if self.entries != Entries::default() {
             hasher.write_u32(self.entries.word(|owner| owner.placed(place)));
-            hasher.write_u64(self.entries.seating_word());
+            hasher.write_u128(self.entries.seating_word());
         }
     }
 

@@ -442,8 +442,8 @@ pub fn asked(packet: Packet) -> String {
         (Ask::Confirm, number) => format!("confirm {number}"),
         (Ask::Extend, _) if packet.is_check() => "check".into(),
         (Ask::Extend, _) => "extend".into(),
-        (Ask::End, _) => "release with tombstone".into(),
-        (Ask::Release, _) => "release".into(),
+        (Ask::End, 0) => "release with tombstone".into(),
+        (Ask::Release | Ask::End, _) => "release".into(),
         (Ask::Restore, _) => "restore key".into(),
     }
 }

@@ -13,6 +13,9 @@ use super::state::{Node, Signer};
 /// Attempts of one client that can have a tombstone, counted from 0.
 const ATTEMPTS: u8 = 4;
 
+/// What an admission adds to the generation of its seat.
+const STRIDE: u64 = 1 << 20;
+
 /// A node's other entries, small.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Entries {
@@ -23,8 +26,8 @@ pub struct Entries {
     pub quarantine: u8,
     /// Its own seat, counted from 1; 0: none.
     seat: u8,
-    /// Each seat's generation and place, four bits each; 0 after the last.
-    roster: [u8; MAX_NODES],
+    /// Each seat as [`pack`] encodes it; 0 after the last.
+    roster: [u16; MAX_NODES],
 }
 
 impl Entries {
@@ -41,8 +44,8 @@ impl Entries {
     }
 
     /// The seating in one word.
-    pub(super) fn seating_word(self) -> u64 {
-        self.roster.into_iter().fold(self.seat.into(), |word, seat| word << 8 | u64::from(seat))
+    pub(super) fn seating_word(self) -> u128 {
+        self.roster.into_iter().fold(self.seat.into(), |word, seat| word << 16 | u128::from(seat))
     }
 
     /// The seating is part of the node record.
@@ -53,8 +56,7 @@ impl Entries {
     fn seating(self) -> Option<Seating> {
         let seat = usize::from(self.seat.checked_sub(1)?);
         let roster = self.roster.into_iter().take_while(|seat| *seat != 0);
-        let roster = roster.map(|seat| Seat { generation: (seat >> 4).into(), place: (seat & 15).into() });
-        Some(Seating { seat, roster: roster.collect() })
+        Some(Seating { seat, roster: roster.map(unpack).collect() })
     }
 
     fn of(node: &rejoin::node::Node, time: Time) -> Self {
@@ -67,11 +69,24 @@ impl Entries {
         if let Some(Seating { seat, roster }) = &node.seating {
             entries.seat = small(*seat as u64 + 1);
             for (packed, seat) in entries.roster.iter_mut().zip(roster) {
-                *packed = small(seat.generation << 4 | seat.place);
+                *packed = pack(*seat);
             }
         }
         entries
     }
+}
+
+/// Four bits each for the admissions, the replacements and the place. Never 0, even for a vacated seat.
+fn pack(seat: Seat) -> u16 {
+    [seat.generation / STRIDE, seat.generation % STRIDE, seat.place].into_iter().fold(1, |word, part| {
+        assert!(part < 16, "{seat:?} does not fit");
+        word << 4 | u16::from(small(part))
+    })
+}
+
+fn unpack(word: u16) -> Seat {
+    let part = |shift: u32| u64::from(word >> shift & 15);
+    Seat { generation: part(8) * STRIDE + part(4), place: part(0) }
 }
 
 fn bits(owners: impl Iterator<Item = Signer>) -> u16 {

@@ -86,6 +86,7 @@ fn every_model_is_listed_checked_and_traced() {
         "s6-failover",
         "qm-leave-once",
         "any-client-reset-above-tokens",
+        "m-resend-ignored",
         "wait-no-gate",
         "semaphore-counting",
         "several-unordered",

@@ -34,6 +34,12 @@ fn wait_list_with_larger_bounds() {
     stateright_decides("wait-list", Size::Full);
 }
 
+/// Copied servers, catching up and progress (R12, R22, R26).
+#[test]
+fn recovery() {
+    stateright_decides("recovery", Size::Quick);
+}
+
 /// R19.
 #[test]
 fn failover() {
@@ -49,7 +55,7 @@ fn two_locks() {
 /// The main model and the queue have tests of their own.
 #[test]
 fn every_other_model() {
-    let elsewhere = ["lock", "queue", "wait-list", "failover", "two-locks"];
+    let elsewhere = ["lock", "queue", "recovery", "wait-list", "failover", "two-locks"];
     are_as_expected(Checker::Native, |entry| {
         entry.size == Size::Quick && !elsewhere.contains(&entry.model.name)
     });

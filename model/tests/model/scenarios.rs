@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use redfence_model::check::Control;
-use redfence_model::report;
 use redfence_model::scenario::{self, Scenario, Size, Verdict};
+use redfence_model::{registry, report};
 use redfence_proto::mutant::Mutant;
 
 fn quick(fits: impl Fn(&Scenario) -> bool) {
@@ -48,8 +48,8 @@ fn there_are_many_mutants_and_each_is_expected_to_do_harm() {
 
 #[test]
 fn every_mutant_of_copying_and_of_stateless_rounds_has_a_quick_scenario() {
-    let quick = scenario::all().into_iter().filter(|scenario| scenario.size == Size::Quick);
-    let caught: BTreeSet<_> = quick.filter_map(|scenario| scenario.mutant()).collect();
+    let quick = registry::everything().into_iter().filter(|entry| entry.size == Size::Quick);
+    let caught: BTreeSet<_> = quick.filter_map(|entry| entry.mutant).collect();
     let mutants = Mutant::REDLOCK.iter().filter(|mutant| **mutant >= Mutant::ExtensionWithoutVote);
     let missed: Vec<_> = mutants.filter(|mutant| !caught.contains(mutant.name())).collect();
     assert!(missed.is_empty(), "{missed:?}");

@@ -38,14 +38,14 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "fact4-fence-on-writes",
             "a fence on writes only does not stop a lost update",
             guard(Settings::BASIC, Guard::Writes),
-            1_121_592,
+            1_164_993,
             &[violated(NoLostUpdate, 16), holds(TokenOrder), holds(ReleaseSafety), reached(FenceRefuses)],
         ),
         scenario(
             "fact5-fence",
             "a fence on reads and writes: no lost update, whenever keys expire and however slow clients are",
             Settings::BASIC,
-            1_012_912,
+            1_059_698,
             &[
                 holds(NoLostUpdate),
                 holds(TokenOrder),
@@ -115,7 +115,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "fact7-fenced",
             "the fenced protocol with accurate clocks: exclusion and token order both hold",
             FENCED,
-            184_797,
+            293_445,
             &[
                 holds(MutualExclusion),
                 holds(NoLostUpdate),
@@ -132,7 +132,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "fact8-drift-and-pause",
             "the fenced protocol with clock drift and a GC pause together: exclusion and token order hold",
             PAUSED,
-            696_866,
+            954_233,
             &[
                 holds(MutualExclusion),
                 holds(TokenOrder),
@@ -159,7 +159,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "fact8-both-drift",
             "the fenced protocol with fast nodes and slow clients, and a margin for both",
             drift(FENCED, 2, 1, 1),
-            373_528,
+            550_186,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(AllWin)],
         ),
     ]

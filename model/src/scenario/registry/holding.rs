@@ -57,7 +57,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-automatic",
             "automatic extension: a quorum stays locked while the lease is valid, at most for the maximum hold",
             AUTOMATIC,
-            25_735,
+            25_991,
             &[&locked[..], &[holds(HoldBounded), reached(HeldToTheEnd)]].concat(),
         ),
         long(scenario(
@@ -91,7 +91,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-shorter",
             "an extension with a shorter TTL does not shorten the lease",
             SHORTER,
-            1_465,
+            1_516,
             &[holds(QuorumLocked), reached(AllWin)],
         ),
         with(
@@ -104,7 +104,7 @@ fn extensions() -> Vec<Scenario> {
                 &[violated(QuorumLocked, 9)],
             ),
         ),
-        scenario("s17-longer", "an extension with a longer TTL", by_hand(5), 984, &locked),
+        scenario("s17-longer", "an extension with a longer TTL", by_hand(5), 1_035, &locked),
         long(scenario(
             "s17-fenced",
             "an extension of a fenced lock while the holder accesses the resource",
@@ -127,7 +127,7 @@ fn timeouts() -> Vec<Scenario> {
         "s8p-short-timeout",
         "the node timeout is shorter than the TTL, and an abandoned request arrives late",
         Settings { node_timeout: 1, ..faults(PAIR, LOSS) },
-        631_308,
+        985_302,
         &[holds(MutualExclusion), holds(TokenOrder), holds(ReleaseSafety), reached(AllWin)],
     )]
 }

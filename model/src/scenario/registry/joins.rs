@@ -65,19 +65,19 @@ fn one() -> Vec<Scenario> {
     vec![
         safe(
             "j1-lost-data",
-            247_301,
+            249_794,
             "a node loses its data and rejoins above every counter, between and during two attempts",
             numbers(joined(ONE, WIPE), AHEAD),
         ),
         safe(
             "j1-lost-data-twice",
-            202_458,
+            206_227,
             "the same with two data losses, including on a node that is still joining",
             joined(ONE, Faults { wipe: 2, ..NONE }),
         ),
         safe(
             "j1-restart",
-            294_507,
+            297_000,
             "a node restarts with its data, including the lock key: it does not vote until it has rejoined",
             numbers(joined(ONE, Faults { restart: 1, ..NONE }), AHEAD),
         ),
@@ -89,13 +89,13 @@ fn one() -> Vec<Scenario> {
         )),
         safe(
             "j1-old-copy",
-            400_070,
+            401_675,
             "a node restarts with older data, which may bring a lock key back",
             joined(ONE, Faults { rollback: 1, ..NONE }),
         ),
         safe(
             "j1-late-requests",
-            434_008,
+            441_536,
             "the joiner gives up waiting for a node, and its request arrives at any later time",
             joined(ONE, Faults { wipe: 2, joiner_loss: 1, ..NONE }),
         ),
@@ -113,7 +113,7 @@ fn one() -> Vec<Scenario> {
         )),
         safe(
             "j1-same-slot",
-            619_642,
+            629_038,
             "another lock in the same slot is acquired: they share a counter",
             joined(ONE, Faults { wipe: 1, slot: 1, ..NONE }),
         ),
@@ -182,7 +182,7 @@ fn starts() -> Vec<Scenario> {
             "new nodes bootstrap while two clients are already acquiring",
             pair(fresh(joined(ONE, NONE))),
         ),
-        safe("j3-two-first-starts", 429_563, "two bootstraps at once", fresh(joined(TWO, NONE))),
+        safe("j3-two-first-starts", 430_713, "two bootstraps at once", fresh(joined(TWO, NONE))),
         long(safe(
             "j3-late-first-start",
             2_225_888,

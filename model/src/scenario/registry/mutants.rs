@@ -315,7 +315,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-restore-expired-repaired",
             "nothing revives an expired lease",
             resumed,
-            2_118,
+            2_181,
             &[holds(NoRevival), reached(Win)],
         ),
         with(
@@ -325,14 +325,14 @@ fn extensions() -> Vec<Scenario> {
                 "a restored key is not released where the reply was lost",
                 tidy,
                 0,
-                &[reached_in(KeyLeftBehind, 21)],
+                &[reached_in(KeyLeftBehind, 23)],
             ),
         ),
         scenario(
             "l3-restore-forgotten-repaired",
             "a release is retried where a key may have been restored",
             tidy,
-            23_061,
+            39_375,
             &[unreached(KeyLeftBehind), reached(Restored)],
         ),
         scenario(

@@ -30,7 +30,7 @@ fn clocks() -> Vec<Scenario> {
             "s1-clock-jump-fenced",
             "the fence keeps the data safe, not the exclusion",
             faults(FENCED, jump),
-            707_377,
+            996_694,
             &[violated(MutualExclusion, 13), holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
         ),
         scenario(
@@ -72,7 +72,7 @@ fn clocks() -> Vec<Scenario> {
             "s9-client-clock-back-fenced",
             "the fence keeps the data safe",
             faults(FENCED, Faults { clock_back: 1, ..NONE }),
-            1_553_882,
+            2_137_409,
             &[violated(MutualExclusion, 14), holds(NoLostUpdate), holds(TokenOrder)],
         )),
     ]
@@ -100,7 +100,7 @@ fn data() -> Vec<Scenario> {
             "s3-empty-restart-fenced",
             "a wiped node does not vote: exclusion and token order hold without waiting",
             faults(FENCED, wipe),
-            465_154,
+            861_627,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(AllWin)],
         ),
         scenario(

@@ -86,7 +86,7 @@ const SCHEDULES: [Schedule; 5] = [
         mutant: "copy-before-raise",
         settings: Settings { prefix: EARLY_COPY, ..RIVALS },
         steps: 23,
-        states: 502_755,
+        states: 718_333,
         repaired: const { &[holds(TokenOrder), reached(Joined), reached(Win)] },
     },
     Schedule {
@@ -106,7 +106,7 @@ const SCHEDULES: [Schedule; 5] = [
             ..HELD
         },
         steps: 39,
-        states: 8_637,
+        states: 8_697,
         repaired: const { &[reached(Joined), reached(Win)] },
     },
     Schedule {
@@ -145,7 +145,7 @@ const SCHEDULES: [Schedule; 5] = [
             ..RIVALS
         },
         steps: 55,
-        states: 99_601,
+        states: 100_291,
         repaired: const { &[holds(TokenOrder), reached(Joined), reached(AllWin)] },
     },
     Schedule {
@@ -167,7 +167,7 @@ const SCHEDULES: [Schedule; 5] = [
             ..HELD
         },
         steps: 39,
-        states: 231_974,
+        states: 241_220,
         repaired: const { &[reached(Joined), reached(AllWin)] },
     },
 ];

@@ -1,0 +1,51 @@
+//! One server: the executable specification of a node, with its lineage.
+
+use redfence_proto::Reply;
+use redfence_proto::mutant::Mutants;
+use redfence_proto::node::perform;
+use redfence_proto::operation::Operation;
+use redfence_proto::rejoin::node::Node;
+use redfence_proto::rejoin::{Command, Lineage, Response};
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(super) struct Server {
+    pub(super) node: Node,
+    pub(super) lineage: Option<Lineage>,
+    /// Requests on abandoned connections. Each can be executed at any time, and nobody reads its reply.
+    pub(super) late: Vec<Operation>,
+}
+
+impl Server {
+    pub(super) fn epoch(&self) -> Option<u64> {
+        self.node.state.record.epoch
+    }
+
+    pub(super) fn perform(&mut self, operation: Operation, mutants: Mutants) -> Reply {
+        perform(&mut self.node, operation, mutants).unwrap_or(Reply::Refused)
+    }
+
+    /// Executes a command, and stores `lineage` if the command moves the node to another epoch.
+    pub(super) fn execute(
+        &mut self,
+        command: &Command,
+        lineage: Option<Lineage>,
+        mutants: Mutants,
+    ) -> Response {
+        let before = self.epoch();
+        let response = self.node.execute(command, usize::MAX, mutants);
+        if self.epoch().is_some() && self.epoch() != before {
+            self.lineage = lineage;
+        }
+        // Leases outlast any quarantine here, so its end is the worst case for safety.
+        self.node.quarantine = 0;
+        response
+    }
+
+    /// A new incarnation with the same data, after its handshake.
+    pub(super) fn restarted(&self, mutants: Mutants) -> Self {
+        let mut server = Self { late: Vec::new(), ..self.clone() };
+        server.node.state.restarted = true;
+        server.execute(&Command::Probe, None, mutants);
+        server
+    }
+}

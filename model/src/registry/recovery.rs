@@ -1,0 +1,259 @@
+//! Scenarios of copied servers, of catching up, and of progress (R12, R22, R26).
+
+use redfence_proto::mutant::{Mutant, Mutants};
+
+use super::search::adapt;
+use super::{Entry, Finding, Model};
+use crate::recovery::{Beginning, Budget, Network, RecoveryModel, Subject, UNLIMITED, describe};
+use crate::scenario::Size;
+
+const RECOVERY: Model = Model {
+    name: "recovery",
+    title: "Copied servers and progress",
+    about: "Two clients acquire, release and run joins on servers that they need not share.",
+};
+
+const NOTHING: Budget = Budget {
+    attempts: [false; 2],
+    rival: None,
+    joins: [0; 2],
+    overlaps: 0,
+    restarts: 0,
+    resends: 0,
+    timeouts: 0,
+};
+
+const BASE: RecoveryModel = RecoveryModel {
+    nodes: 3,
+    network: Network::Complete,
+    subject: Subject::Safety,
+    beginning: Beginning::Free,
+    restarting: &[0, 1, 2],
+    wipes: false,
+    only_catches_up: false,
+    budget: NOTHING,
+    mutants: Mutants::NONE,
+};
+
+pub(super) fn entries() -> Vec<Entry> {
+    [copies(), catching_up(), releases(), limits(), epochs()].concat()
+}
+
+fn copies() -> Vec<Entry> {
+    let budget = Budget { attempts: [true, false], rival: Some(1), joins: [1, 1], ..NOTHING };
+    let moved = RecoveryModel { network: Network::Copied { same_address: false }, budget, ..BASE };
+    let copy_first =
+        RecoveryModel { budget: Budget { attempts: [false, true], rival: Some(0), ..budget }, ..moved };
+    let same_address = RecoveryModel { network: Network::Copied { same_address: true }, ..moved };
+    vec![
+        entry(("copied-server", "a copy of a node joins while the original still answers one client"), moved)
+            .with_states(6_582),
+        entry(
+            ("copied-server-first", "the client of the copy acquires before that of the original"),
+            copy_first,
+        )
+        .with_states(3_667),
+        entry(
+            ("copied-server-same-address", "both servers have one address, so the original can rejoin"),
+            same_address,
+        )
+        .with_states(25_353),
+        long(
+            ("copied-server-restart", "another node restarts, so that a bootstrap can include the copy"),
+            RecoveryModel { restarting: &[0], budget: Budget { restarts: 1, ..budget }, ..same_address },
+        )
+        .with_states(130_933),
+        mutant(
+            ("m-same-generation", "a copy keeps the generation of its seat, and votes beside the original"),
+            (copy_first, Mutant::SameGeneration),
+            &[("mutual-exclusion", 17), ("token-order", 17)],
+        ),
+    ]
+}
+
+fn catching_up() -> Vec<Entry> {
+    let budget = Budget { rival: Some(1), joins: [1, 0], overlaps: 1, ..NOTHING };
+    let model =
+        RecoveryModel { beginning: Beginning::Raising, wipes: true, only_catches_up: true, budget, ..BASE };
+    vec![
+        entry(("catch-up", "a voter catches up during a join, and a vote that was lost never counts"), model)
+            .with_states(4_714),
+        mutant(
+            (
+                "m-catch-up-any-epoch",
+                "a voter returns to an earlier epoch, in which a lost vote counts again",
+            ),
+            (model, Mutant::CatchUpAnyEpoch),
+            &[("mutual-exclusion", 9)],
+        ),
+    ]
+}
+
+fn releases() -> Vec<Entry> {
+    let free = |budget| RecoveryModel { subject: Subject::Release, budget, ..BASE };
+    let held = |budget| RecoveryModel { beginning: Beginning::Held, ..free(budget) };
+    let restarts = Budget { joins: [0, UNLIMITED], restarts: 2, ..NOTHING };
+    let attempt = Budget { attempts: [true, false], ..NOTHING };
+    let resent = free(Budget { resends: 3, ..attempt });
+    let copied = free(Budget { joins: restarts.joins, restarts: 1, ..attempt });
+    let copied = RecoveryModel { beginning: Beginning::Raised, restarting: &[0], ..copied };
+    vec![
+        long(("progress-grant-meets-copy", "a slow grant is refused by a copy of its own key"), copied)
+            .with_states(304_775),
+        entry(
+            (
+                "progress-slow-release",
+                "a release is slow during a join, and the lock stays free after a further restart",
+            ),
+            held(restarts),
+        )
+        .with_states(71_601),
+        long(
+            ("progress-rolling-restart", "a release is slow during three restarts"),
+            held(Budget { restarts: 3, ..restarts }),
+        )
+        .with_states(548_217),
+        long(
+            ("progress-grant-during-join", "an attempt and its release both overlap a join"),
+            RecoveryModel { beginning: Beginning::Raising, ..free(Budget { restarts: 1, ..restarts }) },
+        )
+        .with_states(228_899),
+        entry(
+            ("progress-resent-grant", "the first copy of a grant that was sent twice blocks nobody"),
+            resent,
+        )
+        .with_states(862),
+        entry(
+            ("progress-late-request", "a request that arrives after its timeout blocks nobody"),
+            free(Budget { timeouts: 2, ..attempt }),
+        )
+        .with_states(9_284),
+        mutant(
+            ("m-release-ignores-epoch", "a release misses a copied key, which the next join spreads"),
+            (held(restarts), Mutant::ReleaseIgnoresEpoch),
+            &[("released-lock-granted", 22)],
+        ),
+        mutant(
+            ("m-resend-ignored", "the first copies of a grant arrive after the release, and block the lock"),
+            (resent, Mutant::ResendIgnored),
+            &[("released-lock-granted", 10)],
+        ),
+    ]
+}
+
+/// Where the shipped machines leave a key behind.
+fn limits() -> Vec<Entry> {
+    let limit = |title, clients| {
+        let budget = Budget { attempts: [false, clients == 1], restarts: 1, ..NOTHING };
+        let model = RecoveryModel {
+            subject: Subject::Release,
+            beginning: Beginning::KeysCopied(clients),
+            budget,
+            ..BASE
+        };
+        Entry { expect: vec![Finding::violated("released-lock-granted", None)], ..entry(title, model) }
+    };
+    vec![
+        limit(
+            (
+                "progress-failed-attempt",
+                "a failed attempt leaves the copy of its key, which the next join spreads",
+            ),
+            1,
+        ),
+        limit(
+            ("progress-conflict", "a conflict value outlasts both owners, and the next join spreads it"),
+            2,
+        ),
+    ]
+}
+
+fn epochs() -> Vec<Entry> {
+    let budget = Budget { joins: [UNLIMITED; 2], restarts: 2, ..NOTHING };
+    // One join admits a node, one unites voters whose epochs are unrelated, and one lets the last catch up.
+    let subject = Subject::Epochs(3);
+    let model = RecoveryModel {
+        nodes: 5,
+        network: Network::Partial,
+        subject,
+        restarting: &[0, 1, 2, 3, 4],
+        budget,
+        ..BASE
+    };
+    let once = RecoveryModel { restarting: &[0], budget: Budget { restarts: 1, ..budget }, ..model };
+    vec![
+        entry(("progress-epochs", "epochs settle although each client cannot reach a different node"), model)
+            .with_states(6_155),
+        entry(
+            ("progress-epochs-two-joins", "epochs also settle after two joins have interrupted each other"),
+            RecoveryModel { budget: Budget { overlaps: 1, ..once.budget }, ..once },
+        )
+        .with_states(5_550),
+        mutant(
+            ("m-no-catch-up", "each client draws an epoch that leaves out a node of the other"),
+            (once, Mutant::NoCatchUp),
+            &[("epochs-settle", 24)],
+        ),
+    ]
+}
+
+type Title = (&'static str, &'static str);
+
+fn entry(title: Title, model: RecoveryModel) -> Entry {
+    let system = adapt(model, |before, action, after| describe(before, *action, after));
+    let expect = system.satisfied();
+    Entry::new(RECOVERY, title, assumptions(&model), system, expect)
+}
+
+fn long(title: Title, model: RecoveryModel) -> Entry {
+    Entry { size: Size::Full, ..entry(title, model) }
+}
+
+/// `violated` has each property with the length of its shortest counterexample.
+fn mutant(
+    title: Title,
+    (model, mutant): (RecoveryModel, Mutant),
+    violated: &[(&'static str, usize)],
+) -> Entry {
+    Entry {
+        mutant: Some(mutant.name()),
+        expect: violated.iter().map(|&(property, steps)| Finding::violated(property, Some(steps))).collect(),
+        ..entry(title, RecoveryModel { mutants: Mutants::only(mutant), ..model })
+    }
+}
+
+fn assumptions(model: &RecoveryModel) -> String {
+    let Budget { attempts, rival, joins, overlaps, restarts, resends, timeouts } = model.budget;
+    let facts = [
+        (model.network == Network::Partial, "each client cannot reach a different node"),
+        (model.network == Network::Copied { same_address: false }, "B uses a copy at another address"),
+        (model.network == Network::Copied { same_address: true }, "B uses a copy at the same address"),
+        (model.subject != Subject::Safety, "keys never expire"),
+        (model.beginning == Beginning::Held, "A begins as the holder"),
+        (model.beginning == Beginning::Raising, "begins while B rejoins the only node that has granted to A"),
+        (model.beginning == Beginning::Raised, "begins after the raises of a join by B"),
+        (model.beginning == Beginning::KeysCopied(1), "begins after a join has copied A's only key"),
+        (model.beginning == Beginning::KeysCopied(2), "begins after a join has read one key of each client"),
+        (model.wipes, "a restart loses the data"),
+        (model.only_catches_up, "A's join ends after catching up"),
+        (attempts[0], "A makes an attempt"),
+        (attempts[1], "B makes an attempt"),
+        (rival.is_some(), "the second acquisition is one step"),
+    ];
+    let counts = [
+        (joins[0], "joins by A"),
+        (joins[1], "joins by B"),
+        (overlaps, "overlaps of joins"),
+        (restarts, if model.restarting == [0] { "restarts of node 0" } else { "restarts" }),
+        (resends, "grants sent twice"),
+        (timeouts, "timeouts"),
+    ];
+    let mut parts = vec![format!("nodes: {}", model.nodes)];
+    parts.extend(facts.into_iter().filter(|(applies, _)| *applies).map(|(_, fact)| fact.to_owned()));
+    parts.extend(counts.into_iter().filter_map(|(count, what)| match count {
+        0 => None,
+        UNLIMITED => Some(format!("{what}: any number")),
+        _ => Some(format!("{what}: {count}")),
+    }));
+    parts.join("; ")
+}
