@@ -196,7 +196,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         client.app = App::Waiting;
         client.token = 0;
         client.before = before;
-        client.outdated = false;
+        (client.outdated, client.too_late) = (false, false);
         let owner = signer(self.settings, id, client.attempt).owner();
         let now = client.now();
         let mut outputs = OUTPUTS.take();
