@@ -5,7 +5,7 @@ use super::redlock::{JoinStep, Wish};
 use crate::lease::Inspection;
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeError, Report};
-use crate::proto::evidence::Source;
+use crate::proto::NodeSet;
 use crate::proto::join::JoinOutcome;
 
 /// A valid resource name, for probes that are about the nodes.
@@ -47,9 +47,9 @@ impl Backend {
         }
     }
 
-    /// What a report may conclude from each Redis node's keys. Empty on the other back ends.
-    pub(crate) async fn sources(&self) -> Vec<Source> {
-        let Some(redlock) = self.as_redlock() else { return Vec::new() };
-        redlock.cluster.sources().await
+    /// The nodes that may lack a valid lease.
+    pub(crate) async fn incomplete(&self) -> NodeSet {
+        let Some(redlock) = self.as_redlock() else { return NodeSet::EMPTY };
+        redlock.cluster.incomplete().await
     }
 }

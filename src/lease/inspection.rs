@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::Label;
-use crate::proto::evidence::Source;
 use crate::proto::message::Record;
 use crate::proto::replication::Wait;
 
@@ -38,8 +37,8 @@ pub struct Inspection {
     pub waiters: Vec<Waiter>,
     /// The server behind a Redis node.
     pub server: Option<Server>,
-    /// Whether `holder` counts for or against an owner.
-    pub(crate) source: Source,
+    /// The node may have lost a valid lease, so it counts against no owner.
+    pub(crate) may_lack_leases: bool,
 }
 
 /// The Redis server that answered for a node.
@@ -112,7 +111,7 @@ impl Inspection {
             rejoining: false,
             waiters: Vec::new(),
             server: None,
-            source: Source::Voter,
+            may_lack_leases: false,
         }
     }
 }

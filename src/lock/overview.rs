@@ -7,7 +7,6 @@ use std::time::Duration;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeError, NodeReport, Report};
 use crate::lease::{Inspection, Label, Waiter};
-use crate::proto::evidence::Source;
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Quorum};
 
 /// Whether a lock is held, according to the nodes that replied.
@@ -76,30 +75,24 @@ impl Overview {
         }
         let others = seen.count(|answer| matches!(answer, Err(NodeError::NotALock(_))));
         let unknown =
-            seen.count(Result::is_err) - others + known().filter(|node| !node.source.refutes()).count();
+            seen.count(Result::is_err) - others + known().filter(|node| node.may_lack_leases).count();
         // A copy that could belong to several owners counts for each of them.
         if holders.len() > 1
             && let Some(shared) = holders.remove(Owner::CONFLICT.to_string().as_str())
         {
             holders.values_mut().for_each(|keys| keys.extend(&shared));
         }
-        let lives = |keys: &[&Inspection]| -> Vec<_> {
-            keys.iter()
-                .filter(|key| key.source.confirms())
-                .map(|key| key.remaining.unwrap_or(NO_TTL))
-                .collect()
-        };
-        let may_hold = |keys: &[&Inspection]| {
-            quorum.is_reached_by(unknown + keys.iter().filter(|key| key.source.refutes()).count())
-        };
+        let certain = |keys: &[&Inspection]| keys.iter().filter(|key| !key.may_lack_leases).count();
+        let may_hold = |keys: &[&Inspection]| quorum.is_reached_by(unknown + certain(keys));
         let hopeless = holders.iter().filter(|(_, keys)| !may_hold(keys));
         let leftovers: Vec<_> = hopeless.map(|(owner, _)| (*owner).to_owned()).collect();
         let owners = holders.len();
-        let most_keys = holders.into_iter().max_by_key(|(_, keys)| (lives(keys).len(), keys.len()));
+        let most_keys = holders.into_iter().max_by_key(|(_, keys)| (keys.len(), certain(keys)));
         let (holder, keys) = most_keys.map_or((None, Vec::new()), |(owner, keys)| (Some(owner), keys));
-        let (held_on, mut lives) = (keys.len(), lives(&keys));
+        let held_on = keys.len();
+        let mut lives: Vec<_> = keys.iter().map(|key| key.remaining.unwrap_or(NO_TTL)).collect();
         lives.sort_unstable_by(|a, b| b.cmp(a));
-        let state = match lives.len() {
+        let state = match held_on {
             _ if others > quorum.spare() => LockState::NotALock,
             keys if quorum.is_reached_by(keys) => LockState::Held,
             _ if may_hold(&[]) || leftovers.len() < owners => LockState::Unknown,
@@ -148,7 +141,7 @@ pub struct Listing {
 impl Listing {
     pub(super) fn of(
         told: Report<Result<Vec<(String, Inspection)>, NodeError>>,
-        sources: &[Source],
+        incomplete: NodeSet,
         quorum: Quorum,
     ) -> Self {
         let mut seen = BTreeMap::<String, Vec<(NodeId, Inspection)>>::new();
@@ -166,13 +159,7 @@ impl Listing {
                 known.iter().map(|(node, _)| *node).chain(failed.iter().map(|line| line.node)).collect();
             let free = quorum.all().without(covered).iter().map(|node| (node, Inspection::free()));
             let known = known.into_iter().chain(free).map(|(node, lock)| {
-                (
-                    node,
-                    Ok(Inspection {
-                        source: sources.get(node.index()).copied().unwrap_or(Source::Voter),
-                        ..lock
-                    }),
-                )
+                (node, Ok(Inspection { may_lack_leases: incomplete.contains(node), ..lock }))
             });
             let silent = failed.iter().map(|line| (line.node, Err(line.answer.clone())));
             let line = |(node, answer)| NodeReport { node, address: String::new(), answer };
@@ -273,18 +260,8 @@ mod tests {
     }
 
     #[test]
-    fn r27_the_key_of_a_non_voter_counts_neither_for_nor_against_an_owner() {
-        let dump = |owner| held(owner, 1).map(|key| Inspection { source: Source::NonVoter, ..key });
-        for owner in ["a", "ended"] {
-            let seen = overview([dump(owner), held("a", 1), free()]);
-            assert_eq!((seen.state, seen.holder.as_deref()), (LockState::Unknown, Some("a")));
-            assert!(!seen.leftovers.contains(&"a".to_owned()));
-        }
-    }
-
-    #[test]
-    fn the_key_of_a_node_in_quarantine_counts_only_for_its_owner() {
-        let copy = |owner| held(owner, 1).map(|key| Inspection { source: Source::Quarantined, ..key });
+    fn r27_a_node_that_may_have_lost_data_counts_against_no_owner() {
+        let copy = |owner| held(owner, 1).map(|key| Inspection { may_lack_leases: true, ..key });
         assert_eq!(overview([copy("a"), held("a", 1), free()]).state, LockState::Held);
         let seen = overview([copy("ended"), held("a", 1), free()]);
         assert_eq!((seen.state, seen.leftovers), (LockState::Unknown, vec!["ended".to_owned()]));
@@ -302,7 +279,8 @@ mod tests {
         let lock = |owner| vec![("jobs/1".to_owned(), held(owner, 5).unwrap())];
         let told = [Ok(lock("a")), Err(NodeError::Denied(String::new())), Ok(Vec::new())];
         let line = |(i, answer)| NodeReport { node: NodeId::new(i), address: i.to_string(), answer };
-        let listing = Listing::of(told.into_iter().enumerate().map(line).collect(), &[], Quorum::of(3));
+        let listing =
+            Listing::of(told.into_iter().enumerate().map(line).collect(), NodeSet::EMPTY, Quorum::of(3));
         assert_eq!(listing.locks["jobs/1"].state, LockState::Unknown);
         assert_eq!(listing.failed.len(), 1);
     }

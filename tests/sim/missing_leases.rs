@@ -1,4 +1,4 @@
-//! Valid leases that a node does not show, because it has loaded an old dump or could not index them.
+//! Valid leases that a node does not show, because it has loaded an old dump or could not index them (R27).
 
 use std::time::Duration;
 

@@ -101,7 +101,6 @@ mod deprecated;
 pub mod diagnosis;
 mod display;
 pub mod election;
-pub mod evidence;
 pub mod handshake;
 pub mod invariants;
 pub mod join;

@@ -290,7 +290,7 @@ mod list {
         CLIENT {
             /// The TTL in a node record replaces the one that the client remembers.
             TtlForgotten "ttl-forgotten";
-            /// A report counts the key of a node that has no vote.
+            /// A report counts a node that has no vote against an owner.
             NonVoterRefutes "non-voter-refutes";
         }
         /// Mutants of queued acquisitions.

@@ -1,4 +1,4 @@
-//! The progress property.
+//! The progress property (R21, R26).
 //!
 //! Once faults stop, epochs stop changing within [`BOUND`], whichever nodes each client reaches. Once every
 //! link works too, each lock whose owners have all released it is granted within that bound plus the

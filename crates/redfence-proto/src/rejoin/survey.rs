@@ -10,7 +10,6 @@ use super::message::{Command, Probe};
 use super::plan::{JoinOutcome, Start, Step};
 use super::roster::Roster;
 use super::seat::Seating;
-use crate::evidence::Source;
 use crate::mutant::mutated;
 use crate::{NodeId, NodeSet, Reply, Request, Ttl};
 
@@ -120,18 +119,14 @@ impl Survey {
         self.roster.superseded
     }
 
-    /// What this node's keys are evidence of.
-    pub fn source(&self, node: NodeId) -> Source {
+    /// Whether this node may lack a valid lease, so that a report must count it against no owner (`R27`).
+    pub fn may_lack_leases(&self, node: NodeId) -> bool {
         // Nodes that have never been bootstrapped have lost nothing, and can hold the locks of other clients.
         let is_unused =
             self.those(|probe| probe.record.high.is_some()).is_empty() && self.next_quarantine().is_zero();
-        match &self.probes[node.index()] {
-            _ if mutated!(self.settings.plan.mutants, NonVoterRefutes) => Source::Voter,
-            _ if is_unused && self.replaced().is_empty() => Source::Voter,
-            Some(Probe { quarantine: 0, .. }) if self.voters().contains(node) => Source::Voter,
-            _ if self.voters().contains(node) => Source::Quarantined,
-            _ => Source::NonVoter,
-        }
+        let grants = self.voters().contains(node) && self.remaining(node).is_none();
+        let is_complete = grants || (is_unused && self.replaced().is_empty());
+        !is_complete && !mutated!(self.settings.plan.mutants, NonVoterRefutes)
     }
 
     /// How long it takes until this node grants locks, if it rejoins now. `None` if it grants them, or did

@@ -91,9 +91,9 @@ impl Redlock {
                 }
                 seen[id.index()] = match value {
                     Some(value) if own.iter().any(|own| own.to_string().as_bytes() == value) => Sighting::Own,
-                    _ if !votes => Sighting::Unknown,
                     Some(value) => Sighting::Other(rival(&value)),
-                    None => Sighting::Free,
+                    None if votes => Sighting::Free,
+                    None => Sighting::Unknown,
                 };
             }
             (seen, round_trip)

@@ -13,7 +13,6 @@ use super::node::Node;
 use crate::backend::redlock::wire::handshake::Greeting;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
-use crate::proto::evidence::Source;
 use crate::proto::join::{Plan, Start};
 use crate::proto::message::MAX_NUMBER;
 use crate::proto::patience::Wait;
@@ -119,15 +118,14 @@ impl Cluster {
         Survey::with_histories(self.rejoin(self.wish()), probes.collect(), histories)
     }
 
-    /// What a report may conclude from this node's keys. Classic locks do not depend on votes.
-    pub(super) fn source(&self, survey: &Survey, node: NodeId) -> Source {
-        if self.layout.is_fenced { survey.source(node) } else { Source::Voter }
-    }
-
-    /// The same for every node, from a new probe.
-    pub(crate) async fn sources(&self) -> Vec<Source> {
+    /// The nodes that may lack a valid lease.
+    pub(crate) async fn incomplete(&self) -> NodeSet {
         let survey = self.survey().await;
-        self.quorum.all().iter().map(|node| self.source(&survey, node)).collect()
+        self.quorum
+            .all()
+            .iter()
+            .filter(|node| self.layout.is_fenced && survey.may_lack_leases(*node))
+            .collect()
     }
 
     /// Raises the token floor of the voting nodes, and can declare their restarts safe.

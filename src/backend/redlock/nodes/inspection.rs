@@ -52,7 +52,7 @@ impl Cluster {
                 }
                 Ok(Inspection {
                     rejoin_in,
-                    source: self.source(&survey, node),
+                    may_lack_leases: fenced && survey.may_lack_leases(node),
                     rejoining: probe.quarantine > 0 || probe.record.joining.is_some(),
                     ..seen
                 })
