@@ -143,9 +143,9 @@ async fn b35_a_release_stays_behind_the_extension_on_the_wire() {
     for proxy in &site.proxies {
         assert_eq!((extends(proxy), releases(proxy)), (1, 1));
         let last = proxy.seen().into_iter().rfind(|seen| seen.name == "EVALSHA").expect("requests");
-        assert_eq!(last.arguments[1..3], ["1", NAME], "{last:?}");
+        assert_eq!(last.arguments[1..3], ["2", NAME], "{last:?}");
         assert!(
-            last.arguments[4].starts_with("redfence:released:"),
+            last.arguments[5].starts_with("redfence:released:"),
             "the release did not come last: {last:?}"
         );
     }

@@ -134,6 +134,7 @@ impl fmt::Display for Input {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Reply { node, .. } if *self == Self::resent(*node) => write!(f, "resent {node}"),
+            Self::Reply { node, .. } if *self == Self::voided(*node) => write!(f, "voided {node}"),
             Self::Reply { node, .. } if *self == Self::new_epoch(*node) => write!(f, "new-epoch {node}"),
             Self::Reply { node, round, reply } => write!(f, "reply {node} {round} {reply}"),
             Self::Wake => f.write_str("wake"),

@@ -24,6 +24,8 @@ pub(super) struct Facts {
     pub(super) unanswered: NodeSet,
     /// Nodes that were sent a second grant while the first was unanswered. No reply settles both.
     pub(super) doubted: NodeSet,
+    /// Nodes whose grant has ended without a usable reply. It may have set the key, but cannot arrive later.
+    pub(super) voided: NodeSet,
     /// Nodes that were down or had no vote at the grant. A rejoin may copy the key to them.
     pub(super) away: NodeSet,
     /// The smallest epoch of any grant before the release. `None` where no rejoin copies keys.
@@ -48,6 +50,7 @@ impl Facts {
             signed: none,
             unanswered,
             doubted: none,
+            voided: none,
             away: none,
             epoch: None,
             is_epoch_new: false,
@@ -101,7 +104,8 @@ impl Facts {
 
     /// A release needs no tombstone at a node that is still in the epoch of the grant, unless a grant may follow.
     pub(super) fn choose_tombstone(&mut self, config: &Config) {
-        if config.mode == Mode::Fenced && !self.doubted.is_empty() {
+        // A single node gets the tombstone afterwards. It may lack that script, and the next attempt would overtake it.
+        if config.mode == Mode::Fenced && config.quorum.nodes() > 1 && !self.doubted.is_empty() {
             self.bury(Ending::Released);
         }
         self.compare_epochs();
@@ -165,7 +169,7 @@ impl ByNode for Facts {
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        let sets = [self.signed, self.unanswered, self.doubted, self.away];
+        let sets = [self.voided, self.signed, self.unanswered, self.doubted, self.away];
         state.write_u8(sets.iter().fold(0, |bits, set| bits << 1 | u8::from(set.contains(node))));
     }
 }

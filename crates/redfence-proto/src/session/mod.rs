@@ -158,6 +158,12 @@ impl Input {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Unknown }
     }
 
+    /// The node has executed such a request, perhaps in part, and it must not count. Pass it before the
+    /// [`Reply::Unknown`] that stands for its reply.
+    pub const fn voided(node: NodeId) -> Self {
+        Self::Reply { node, round: Round::NOTICE, reply: Reply::Refused }
+    }
+
     /// This node granted the key in an epoch that [is new](crate::rejoin::KnownEpoch::is_new). Pass it after a
     /// reply to the grant, if the session [asks for it](Session::asks_for_new_epoch).
     pub const fn new_epoch(node: NodeId) -> Self {
@@ -327,6 +333,9 @@ impl<const MAX: usize> Session<MAX> {
             Input::Reply { node, .. } if !config.quorum.all().contains(node) => Input::Wake,
             Input::Reply { node, round: Round::NOTICE, .. } => {
                 self.facts.is_epoch_new |= input == Input::new_epoch(node);
+                if input == Input::voided(node) {
+                    self.facts.voided.insert(node);
+                }
                 if input == Input::resent(node) && !mutated!(config.mutants, ResendIgnored) {
                     self.facts.doubted.insert(node);
                 }

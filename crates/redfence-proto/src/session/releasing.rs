@@ -238,7 +238,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         let missed = if now >= self.report_by { self.missed.union(self.asked) } else { self.missed };
         let rejoining = if facts.is_epoch_new { facts.away } else { NodeSet::EMPTY };
         let unreached = missed.intersection(open.union(facts.signed).union(rejoining));
-        let doubtful = open.intersection(facts.in_doubt()).without(self.asked);
+        let may_arrive = facts.unanswered.without(facts.voided).union(facts.doubted);
+        let doubtful = open.intersection(may_arrive).without(self.asked);
         if Self::may_bury(facts, config)
             && (self.may_be_copied(facts) || !unreached.union(doubtful).is_empty())
         {

@@ -253,8 +253,10 @@ impl Holder {
             self.watch.joins.call();
         }
         self.lost_a_reply |= answer.delivery == Delivery::ReplyLost;
-        if round.sets_key() && answer.delivery != Delivery::Once {
-            self.input(Input::resent(node));
+        match answer.delivery {
+            Delivery::Voided if round.sets_key() => self.input(Input::voided(node)),
+            Delivery::Twice | Delivery::ReplyLost if round.sets_key() => self.input(Input::resent(node)),
+            _ => {}
         }
         self.input(Input::Reply { node, round, reply: answer.reply });
         let Exchange { cluster, session, .. } = &self.exchange;

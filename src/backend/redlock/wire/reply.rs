@@ -27,6 +27,8 @@ pub(crate) struct Answer {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Delivery {
     Once,
+    /// Once, and it was executed, but must not count.
+    Voided,
     /// On two connections. The node may execute the unanswered copy later.
     Twice,
     /// The same, and the second copy of a grant found a key that the first may have set.
@@ -48,7 +50,7 @@ impl Answer {
 
     /// The node has done it, and that must not count. The key is there, and has to be released.
     pub(crate) fn voided(error: NodeError) -> Self {
-        Self::new(Reply::Unknown, NodeAnswer::Failed(error))
+        Self { reply: Reply::Unknown, answer: NodeAnswer::Failed(error), delivery: Delivery::Voided }
     }
 
     pub(crate) fn of_a_lost_reply() -> Self {
