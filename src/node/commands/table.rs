@@ -44,7 +44,7 @@ pub(super) const TABLE: &[Command] = &[
     row("exists", -2, keys::exists, &[Scripts, Clients], "see whether a lock is held or awaited"),
     row("type", 2, keys::type_of, &[Lock, Store], "say what else a key holds that is no lock"),
     row("pttl", 2, keys::pttl, &[Lock, Scripts], "see how long a lock is still held"),
-    row("scan", -2, keys::scan, &[Lock, Store], "list the locks of a node"),
+    row("scan", -2, keys::scan, &[Lock, Scripts, Store], "list the locks of a node"),
     row("strlen", 2, strings::strlen, &[Lock, Scripts], "tell a lock from other data"),
     row("pexpire", -3, keys::pexpire, &[Scripts], "extend a lock"),
     row("pexpireat", -3, keys::pexpireat, &[Log], "extend a lock again"),
