@@ -198,15 +198,13 @@ async fn b63_a_set_that_arrives_after_the_node_said_not_mine_leaves_no_key() {
     let grant = straggler.proxy.seen().into_iter().find(|seen| seen.name == "EVALSHA").expect("the grant");
     straggler.proxy.reset();
     straggler.proxy.pass();
-    // The release has been answered "not mine" at least once ..
-    let answered = straggler.nodes[2].calls("evalsha");
-    eventually(SOON, || straggler.nodes[2].calls("evalsha") > answered).await;
-    // .. when the grant arrives after all, as from a buffer somewhere on the way.
+    // The grant arrives after the release has ended, and meets its tombstone.
+    assert!(straggler.locks.drain(SOON).await);
     let words: Vec<_> =
         std::iter::once(grant.name.as_str()).chain(grant.arguments.iter().map(String::as_str)).collect();
-    straggler.nodes[2].ask::<redis::Value>(&words);
-    assert!(straggler.granted_at_the_third());
-    straggler.nothing_is_left().await;
+    assert_eq!(straggler.nodes[2].ask::<Vec<i64>>(&words), [0]);
+    assert!(!straggler.nodes[2].exists(NAME));
+    assert_eq!(straggler.nodes.count_with(NAME, "somebody else"), 2, "another's keys were touched");
 }
 
 async fn b64_dropping_the_handle_takes_no_lock_away_and_leaves_no_key() {
