@@ -83,7 +83,7 @@ fn one() -> Vec<Scenario> {
         ),
         long(safe(
             "j1-restart-of-all",
-            1_003_007,
+            1_016_097,
             "every node may restart: a bootstrap continues above the counters that they kept",
             joined(ONE, Faults { restart: 3, ..NONE }),
         )),
@@ -101,13 +101,13 @@ fn one() -> Vec<Scenario> {
         ),
         long(safe(
             "j1-lossy",
-            914_886,
+            932_076,
             "two of the client's requests or replies are lost or late",
             joined(ONE, Faults { wipe: 1, loss: 2, ..NONE }),
         )),
         long(safe(
             "j1-other-slot",
-            684_042,
+            696_810,
             "counters of other slots increase: slots share only the upper bound on all counters",
             joined(ONE, Faults { wipe: 1, neighbour: 2, ..NONE }),
         )),
@@ -128,22 +128,22 @@ fn one() -> Vec<Scenario> {
 fn several() -> Vec<Scenario> {
     let two_losses = Faults { wipe: 2, ..NONE };
     vec![
-        long(safe("j2-two-joiners", 1_878_248, "two joiners at once", at_once(TWO, WIPE))),
+        long(safe("j2-two-joiners", 1_914_401, "two joiners at once", at_once(TWO, WIPE))),
         long(safe(
             "j2-two-joiners-every-look",
-            9_586_376,
+            9_773_704,
             "the same, with each probe as a separate step",
             joined(TWO, WIPE),
         )),
         long(safe(
             "j2-two-joiners-two-losses",
-            13_068_417,
+            13_498_928,
             "two joiners at once, two data losses",
             at_once(TWO, two_losses),
         )),
         long(safe(
             "j2-joiner-dies",
-            5_090_838,
+            5_190_685,
             "one of two joiners crashes at any step; what it has sent may still arrive",
             at_once(TWO, Faults { wipe: 1, joiner_crash: 1, ..NONE }),
         )),
@@ -185,7 +185,7 @@ fn starts() -> Vec<Scenario> {
         safe("j3-two-first-starts", 430_713, "two bootstraps at once", fresh(joined(TWO, NONE))),
         long(safe(
             "j3-late-first-start",
-            2_225_888,
+            2_231_819,
             "a bootstrap that began before a grant reaches its node after it was wiped, and races with a join",
             fresh(at_once(TWO, WIPE)),
         )),
@@ -218,7 +218,7 @@ fn exclusion() -> Vec<Scenario> {
             "j5-forgotten-lock",
             "a node loses a lock key, and its rejoin copies the key back: never two holders",
             TIMED,
-            1_586_755,
+            2_801_019,
             &[holds(MutualExclusion), holds(TokenOrder), reached(AllWin), reached(Joined)],
         )),
         long(with(

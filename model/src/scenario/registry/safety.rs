@@ -121,7 +121,7 @@ fn data() -> Vec<Scenario> {
             "s4-lost-tail-fenced",
             "the restart is detected, and the node does not vote: exclusion and token order hold",
             faults(FENCED, rollback),
-            13_151_004,
+            22_759_515,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(AllWin)],
         )),
         scenario(
@@ -170,7 +170,7 @@ fn data() -> Vec<Scenario> {
             "s7-eviction-fenced",
             "the fence keeps the data safe: the counter is stored in a separate key",
             faults(FENCED, Faults { evict: 1, ..NONE }),
-            707_377,
+            996_694,
             &[violated(MutualExclusion, 13), holds(NoLostUpdate), holds(TokenOrder)],
         )),
     ]
@@ -199,7 +199,7 @@ fn clients() -> Vec<Scenario> {
             "s8-stopped-clock-fenced",
             "the fence keeps the data safe",
             faults(FENCED, stop),
-            4_043_002,
+            4_804_470,
             &[violated(MutualExclusion, 14), holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
         )),
         long(scenario(
@@ -213,7 +213,7 @@ fn clients() -> Vec<Scenario> {
             "s10-pause-after-check-repaired",
             "fenced on reads and writes: the stale write is rejected, or precedes the newer read",
             faults(FENCED, pause),
-            10_691_731,
+            20_597_116,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
         )),
         long(scenario(
@@ -227,7 +227,7 @@ fn clients() -> Vec<Scenario> {
             "s11-delayed-write-repaired",
             "fenced on reads and writes: the late write is rejected",
             faults(FENCED, delay),
-            14_347_190,
+            22_146_588,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
         )),
     ]
