@@ -34,6 +34,8 @@ pub(super) struct Facts {
     pub(super) clock: Option<NodeClock>,
     /// The commands that it refuses on the index of leases.
     pub(super) denied: Vec<&'static str>,
+    /// Whether the index lists a lock that this user may not read.
+    pub(super) has_foreign_lock: bool,
     pub(super) sentinels: Vec<SentinelReport>,
     round_trips: Vec<Duration>,
 }
@@ -143,6 +145,7 @@ pub(super) async fn collect(
             config: None,
             clock: None,
             denied: Vec::new(),
+            has_foreign_lock: false,
             sentinels: locks.admin().sentinels(node, timeout).await,
             round_trips: Vec::new(),
         };
@@ -151,6 +154,8 @@ pub(super) async fn collect(
         {
             if let Some(index) = index {
                 facts.denied = denied(&mut connection, index).await;
+                facts.has_foreign_lock =
+                    locks.quorum().nodes() > 1 && has_foreign_lock(&mut connection, index).await;
             }
             facts.ask(&mut connection, watch).await;
         }
@@ -245,6 +250,16 @@ async fn denied(connection: &mut MultiplexedConnection, index: &str) -> Vec<&'st
         }
     }
     denied
+}
+
+/// The index is sorted by name, so another prefix usually shows at one of its ends.
+async fn has_foreign_lock(connection: &mut MultiplexedConnection, index: &str) -> bool {
+    let mut ends = redis::pipe();
+    ends.zrange(index, 0, 499).zrange(index, -500, -1);
+    let pages: Vec<Vec<Vec<u8>>> = ends.query_async(connection).await.unwrap_or_default();
+    let read = async |name| redis::cmd("PTTL").arg(name).exec_async(&mut connection.clone()).await;
+    let answers = join_all(pages.iter().flatten().map(read)).await;
+    answers.into_iter().filter_map(Result::err).any(|error| error.code() == Some("NOPERM"))
 }
 
 async fn settings(connection: &mut MultiplexedConnection) -> Result<BTreeMap<String, String>, RedisError> {

@@ -92,6 +92,7 @@ pub(super) fn judge(
             let rules = [
                 restarts_seen,
                 index,
+                shared_index,
                 replicas,
                 lagging,
                 volatile,
@@ -251,6 +252,16 @@ fn index(node: &Facts) -> Option<Finding> {
                    instead (R15)";
         let next = "grant the sorted-set commands: ACL SETUSER NAME +zadd +zrem +zrank +zrange";
         finding(Severity::Warning, "index", what, why, next)
+    })
+}
+
+fn shared_index(node: &Facts) -> Option<Finding> {
+    node.has_foreign_lock.then(|| {
+        let what = "its index lists locks that this user may not read";
+        let why = "a rejoin by this user cannot copy them. If one is held, the restarted node grants nothing for the \
+                   longest TTL ever used on these nodes (R15)";
+        let next = "give each application its own --namespace, or let this user read and write every lock";
+        finding(Severity::Warning, "shared-index", what, why, next)
     })
 }
 

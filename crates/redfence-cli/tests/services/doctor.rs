@@ -22,6 +22,7 @@ pub(crate) fn tests() -> Vec<Live> {
                 nodes_that_do_not_belong_together_are_found,
                 a_replaced_node_is_found_with_the_old_list,
                 an_acl_without_sorted_sets_is_found,
+        an_index_that_is_shared_between_prefixes_is_found,
                 new_nodes_are_no_problem,
                 a_new_store_is_no_problem_unless_it_cannot_be_created,
                 one_server_under_two_addresses_is_found,
@@ -179,6 +180,16 @@ fn an_acl_without_sorted_sets_is_found() {
     nodes[0].ask::<()>(&["ACL", "SETUSER", "agent"].into_iter().chain(advice.split(' ')).collect::<Vec<_>>());
     finds(&list, &namespace, 0, &[]);
     assert!(nodes.iter().all(|node| !node.exists("app:redfence:index:{redfence:node}")));
+}
+
+fn an_index_that_is_shared_between_prefixes_is_found() {
+    let nodes = with_one(sane().user("shop on >secret ~shop:* ~redfence:* &* +@all"));
+    let (mut list, all) = (urls(&nodes), urls(&nodes).join(","));
+    list[0] = nodes[0].url_as("shop", "secret");
+    finish(command(&["acquire", "shop:cart", "--ttl", "1h", "--nodes", &all])).expect(0);
+    finds(&list, &["--prefix", "shop:"], 0, &[]);
+    finish(command(&["acquire", "billing:invoice", "--ttl", "1h", "--nodes", &all])).expect(0);
+    finds(&list, &["--prefix", "shop:"], 1, &[("shared-index", &[0])]);
 }
 
 fn new_nodes_are_no_problem() {
