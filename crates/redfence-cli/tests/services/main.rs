@@ -23,6 +23,7 @@ mod migrations;
 mod min_hold;
 mod operations;
 mod postgres;
+mod rolling;
 mod secrets;
 #[cfg(feature = "serve")]
 mod serve;
@@ -53,6 +54,7 @@ fn main() {
         min_hold::tests(),
         operations::tests(),
         postgres::tests(),
+        rolling::tests(),
         secrets::tests(),
         #[cfg(feature = "serve")]
         serve::tests(),
