@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use redfence_proto::Owner;
 use redfence_proto::lua::{Script, TOMBSTONE_PREFIX};
 use redfence_proto::scripts::NODE_RECORD;
 
@@ -126,7 +127,8 @@ fn corners() -> Vec<Vec<Call>> {
             Call::restart(false),
             history(),
         ],
-        vec![claim(), write(570_000), admit(), set("other", LEGACY), scan()],
+        vec![claim(), write(570_000), admit(), set("other", LEGACY), scan(), read("PTTL")],
+        vec![claim(), write(570_000), admit(), Call::command("DEL res"), read("PTTL")],
         vec![claim(), admit(), set("res", LEGACY), confirm(4)],
         vec![claim(), admit(), set("res", LEGACY), record("high 7"), confirm(7)],
         vec![record("high 7 version 2"), claim(), admit()],
@@ -135,6 +137,36 @@ fn corners() -> Vec<Vec<Call>> {
         vec![claim(), write(570_000), admit(), read("ZRANGE"), read("PTTL")],
         vec![claim(), admit(), set("res", LEGACY), tombstone, convert],
     ]
+}
+
+/// A conflict value with two owners, whose list is valid or outdated.
+fn conflicts() -> Vec<Vec<Call>> {
+    let on_record = |script, step: &str| Call::script(script, &format!("1 {NODE_RECORD} upgrade {step}"));
+    let [a, b, conflict] = [Owner::from_bits(0xA), Owner::from_bits(0xB), Owner::CONFLICT];
+    let write = |name: &str, owners: &[Owner], life: u64| {
+        let entries: String = owners.iter().map(|owner| format!(" {name} {owner} {life}")).collect();
+        on_record(Script::Copy, &format!("write 1 0{entries}"))
+    };
+    let release = |owner| Call::script(Script::Release, &format!("1 res {owner} channel 7"));
+    let older_page = || Call::command(&format!("HSET {NODE_RECORD} progress 9"));
+    let middles = [
+        vec![],
+        vec![older_page()],
+        vec![older_page(), write("other", &[a, conflict], 570_000)],
+        vec![write("other", &[a, conflict], 1_170_000)],
+        vec![write("res", &[conflict], 1_170_000)],
+        vec![write("res", &[a, conflict, conflict], 1_170_000)],
+        vec![write("res", &[b], 1_170_000)],
+    ];
+    let start = [on_record(Script::Join, "claim 1"), write("res", &[a, b, conflict], 570_000)];
+    let end = [
+        release(a),
+        on_record(Script::Copy, "review 1 9 _"),
+        on_record(Script::Join, "admit 1 4 1 3 900000 checked _"),
+        on_record(Script::Copy, "read 1 9 _"),
+        release(b),
+    ];
+    middles.map(|middle| [&start[..], &middle, &end].concat()).into()
 }
 
 fn every_edit_of_the_scripts_of_rejoins_is_found() {
@@ -188,7 +220,7 @@ fn difference(pair: &mut Pair, draw: Draw, scripts: &[Script], known: &[u64]) ->
         pair.edit = edit;
         Err(String::new())
     };
-    if corners().iter().any(|calls| compare(calls).is_err()) {
+    if corners().iter().chain(&conflicts()).any(|calls| compare(calls).is_err()) {
         return Some(0);
     }
     let again = known.iter().rev().copied().find(|&seed| compare(&draw(&mut Rng::with_seed(seed))).is_err());

@@ -18,6 +18,8 @@ pub(crate) fn tests() -> Vec<Live> {
         paging_skips_no_key_whatever_is_removed_between_two_pages,
         sweeping_removes_every_expired_name_and_no_other,
         a_lease_that_cannot_be_listed_is_reported_as_a_quarantine,
+        a_denied_name_is_reported_as_a_quarantine_only_while_its_key_exists,
+        a_conflict_loses_its_list_when_an_older_release_may_have_written_it,
         a_copy_leaves_other_data_alone_and_shows_progress,
         the_conversion_lists_old_leases_and_leaves_other_data_alone,
     ]
@@ -140,6 +142,45 @@ fn a_lease_that_cannot_be_listed_is_reported_as_a_quarantine() {
     assert_eq!(both.page(9, "_").0, Answer::Int(1_200_000));
     both.call(&Call::Script(Script::Renew, By::Text, renew));
     assert_eq!(both.page(9, "_").2, ["job"], "an extension lists it when it can");
+}
+
+/// The mutant is the script without its scan.
+fn a_denied_name_is_reported_as_a_quarantine_only_while_its_key_exists() {
+    let mut both = Both::voting();
+    let read = Call::Script(
+        Script::Copy,
+        By::Denied("PTTL"),
+        words(&format!("1 {NODE_RECORD} upgrade read 1 99 _")),
+    );
+    both.grant("job", By::Text);
+    assert_eq!(parts(both.call(&read).0)[0], Answer::Int(600_000));
+    both.command("DEL job");
+    assert_eq!(parts(both.call(&read).0)[0], Answer::Int(0));
+    both.0.edit = Some(("is_denied and scan('0')", "false".to_owned()));
+    assert!(agree(&mut both.0, &read).is_err_and(|difference| difference.contains("600000")));
+}
+
+/// Every page of release 0.4.0 advances `progress`, and its admission drops unknown fields.
+fn a_conflict_loses_its_list_when_an_older_release_may_have_written_it() {
+    let (mut both, conflict) = (Both::claimed(), Owner::CONFLICT);
+    let write = |name| format!("upgrade write 1 0 {name} {OWNER} {UNIT} {name} {conflict} {UNIT}");
+    let older = [("HSET", "progress 2", 0), ("HDEL", "conflicts progress", 0), ("HMGET", "progress", 1)];
+    for ((command, fields, released), steps) in
+        older.into_iter().flat_map(|row| (0..3).map(move |steps| (row, steps)))
+    {
+        both.command("FLUSHALL");
+        both.on_record(Script::Join, "upgrade claim 1");
+        both.on_record(Script::Copy, &write("job"));
+        both.command(&format!("{command} {NODE_RECORD} {fields}"));
+        if steps > 1 {
+            both.on_record(Script::Copy, &write("other"));
+        }
+        if steps > 0 {
+            both.on_record(Script::Join, "upgrade admit 1 4 1 3 1 checked _");
+        }
+        let (answer, _) = both.call(&Call::script(Script::Release, &format!("1 job {OWNER} channel 7")));
+        assert_eq!(answer, Answer::Int(released), "{command} {fields}, then {steps} steps");
+    }
 }
 
 fn a_copy_leaves_other_data_alone_and_shows_progress() {

@@ -4,10 +4,10 @@ use fastrand::Rng;
 use redfence_proto::lua::{INDEX, QUARANTINE, Script, TOMBSTONE_PREFIX};
 use redfence_proto::message::{HIGH_LEAD, MAX_HINT_LEAD, MAX_NUMBER, Record, Stand, Terms};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{Obstacle, perform};
+use redfence_proto::node::Obstacle;
 use redfence_proto::operation::{Ending, Tombstone};
-use redfence_proto::rejoin::node::{NAME, Node};
-use redfence_proto::rejoin::{Command, Entry, Kind, Probe, Response};
+use redfence_proto::rejoin::node::NAME;
+use redfence_proto::rejoin::{Command, Entry, Kind, Probe, Response, Server};
 use redfence_proto::scripts::{Keys, NODE_RECORD};
 use redfence_proto::{Operation, Owner, Reply, Request, Ttl};
 
@@ -46,7 +46,7 @@ pub(crate) fn draw(rng: &mut Rng) -> Vec<Step> {
     let ready = [Request::Claim { epoch: 1 }, Request::Admit { epoch: 1, floor, terms }];
     let join = |&request| Step::Execute(Command::Join { request, seating: None }, 1, By::Text);
     let mut steps: Vec<_> = ready[..pick(rng, &[0, 1, 1, 2, 2, 2])].iter().map(join).collect();
-    let mut node = Node::default();
+    let mut node = Server::default();
     steps.iter().for_each(|step| drop(apply(&mut node, step)));
     for _ in 0..rng.usize(5..40) {
         let step = draw_step(rng, node.state.record);
@@ -105,6 +105,16 @@ fn draw_entry(rng: &mut Rng) -> Entry {
     }
 }
 
+/// A conflict value after its owners, which a rejoin lists in order.
+fn draw_conflict(rng: &mut Rng) -> Vec<Entry> {
+    let life = rng.u64(1..4) * UNIT;
+    let owners = [0xA, 0xB].map(Owner::from_bits).into_iter().filter(|_| rng.u8(..4) > 0);
+    owners
+        .chain([Owner::CONFLICT])
+        .map(|owner| Entry { kind: Kind::Lease(NAME.to_owned()), owner, life })
+        .collect()
+}
+
 fn draw_command(rng: &mut Rng, epoch: u64, record: Record) -> Command {
     let request = match rng.u8(0..20) {
         0 | 1 => return Command::Probe,
@@ -113,7 +123,10 @@ fn draw_command(rng: &mut Rng, epoch: u64, record: Record) -> Command {
             return Command::Read { epoch, claimed: record.epoch.is_none() ^ (rng.u8(0..6) == 0), after };
         }
         7..12 => {
-            let entries = (0..rng.usize(..3)).map(|_| draw_entry(rng)).collect();
+            let entries = match rng.bool() {
+                true => draw_conflict(rng),
+                false => (0..rng.usize(..3)).map(|_| draw_entry(rng)).collect(),
+            };
             return Command::Write { epoch, quarantine: pick(rng, &[0, 0, 0, UNIT, 2 * UNIT]), entries };
         }
         12 | 13 => Request::Claim { epoch },
@@ -240,11 +253,11 @@ fn bulk(text: Option<impl ToString>) -> Answer {
 }
 
 /// Applies a step to the reference. Returns what its script answers, if it has one.
-fn apply(node: &mut Node, step: &Step) -> Option<Answer> {
+fn apply(node: &mut Server, step: &Step) -> Option<Answer> {
     let before = node.state;
     match step {
         Step::Perform(operation, _) => {
-            let outcome = perform(node, *operation, Mutants::NONE);
+            let outcome = node.perform(*operation, Mutants::NONE);
             // A server writes the bound of its numbers further ahead than the model.
             let high = &mut node.state.record.high;
             if *high > before.record.high {
@@ -259,14 +272,14 @@ fn apply(node: &mut Node, step: &Step) -> Option<Answer> {
         }
         Step::Expire => node.state.expire(),
         Step::Age => node.advance(UNIT),
-        Step::Wipe => *node = Node::default(),
+        Step::Wipe => *node = Server::default(),
         Step::Restart => node.state.restarted = true,
         Step::ForgetScripts => {}
     }
     None
 }
 
-fn spell_reply(node: &Node, operation: Operation, outcome: Result<Reply, Obstacle>) -> Answer {
+fn spell_reply(node: &Server, operation: Operation, outcome: Result<Reply, Obstacle>) -> Answer {
     let array = |number| Answer::Array(vec![Answer::Int(number)]);
     match (operation, outcome) {
         (_, Err(Obstacle::Exhausted)) => Answer::Error("EXHAUSTED the numbers end at 2^53 - 1".into()),
@@ -330,7 +343,7 @@ fn spell_response(response: Response, lost_vote: bool) -> Answer {
 }
 
 /// The servers' strings are the reference's entries, and the index lists each lease and tombstone.
-fn compare_entries(node: &Node, contents: &Contents) -> Result<(), String> {
+fn compare_entries(node: &Server, contents: &Contents) -> Result<(), String> {
     let row = |key: String, value: String, life: u64| Row {
         key,
         field: String::new(),
@@ -359,7 +372,7 @@ fn compare_entries(node: &Node, contents: &Contents) -> Result<(), String> {
     }
 }
 
-fn compare(pair: &mut Pair, node: &mut Node, step: &Step) -> Result<(), String> {
+fn compare(pair: &mut Pair, node: &mut Server, step: &Step) -> Result<(), String> {
     let calls = step.calls();
     let (last, first) = calls.split_last().expect("a call");
     first.iter().try_for_each(|call| agree(pair, call).map(drop))?;
@@ -380,7 +393,7 @@ fn the_reference_the_embedded_node_and_redis_agree() {
     let mut pair = Pair::start(Resp::V2);
     check(200, draw, |steps| {
         pair.ask(&["FLUSHALL"]);
-        let mut node = Node::default();
+        let mut node = Server::default();
         steps.iter().try_for_each(|step| compare(&mut pair, &mut node, step))
     });
 }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use redfence::ExtendError;
 use redfence::lock::{LockState, Overview};
+use redfence_proto::Owner;
 use redfence_proto::lua::{INDEX, UNLISTED};
 use redfence_proto::mutant::Mutants;
 
@@ -72,6 +74,48 @@ fn a_non_voting_node_does_not_make_a_valid_lease_a_leftover() {
     for overview in overviews {
         assert!(overview.state == LockState::Unknown && !overview.leftovers.contains(&valid), "{overview:?}");
     }
+}
+
+#[test]
+fn a_non_voting_node_does_not_make_resume_report_a_loss() {
+    let mut stage = Stage::new(3, 2);
+    let [client, heir] = [(); 2].map(|()| stage.client(|builder| builder.auto_join(false)));
+    stage.warm(&client, TTL);
+    stage.world.refuse(client.host, 2, true);
+    let owner = acquire(&mut stage, &client).owner;
+    stage.restart_empty(0);
+    stage.world.refuse(heir.host, 1, true);
+    let error = stage.call(&heir, async move |caller| {
+        caller.locks.resume(JOB, TTL, None, |found| found == owner).await.err()
+    });
+    assert!(matches!(error, Some(ExtendError::NoQuorum { .. })), "{error:?}");
+}
+
+#[test]
+fn a_release_by_owner_value_reaches_a_conflict_on_every_node() {
+    let mut stage = Stage::new(3, 1);
+    let client = stage.client(|builder| builder);
+    let ttl = SECOND * 3_600;
+    let hold = |stage: &mut Stage| {
+        let lease =
+            stage.call(&client, async move |caller| caller.acquire(JOB, ttl, TTL).await).expect("granted");
+        stage.pass(SECOND / 10);
+        lease
+    };
+    // The dump of node 0 has one lease, and those of the others have the next.
+    let first = hold(&mut stage);
+    stage.world.save(0);
+    (0..3).for_each(|node| _ = stage.world.command(node, &["DEL", JOB]));
+    let second = hold(&mut stage);
+    (1..3).for_each(|node| stage.world.save(node));
+    load_dumps(&mut stage, &[0, 1, 2]);
+    Stage::join(&client, |_| {});
+    stage.until("the nodes vote", |world| (0..3).all(|node| world.votes(node)));
+    for lease in [first, second] {
+        assert!((0..3).all(|node| stage.world.key(node, JOB).is_some_and(|key| key.0 == Owner::CONFLICT)));
+        stage.call(&client, async move |caller| caller.release_owner(lease).await);
+    }
+    assert_eq!([0, 1, 2].map(|node| stage.world.key(node, JOB)), [None; 3]);
 }
 
 #[test]

@@ -34,8 +34,8 @@ fn find(mutant: &str, most: u64) -> Option<(u64, String)> {
 #[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
 fn a_sweep_finds_mutants() {
     for mutant in QUICK {
-        let found = find(mutant, 100);
-        assert!(found.is_some(), "{mutant} was not found in 100 seeds");
+        let found = find(mutant, 60);
+        assert!(found.is_some(), "{mutant} was not found in 60 seeds");
     }
 }
 
@@ -45,6 +45,7 @@ fn progress_runs_find_mutants() {
     for (name, symptom) in [
         ("same-generation", "are holders at the same time"),
         ("resend-ignored", "is not granted"),
+        ("conflict-without-owners", "is not granted"),
         ("no-catch-up", "epochs still change"),
         ("release-ignores-epoch", "is not granted"),
     ] {

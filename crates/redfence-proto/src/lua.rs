@@ -16,6 +16,9 @@ pub const QUARANTINE: &str = "redfence:quarantine:{redfence:node}";
 /// Outlives every lease and tombstone that could not be indexed.
 pub const UNLISTED: &str = "redfence:unlisted:{redfence:node}";
 
+/// A hash that lists the [owners](crate::rejoin::Owners) of each lock's conflict value.
+pub const CONFLICTS: &str = "redfence:conflicts:{redfence:node}";
+
 /// Precedes [`Script::Acquire`], and keeps its tokens above the server's clock in microseconds.
 pub const CLOCK_BOUND: &str = include_str!("lua/clock.lua");
 

@@ -285,6 +285,10 @@ mod list {
             ReleaseIgnoresEpoch "release-ignores-epoch";
             /// A grant that was sent twice counts as answered by one reply.
             ResendIgnored "resend-ignored";
+            /// A rejoin does not list the owners of a conflict value.
+            ConflictWithoutOwners "conflict-without-owners";
+            /// A failed attempt is not released where it was refused, although a rejoin may have copied its key.
+            RefusalSettles "refusal-settles";
         }
         /// Mutants of what a client remembers and reports.
         CLIENT {

@@ -19,6 +19,8 @@ pub(super) struct Attempt {
     requests: Vec<(usize, Round, Operation)>,
     /// The largest token that had been won when the attempt began.
     before: Option<FencingToken>,
+    /// A join was under way when it began, or when a node executed its grant.
+    overlaps_join: bool,
 }
 
 /// What becomes of a request.
@@ -90,7 +92,8 @@ impl State {
         let (config, now, mut outputs) = (model.config(), Timestamp::ORIGIN, Vec::new());
         let session = Session::new(&config, owner, 0, now, &mut outputs);
         let before = self.tokens.into_iter().flatten().max();
-        let mut attempt = Attempt { session, now, requests: Vec::new(), before };
+        let overlaps_join = model.subject == Subject::Release && self.is_joining();
+        let mut attempt = Attempt { session, now, requests: Vec::new(), before, overlaps_join };
         attempt.send(&config, outputs);
         self.attempts[client] = Some(Shared::new(attempt));
     }
@@ -132,15 +135,23 @@ impl State {
         if delivery == Delivery::Resent {
             self.drive(model, client, |_| Input::resent(NodeId::new(node)));
         }
+        // The driver takes an epoch to be new for a fixed time. Here it is new for an attempt that overlaps a join.
+        let asks = self.attempts[client].as_ref().is_some_and(|attempt| {
+            attempt.session.asks_for_new_epoch(&model.config()) && attempt.overlaps_join
+        });
+        if round == Round::Release && asks {
+            self.drive(model, client, |_| Input::new_epoch(NodeId::new(node)));
+        }
+        let overlaps = round == Round::Grant && model.subject == Subject::Release && self.is_joining();
         self.drive(model, client, |attempt| {
+            attempt.overlaps_join |= overlaps;
             attempt.requests.remove(attempt.requests.partition_point(|request| request.0 < node));
             Input::Reply { node: NodeId::new(node), round, reply }
         });
-        // The driver takes an epoch to be new for a fixed time. Here it is new while a join is under way.
-        let asks = self.attempts[client].as_ref().is_some_and(|attempt| attempt.session.asks_for_new_epoch());
-        if round == Round::Grant && asks && self.joins.iter().any(Option::is_some) {
-            self.drive(model, client, |_| Input::new_epoch(NodeId::new(node)));
-        }
+    }
+
+    fn is_joining(&self) -> bool {
+        self.joins.iter().any(Option::is_some)
     }
 
     pub(super) fn release(&mut self, model: &RecoveryModel, client: usize) {

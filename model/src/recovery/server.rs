@@ -2,14 +2,12 @@
 
 use redfence_proto::Reply;
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::perform;
 use redfence_proto::operation::Operation;
-use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{Command, Lineage, Response};
+use redfence_proto::rejoin::{self, Command, Lineage, Response};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Server {
-    pub(super) node: Node,
+    pub(super) node: rejoin::Server,
     pub(super) lineage: Option<Lineage>,
     /// Requests on abandoned connections. Each can be executed at any time, and nobody reads its reply.
     pub(super) late: Vec<Operation>,
@@ -21,7 +19,7 @@ impl Server {
     }
 
     pub(super) fn perform(&mut self, operation: Operation, mutants: Mutants) -> Reply {
-        perform(&mut self.node, operation, mutants).unwrap_or(Reply::Refused)
+        self.node.perform(operation, mutants).unwrap_or(Reply::Refused)
     }
 
     /// Executes a command, and stores `lineage` if the command moves the node to another epoch.

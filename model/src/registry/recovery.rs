@@ -36,7 +36,7 @@ const BASE: RecoveryModel = RecoveryModel {
 };
 
 pub(super) fn entries() -> Vec<Entry> {
-    [copies(), catching_up(), releases(), limits(), epochs()].concat()
+    [copies(), catching_up(), releases(), copied_attempts(), epochs()].concat()
 }
 
 fn copies() -> Vec<Entry> {
@@ -47,12 +47,12 @@ fn copies() -> Vec<Entry> {
     let same_address = RecoveryModel { network: Network::Copied { same_address: true }, ..moved };
     vec![
         entry(("copied-server", "a copy of a node joins while the original still answers one client"), moved)
-            .with_states(6_582),
+            .with_states(6_556),
         entry(
             ("copied-server-first", "the client of the copy acquires before that of the original"),
             copy_first,
         )
-        .with_states(3_667),
+        .with_states(3_510),
         entry(
             ("copied-server-same-address", "both servers have one address, so the original can rejoin"),
             same_address,
@@ -127,7 +127,7 @@ fn releases() -> Vec<Entry> {
             ("progress-late-request", "a request that arrives after its timeout blocks nobody"),
             free(Budget { timeouts: 2, ..attempt }),
         )
-        .with_states(9_284),
+        .with_states(9_399),
         mutant(
             ("m-release-ignores-epoch", "a release misses a copied key, which the next join spreads"),
             (held(restarts), Mutant::ReleaseIgnoresEpoch),
@@ -141,29 +141,29 @@ fn releases() -> Vec<Entry> {
     ]
 }
 
-/// Where the shipped machines leave a key behind.
-fn limits() -> Vec<Entry> {
-    let limit = |title, clients| {
-        let budget = Budget { attempts: [false, clients == 1], restarts: 1, ..NOTHING };
-        let model = RecoveryModel {
-            subject: Subject::Release,
-            beginning: Beginning::KeysCopied(clients),
-            budget,
-            ..BASE
-        };
-        Entry { expect: vec![Finding::violated("released-lock-granted", None)], ..entry(title, model) }
-    };
+/// A join has copied the keys of attempts that are not yet decided.
+fn copied_attempts() -> Vec<Entry> {
+    let [one, two] = [1, 2].map(|clients| RecoveryModel {
+        subject: Subject::Release,
+        beginning: Beginning::KeysCopied(clients),
+        budget: Budget { attempts: [false, clients == 1], restarts: 1, ..NOTHING },
+        ..BASE
+    });
     vec![
-        limit(
-            (
-                "progress-failed-attempt",
-                "a failed attempt leaves the copy of its key, which the next join spreads",
-            ),
-            1,
+        long(("progress-failed-attempt", "a failed attempt removes the copy of its key"), one).with_states(1),
+        entry(("progress-conflict", "a conflict value ends with its last owner"), two).with_states(21_898),
+        mutant(
+            ("m-refusal-settles", "a failed attempt leaves the copy of its key, which the next join spreads"),
+            (one, Mutant::RefusalSettles),
+            &[("released-lock-granted", 9)],
         ),
-        limit(
-            ("progress-conflict", "a conflict value outlasts both owners, and the next join spreads it"),
-            2,
+        mutant(
+            (
+                "m-conflict-without-owners",
+                "a conflict value outlasts both owners, and the next join spreads it",
+            ),
+            (two, Mutant::ConflictWithoutOwners),
+            &[("released-lock-granted", 11)],
         ),
     ]
 }

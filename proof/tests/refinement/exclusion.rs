@@ -4,7 +4,7 @@
 //! session reports a win, a round of the rules must have won and must stay valid for at least as long.
 //!
 //! The owners of the rules are the quarantine (0), the leases (odd) and their tombstones (even). The
-//! conflict value is an entry of every lease.
+//! conflict value is an entry of each lease that it lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +12,8 @@ use redfence_proof::rules::Rules;
 use redfence_proof::world::World;
 use redfence_proto::lua::TOMBSTONE_PREFIX;
 use redfence_proto::operation::Operation;
-use redfence_proto::rejoin::node::{NAME, Node};
-use redfence_proto::rejoin::{Command, Entry, Kind, Page, Response, Settings};
+use redfence_proto::rejoin::node::NAME;
+use redfence_proto::rejoin::{Command, Entry, Kind, Page, Response, Server, Settings};
 use redfence_proto::session::Event;
 use redfence_proto::{Owner, Quorum, Reply, Request, Round, Timestamp};
 
@@ -182,6 +182,9 @@ impl<'t> Replay<'t> {
                 for o in self.meant(owner).filter(|o| life(&deed.after, *o) == 0) {
                     if self.world.value("life", &[n, o]) > 0 {
                         self.step("erase", &[("N", n), ("O", o)])?;
+                        if deed.after.state.lock.is_some() {
+                            self.count("left conflict");
+                        }
                     }
                 }
             }
@@ -278,7 +281,7 @@ impl<'t> Replay<'t> {
         n: i64,
         quarantine: u64,
         entries: &[Entry],
-        after: &Node,
+        after: &Server,
     ) -> Result<(), String> {
         let mut page = Vec::from_iter((quarantine > 0).then_some(QUARANTINE));
         for Entry { kind, owner, life } in entries {
@@ -307,7 +310,7 @@ impl<'t> Replay<'t> {
         self.step("write", &[("J", j), ("N", n)])
     }
 
-    fn admits(&mut self, j: i64, n: i64, after: &Node) -> Result<(), String> {
+    fn admits(&mut self, j: i64, n: i64, after: &Server) -> Result<(), String> {
         if self.read_if_alone(j, n)? {
             for o in self.owners() {
                 self.world.set(
@@ -338,7 +341,7 @@ impl<'t> Replay<'t> {
     }
 
     /// Takes the step `bury` if the run has read the lease's tombstone and gives it less than it needs.
-    fn buries(&mut self, j: i64, n: i64, o: i64, given: i64, after: &Node) -> Result<bool, String> {
+    fn buries(&mut self, j: i64, n: i64, o: i64, given: i64, after: &Server) -> Result<bool, String> {
         let buries = self.buried.contains(&(j, o)) && !self.world.is("enough", &[j, n, o, given])?;
         if buries {
             self.step("bury", &[("J", j), ("N", n), ("O", o)])?;
@@ -347,12 +350,12 @@ impl<'t> Replay<'t> {
         Ok(buries)
     }
 
-    fn lengthen(&mut self, n: i64, o: i64, after: &Node) -> Result<(), String> {
+    fn lengthen(&mut self, n: i64, o: i64, after: &Server) -> Result<(), String> {
         let is_longer = life(after, o) > self.world.value("life", &[n, o]);
         if is_longer { self.step("stray", &[("N", n), ("O", o), ("L", life(after, o))]) } else { Ok(()) }
     }
 
-    fn compare(&self, node: usize, state: &Node) -> Result<(), String> {
+    fn compare(&self, node: usize, state: &Server) -> Result<(), String> {
         let (n, record) = (index(node), voting(&state.state));
         let same = |what: &str, point: &[i64], is: i64| {
             let should = self.world.value(what, point);
@@ -404,11 +407,10 @@ fn lease(owner: Owner) -> i64 {
 }
 
 /// The state mapping of entries.
-fn life(node: &Node, o: i64) -> i64 {
-    number(match (o, node.state.lock) {
-        (QUARANTINE, _) => node.quarantine,
+fn life(node: &Server, o: i64) -> i64 {
+    number(match o {
+        QUARANTINE => node.quarantine,
         _ if o % 2 == 0 => node.tombstones.get(&owner(o as usize / 2 - 1)).map_or(0, |(_, life)| *life),
-        (_, Some((value, life))) if value == Owner::CONFLICT || lease(value) == o => life,
-        _ => 0,
+        _ => node.protection(owner(o as usize / 2)),
     })
 }

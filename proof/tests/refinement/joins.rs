@@ -9,8 +9,7 @@ use redfence_proto::join::{JoinOutcome, Plan, Start, Step};
 use redfence_proto::message::{Record, Terms};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::NodeState;
-use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{Command, DEFAULT_CAP, History, Lineage, Rejoin, Response, Settings};
+use redfence_proto::rejoin::{Command, DEFAULT_CAP, History, Lineage, Rejoin, Response, Server, Settings};
 use redfence_proto::{Drift, NodeId, NodeSet, Quorum, Request, Timestamp, Ttl};
 
 use crate::lists::List;
@@ -149,7 +148,7 @@ impl System<'_> {
     pub(crate) fn join_if_called_for(&mut self) -> Result<(), String> {
         let first = self.nodes[self.list[0]].state.record.epoch;
         let votes =
-            |Node { state, .. }: &Node| !state.restarted && state.record.epoch == first && first.is_some();
+            |node: &Server| !node.state.restarted && node.state.record.epoch == first && first.is_some();
         let is_settled = self.list.iter().all(|host| votes(&self.nodes[*host]));
         let is_under_way = self.joiners.iter().any(Joiner::is_under_way);
         let is_unlikely = is_settled || (is_under_way && !self.rivals);
@@ -269,7 +268,7 @@ fn check_one(rules: &Rules, mutants: Mutants, dice: &mut Rng) -> Result<bool, St
     let quorum = Quorum::of([3, 4, 5][dice.usize(..3)]);
     let mut mirror = Mirror::new(rules, quorum, 0, 5);
     mirror.runs = (1..=OWN).map(|epoch| (epoch, number(epoch))).collect();
-    let mut nodes = vec![Node::default(); quorum.nodes()];
+    let mut nodes = vec![Server::default(); quorum.nodes()];
     // Without others the join gets far more often.
     let (disturbance, is_new) = (dice.u8(2..40), dice.u8(..3) == 0);
     for (node, state) in nodes.iter_mut().enumerate().filter(|_| !is_new) {

@@ -5,7 +5,7 @@
 
 use redfence_proto::NodeId;
 use redfence_proto::mutant::Mutants;
-use redfence_proto::rejoin::node::Node;
+use redfence_proto::rejoin::Server;
 
 use crate::mirror::voting;
 use crate::system::System;
@@ -32,7 +32,7 @@ impl System<'_> {
     ) -> Result<Self, String> {
         let mut system = Self::new(None, mutants, nodes, seed);
         (system.trusted, system.addresses) = (false, Some(addresses));
-        system.nodes.resize(2 * nodes, Node::default());
+        system.nodes.resize(2 * nodes, Server::default());
         system.join_at_once()?;
         Ok(system)
     }

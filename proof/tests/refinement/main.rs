@@ -47,6 +47,8 @@ const SURVIVORS: &[(Mutant, &str)] = &[
     (Mutant::AbsentSettles, "a key may stay as long as it likes"),
     (Mutant::NoCatchUp, "a run may always draw a new epoch"),
     (Mutant::ReleaseIgnoresEpoch, "a key may stay as long as it likes"),
+    (Mutant::ConflictWithoutOwners, "a key may stay as long as it likes"),
+    (Mutant::RefusalSettles, "a key may stay as long as it likes"),
     (Mutant::ResendIgnored, "a key may stay as long as it likes"),
 ];
 
@@ -146,7 +148,8 @@ fn every_lease_that_the_code_believes_valid_is_a_valid_round() {
 #[test]
 #[ignore = "takes half a minute"]
 fn many_more_executions_keep_to_the_exclusion_rules() {
-    excludes(&exclusion_rules(), Mutants::NONE, 400..10_000).unwrap();
+    let tally = excludes(&exclusion_rules(), Mutants::NONE, 400..10_000).unwrap();
+    assert!(tally["left conflict"] >= 10, "{tally:?}");
 }
 
 /// Runs all checks in small batches, and prints the first step of the mutant that is not proved.

@@ -199,7 +199,8 @@ impl<'r> Mirror<'r> {
                 Operation::Request(Request::Release { owner }) | Operation::End { owner, .. },
                 Reply::Released | Reply::Mine(Stand { number: 1.., .. }),
             ) => {
-                self.signed(n, owner)?;
+                // The exclusion rules check which owners a conflict value stands for.
+                self.signed(n, owner).or_else(|_| self.signed(n, Owner::CONFLICT))?;
                 self.step("end", &[("N", n)])?;
             }
             _ => {}

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use redfence_proof::rules::Rules;
 use redfence_proof::world::World;
 use redfence_proto::operation::Operation;
-use redfence_proto::rejoin::node::{NAME, Node};
-use redfence_proto::rejoin::{Command, Response, Seating};
+use redfence_proto::rejoin::node::NAME;
+use redfence_proto::rejoin::{Command, Response, Seating, Server};
 use redfence_proto::{Owner, Quorum, Reply, Request};
 
 use crate::clients::ATTEMPTS;
 use crate::exclusion::Tally;
-use crate::mirror::{attempt, ensure, index, number, voting};
+use crate::mirror::{self, attempt, ensure, index, number, voting};
 use crate::trace::{Asker, Deed, Fact, Role, Work};
 use crate::wins::{Win, wins};
 
@@ -225,7 +225,7 @@ impl<'t> Replay<'t> {
         Ok(())
     }
 
-    fn follow_entries(&mut self, s: i64, after: &Node) -> Result<(), String> {
+    fn follow_entries(&mut self, s: i64, after: &Server) -> Result<(), String> {
         for o in owners() {
             if self.is_shortened(s, after, o) {
                 self.step("erase", &[("S", s), ("O", o)])?;
@@ -238,7 +238,7 @@ impl<'t> Replay<'t> {
         Ok(())
     }
 
-    fn raises(&mut self, j: i64, s: i64, after: &Node) -> Result<(), String> {
+    fn raises(&mut self, j: i64, s: i64, after: &Server) -> Result<(), String> {
         if !self.holds("closed", &[j]) {
             self.set_roster(j, after);
             self.step("close", &[("J", j)])?;
@@ -254,7 +254,7 @@ impl<'t> Replay<'t> {
     }
 
     /// A bootstrap takes all its steps at its first admission, because the claimed servers no longer change.
-    fn bootstraps(&mut self, j: i64, after: &Node) -> Result<(), String> {
+    fn bootstraps(&mut self, j: i64, after: &Server) -> Result<(), String> {
         self.set_roster(j, after);
         let claimed = self.claimed.remove(&j).unwrap_or_default();
         // The assumption excuses only generations that the run could not know.
@@ -298,7 +298,7 @@ impl<'t> Replay<'t> {
     }
 
     /// Takes the run's roster from the first node that records it. The run knows every epoch that this allows.
-    fn set_roster(&mut self, j: i64, node: &Node) {
+    fn set_roster(&mut self, j: i64, node: &Server) {
         generations(node).for_each(|(n, generation)| self.world.set("roster", &[j, n], generation));
         for e in 0..index(self.epochs.len()) {
             let needed = |n| self.world.value("roster", &[e, n]) + self.world.value("fills", &[j, n]);
@@ -307,7 +307,7 @@ impl<'t> Replay<'t> {
         }
     }
 
-    fn compare(&self, s: i64, voter: &Node) -> Result<(), String> {
+    fn compare(&self, s: i64, voter: &Server) -> Result<(), String> {
         let same = |what: &str, point: &[i64], is: i64| {
             let should = self.world.value(what, point);
             ensure(is == should, || format!("`{what}` of {point:?} is {is}, should be {should}"))
@@ -335,12 +335,11 @@ impl<'t> Replay<'t> {
         self.world.value("now", &[])
     }
 
-    fn expiry(&self, node: &Node, o: i64) -> i64 {
-        self.now()
-            + node.state.lock.filter(|(value, _)| covers(*value, o)).map_or(0, |(_, life)| number(life))
+    fn expiry(&self, node: &Server, o: i64) -> i64 {
+        self.now() + number(node.protection(mirror::owner(o as usize - 1)))
     }
 
-    fn is_shortened(&self, s: i64, node: &Node, o: i64) -> bool {
+    fn is_shortened(&self, s: i64, node: &Server, o: i64) -> bool {
         self.expiry(node, o) < self.world.value("expiry", &[s, o])
     }
 
@@ -363,7 +362,7 @@ impl<'t> Replay<'t> {
     }
 
     /// A voter's run and seat.
-    fn membership(&self, voter: &Node) -> Result<(i64, i64), String> {
+    fn membership(&self, voter: &Server) -> Result<(i64, i64), String> {
         let epoch = voter.state.record.epoch.ok_or("a node without a vote has answered")?;
         Ok((self.run(epoch)?, index(voter.seating.as_ref().ok_or("a voter has no seat")?.seat)))
     }
@@ -375,7 +374,7 @@ impl<'t> Replay<'t> {
 }
 
 /// Each seat, and its generation in the node's roster.
-fn generations(node: &Node) -> impl Iterator<Item = (i64, i64)> {
+fn generations(node: &Server) -> impl Iterator<Item = (i64, i64)> {
     (0..).zip(node.seating.iter().flat_map(|seating| &seating.roster).map(|seat| number(seat.generation)))
 }
 

@@ -4,10 +4,10 @@ use fastrand::Rng;
 use redfence_proof::rules::Rules;
 use redfence_proto::message::{MAX_NUMBER, Record, Terms};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, perform};
+use redfence_proto::node::NodeState;
 use redfence_proto::operation::{Ending, Operation, Tombstone};
-use redfence_proto::rejoin::node::{NAME, Node};
-use redfence_proto::rejoin::{Command, Entry, Kind};
+use redfence_proto::rejoin::node::NAME;
+use redfence_proto::rejoin::{Command, Entry, Kind, Server};
 use redfence_proto::{Owner, Quorum, Request, Ttl};
 
 use crate::mirror::{Mirror, index, number, owner};
@@ -22,7 +22,7 @@ const EPOCHS: u64 = 5;
 pub(crate) fn check(rules: &Rules, mutants: Mutants, seed: u64, steps: usize) -> Result<(), String> {
     let mut dice = Rng::with_seed(seed);
     for step in 0..steps {
-        let (mut before, request) = (Node::new(node(&mut dice)), request(&mut dice));
+        let (mut before, request) = (Server::new(node(&mut dice)), request(&mut dice));
         before.quarantine = u64::from(dice.u8(..8) == 0);
         before.tombstones.extend((dice.u8(..8) == 0).then(|| (owner(0), (Ending::Broken, 9))));
         // Nothing is asked of a server before it is greeted.
@@ -30,9 +30,7 @@ pub(crate) fn check(rules: &Rules, mutants: Mutants, seed: u64, steps: usize) ->
         let mut after = before.clone();
         let mut mirror = stand_beside(rules, &before.state, &request);
         let work = match request {
-            Content::Operation(operation) => {
-                Work::Operation(operation, perform(&mut after, operation, mutants))
-            }
+            Content::Operation(operation) => Work::Operation(operation, after.perform(operation, mutants)),
             Content::Command(command) => Work::Command(command.clone(), after.execute(&command, 1, mutants)),
             Content::Reply(_) | Content::Response(_) => continue,
         };

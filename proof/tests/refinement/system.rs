@@ -10,10 +10,9 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use redfence_proof::rules::Rules;
 use redfence_proto::mutant::{Mutant, Mutants};
-use redfence_proto::node::{NodeState, execute_mutated, perform};
+use redfence_proto::node::{NodeState, execute_mutated};
 use redfence_proto::operation::Operation;
-use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{Command, Lineage, Response};
+use redfence_proto::rejoin::{Command, Lineage, Response, Server};
 use redfence_proto::{Input, Quorum, Reply, Request, Ttl};
 
 use crate::clients::{ATTEMPTS, Client};
@@ -31,7 +30,7 @@ pub(crate) struct System<'r> {
     pub(crate) mutants: Mutants,
     pub(crate) quorum: Quorum,
     /// The state of each host.
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Server>,
     /// The lineage that each host has recorded.
     lineages: BTreeMap<usize, Option<Lineage>>,
     /// The hosts that new clients should use.
@@ -43,7 +42,7 @@ pub(crate) struct System<'r> {
     /// Probes report a wall clock, with arbitrary values.
     pub(crate) has_clocks: bool,
     /// Older states, with which a node may come back.
-    dumps: Vec<(usize, Node)>,
+    dumps: Vec<(usize, Server)>,
     /// An operator vouches that restarts lose nothing.
     pub(crate) trusted: bool,
     /// Every client rejoins nodes at once, even if another already does.
@@ -108,7 +107,7 @@ impl<'r> System<'r> {
             dice,
             mutants,
             quorum,
-            nodes: vec![Node::default(); nodes],
+            nodes: vec![Server::default(); nodes],
             lineages: BTreeMap::new(),
             list: (0..nodes).collect(),
             addresses: None,
@@ -236,7 +235,7 @@ impl<'r> System<'r> {
     }
 
     pub(crate) fn wipe(&mut self, node: usize) -> Result<(), String> {
-        self.returns_with(node, Node::default()).map(drop)
+        self.returns_with(node, Server::default()).map(drop)
     }
 
     /// All servers start again, and some or all have lost their data.
@@ -258,11 +257,11 @@ impl<'r> System<'r> {
     }
 
     /// Says whether the assumption about losses allows it.
-    pub(crate) fn returns_with(&mut self, node: usize, dump: Node) -> Result<bool, String> {
+    pub(crate) fn returns_with(&mut self, node: usize, dump: Server) -> Result<bool, String> {
         self.comes_back(node, dump, false)
     }
 
-    fn comes_back(&mut self, node: usize, mut after: Node, is_intact: bool) -> Result<bool, String> {
+    fn comes_back(&mut self, node: usize, mut after: Server, is_intact: bool) -> Result<bool, String> {
         after.state.restarted = true;
         let allowed = self.record_if_assumed(Fact::Returns { node, is_intact, after: after.clone() })?;
         if allowed {
@@ -348,7 +347,7 @@ impl<'r> System<'r> {
         let mut after = self.nodes[node].clone();
         let (work, answer) = match *request {
             Content::Operation(operation) => {
-                let reply = perform(&mut after, operation, self.mutants);
+                let reply = after.perform(operation, self.mutants);
                 (Work::Operation(operation, reply), Content::Reply(reply.unwrap_or(Reply::Refused)))
             }
             Content::Command(ref command) => {

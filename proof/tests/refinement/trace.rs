@@ -2,8 +2,7 @@
 
 use redfence_proto::node::Obstacle;
 use redfence_proto::operation::Operation;
-use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{Command, Response, Settings};
+use redfence_proto::rejoin::{Command, Response, Server, Settings};
 use redfence_proto::session::Event;
 use redfence_proto::{Owner, Reply, Request, Round, Timestamp};
 
@@ -24,13 +23,13 @@ pub(crate) enum Fact {
     /// A node executes a request.
     Does(Deed),
     /// A node restarts, with its latest data or with other data.
-    Returns { node: usize, is_intact: bool, after: Node },
+    Returns { node: usize, is_intact: bool, after: Server },
     /// Time passes: at most `most` milliseconds at the nodes, and `clients` on each client's clock.
-    Ticks { most: u64, clients: Vec<u64>, after: Vec<Node> },
+    Ticks { most: u64, clients: Vec<u64>, after: Vec<Server> },
     /// A lock key disappears before its time.
     Evicts { node: usize },
     /// A grant of another lock raises the node's counters.
-    Counts { node: usize, after: Node },
+    Counts { node: usize, after: Server },
 }
 
 /// How a session was created.
@@ -48,7 +47,7 @@ pub(crate) struct Deed {
     pub(crate) node: usize,
     pub(crate) from: Asker,
     pub(crate) work: Work,
-    pub(crate) after: Node,
+    pub(crate) after: Server,
 }
 
 #[derive(Clone, Debug)]

@@ -8,8 +8,7 @@ use redfence_proof::rules::Rules;
 use redfence_proto::join::JoinOutcome;
 use redfence_proto::mutant::{Mutant, Mutants};
 use redfence_proto::node::NodeState;
-use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{Command, Response};
+use redfence_proto::rejoin::{Command, Response, Server};
 use redfence_proto::{Request, Round, Ttl};
 
 use crate::rules;
@@ -85,7 +84,7 @@ fn evicted_numbers(mutants: Mutants) -> Result<(), String> {
     let rules = rules();
     let mut system = System::started(Some(&rules), mutants, 3)?;
     let a = system.acquire(&[0, 1])?.expect("two nodes agree");
-    let evicted = Node::new(NodeState { lock: system.nodes[0].state.lock, ..NodeState::default() });
+    let evicted = Server::new(NodeState { lock: system.nodes[0].state.lock, ..NodeState::default() });
     assert!(system.returns_with(0, evicted)?);
     system.nodes[0].state.restarted = false;
     system.all_keys_end()?;

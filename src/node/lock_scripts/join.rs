@@ -41,6 +41,8 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
     };
 
     if let Some((request, recorded)) = step {
+        let progress = node.field(b"progress").map_or(&b"0"[..], |progress| progress);
+        let has_lists = node.field(b"conflicts").is_some_and(|conflicts| conflicts == progress);
         node.perform(Operation::Request(request)).ok()?;
         let has_moved = node.record().ok()?.epoch != before;
         let seats = has_moved || matches!(request, Request::Raise { from, .. } if before == Some(from));
@@ -49,6 +51,9 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
         }
         if let Some(lineage) = recorded.get(1).filter(|_| seats) {
             node.put(b"lineage", lineage);
+        }
+        if has_moved && before.is_none() && has_lists {
+            node.put(b"conflicts", b"0");
         }
         if has_moved && before.is_none() && quarantine != -2 {
             node.put(b"quarantine", b"1");

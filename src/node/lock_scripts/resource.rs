@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::node::keyspace::Keyspace;
 use crate::node::reply::Fault;
 use crate::node::state::State;
-use crate::proto::lua::{INDEX, QUARANTINE, TOMBSTONE_PREFIX};
+use crate::proto::lua::{CONFLICTS, INDEX, QUARANTINE, TOMBSTONE_PREFIX};
 use crate::proto::message::{MAX_NUMBER, Owner, Record, Reply, Terms};
 use crate::proto::node::{Entries, Obstacle, Store, perform};
 use crate::proto::operation::{Ending, Operation};
@@ -54,7 +54,7 @@ impl<'a> Resource<'a> {
         let overlaps = lock.starts_with(RESERVED.as_bytes()) || record.is_some_and(|record| record == lock);
         let incarnation = format!("{}.{}", state.identity.run_id, state.identity.replid);
         let resource = Self { space: &mut state.space, incarnation, lock, record, slot, has_released: false };
-        (!overlaps && resource.is_well_written()).then_some(resource)
+        (!overlaps && !resource.has_conflict() && resource.is_well_written()).then_some(resource)
     }
 
     pub(super) fn perform(&mut self, operation: Operation) -> Result<Reply, Fault> {
@@ -95,6 +95,11 @@ impl<'a> Resource<'a> {
 
     fn number_in(&self, name: &[u8]) -> Option<u64> {
         self.field(name).and_then(|text| whole(text)).filter(|number| *number <= MAX_NUMBER)
+    }
+
+    /// Only the Lua text maintains the owners of a conflict value.
+    fn has_conflict(&self) -> bool {
+        self.space.contains(CONFLICTS.as_bytes()) && self.is_held_by(Owner::CONFLICT)
     }
 
     fn is_well_written(&self) -> bool {

@@ -6,7 +6,7 @@ use redfence_proto::lua::TOMBSTONE_PREFIX;
 use redfence_proto::message::Record;
 use redfence_proto::node::{Entries, Obstacle, Store};
 use redfence_proto::operation::Ending;
-use redfence_proto::rejoin::{Entry, Kind};
+use redfence_proto::rejoin::{Entry, Kind, Owners};
 use redfence_proto::scripts::Slot;
 use redfence_proto::{Owner, Ttl};
 use redfence_testing::ReferenceNode;
@@ -31,6 +31,8 @@ pub(super) struct Keyspace {
     pub(super) floor: u64,
     pub(super) numbers: BTreeMap<usize, u64>,
     pub(super) keys: BTreeMap<String, Key>,
+    /// The owners of the key that a rejoin wrote last.
+    pub(super) conflicts: BTreeMap<String, Owners>,
     pub(super) tombstones: BTreeMap<Owner, (Ending, u64)>,
     pub(super) quarantine: Option<u64>,
 }
@@ -50,18 +52,28 @@ impl Keyspace {
     pub(super) fn evict(&mut self, lock: Option<&str>, record: bool) {
         self.keys.retain(|name, _| Some(name.as_str()) != lock);
         if record {
-            (self.record, self.floor, self.numbers) = Default::default();
+            (self.record, self.floor, self.numbers, self.conflicts) = Default::default();
         }
     }
 
+    /// The owners whose leases this lock's key protects.
+    pub(super) fn owners(&self, name: &str, key: &Key) -> Owners {
+        let listed = self.conflicts.get(name).filter(|_| key.owner == Owner::CONFLICT);
+        listed.cloned().unwrap_or_else(|| key.owner.into())
+    }
+
     /// The key, value and remaining life of every lease and tombstone, as a complete index lists them.
-    pub(super) fn entries(&self, now: u64) -> BTreeMap<String, (String, u64)> {
-        let leases =
-            self.keys.iter().map(|(name, key)| (name.clone(), (key.owner.to_string(), key.end - now + 1)));
+    pub(super) fn entries(&self, now: u64) -> Vec<(String, String, u64)> {
         let tombstones = self.tombstones.iter().map(|(owner, (ending, end))| {
-            (format!("{TOMBSTONE_PREFIX}{owner}"), (ending.as_str().to_owned(), end - now + 1))
+            (format!("{TOMBSTONE_PREFIX}{owner}"), ending.as_str().to_owned(), end - now + 1)
         });
-        leases.chain(tombstones).collect()
+        let mut entries: Vec<_> = tombstones.collect();
+        for (name, key) in &self.keys {
+            let row = |entry: Entry| (name.clone(), entry.owner.to_string(), entry.life);
+            entries.extend(self.owners(name, key).entries(name, key.owner, key.end - now + 1).map(row));
+        }
+        entries.sort_by(|one, other| one.0.cmp(&other.0));
+        entries
     }
 
     /// An existing tombstone keeps its ending, and is never shortened.
@@ -73,7 +85,7 @@ impl Keyspace {
     /// Applies one write of a rejoin.
     pub(super) fn write(&mut self, now: u64, quarantine: u64, entries: &[Entry]) {
         self.quarantine = self.quarantine.max((quarantine > 0).then_some(now + quarantine));
-        for &Entry { ref kind, owner, life } in entries {
+        for (at, &Entry { ref kind, owner, life }) in entries.iter().enumerate() {
             let end = now + life;
             match kind {
                 Kind::Lease(name) if life == 0 => _ = self.keys.remove(name),
@@ -81,6 +93,7 @@ impl Keyspace {
                     let own = self.keys.get(name).filter(|key| key.owner == owner);
                     let (end, ttl) = own.map_or((end, life), |key| (key.end.max(end), key.ttl.max(life)));
                     self.keys.insert(name.clone(), Key { owner, end, ttl, is_copy: true });
+                    self.conflicts.insert(name.clone(), Owners::of(entries, at));
                 }
                 Kind::Tombstone(ending) => self.bury(owner, *ending, end),
             }

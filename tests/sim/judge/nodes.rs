@@ -49,7 +49,7 @@ enum Expected {
     /// The first of these entries, or all of them on the last page.
     Page {
         quarantine: u64,
-        entries: BTreeMap<String, (String, u64)>,
+        entries: Vec<(String, String, u64)>,
     },
     AnError,
     Deferral,
@@ -184,7 +184,7 @@ impl Node {
                 if (claimed && is_claimed(epoch)) || (!claimed && vote == Some(epoch)) =>
             {
                 let mut entries = self.data.entries(served.millis);
-                entries.retain(|name, _| name > after);
+                entries.retain(|(name, ..)| name > after);
                 let quarantine = self.data.quarantine.map_or(0, |end| end - served.millis + 1);
                 Expected::Page { quarantine, entries }
             }
@@ -207,7 +207,10 @@ impl Node {
         findings: &mut Findings,
     ) -> Result<Step, Obstacle> {
         let (data, now) = (&mut self.data, served.millis);
-        let key = data.keys.get(&served.resource).copied();
+        let mut key = data.keys.get(&served.resource).copied();
+        if let (Some(key), Some(owners)) = (&mut key, data.conflicts.get_mut(&served.resource)) {
+            owners.apply(operation, &mut key.owner);
+        }
         let before = NodeState {
             record: data.record,
             number: data.number(&served.resource),
@@ -267,10 +270,10 @@ impl Expected {
                 let [left, last, Frame::Array(page)] = &told[..] else { return false };
                 let is_due =
                     |name: &String| !matches!(last, Frame::Bulk(last) if name.as_bytes() > &last[..]);
-                let entry = |(name, (value, life)): (&String, &(String, u64))| {
+                let entry = |(name, value, life): &(String, String, u64)| {
                     Frame::Array(vec![text(name), text(value), int(*life)])
                 };
-                let due: Vec<_> = entries.iter().filter(|(name, _)| is_due(name)).map(entry).collect();
+                let due: Vec<_> = entries.iter().filter(|(name, ..)| is_due(name)).map(entry).collect();
                 *left == int(*quarantine) && *page == due
             }
             (Self::AnError, Frame::Error(_)) => true,

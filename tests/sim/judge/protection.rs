@@ -113,8 +113,8 @@ impl<'a> Protection<'a> {
             return false;
         }
         let end = node_millis_at(self.world.clock(node), until - 1);
-        let key =
-            data.keys.get(self.resources[&owner]).filter(|key| [owner, Owner::CONFLICT].contains(&key.owner));
+        let name = self.resources[&owner];
+        let key = data.keys.get(name).filter(|key| data.owners(name, key).contains(owner));
         key.map(|key| key.end).max(data.quarantine).is_none_or(|last| last < end)
     }
 

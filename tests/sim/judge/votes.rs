@@ -133,9 +133,11 @@ impl Joins {
             _ if !matches!(served.call, Call::Operation(_)) => return None,
             Request::Greet { .. } => {
                 let theirs = self.0.values_mut().filter(|run| run.from == served.from);
-                theirs.filter(|run| run.claimed.len() == all).for_each(|run| {
-                    run.looked.insert(node);
-                });
+                theirs.filter(|run| run.claimed.len() == all && run.claimed.contains(&node)).for_each(
+                    |run| {
+                        run.looked.insert(node);
+                    },
+                );
                 return None;
             }
             Request::Claim { epoch }

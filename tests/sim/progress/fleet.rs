@@ -30,8 +30,6 @@ pub(super) struct Fleet {
     pub(super) addresses: Vec<u8>,
     /// The client that has kept an earlier list.
     pub(super) outdated: Option<usize>,
-    /// An address has led new connections to two servers.
-    pub(super) had_cached_address: bool,
     /// Clients that were replaced. They stay alive to finish their releases.
     retired: Vec<Client>,
     /// Calls that may still hold a lock.
@@ -63,19 +61,8 @@ impl Fleet {
         let servers: Vec<_> = (0..nodes as u8).collect();
         let (stage, addresses) = (Stage::shaped(shape), servers.clone());
         let (clients, outdated, retired, calls, faulty, names) = Default::default();
-        let mut fleet = Self {
-            stage,
-            dice,
-            clients,
-            servers,
-            addresses,
-            outdated,
-            had_cached_address: false,
-            retired,
-            calls,
-            faulty,
-            names,
-        };
+        let mut fleet =
+            Self { stage, dice, clients, servers, addresses, outdated, retired, calls, faulty, names };
         fleet.clients = (0..CLIENTS).map(|_| fleet.stage.client(fleet.settings())).collect();
         fleet.stage.finish(&Stage::join(&fleet.clients[0], |_| {}));
         (0..CLIENTS).for_each(|client| fleet.touch(client));

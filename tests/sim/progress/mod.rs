@@ -5,7 +5,6 @@
 //! excuses nothing.
 
 mod episodes;
-mod exemptions;
 mod fleet;
 mod moves;
 mod property;
@@ -18,7 +17,6 @@ use redfence_proto::mutant::Mutants;
 
 use crate::judge;
 pub(crate) use episodes::Episode;
-use exemptions::Exemption;
 use fleet::Fleet;
 
 /// A finished run.
@@ -36,8 +34,8 @@ pub(crate) struct Totals {
     pub(crate) episodes: BTreeMap<Episode, u64>,
     /// Released locks that were granted again.
     granted: u64,
-    /// Runs in which a released lock was not granted, for a known reason.
-    exempt: BTreeMap<Exemption, u64>,
+    /// Locks that stayed blocked because a release never reached the copy of a server.
+    unreleased: u64,
     /// The longest time from the end of the faults to a change of epoch.
     last_epoch: Duration,
     /// The longest wait for a released lock.
@@ -78,9 +76,7 @@ impl Totals {
         for (episode, count) in &other.episodes {
             *self.episodes.entry(*episode).or_default() += count;
         }
-        for (exemption, runs) in &other.exempt {
-            *self.exempt.entry(*exemption).or_default() += runs;
-        }
+        self.unreleased += other.unreleased;
         self.granted += other.granted;
         self.last_epoch = self.last_epoch.max(other.last_epoch);
         self.last_grant = self.last_grant.max(other.last_grant);
@@ -89,12 +85,12 @@ impl Totals {
 
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { episodes, granted, exempt, last_epoch, last_grant } = self;
+        let Self { episodes, granted, unreleased, last_epoch, last_grant } = self;
         writeln!(f, "  progress runs: {episodes:?}")?;
         writeln!(f, "    epochs settled within {last_epoch:.1?}")?;
         writeln!(
             f,
-            "    {granted} released locks were granted within {last_grant:.1?}; exempt runs: {exempt:?}"
+            "    {granted} released locks were granted within {last_grant:.1?}; {unreleased} were released only at an original"
         )
     }
 }
@@ -108,6 +104,15 @@ fn one_progress_run() {
         eprintln!("{run}{}", run.totals);
     }
     assert_eq!(run.wrong, Vec::<String>::new());
+}
+
+/// Schedules that few seeds draw: a conflict, an original at a cached address, a key whose grant had no reply,
+/// and a crash of all nodes between a release and its tombstones.
+#[test]
+fn rare_progress_runs() {
+    for seed in [29, 66, 1_387, 2_560] {
+        assert_eq!(run(seed, Mutants::NONE).wrong, Vec::<String>::new(), "{}", replay(seed));
+    }
 }
 
 #[test]

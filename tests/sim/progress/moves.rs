@@ -33,7 +33,6 @@ pub(super) fn move_node(fleet: &mut Fleet, name: &str, node: usize, stale: usize
     let copy = fleet.stage.world.copy_server(fleet.servers[node]);
     fleet.pass_up_to(SECOND / 2);
     fleet.servers[node] = copy;
-    fleet.had_cached_address |= access == Access::CachedAddress;
     if access == Access::OldList {
         (fleet.addresses[node], fleet.outdated) = (copy, Some(stale));
     }

@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use redfence_proto::{Owner, Request};
+
 use super::Totals;
-use super::exemptions::Exemption;
 use super::fleet::{CAP, CLIENTS, Fleet};
 use crate::stage::{Pending, SECOND};
-use crate::world::Host;
 use crate::world::log::What;
+use crate::world::{Host, World};
 
 const BOUND: Duration = Duration::from_secs(15);
 
@@ -32,30 +33,55 @@ pub(super) fn check(fleet: &mut Fleet, totals: &mut Totals) -> Vec<String> {
         wrong.push(format!("epochs still change {:?} after the faults", totals.last_epoch));
     }
     fleet.mend_links();
-    for (name, request) in requests.unwrap_or_else(|| request_all(fleet)) {
-        match fleet.stage.finish(&request) {
+    let requests = requests.unwrap_or_else(|| request_all(fleet));
+    for (name, request) in &requests {
+        match fleet.stage.finish(request) {
             Ok(wait) => {
                 (totals.granted, totals.last_grant) = (totals.granted + 1, totals.last_grant.max(wait))
             }
+            Err(_) if is_unreleased(fleet, name) => totals.unreleased += 1,
             Err(error) => {
-                let key = |server: &u8| Some(fleet.stage.world.key(*server, &name)?.0);
+                let key = |server: &u8| Some(fleet.stage.world.key(*server, name)?.0.short().to_string());
                 let keys: Vec<_> = fleet.servers.iter().map(key).collect();
-                if let Some(exemption) = Exemption::of(fleet, &keys, &error) {
-                    totals.exempt.insert(exemption, 1);
-                    continue;
-                }
-                let keys: Vec<_> =
-                    keys.iter().map(|key| key.map(|owner| owner.short().to_string())).collect();
                 wrong
                     .push(format!("the released lock {name} is not granted; its keys are {keys:?}: {error}"));
             }
         }
     }
     // Without a quorum, a portable release never finishes.
-    if wrong.is_empty() && !totals.exempt.contains_key(&Exemption::SeatRetaken) {
+    if wrong.is_empty() {
         fleet.finish_calls();
+        let Fleet { stage, servers, .. } = fleet;
+        let leftover = |world: &World| requests.iter().find_map(|(name, _)| leftover(world, servers, name));
+        stage.world.run_until(BOUND, |world| leftover(world).is_none());
+        wrong.extend(leftover(&stage.world));
     }
     wrong
+}
+
+/// A key whose owner has no tombstone. It may block nothing yet, but later rejoins would spread it.
+fn leftover(world: &World, servers: &[u8], name: &str) -> Option<String> {
+    let is_ended = |owner: Owner| servers.iter().any(|server| world.has_tombstone(*server, owner));
+    let (owner, _) =
+        servers.iter().filter_map(|server| world.key(*server, name)).find(|(owner, _)| !is_ended(*owner))?;
+    Some(format!("the released lock {name} keeps a key of {} without a tombstone", owner.short()))
+}
+
+/// Whether the lock is blocked only because of releases that reached the original of a node, and never its copy.
+/// The property requires a release to reach every node.
+fn is_unreleased(fleet: &Fleet, name: &str) -> bool {
+    let world = &fleet.stage.world;
+    let is_misdirected = |(original, &server): (u8, &u8)| {
+        let release = Request::Release { owner: world.key(server, name)?.0 };
+        let reached = world.log.collect(|entry| match &entry.what {
+            What::Served(served) if served.call.request() == Some(release) => Some(entry.host),
+            _ => None,
+        });
+        Some(reached.contains(&Host::Node(original)) && !reached.contains(&Host::Node(server)))
+    };
+    let keys: Vec<_> = (0..).zip(&fleet.servers).filter_map(is_misdirected).collect();
+    keys.len() > fleet.spare()
+        && keys.iter().filter(|is_misdirected| !**is_misdirected).count() <= fleet.spare()
 }
 
 /// Lets the clients take locks in turn, until the epochs have settled or have changed after the bound.

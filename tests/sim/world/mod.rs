@@ -25,6 +25,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redfence::node::{EmbeddedNode, NodeOptions, Snapshot};
+use redfence_proto::lua::TOMBSTONE_PREFIX;
 use redfence_proto::scripts::NODE_RECORD;
 use redfence_proto::{NodeId, Owner};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -422,6 +423,10 @@ impl World {
             )),
             _ => None,
         }
+    }
+
+    pub(crate) fn has_tombstone(&self, index: u8, owner: Owner) -> bool {
+        self.command(index, &["GET", &format!("{TOMBSTONE_PREFIX}{owner}")]) != Frame::Null
     }
 
     /// Whether a node has shown a vote since it last started.

@@ -2,11 +2,29 @@
 --   read EPOCH COUNT AFTER        answers {ms of quarantine, the next AFTER or nil at the end, {{key, value, ms left}, ..}}
 --   review EPOCH COUNT AFTER      the same at a claimed node
 --   write EPOCH QUARANTINE KEY VALUE LIFE ..     a life of 0 deletes; answers 1
+-- The owners of a conflict value precede it, as entries of the same key.
 -- Answers nil unless the node votes in that epoch, for `read`, or else is claimed for it.
 local step, epoch = ARGV[2], ARGV[3]
 local claimed = not record.vote and record.claim == epoch
 if not (step ~= 'read' and claimed or step == 'read' and record.vote == epoch) then return false end
-if claimed then set('progress', string.format('%.0f', (tonumber(record.progress) or 0) + 1)) end
+
+-- CONFLICTS maps a lock to the owners of its conflict value, each followed by a space. Release 0.4.0 writes that value
+-- without updating the hash. It does advance `progress`, and its admission clears the record, so the hash is valid only
+-- while the field `conflicts` equals `progress`.
+local CONFLICT, CONFLICTS = '0000000072668e600000000000000000', 'redfence:conflicts:{redfence:node}'
+local has_lists = record.conflicts == (record.progress or '0')
+if claimed then
+  set('progress', string.format('%.0f', (tonumber(record.progress) or 0) + 1))
+  set('conflicts', has_lists and record.progress)
+end
+
+local function set_owners(name, owners, life)
+  if not record.conflicts then redis.call('DEL', CONFLICTS) end
+  if owners == '' then return redis.call('HDEL', CONFLICTS, name) end
+  set('conflicts', record.progress)
+  redis.call('HSET', CONFLICTS, name, owners)
+  if redis.call('PTTL', CONFLICTS) < tonumber(life) then redis.call('PEXPIRE', CONFLICTS, life) end
+end
 
 local function is_entry(name, value, left)
   return left >= 0 and (is_owner(value) or type(value) == 'string' and string.sub(name, 1, #ENDED) == ENDED)
@@ -14,8 +32,11 @@ end
 
 if step == 'write' then
   if ARGV[4] ~= '0' then prolong(QUARANTINE, tonumber(ARGV[4])) end
+  local owners = ''
   for at = 5, #ARGV, 3 do
     local name, value, life = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2])
+    if value == CONFLICT then set_owners(name, owners, ARGV[at + 2]) end
+    owners = value ~= CONFLICT and life > 0 and ARGV[at + 3] == name and owners .. value .. ' ' or ''
     local held, left = redis.pcall('GET', name), redis.call('PTTL', name)
     if left ~= -2 and not is_entry(name, held, left) then
       if life > 0 then return redis.error_reply('OCCUPIED the key ' .. name .. ' is a held lock, but has other data here') end
@@ -44,7 +65,10 @@ local function add(name)
   if type(left) ~= 'number' then return false end
   local value = left ~= -2 and redis.pcall('GET', name)
   if left == -2 then redis.pcall('ZREM', INDEX, name) end
-  if is_entry(name, value, left) then entries[#entries + 1] = {name, value, left + 1} end
+  if not is_entry(name, value, left) then return true end
+  local owners = value == CONFLICT and has_lists and redis.call('HMGET', CONFLICTS, name)[1] or ''
+  for owner in string.gmatch(owners, '%x+') do entries[#entries + 1] = {name, owner, left + 1} end
+  entries[#entries + 1] = {name, value, left + 1}
   return true
 end
 

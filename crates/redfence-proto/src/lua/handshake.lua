@@ -15,7 +15,7 @@ if type(server) == 'string' and type(replication) == 'string' then
 end
 
 local FIELDS = {'vote', 'claim', 'high', 'cluster', 'nodes', 'ttl', 'restarts', 'incarnation', 'seating', 'progress',
-  'scan', 'version', 'longest', 'lineage', 'process'}
+  'scan', 'version', 'longest', 'lineage', 'process', 'conflicts'}
 local function read()
   local record = {}
   for at, value in ipairs(redis.call('HMGET', key, unpack(FIELDS))) do record[FIELDS[at]] = value end

@@ -29,6 +29,7 @@ elseif step == 'admit' and not record.vote and record.claim == ARGV[3] then
   set('lineage', ARGV[10] or false)
   set('incarnation', before.incarnation)
   set('scan', before.scan)
+  set('conflicts', before.conflicts == (before.progress or '0') and '0')  -- see copy.lua
   -- The field spares every later grant a look at the key.
   if redis.call('PTTL', QUARANTINE) ~= -2 then set('quarantine', '1') end
 end

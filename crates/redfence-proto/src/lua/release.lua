@@ -1,6 +1,18 @@
 -- If the key is mine, delete it, and wake whoever waits for it.
 -- KEYS: lock. ARGV: owner, channel, what to tell there. Answers 1 released, 0 not mine.
-if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
+local holder = redis.call('GET', KEYS[1])
+if holder ~= ARGV[1] then
+  -- A conflict value is deleted by the last of its owners. copy.lua describes their list.
+  if holder ~= '0000000072668e600000000000000000' then return 0 end
+  local CONFLICTS, record = 'redfence:conflicts:{redfence:node}', redis.pcall('HMGET', 'redfence:node', 'conflicts', 'progress')
+  local owners = record[1] == (record[2] or '0') and redis.call('HMGET', CONFLICTS, KEYS[1])[1]
+  if not owners then return 0 end
+  owners = string.gsub(owners, '%x+ ', {[ARGV[1] .. ' '] = ''})
+  redis.call('HDEL', CONFLICTS, '')                         -- a deletion lets a server go on when it is out of memory
+  redis.call('HSET', CONFLICTS, KEYS[1], owners)
+  if owners ~= '' then return 0 end
+  redis.call('HDEL', CONFLICTS, KEYS[1])
+end
 redis.call('DEL', KEYS[1])
 redis.pcall('ZREM', 'redfence:index:{redfence:node}', KEYS[1])
 redis.pcall('PUBLISH', ARGV[2], ARGV[3])                    -- a node that forbids it only makes waiters poll

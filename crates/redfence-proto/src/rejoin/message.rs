@@ -80,7 +80,7 @@ pub struct Page {
 pub struct Entry {
     /// Which of the two it is.
     pub kind: Kind,
-    /// Whose it is. [`Owner::CONFLICT`] stands for a lease of every owner.
+    /// Whose it is. [`Owner::CONFLICT`] stands for several [owners](super::Owners).
     pub owner: Owner,
     /// Its remaining life in milliseconds, rounded up.
     pub life: u64,

@@ -17,6 +17,7 @@
 //! Any number of runs may be under way at once, and abandoning one is safe.
 //! [`Series`] decides whether another run follows, and [`Schedule`] when a client begins a series by itself.
 
+mod conflict;
 pub(crate) mod floor;
 pub(crate) mod join;
 mod knowledge;
@@ -28,6 +29,7 @@ mod roster;
 mod schedule;
 mod seat;
 mod series;
+mod server;
 pub(crate) mod signs;
 mod survey;
 mod symmetry;
@@ -38,12 +40,14 @@ mod transfer;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+pub use conflict::Owners;
 pub use knowledge::{KnownEpoch, LongestTtl};
 pub use lineage::{History, Lineage};
 pub use message::{Command, Entry, Kind, Page, Probe, Response};
 pub use schedule::{Goal, Schedule, Seen};
 pub use seat::{Seat, Seating};
 pub use series::{Sequel, Series};
+pub use server::Server;
 pub use survey::{Availability, Survey};
 
 use crate::mutant::mutated;

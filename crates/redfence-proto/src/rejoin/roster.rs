@@ -32,6 +32,8 @@ pub(super) struct Roster {
     pub(super) superseded: NodeSet,
     /// Of these, the ones whose seat has since been recorded at another address.
     pub(super) moved: NodeSet,
+    /// Superseded servers whose successor was admitted so recently that it is presumed to be running.
+    pub(super) deferred: NodeSet,
 }
 
 /// A server that has responded.
@@ -161,6 +163,9 @@ impl Roster {
         }
         let Some((_, own)) = own.filter(|(former, _)| *former == seat) else { return };
         self.outdated.insert(node);
+        if server.has_vacated() && latest.is_recent(probe.time) {
+            self.deferred.insert(node);
+        }
         if server.votes() || server.has_vacated() {
             self.superseded.insert(node);
         } else if latest.place != place && latest.place != own.place {

@@ -10,6 +10,9 @@ const STRIDE: u64 = 1 << 20;
 /// A clock beyond this many milliseconds, in the year 2248, must not exhaust the generations.
 const MAX_CLOCK: u64 = 1 << 43;
 
+/// Milliseconds for which an original cannot take its seat back. Its address may be cached for that long.
+const GRACE: u64 = 60_000;
+
 /// One place in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Seat {
@@ -39,6 +42,11 @@ impl Seat {
     /// Whether this generation was chosen before `time`, in microseconds on the clock of the seat's server.
     pub(super) const fn precedes(self, time: u64) -> bool {
         time / 1_000 < MAX_CLOCK && self.generation / STRIDE < time / 1_000
+    }
+
+    /// Whether this generation was chosen shortly before `time`, which is 0 if the clock cannot be read.
+    pub(super) const fn is_recent(self, time: u64) -> bool {
+        time > 0 && (self.generation / STRIDE).abs_diff(time / 1_000) < GRACE
     }
 
     /// The next generation. Safety needs only a greater one. Following the server's clock also puts it above

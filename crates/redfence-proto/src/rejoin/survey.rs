@@ -65,7 +65,7 @@ impl Survey {
     }
 
     fn exclude_old_servers(&mut self) {
-        let Roster { replaced, displaced, outdated, superseded, moved, .. } = self.roster;
+        let Roster { replaced, displaced, outdated, superseded, moved, deferred, .. } = self.roster;
         let Settings { quorum, plan, .. } = self.settings;
         // The command also makes the host reconnect, so it goes to some servers that have no vote to revoke.
         let mut unseated = replaced.intersection(self.voters()).union(displaced).union(superseded);
@@ -78,6 +78,8 @@ impl Survey {
                 self.roster.replaced = replaced.union(superseded).union(moved);
                 self.roster.displaced = displaced.without(superseded);
             }
+        } else {
+            self.roster.replaced = replaced.union(deferred);
         }
         let revoke = |node: NodeId| {
             let probe = self.probes[node.index()].as_ref()?;
@@ -109,7 +111,7 @@ impl Survey {
         !self.strays().is_empty()
     }
 
-    /// The servers that were replaced by others, and never vote again.
+    /// The servers that were replaced by others, and cannot vote.
     pub fn replaced(&self) -> NodeSet {
         self.roster.replaced
     }

@@ -10,10 +10,12 @@
 //! bootstrap any node may have lost data, so every node needs the largest value.
 //!
 //! One read is enough for safety. The second keeps short holds from being copied, and the third removes
-//! copies of leases that were released meanwhile.
+//! copies of leases that were released meanwhile. A correction that sets a key can undo a release, so another
+//! read follows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::conflict::Owners;
 use super::message::{Command, Entry, Kind, Response};
 use crate::mutant::{Mutants, mutated};
 use crate::operation::Ending;
@@ -22,8 +24,8 @@ use crate::{NodeId, NodeSet, Owner, Quorum};
 /// Entries in one write: a few milliseconds of a node's time.
 const BATCH: usize = 500;
 
-/// The owner and remaining life of each lock key at one node.
-type Leases = BTreeMap<String, (Owner, u64)>;
+/// The owners and remaining life of each lock key at one node.
+type Leases = BTreeMap<String, (Owners, u64)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Stage {
@@ -122,11 +124,9 @@ impl Transfer {
             Some(Task::Read { after, .. }) => {
                 Command::Read { epoch, claimed: self.targets.contains(node), after: after.clone() }
             }
-            Some(Task::Write(entries)) => Command::Write {
-                epoch,
-                quarantine,
-                entries: entries[entries.len().saturating_sub(BATCH)..].to_vec(),
-            },
+            Some(Task::Write(entries)) => {
+                Command::Write { epoch, quarantine, entries: entries[last_batch(entries)..].to_vec() }
+            }
             None => Command::Write { epoch, quarantine: 0, entries: Vec::new() },
         }
     }
@@ -138,9 +138,11 @@ impl Transfer {
                 if self.stage == Stage::FirstRead && self.sources.contains(node) && counts {
                     self.quarantine = self.quarantine.max(page.quarantine);
                 }
-                for Entry { kind, owner, life } in page.entries {
-                    match kind {
-                        Kind::Lease(name) => drop(found.insert(name, (owner, life))),
+                for (at, &Entry { ref kind, owner, life }) in page.entries.iter().enumerate() {
+                    match *kind {
+                        Kind::Lease(ref name) => {
+                            found.insert(name.clone(), (Owners::of(&page.entries, at), life));
+                        }
                         Kind::Tombstone(_) if mutated!(self.mutants, TombstoneNotCopied) => {}
                         Kind::Tombstone(ending) => {
                             let known = self.tombstones.entry(owner).or_insert((life, ending));
@@ -154,7 +156,7 @@ impl Transfer {
                 }
             }
             (Some(Task::Write(mut entries)), Response::Written) => {
-                entries.truncate(entries.len().saturating_sub(BATCH));
+                entries.truncate(last_batch(&entries));
                 if !entries.is_empty() {
                     self.tasks.insert(node, Task::Write(entries));
                 }
@@ -176,12 +178,10 @@ impl Transfer {
             return;
         }
         let least = self.witnesses.entry(node).or_insert_with(|| found.clone());
-        least.retain(|name, (owner, life)| match found.get(name) {
-            Some(&(later, left)) if covers(*owner, later) || covers(later, *owner) => {
-                (*owner, *life) = (if later == Owner::CONFLICT { *owner } else { later }, left.min(*life));
-                true
-            }
-            _ => false,
+        least.retain(|name, key| {
+            let common =
+                found.get(name).and_then(|later| Some((key.0.intersection(&later.0)?, key.1.min(later.1))));
+            common.map(|common| *key = common).is_some()
         });
     }
 
@@ -202,20 +202,29 @@ impl Transfer {
         let names: BTreeSet<_> = self.witnesses.values().flat_map(Leases::keys).collect();
         let needed: BTreeMap<_, _> =
             names.into_iter().filter_map(|name| Some((name, self.need(name)?))).collect();
-        let lease = |name: &String, (owner, life)| Entry { kind: Kind::Lease(name.clone()), owner, life };
+        let copy = |entries: &mut Vec<Entry>, name: &str, (owners, life): &(Owners, u64)| {
+            entries.extend(owners.entries(name, owners.value(), *life));
+        };
         let is_first = stage == Stage::Write;
-        let mut tasks = BTreeMap::new();
+        let (mut tasks, mut next) = (BTreeMap::new(), stage);
         for node in self.targets.iter() {
             let mut entries = Vec::new();
-            for (name, &(owner, _)) in self.present.get(&node).into_iter().flatten() {
+            for (name, (owners, _)) in self.present.get(&node).into_iter().flatten() {
                 match needed.get(name) {
-                    None => entries.push(lease(name, (owner, 0))),
-                    Some(&need) if need.0 != owner && !is_first => entries.push(lease(name, need)),
+                    None => entries.push(Entry {
+                        kind: Kind::Lease(name.clone()),
+                        owner: owners.value(),
+                        life: 0,
+                    }),
+                    Some(need) if owners.exceeds(&need.0) && !is_first => {
+                        copy(&mut entries, name, need);
+                        next = Stage::Write;
+                    }
                     Some(_) => {}
                 }
             }
             if is_first {
-                entries.extend(needed.iter().map(|(name, need)| lease(name, *need)));
+                needed.iter().for_each(|(name, need)| copy(&mut entries, name, need));
                 let tombstone =
                     |(&owner, &(life, ending))| Entry { kind: Kind::Tombstone(ending), owner, life };
                 entries.extend(self.tombstones.iter().map(tombstone));
@@ -224,38 +233,46 @@ impl Transfer {
                 tasks.insert(node, Task::Write(entries));
             }
         }
-        (self.stage, self.tasks) = (stage, tasks);
+        (self.stage, self.tasks) = (next, tasks);
     }
 
     /// The key that a target needs for this lock, if any.
-    fn need(&self, name: &str) -> Option<(Owner, u64)> {
+    fn need(&self, name: &str) -> Option<(Owners, u64)> {
         let rank = match self.is_bootstrap {
             _ if mutated!(self.mutants, NoCopy) => return None,
             true if mutated!(self.mutants, BootstrapPrunesByCount) => self.quorum.spare() + 1,
             false if mutated!(self.mutants, OneAbsenceRefutes) => 1,
             _ => self.witnesses_needed(),
         };
-        let values: Vec<_> = self.witnesses.values().map(|leases| leases.get(name).copied()).collect();
+        let values: Vec<_> = self.witnesses.values().map(|leases| leases.get(name)).collect();
         let life_of = |owner| {
-            let life = |value: &Option<(Owner, u64)>| {
-                value.filter(|(key, _)| covers(*key, owner)).map_or(0, |key| key.1)
+            let life = |value: &Option<&(Owners, u64)>| {
+                value.filter(|(owners, _)| owners.contains(owner)).map_or(0, |key| key.1)
             };
             let mut lives: Vec<_> = values.iter().map(life).collect();
             lives.sort_unstable();
             lives[rank - 1]
         };
-        let owners: BTreeSet<_> = values.iter().flatten().map(|(owner, _)| *owner).collect();
+        let owners: BTreeSet<_> = values.iter().flatten().flat_map(|(owners, _)| owners.iter()).collect();
         // The tombstone of a broken conflict says nothing about other conflicts.
         let alive = owners
             .into_iter()
             .filter(|owner| *owner == Owner::CONFLICT || !self.tombstones.contains_key(owner));
-        alive.map(|owner| (owner, life_of(owner))).filter(|(_, life)| *life > 0).reduce(|one, other| {
-            if mutated!(self.mutants, ConflictPicksOne) { one } else { (Owner::CONFLICT, one.1.max(other.1)) }
-        })
+        let mut leases: Vec<_> =
+            alive.map(|owner| (owner, life_of(owner))).filter(|(_, life)| *life > 0).collect();
+        if mutated!(self.mutants, ConflictPicksOne) {
+            leases.truncate(1);
+        }
+        if mutated!(self.mutants, ConflictWithoutOwners) && leases.len() > 1 {
+            leases.push((Owner::CONFLICT, 0));
+        }
+        Owners::new(leases.iter().map(|lease| lease.0)).zip(leases.iter().map(|lease| lease.1).max())
     }
 }
 
-/// Whether a key with this value may stand for the owner's lease.
-fn covers(value: Owner, owner: Owner) -> bool {
-    value == owner || value == Owner::CONFLICT
+/// Where the next write begins. It never splits the entries of one lock, which would shorten a list of owners.
+fn last_batch(entries: &[Entry]) -> usize {
+    let splits =
+        |at: &usize| matches!(entries[*at].kind, Kind::Lease(_)) && entries[at - 1].kind == entries[*at].kind;
+    (1..=entries.len().saturating_sub(BATCH)).rev().find(|at| !splits(at)).unwrap_or(0)
 }

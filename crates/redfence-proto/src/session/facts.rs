@@ -63,9 +63,8 @@ impl Facts {
     /// Notes what an answer tells whatever the phase.
     pub(super) fn note(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
         let is_grant = round.sets_key();
-        if let (Round::Grant, Reply::Mine(stand), Mode::Fenced) = (round, reply, config.mode)
-            && config.quorum.nodes() > 1
-            && !mutated!(config.mutants, ReleaseIgnoresEpoch)
+        if let (Round::Grant, Reply::Mine(stand)) = (round, reply)
+            && config.compares_epochs()
         {
             let is_fixed = |epoch: &u64| self.tombstone.is_some() || *epoch < stand.epoch;
             self.epoch = self.epoch.filter(is_fixed).or(Some(stand.epoch));
@@ -105,10 +104,18 @@ impl Facts {
     /// A release needs no tombstone at a node that is still in the epoch of the grant, unless a grant may follow.
     pub(super) fn choose_tombstone(&mut self, config: &Config) {
         // A single node gets the tombstone afterwards. It may lack that script, and the next attempt would overtake it.
-        if config.mode == Mode::Fenced && config.quorum.nodes() > 1 && !self.doubted.is_empty() {
+        if config.mode == Mode::Fenced
+            && config.quorum.nodes() > 1
+            && (!self.doubted.is_empty() || self.lacks_epoch(config))
+        {
             self.bury(Ending::Released);
         }
         self.compare_epochs();
+    }
+
+    /// Whether a key was set, but no reply has named the epoch of its grant.
+    pub(super) fn lacks_epoch(&self, config: &Config) -> bool {
+        config.compares_epochs() && self.epoch.is_none() && !self.signed.is_empty()
     }
 
     /// Makes every release compare the node's epoch with that of the grant. Returns whether none has so far.
@@ -157,6 +164,7 @@ impl Facts {
         if !mutated!(config.mutants, RestoreForgotten) {
             self.doubted = self.doubted.union(self.unanswered.intersection(nodes));
             self.unanswered = self.unanswered.union(nodes);
+            self.voided = self.voided.without(nodes);
         }
         let request = Request::Acquire { owner: self.owner, ttl, hint: 0 };
         out.push(Output::Send { to: nodes, round: Round::Restore(round), request });

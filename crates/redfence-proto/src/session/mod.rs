@@ -88,6 +88,11 @@ impl Config {
         valid_until(start, ttl, drift)
     }
 
+    /// Whether a release must look for a rejoin, which copies keys only between fenced nodes.
+    fn compares_epochs(&self) -> bool {
+        self.mode == Mode::Fenced && self.quorum.nodes() > 1 && !mutated!(self.mutants, ReleaseIgnoresEpoch)
+    }
+
     /// How long after its start an acquisition has heard every node that works.
     fn settling_time(&self) -> Duration {
         self.node_timeout.min(Duration::from_secs(1))
@@ -164,8 +169,8 @@ impl Input {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Refused }
     }
 
-    /// This node granted the key in an epoch that [is new](crate::rejoin::KnownEpoch::is_new). Pass it after a
-    /// reply to the grant, if the session [asks for it](Session::asks_for_new_epoch).
+    /// This node granted the key in an epoch that [is new](crate::rejoin::KnownEpoch::is_new). Pass it before a
+    /// reply to the release, if the session [asks for it](Session::asks_for_new_epoch).
     pub const fn new_epoch(node: NodeId) -> Self {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Empty }
     }
@@ -458,9 +463,12 @@ impl<const MAX: usize> Session<MAX> {
         self.facts.signed
     }
 
-    /// Whether [`Input::new_epoch`] would matter: the grant has missed a node that may be rejoining.
-    pub fn asks_for_new_epoch(&self) -> bool {
-        !self.facts.away.is_empty() && !self.facts.is_epoch_new
+    /// Whether [`Input::new_epoch`] would matter: the grant has missed a node that may be rejoining, or the
+    /// attempt has failed and its release has omitted a node.
+    pub fn asks_for_new_epoch(&self, config: &Config) -> bool {
+        let omits =
+            matches!(&self.phase, Phase::Releasing(releasing) if !releasing.omitted(config).is_empty());
+        (omits || !self.facts.away.is_empty()) && !self.facts.is_epoch_new
     }
 
     fn decide(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
@@ -526,7 +534,7 @@ impl<const MAX: usize> Session<MAX> {
     }
 
     /// Also nodes that were silent, whose grant may still be done, and nodes to which a rejoin may have
-    /// copied the key. A failed attempt omits those that have just refused it for another key.
+    /// copied the key. A failed attempt omits those that have just refused it, until it hears of a new epoch.
     fn may_have_key(&self, config: &Config, now: Timestamp) -> NodeSet {
         let (facts, has_won) = (&self.facts, !matches!(self.phase, Phase::Acquiring(_)));
         match config.mode == Mode::Fenced && !facts.signed.is_empty() {

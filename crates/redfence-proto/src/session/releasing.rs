@@ -8,7 +8,7 @@
 //!
 //! - such a node fails to reply,
 //! - a grant is still in doubt after the node has replied, or
-//! - a node that had the key has left the epoch of the grant, as it does before a rejoin reads it.
+//! - a node that had the key may have left the epoch of the grant, as it does before a rejoin reads it.
 //!
 //! A release by owner value and a break always leave tombstones, and succeed only when a quorum of one epoch
 //! has one. Classic grants ignore tombstones, so there a doubt ends after a number of repetitions.
@@ -186,6 +186,10 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         if facts.compare_epochs() {
             self.owed = facts.at_risk().union(facts.away);
         }
+        // The key that refused a slow grant may be a copy of this attempt's own.
+        if facts.is_epoch_new && facts.epoch.is_some() && !mutated!(config.mutants, RefusalSettles) {
+            self.owed = self.owed.union(self.omitted(config));
+        }
         let open = self.unsettled(facts, config);
         facts.is_final = self.by_owner && self.is_final(config);
         self.leave_tombstones(facts, config, now, open, out);
@@ -226,6 +230,13 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         false
     }
 
+    /// The nodes that have not been sent the release.
+    pub(super) fn omitted(&self, config: &Config) -> NodeSet {
+        [self.asked, self.released, self.absent, self.missed]
+            .into_iter()
+            .fold(config.quorum.all(), NodeSet::without)
+    }
+
     /// Asks every other node for a tombstone, once a key may outlast the release.
     fn leave_tombstones(
         &mut self,
@@ -236,12 +247,12 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         out: &mut Vec<Output>,
     ) {
         let missed = if now >= self.report_by { self.missed.union(self.asked) } else { self.missed };
-        let rejoining = if facts.is_epoch_new { facts.away } else { NodeSet::EMPTY };
+        let rejoining = if facts.is_epoch_new { config.quorum.all() } else { NodeSet::EMPTY };
         let unreached = missed.intersection(open.union(facts.signed).union(rejoining));
         let may_arrive = facts.unanswered.without(facts.voided).union(facts.doubted);
         let doubtful = open.intersection(may_arrive).without(self.asked);
         if Self::may_bury(facts, config)
-            && (self.may_be_copied(facts) || !unreached.union(doubtful).is_empty())
+            && (self.may_be_copied(facts, config) || !unreached.union(doubtful).is_empty())
         {
             facts.bury(Ending::Released);
             self.owed = config.quorum.all().without(missed).without(self.tombstones.those(|_| true));
@@ -254,10 +265,10 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
     }
 
-    /// Whether a node that had the key has left the epoch of the grant.
-    fn may_be_copied(&self, facts: &Facts) -> bool {
+    /// Whether a node that had the key may have left the epoch of the grant.
+    fn may_be_copied(&self, facts: &Facts, config: &Config) -> bool {
         let moved = self.tombstones.those(|vote| facts.epoch.is_some_and(|epoch| epoch != vote.epoch));
-        !moved.intersection(facts.signed).is_empty()
+        !moved.intersection(facts.signed).is_empty() || (facts.lacks_epoch(config) && !self.by_owner)
     }
 
     fn may_bury(facts: &Facts, config: &Config) -> bool {
@@ -293,14 +304,14 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
     }
 
-    /// Nodes that may still hold our key.
+    /// Nodes that may still have the key, or lack a tombstone that is needed.
     fn unsettled(&self, facts: &Facts, config: &Config) -> NodeSet {
         if !self.is_final(config) {
             return config.quorum.all();
         }
         // Where the grant is unknown, "not mine" may be older than the key. Classic grants ignore tombstones.
         let refusing = self.tombstones.those(|_| config.mode == Mode::Fenced);
-        if self.may_be_copied(facts) {
+        if self.may_be_copied(facts, config) {
             return config.quorum.all().without(refusing);
         }
         let doubtful = match mutated!(config.mutants, AbsentSettles) {
@@ -308,7 +319,12 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             false => facts.in_doubt().without(self.certain).without(refusing),
         };
         let said = self.released.union(self.absent).without(doubtful);
-        facts.at_risk().without(said)
+        // A node that has deleted the key must still record the end, for a copy that the release has missed.
+        let unrecorded = match config.compares_epochs() && facts.is_buried() {
+            true => facts.signed.without(refusing),
+            false => NodeSet::EMPTY,
+        };
+        facts.at_risk().without(said).union(unrecorded)
     }
 
     pub(super) fn next_wake(&self, facts: &Facts, config: &Config) -> Option<Timestamp> {

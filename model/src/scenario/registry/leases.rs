@@ -162,7 +162,7 @@ fn copies() -> Vec<Scenario> {
             "r8-conflict",
             "the sources have keys of two owners: the conflict value protects the holder, also through a second rejoin",
             conflict,
-            23_529,
+            23_878,
             &[holds(NoFreeQuorum), holds(MutualExclusion), reached(Conflict)],
         ),
         caught(

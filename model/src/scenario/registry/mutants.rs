@@ -332,7 +332,7 @@ fn extensions() -> Vec<Scenario> {
             "l3-restore-forgotten-repaired",
             "a release is retried where a key may have been restored",
             tidy,
-            39_375,
+            39_636,
             &[unreached(KeyLeftBehind), reached(Restored)],
         ),
         scenario(

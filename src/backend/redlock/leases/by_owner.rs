@@ -18,7 +18,7 @@ use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::operation::Ending;
 use crate::proto::rejoin::Goal;
 use crate::proto::session::{Config, ExtendFailure, ReleaseOutcome};
-use crate::proto::{Event, Output, Owner, Session, Timestamp, Ttl};
+use crate::proto::{Event, NodeSet, Output, Owner, Session, Timestamp, Ttl};
 
 /// The result of an extension or a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,9 +63,20 @@ impl Redlock {
         &self,
         resource: &str,
         ttl: Ttl,
-        is_ours: impl FnMut(Owner) -> bool,
+        mut is_ours: impl FnMut(Owner) -> bool,
     ) -> (Standing, Report) {
-        match self.search(resource, is_ours, Patience::Quorum).await {
+        let mut found =
+            self.search(self.cluster.quorum.all(), resource, &mut is_ours, Patience::Quorum).await;
+        // Only voters can refute a lease (`R27`). A check of an unused owner value shows enough of them.
+        if found.as_ref().is_err_and(|report| self.is_refuted(report)) {
+            let (standing, report) = self.check(resource, Owner::from_bits(0), ttl).await;
+            if standing != Standing::Lost {
+                return (Standing::Unknown, report);
+            }
+            let voters = report.nodes_with(&NodeAnswer::NotMine);
+            found = self.search(voters, resource, is_ours, Patience::Quorum).await;
+        }
+        match found {
             Ok(owner) => self.check(resource, owner, ttl).await,
             Err(report) if self.is_refuted(&report) => (Standing::Lost, report),
             Err(report) => (Standing::Unknown, report),
@@ -75,12 +86,13 @@ impl Redlock {
     /// Reads the lock's keys until one `is_ours`.
     async fn search(
         &self,
+        nodes: NodeSet,
         resource: &str,
         mut is_ours: impl FnMut(Owner) -> bool,
         patience: Patience,
     ) -> Result<Owner, Report> {
         let (keys, mut report) = (Arc::new(self.cluster.keys(resource)), self.cluster.silence());
-        let mut answers = self.cluster.ask(self.cluster.quorum.all(), |node| holder(node, Arc::clone(&keys)));
+        let mut answers = self.cluster.ask(nodes, |node| holder(node, Arc::clone(&keys)));
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(Some((owner, _))) if is_ours(owner) => return Ok(owner),
@@ -104,14 +116,15 @@ impl Redlock {
         self.end(resource, owner, (Ending::Released, Some(ttl)), told, Patience::Quorum).await.0
     }
 
-    /// Releases the owner's lease if any node has it under this name. A tombstone ends its owner on every
+    /// Releases the owner's lease if any node may have it under this name. A tombstone ends its owner on every
     /// lock, so a mistaken name must not leave one.
     pub(crate) async fn release_owner(&self, resource: &str, owner: Owner) -> Report {
-        let is_ours = |found: Owner| found.converted() == owner.converted();
-        match self.search(resource, is_ours, Patience::Everybody).await {
+        let is_ours = |found: Owner| found.converted() == owner.converted() || found == Owner::CONFLICT;
+        match self.search(self.cluster.quorum.all(), resource, is_ours, Patience::Everybody).await {
             Ok(found) => {
                 // Either value may be the one that some nodes have not converted yet.
-                let (owner, how) = (owner.min(found), (Ending::Released, None));
+                let owner = if found == Owner::CONFLICT { owner } else { owner.min(found) };
+                let how = (Ending::Released, None);
                 self.end(resource, owner, how, ReleaseNotice::default(), Patience::Everybody).await.0
             }
             Err(report) => report,

@@ -258,15 +258,15 @@ impl Holder {
             Delivery::Twice | Delivery::ReplyLost if round.sets_key() => self.input(Input::resent(node)),
             _ => {}
         }
-        self.input(Input::Reply { node, round, reply: answer.reply });
-        let Exchange { cluster, session, .. } = &self.exchange;
+        let Exchange { cluster, session, config, .. } = &self.exchange;
         let is_new = |node: &NodeId| cluster.nodes[node.index()].epoch().is_new(self.start);
-        if round == Round::Grant
-            && session.asks_for_new_epoch()
+        if round == Round::Release
+            && session.asks_for_new_epoch(config)
             && let Some(node) = session.signed().iter().find(is_new)
         {
             self.input(Input::new_epoch(node));
         }
+        self.input(Input::Reply { node, round, reply: answer.reply });
     }
 
     /// A grant removes the winner from that node's wait list. The other nodes must be told.

@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use crate::backend::redlock::wire::{Answer, Question};
 use crate::lease::Command;
 use crate::lease::report::NodeError;
-use crate::proto::{NodeId, NodeSet, Timestamp};
+use crate::proto::{NodeId, NodeSet, Reply, Timestamp};
 
 /// A session, and the caller whom it serves.
 pub(super) trait Entry: Send {
@@ -47,8 +47,11 @@ pub(super) fn ask(
 ) -> Errand {
     let questions = questions.to_vec();
     Box::pin(AssertUnwindSafe(answers).catch_unwind().map(move |answers| {
-        let panicked =
-            |_| vec![Answer::voided(NodeError::Other("the request panicked".into())); questions.len()];
+        let panicked = |_| {
+            // The request may still be on its way.
+            let answer = Answer::failed(NodeError::Other("the request panicked".into()));
+            vec![Answer { reply: Reply::Unknown, ..answer }; questions.len()]
+        };
         signals(node, &questions, answers.unwrap_or_else(panicked)).collect()
     }))
 }

@@ -187,7 +187,7 @@ fn a_source_counts_only_once_its_whole_index_is_read() {
 
 #[test]
 fn a_source_that_restarts_or_leaves_the_epoch_is_no_witness() {
-    let mishaps: [fn(&mut Node); 3] = [
+    let mishaps: [fn(&mut Server); 3] = [
         |node| node.state.restarted = true,
         |node| node.state.record.epoch = Some(99),
         // It has lost its data, and a claim of this run has arrived late.

@@ -1,5 +1,6 @@
 //! Whole runs on reference nodes.
 
+mod conflicts;
 mod copying;
 mod quarantine;
 mod rivals;
@@ -7,11 +8,9 @@ mod roster;
 
 use core::time::Duration;
 
-use super::node::Node;
-use super::{Command, DEFAULT_CAP, Rejoin, Response, Settings, Survey};
+use super::{Command, DEFAULT_CAP, Rejoin, Response, Server, Settings, Survey};
 use crate::join::{JoinOutcome, Plan, Start, Step};
 use crate::mutant::Mutants;
-use crate::node::perform;
 use crate::{Drift, NodeId, NodeSet, Operation, Owner, Quorum, Reply, Request, Timestamp, Ttl};
 
 const A: Owner = Owner::from_bits(0xA);
@@ -28,13 +27,14 @@ fn set(nodes: &[usize]) -> NodeSet {
 /// The nodes in one client's list, and that client's settings.
 #[derive(Clone)]
 struct Cluster {
-    nodes: Vec<Node>,
+    nodes: Vec<Server>,
     settings: Settings,
     /// These fail every command.
     down: NodeSet,
     page: usize,
     /// What every probe reports.
     progress: u64,
+    time: u64,
     now: Timestamp,
     /// The commands of the latest run.
     log: Vec<(usize, Command)>,
@@ -62,8 +62,8 @@ impl Cluster {
             previous: 0,
             stragglers: NodeSet::EMPTY,
         };
-        let (nodes, down, now) = (vec![Node::default(); size], NodeSet::EMPTY, Timestamp::ORIGIN);
-        Self { nodes, settings, down, page: 100, progress: 0, now, log: Vec::new() }
+        let (nodes, down, now) = (vec![Server::default(); size], NodeSet::EMPTY, Timestamp::ORIGIN);
+        Self { nodes, settings, down, page: 100, progress: 0, time: 0, now, log: Vec::new() }
     }
 
     fn voting(size: usize) -> Self {
@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     fn wipe(&mut self, node: usize) {
-        self.nodes[node] = Node::default();
+        self.nodes[node] = Server::default();
     }
 
     fn restart_all(&mut self) {
@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     fn perform(&mut self, node: usize, operation: Operation) -> Reply {
-        perform(&mut self.nodes[node], operation, Mutants::NONE).unwrap()
+        self.nodes[node].perform(operation, Mutants::NONE).unwrap()
     }
 
     fn grant(&mut self, node: usize, owner: Owner, life: u64) -> Reply {
@@ -116,7 +116,7 @@ impl Cluster {
         }
         let mut response = self.nodes[node].execute(command, self.page, Mutants::NONE);
         if let Response::Probed(probe) = &mut response {
-            probe.progress = self.progress;
+            (probe.progress, probe.time) = (self.progress, self.time);
         }
         response
     }

@@ -5,20 +5,20 @@ use crate::node::NodeState;
 use crate::rejoin::{Availability, Seat, Seating};
 
 /// A server, and the digest of its address.
-type Server = (Node, u64);
+type Host = (Server, u64);
 
-fn new_server() -> Server {
-    (Node::default(), 200)
+fn new_server() -> Host {
+    (Server::default(), 200)
 }
 
 /// Exchanges the last server of the list for another.
-fn swap(cluster: &mut Cluster, (node, place): &mut Server) {
+fn swap(cluster: &mut Cluster, (node, place): &mut Host) {
     core::mem::swap(cluster.nodes.last_mut().unwrap(), node);
     core::mem::swap(cluster.settings.places.last_mut().unwrap(), place);
 }
 
 /// Replaces the last of three servers, then returns to the list that has the old one, and the new server.
-fn replaced(mut cluster: Cluster) -> (Cluster, Server) {
+fn replaced(mut cluster: Cluster) -> (Cluster, Host) {
     let mut other = new_server();
     swap(&mut cluster, &mut other);
     assert_admitted(cluster.run(), &[2]);
@@ -27,7 +27,7 @@ fn replaced(mut cluster: Cluster) -> (Cluster, Server) {
 }
 
 fn without_roster(size: usize) -> Cluster {
-    Cluster { nodes: vec![Node::new(NodeState::member(1, 5)); size], ..Cluster::empty(size) }
+    Cluster { nodes: vec![Server::new(NodeState::member(1, 5)); size], ..Cluster::empty(size) }
 }
 
 #[track_caller]
@@ -256,7 +256,7 @@ fn a_seating_is_read_as_it_is_written() {
 }
 
 /// Moves a node to a copy of its server at `place`, and returns the original.
-fn copy(cluster: &mut Cluster, node: usize, place: u64) -> Server {
+fn copy(cluster: &mut Cluster, node: usize, place: u64) -> Host {
     let original = (cluster.nodes[node].clone(), cluster.settings.places[node]);
     (cluster.nodes[node].state.restarted, cluster.settings.places[node]) = (true, place);
     assert_admitted(cluster.run(), &[node]);
@@ -273,6 +273,18 @@ fn r22_the_original_of_a_copy_stays_replaced_after_a_restart() {
         assert_eq!(cluster.run(), JoinOutcome::NotNeeded);
         assert_eq!((cluster.survey().replaced(), cluster.epoch(2)), (set(&[2]), None));
     }
+}
+
+#[test]
+fn an_original_at_the_same_address_takes_its_seat_back_only_after_a_minute() {
+    let mut cluster = Cluster { time: 1 << 50, ..Cluster::voting(3) };
+    let mut original = copy(&mut cluster, 2, 102);
+    swap(&mut cluster, &mut original);
+    cluster.time += 59_000_000;
+    assert_eq!(cluster.run(), JoinOutcome::NotNeeded);
+    assert_eq!((cluster.survey().replaced(), cluster.epoch(2)), (set(&[2]), None));
+    cluster.time += 1_000_000;
+    assert_admitted(cluster.run(), &[2]);
 }
 
 #[test]

@@ -1,0 +1,103 @@
+//! The owners that a conflict value stands for (`R21`).
+//!
+//! A lock key has one value, but a rejoin can find two owners that may each hold the lock. It then writes
+//! [`Owner::CONFLICT`], which release 0.4.0 reads as a lease of every owner. No release would ever delete that value,
+//! and later rejoins would spread it until it blocked the lock.
+//!
+//! A node therefore lists the owners beside the key, and deletes the key when the last of them has released it. A node
+//! may forget a list at any time. It must do so when a rejoin by release 0.4.0 may have added an owner.
+//!
+//! In a page or a write, the list is a run of entries for the same lock, directly before the conflict value. A host
+//! that keeps no lists applies them in order, and ends with that value.
+
+use std::collections::BTreeSet;
+
+use super::message::{Entry, Kind};
+use crate::{Operation, Owner, Request};
+
+/// The owners whose leases one lock key protects. [`Owner::CONFLICT`] among them means every owner.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Owners(BTreeSet<Owner>);
+
+impl Owners {
+    /// The owners of the lease at this position of a page or a write.
+    pub fn of(entries: &[Entry], at: usize) -> Self {
+        let entry = &entries[at];
+        let is_listed = |other: &&Entry| {
+            entry.owner == Owner::CONFLICT
+                && other.owner != Owner::CONFLICT
+                && other.kind == entry.kind
+                && other.life > 0
+        };
+        Self::new(entries[..at].iter().rev().take_while(is_listed).map(|other| other.owner))
+            .unwrap_or_else(|| entry.owner.into())
+    }
+
+    /// `None` if there is no owner.
+    pub(super) fn new(owners: impl Iterator<Item = Owner>) -> Option<Self> {
+        let owners = Self(owners.collect());
+        (!owners.0.is_empty()).then(|| if owners.is_everyone() { Self::default() } else { owners })
+    }
+
+    /// Whether the key protects this owner's lease.
+    pub fn contains(&self, owner: Owner) -> bool {
+        self.0.contains(&owner) || self.is_everyone()
+    }
+
+    /// The entries that represent a lock key with this value.
+    pub fn entries(&self, name: &str, value: Owner, life: u64) -> impl Iterator<Item = Entry> {
+        let listed = self.iter().filter(move |owner| value == Owner::CONFLICT && *owner != value);
+        listed.chain([value]).map(move |owner| Entry { kind: Kind::Lease(name.to_owned()), owner, life })
+    }
+
+    /// Applies an operation to the list of a key with this value. A release removes its owner. The last owner
+    /// becomes the key's value instead, so that the same release deletes it.
+    pub fn apply(&mut self, operation: Operation, value: &mut Owner) {
+        if let Operation::Request(Request::Release { owner }) | Operation::End { owner, .. } = operation
+            && *value == Owner::CONFLICT
+            && self.0.remove(&owner)
+            && self.0.is_empty()
+        {
+            (*value, *self) = (owner, Self::default());
+        }
+    }
+
+    /// The value of a key that protects these owners.
+    pub(super) fn value(&self) -> Owner {
+        self.iter().next().filter(|_| self.0.len() == 1).unwrap_or(Owner::CONFLICT)
+    }
+
+    pub(super) fn intersection(&self, other: &Self) -> Option<Self> {
+        let all = self.iter().chain(other.iter());
+        Self::new(all.filter(|owner| self.contains(*owner) && other.contains(*owner)))
+    }
+
+    /// Whether writing `needed` would remove an owner. A node that has no list may be unable to keep one.
+    pub(super) fn exceeds(&self, needed: &Self) -> bool {
+        match self.is_everyone() {
+            true => needed.value() != Owner::CONFLICT,
+            false => self.iter().any(|owner| !needed.contains(owner)),
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Owner> {
+        self.0.iter().copied()
+    }
+
+    fn is_everyone(&self) -> bool {
+        self.0.contains(&Owner::CONFLICT)
+    }
+}
+
+/// Every owner, as for a conflict value without a list.
+impl Default for Owners {
+    fn default() -> Self {
+        Owner::CONFLICT.into()
+    }
+}
+
+impl From<Owner> for Owners {
+    fn from(owner: Owner) -> Self {
+        Self(BTreeSet::from([owner]))
+    }
+}
