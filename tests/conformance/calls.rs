@@ -17,9 +17,25 @@ pub(crate) enum By {
     Digest,
     /// As if the ACL denied this command to `redis.pcall`.
     Denied(&'static str),
+    /// As if the ACL denied the key `other`, and this command unless it is empty. See [`PREFIXED`].
+    Prefixed(&'static str),
     /// As if the server were a replica.
     Replica,
 }
+
+/// Also gives both servers the incarnation `a.b`, and a `SCAN` whose cursor is a position among the sorted keys.
+const PREFIXED: &str = "
+local function pcall(name, first, ...)
+  if name == DENIED or first == 'other' then return {err = 'NOPERM'} end
+  if name == 'INFO' then return 'run_id:a master_replid:b' end
+  if name == 'TIME' then return redis.pcall(name) end
+  if name ~= 'SCAN' then return redis.pcall(name, first, ...) end
+  local keys, last = redis.call('KEYS', '*'), first + select(2, ...)
+  table.sort(keys)
+  return {last < #keys and tostring(last) or '0', {unpack(keys, first + 1, math.min(last, #keys))}}
+end
+local redis = {call = redis.call, error_reply = redis.error_reply, pcall = pcall}
+";
 
 #[derive(Clone, Debug)]
 pub(crate) enum Call {
@@ -92,6 +108,7 @@ impl Call {
             By::Digest if may_use_digest => ("EVALSHA", sha1_smol::Sha1::from(script).digest().to_string()),
             By::Digest | By::Text => ("EVAL", script.to_owned()),
             By::Replica => ("EVAL", info_prelude(Some("a"), Some("b"), true).expect("a prelude") + script),
+            By::Prefixed(command) => ("EVAL", format!("local DENIED = '{command}'{PREFIXED}{script}")),
             By::Denied(command) => {
                 let prelude = format!(
                     "local redis = {{call = redis.call, error_reply = redis.error_reply, pcall = function(name, ...) \

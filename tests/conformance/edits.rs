@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use redfence_proto::Owner;
-use redfence_proto::lua::{Script, TOMBSTONE_PREFIX};
+use redfence_proto::lua::{INDEX, Script, TOMBSTONE_PREFIX};
 use redfence_proto::scripts::NODE_RECORD;
 
 use crate::calls::{By, Call, agree_pipelined, words};
@@ -114,6 +114,10 @@ fn corners() -> Vec<Vec<Call>> {
         let line = format!("1 {NODE_RECORD} upgrade read 1 9 _");
         Call::Script(Script::Copy, By::Denied(denied), words(&line))
     };
+    let two_grants = Call::script(
+        Script::AcquireMany,
+        &format!("3 res other {NODE_RECORD} {LEGACY} {LEGACY} n1 n2 0 600000"),
+    );
     let history = || on_record(Script::Join, "history");
     let scan = || on_record(Script::Copy, "read 1 99 redfence:cursor:7");
     vec![
@@ -130,6 +134,8 @@ fn corners() -> Vec<Vec<Call>> {
         vec![claim(), write(570_000), admit(), set("other", LEGACY), scan(), read("PTTL")],
         vec![claim(), write(570_000), admit(), Call::command("DEL res"), read("PTTL")],
         vec![claim(), admit(), set("res", LEGACY), confirm(4)],
+        // The second counter reaches the upper bound that the first grant has written.
+        vec![claim(), admit(), record("n2 4101"), two_grants],
         vec![claim(), admit(), set("res", LEGACY), record("high 7"), confirm(7)],
         vec![record("high 7 version 2"), claim(), admit()],
         vec![claim(), set("res", "text"), write(0), write(1)],
@@ -167,6 +173,26 @@ fn conflicts() -> Vec<Vec<Call>> {
         release(b),
     ];
     middles.map(|middle| [&start[..], &middle, &end].concat()).into()
+}
+
+/// Reads of an index that lists a denied key, which exists or has expired.
+fn scans() -> Vec<Vec<Call>> {
+    let call = |script, denied, step: &str| {
+        let words = words(&format!("1 {NODE_RECORD} upgrade {step}"));
+        Call::Script(script, By::Prefixed(denied), words.iter().map(|word| word.replace('+', " ")).collect())
+    };
+    let sequence = |keys: &[&str]| {
+        let mut calls =
+            ["claim 1", "admit 1 4 1 3 900000 checked _"].map(|step| call(Script::Join, "", step)).to_vec();
+        calls.push(Call::command(&format!("ZADD {INDEX} 0 a 0 other 0 res")));
+        calls.extend(keys.iter().map(|key| Call::command(&format!("SET {key} {LEGACY} PX 570000"))));
+        for denied in ["", "SCAN", "INFO", "ZRANK"] {
+            let pages = ["9 _", "2 _", "2 redfence:cursor:2+a.b", "2 redfence:cursor:2+c.b"];
+            calls.extend(pages.map(|page| call(Script::Copy, denied, &format!("read 1 {page}"))));
+        }
+        calls
+    };
+    vec![sequence(&["a", "b", "other", "res"]), sequence(&["a", "b", "res"])]
 }
 
 fn every_edit_of_the_scripts_of_rejoins_is_found() {
@@ -220,7 +246,7 @@ fn difference(pair: &mut Pair, draw: Draw, scripts: &[Script], known: &[u64]) ->
         pair.edit = edit;
         Err(String::new())
     };
-    if corners().iter().chain(&conflicts()).any(|calls| compare(calls).is_err()) {
+    if corners().iter().chain(&conflicts()).chain(&scans()).any(|calls| compare(calls).is_err()) {
         return Some(0);
     }
     let again = known.iter().rev().copied().find(|&seed| compare(&draw(&mut Rng::with_seed(seed))).is_err());

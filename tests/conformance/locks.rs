@@ -222,7 +222,12 @@ fn draw_script(rng: &mut Rng, script: Script) -> Call {
         Script::Copy => By::Denied(pick(rng, &["ZADD", "ZRANGE", "PTTL"])),
         _ => By::Denied("ZADD"),
     };
-    Call::Script(script, pick(rng, &[By::Text, By::Digest, By::Digest, By::Digest, odd]), words)
+    let by = pick(rng, &[By::Text, By::Digest, By::Digest, By::Digest, odd]);
+    // A denied key starts a scan, whose pages differ between servers.
+    if matches!(by, By::Denied("PTTL")) && words[3] != "write" {
+        words[5] = "99".to_owned();
+    }
+    Call::Script(script, by, words)
 }
 
 fn the_scripts_agree_whatever_the_keys_and_arguments_hold() {
