@@ -66,19 +66,17 @@ def test_api_breaks_fail_and_additions_pass(tmp_path):
     assert {fact.split("::")[1] for fact in broken} == set(BREAKS)
 
 
-@pytest.mark.parametrize(("version", "recorded"), [("0.1.0", True), ("0.4.0", False)])
-def test_new_protocol_items_are_recorded_only_up_to_0_3_0(tmp_path, version, recorded):
+def test_the_items_of_the_protocol_crate_are_recorded(tmp_path):
     protocol = "pub struct Machine; impl Machine { pub fn step() {} } pub struct Token; impl Token { pub fn get() {} }"
     crate(tmp_path / "proto", protocol)
     crate(tmp_path, "pub use redfence_proto as proto; pub mod re_exported { pub use redfence_proto::Token; }")
-    manifest = MANIFEST.replace("0.1.0", version)
+    manifest = MANIFEST.replace("0.1.0", "0.4.0")
     (tmp_path / "Cargo.toml").write_text(manifest + '[dependencies]\nredfence-proto.path = "proto"')
     manifest = manifest.removeprefix("[workspace]").replace("redfence", "redfence-proto")
     (tmp_path / "proto/Cargo.toml").write_text(manifest)
 
     crates = cargo.rustdoc(tmp_path, ["--workspace", "--target-dir=target"])
-    stable = set(rust_api.stable_facts(crates, set()))
+    stable = set(rust_api.facts(crates))
     assert "redfence::re_exported::Token::get fn()" in stable
-    assert ("redfence_proto::Machine::step fn()" in stable) == recorded
-    assert any("proto::" in fact for fact in stable) == recorded
+    assert "redfence_proto::Machine::step fn()" in stable
     assert breaks(stable, rust_api.facts(crates, stable)) == []

@@ -21,4 +21,4 @@ with tempfile.TemporaryDirectory() as folder:
     save("mcp", mcp_tools.facts(mcp_tools.observe(program, PATIENT)))
 save("python", python_api.facts(args.checkout / "python/src"))
 save("features", cargo.features(args.checkout))
-save("rust", rust_api.stable_facts(cargo.rustdoc(args.checkout), baseline("rust")))
+save("rust", rust_api.facts(cargo.rustdoc(args.checkout), baseline("rust")))

@@ -23,11 +23,8 @@ FORMAT_VERSION, RUST_VERSION = 57, "1.95"
 
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 
-# The paths of redfence-proto, whose items are unstable if they were added after release 0.3.0.
+# The paths of redfence-proto. An item is described under another path if it has one.
 PROTOCOL = ("redfence_proto::", "redfence::proto::")
-
-# The version that releases up to 0.3.0 report.
-EARLY_VERSION = "0.1.0"
 
 
 def facts(crates: list[Any], released: Set[str] = frozenset()) -> Iterator[str]:
@@ -35,15 +32,6 @@ def facts(crates: list[Any], released: Set[str] = frozenset()) -> Iterator[str]:
     exports = _Exports(crates, released)
     for key, paths in exports.paths.items():
         yield from _facts_of(exports, key, paths)
-
-
-def stable_facts(crates: list[Any], released: Set[str]) -> Iterator[str]:
-    """The facts that a release adds to the baseline. After 0.3.0, these omit the paths of redfence-proto."""
-    exports = _Exports(crates, released)
-    early = all(crate["crate_version"] == EARLY_VERSION for crate in crates)
-    for key, paths in exports.paths.items():
-        if stable := {path for path in paths if early or not path.startswith(PROTOCOL)}:
-            yield from _facts_of(exports, key, stable)
 
 
 def _facts_of(exports: "_Exports", key: Key, paths: set[str]) -> Iterator[str]:

@@ -90,9 +90,7 @@
 //!
 //! # Stability
 //!
-//! Items that were public in release 0.3.0 stay compatible. Items added later, including new methods of
-//! existing types, are unstable: any release may change or remove them. The exception is a type or
-//! function that `redfence` re-exports in its documented API, which is as stable as the rest of that crate.
+//! Every released item stays compatible, except those of the feature `mutants`, which exists for tests.
 
 pub mod acquisition;
 pub mod attempt;
