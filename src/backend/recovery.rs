@@ -5,8 +5,8 @@ use super::redlock::{JoinStep, Wish};
 use crate::lease::Inspection;
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeError, Report};
-use crate::proto::NodeSet;
 use crate::proto::join::JoinOutcome;
+use crate::proto::rejoin::Survey;
 
 /// A valid resource name, for probes that are about the nodes.
 const PROBE: &str = "readiness";
@@ -47,9 +47,8 @@ impl Backend {
         }
     }
 
-    /// The nodes that may lack a valid lease.
-    pub(crate) async fn incomplete(&self) -> NodeSet {
-        let Some(redlock) = self.as_redlock() else { return NodeSet::EMPTY };
-        redlock.cluster.incomplete().await
+    /// The state of the nodes, where they can lose their votes.
+    pub(crate) async fn survey_votes(&self) -> Option<Survey> {
+        Some(self.as_redlock().filter(|redlock| redlock.cluster.layout.is_fenced)?.cluster.survey().await)
     }
 }

@@ -192,8 +192,8 @@ impl DistributedLock {
     /// ```
     pub async fn list(&self) -> Listing {
         let backend = &self.inner.backend;
-        let (incomplete, told) = futures_util::future::join(backend.incomplete(), backend.list()).await;
-        Listing::of(told, incomplete, self.quorum())
+        let (survey, told) = futures_util::future::join(backend.survey_votes(), backend.list()).await;
+        Listing::of(told, survey.as_ref(), self.quorum())
     }
 
     /// Releases a lock by its owner value: for scripts, and after a crash. Prefer

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeError, NodeReport, Report};
 use crate::lease::{Inspection, Label, Waiter};
+use crate::proto::rejoin::Survey;
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Quorum};
 
 /// Whether a lock is held, according to the nodes that replied.
@@ -141,13 +142,17 @@ pub struct Listing {
 impl Listing {
     pub(super) fn of(
         told: Report<Result<Vec<(String, Inspection)>, NodeError>>,
-        incomplete: NodeSet,
+        survey: Option<&Survey>,
         quorum: Quorum,
     ) -> Self {
         let mut seen = BTreeMap::<String, Vec<(NodeId, Inspection)>>::new();
         let mut failed = Vec::new();
+        let replaced = survey.map_or(NodeSet::EMPTY, |survey| survey.replaced().union(survey.superseded()));
         for NodeReport { node, address, answer } in told {
             match answer {
+                _ if replaced.contains(node) => {
+                    failed.push(NodeReport { node, address, answer: NodeError::Replaced })
+                }
                 Ok(locks) => locks.into_iter().for_each(|(resource, lock)| {
                     seen.entry(resource).or_default().push((node, lock));
                 }),
@@ -159,7 +164,13 @@ impl Listing {
                 known.iter().map(|(node, _)| *node).chain(failed.iter().map(|line| line.node)).collect();
             let free = quorum.all().without(covered).iter().map(|node| (node, Inspection::free()));
             let known = known.into_iter().chain(free).map(|(node, lock)| {
-                (node, Ok(Inspection { may_lack_leases: incomplete.contains(node), ..lock }))
+                (
+                    node,
+                    Ok(Inspection {
+                        may_lack_leases: survey.is_some_and(|survey| survey.may_lack_leases(node)),
+                        ..lock
+                    }),
+                )
             });
             let silent = failed.iter().map(|line| (line.node, Err(line.answer.clone())));
             let line = |(node, answer)| NodeReport { node, address: String::new(), answer };
@@ -279,8 +290,7 @@ mod tests {
         let lock = |owner| vec![("jobs/1".to_owned(), held(owner, 5).unwrap())];
         let told = [Ok(lock("a")), Err(NodeError::Denied(String::new())), Ok(Vec::new())];
         let line = |(i, answer)| NodeReport { node: NodeId::new(i), address: i.to_string(), answer };
-        let listing =
-            Listing::of(told.into_iter().enumerate().map(line).collect(), NodeSet::EMPTY, Quorum::of(3));
+        let listing = Listing::of(told.into_iter().enumerate().map(line).collect(), None, Quorum::of(3));
         assert_eq!(listing.locks["jobs/1"].state, LockState::Unknown);
         assert_eq!(listing.failed.len(), 1);
     }

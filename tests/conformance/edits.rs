@@ -118,6 +118,7 @@ fn corners() -> Vec<Vec<Call>> {
         Script::AcquireMany,
         &format!("3 res other {NODE_RECORD} {LEGACY} {LEGACY} n1 n2 0 600000"),
     );
+    let forget = |rest| on_record(Script::Join, &format!("forget {rest}"));
     let history = || on_record(Script::Join, "history");
     let scan = || on_record(Script::Copy, "read 1 99 redfence:cursor:7");
     vec![
@@ -133,6 +134,8 @@ fn corners() -> Vec<Vec<Call>> {
         ],
         vec![claim(), write(570_000), admit(), set("other", LEGACY), scan(), read("PTTL")],
         vec![claim(), write(570_000), admit(), Call::command("DEL res"), read("PTTL")],
+        vec![claim(), admit(), forget("1 _"), forget("0 1")],
+        vec![claim(), admit(), forget("1 0"), forget("0 1"), forget("1 2"), claim(), forget("0 3")],
         vec![claim(), admit(), set("res", LEGACY), confirm(4)],
         // The second counter reaches the upper bound that the first grant has written.
         vec![claim(), admit(), record("n2 4101"), two_grants],

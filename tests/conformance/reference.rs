@@ -132,10 +132,10 @@ fn draw_command(rng: &mut Rng, epoch: u64, record: Record) -> Command {
         12 | 13 => Request::Claim { epoch },
         14 => Request::Begin { epoch },
         15 => Request::Raise { from: epoch, epoch: epoch + 1 },
-        16 => Request::Forget { from: epoch },
+        16 => Request::Forget { from: if record.epoch.is_some() { epoch } else { 0 } },
         _ => Request::Admit { epoch, floor: draw_number(rng).min(MAX_NUMBER - 1), terms: TERMS },
     };
-    let seats = matches!(request, Request::Raise { .. } | Request::Admit { .. });
+    let seats = matches!(request, Request::Raise { .. } | Request::Admit { .. } | Request::Forget { .. });
     let seating = pick(rng, &["", "0 1:7 0:8", "1 1:7 2:9"]).parse().ok().filter(|_| seats);
     Command::Join { request, seating }
 }
@@ -238,7 +238,11 @@ fn command_call(command: &Command, page: usize, by: By) -> Call {
         }
     };
     let mut words = words(&format!("1 {NODE_RECORD} upgrade {step}"));
-    if let Command::Join { request: Request::Raise { .. } | Request::Admit { .. }, seating } = command {
+    if let Command::Join {
+        request: Request::Raise { .. } | Request::Admit { .. } | Request::Forget { .. },
+        seating,
+    } = command
+    {
         words.push(seating.as_ref().map(ToString::to_string).unwrap_or_default());
     }
     Call::Script(script, by, words)

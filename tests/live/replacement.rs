@@ -85,6 +85,14 @@ async fn the_originals_of_promoted_replicas_grant_nothing() {
         old.join(|_| {}).await.expect("Redis nodes");
         let second = old.try_acquire(NAME).await;
         assert!(second.is_err() && !original.votes(), "node {index}: {guard:?} and {second:?}");
+        if index == 0 {
+            original.ask::<()>(&["SAVE"]);
+            original.restart(Restart::KeepData);
+            let old = locks(&originals);
+            old.join(|_| {}).await.expect("Redis nodes");
+            assert!(!original.votes(), "the restarted original took its seat back");
+            assert_eq!(old.list().await.failed.answer(NodeId::new(0)), Some(&NodeError::Replaced));
+        }
         guard.release().await;
         assert!(new.drain(SOON).await && old.drain(SOON).await);
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redfence::ExtendError;
-use redfence::lock::{LockState, Overview};
+use redfence::lock::{LockState, Overview, ReleaseOutcome};
 use redfence_proto::Owner;
 use redfence_proto::lua::{INDEX, UNLISTED};
 use redfence_proto::mutant::Mutants;
@@ -116,6 +116,39 @@ fn a_release_by_owner_value_reaches_a_conflict_on_every_node() {
         stage.call(&client, async move |caller| caller.release_owner(lease).await);
     }
     assert_eq!([0, 1, 2].map(|node| stage.world.key(node, JOB)), [None; 3]);
+}
+
+#[test]
+fn a_non_voting_node_does_not_make_a_release_report_that_the_lock_was_not_held() {
+    let mut stage = Stage::new(3, 1);
+    let client = stage.client(|builder| builder.auto_join(false).ttl(TTL * 10));
+    stage.warm(&client, TTL);
+    let (guard, portable) = stage.call(&client, async |caller| {
+        let portable = caller.locks.lock("portable").acquire_portable().await;
+        (caller.locks.try_acquire(JOB).await.expect("free"), portable.expect("free"))
+    });
+    stage.pass(SECOND / 10);
+    stage.world.command(2, &["DEL", JOB, "portable"]);
+    stage.restart_empty(0);
+    stage.pass(SECOND);
+    let outcomes =
+        stage.call(&client, async move |_| [guard.release().await.outcome, portable.release().await.outcome]);
+    assert_eq!(outcomes, [ReleaseOutcome::Unknown; 2]);
+}
+
+#[test]
+fn a_portable_release_reaches_a_node_after_an_outage_of_half_a_minute() {
+    let mut stage = Stage::new(3, 1);
+    let client = stage.client(|builder| builder.ttl(SECOND * 3_600));
+    let lease =
+        stage.call(&client, async |caller| caller.locks.lock(JOB).acquire_portable().await).expect("free");
+    stage.pass(SECOND / 10);
+    stage.world.refuse(client.host, 2, true);
+    stage.call(&client, async move |_| lease.release().await);
+    stage.pass(SECOND * 30);
+    assert!(stage.world.key(2, JOB).is_some());
+    stage.world.refuse(client.host, 2, false);
+    stage.until("the key is gone", |world| world.key(2, JOB).is_none());
 }
 
 #[test]

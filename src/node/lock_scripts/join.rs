@@ -80,7 +80,9 @@ fn parse(step: &[Bytes]) -> Option<(Request, &[Bytes])> {
     Some(match (&name[..], rest) {
         (b"claim", [epoch, ..]) => (Request::Claim { epoch: number(epoch)? }, &[][..]),
         (b"begin", [epoch, ..]) => (Request::Begin { epoch: number(epoch)? }, &[][..]),
-        (b"forget", [from] | [from, _]) => (Request::Forget { from: number(from)? }, &rest[1..]),
+        (b"forget", [from] | [from, _]) if from != "0" => {
+            (Request::Forget { from: number(from)? }, &rest[1..])
+        }
         (b"raise", [from, epoch, _, ..]) => {
             (Request::Raise { from: number(from)?, epoch: number(epoch)? }, &rest[2..])
         }

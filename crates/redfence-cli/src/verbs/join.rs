@@ -145,7 +145,7 @@ fn words(step: JoinStep, addresses: &[String]) -> String {
         JoinStep::Raise(nodes) => format!("reading the token counters of {}", named(nodes, addresses)),
         JoinStep::Admit(nodes) => format!("admitting {}", named(nodes, addresses)),
         JoinStep::Forget(nodes) => {
-            format!("{} cannot vote alone: bootstrapping all nodes again", named(nodes, addresses))
+            format!("revoking the vote of {}", named(nodes, addresses))
         }
         _ => "probing all nodes".to_owned(),
     }

@@ -80,6 +80,10 @@ pub(crate) async fn run(global: &Global, args: ListArgs) -> Result<Exit, Failure
     }
     if args.stale && is_redis {
         warn_of_bare_quorums(&listing, locks.quorum());
+        let unknown = listing.locks.values().filter(|lock| lock.state == LockState::Unknown).count();
+        if unknown > 0 {
+            note!("warning: {unknown} lock(s) cannot be judged until every node votes; see redfence list");
+        }
     }
     let failed = list.failed.len();
     if is_redis && failed <= locks.quorum().spare() {

@@ -1,6 +1,7 @@
 -- Follows the handshake. Tells what this node is; with a step, first does that step of a join. Further ARGV: nothing, or
 --   history | claim EPOCH | begin EPOCH | raise FROM EPOCH SEATING [LINEAGE] | forget FROM [SEATING]
 --   admit EPOCH FLOOR CLUSTER NODES LONGEST RESTARTS SEATING [LINEAGE]
+-- `forget 0` replaces the seating of a node that has neither a vote nor a claim.
 -- Answers {epoch, claim, high, cluster, nodes, longest TTL, restarts, incarnation, seating, progress, scan cursor}, each a
 -- text or nil, then {ms of quarantine, time in us, what the handshake found}. Without an incarnation, INFO is denied.
 -- `history` adds {lineage or nil, 1 if this process lost the vote to a new replication id or else 0}.
@@ -16,7 +17,7 @@ elseif step == 'raise' and record.vote == ARGV[3] then
   set('vote', ARGV[4])
   set('seating', ARGV[5] ~= '' and ARGV[5] or record.seating)
   set('lineage', ARGV[6] or record.lineage)
-elseif step == 'forget' and record.vote == ARGV[3] then
+elseif step == 'forget' and (record.vote or not record.claim and record.seating and '0') == ARGV[3] then
   set('vote', false)
   set('seating', ARGV[4] ~= '' and ARGV[4] or record.seating)
 elseif step == 'admit' and not record.vote and record.claim == ARGV[3] then

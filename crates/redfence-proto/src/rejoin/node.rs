@@ -58,6 +58,11 @@ impl Node {
                 let _ = execute_mutated(&mut self.state, request, mutants);
                 if self.state.record.epoch != before.epoch {
                     self.seating = seating.clone().or(self.seating.take().filter(|_| before.epoch.is_some()));
+                } else if request == (Request::Forget { from: 0 })
+                    && before.epoch.or(before.joining).is_none()
+                    && let (Some(own), Some(seating)) = (&mut self.seating, seating)
+                {
+                    own.clone_from(seating);
                 }
                 self.probe()
             }

@@ -57,6 +57,12 @@ impl Seat {
     }
 }
 
+impl Seating {
+    pub(super) fn is_vacated(&self) -> bool {
+        self.roster.get(self.seat) == Some(&Seat::VACATED)
+    }
+}
+
 impl fmt::Display for Seating {
     /// As the node record holds it: `1 3:77 1:12 1:40`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -54,21 +54,26 @@ impl Survey {
         histories: BTreeMap<NodeId, History>,
     ) -> Self {
         let same_process =
-            histories.iter().filter(|(_, history)| history.same_process).map(|(node, _)| *node);
-        let mut roster = Roster::of(&probes, &settings.places, same_process.collect());
+            histories.iter().filter(|(_, history)| history.same_process).map(|(node, _)| *node).collect();
+        let mut roster = Roster::of(&probes, &settings.places, same_process);
         if mutated!(settings.plan.mutants, ReplacedNodeRaised) {
             roster.replaced = NodeSet::EMPTY;
         }
         let mut survey = Self { settings, probes, roster, histories, unseated: Commands::new() };
-        survey.exclude_old_servers();
+        survey.exclude_old_servers(same_process);
         survey
     }
 
-    fn exclude_old_servers(&mut self) {
+    fn exclude_old_servers(&mut self, same_process: NodeSet) {
         let Roster { replaced, displaced, outdated, superseded, moved, deferred, .. } = self.roster;
         let Settings { quorum, plan, .. } = self.settings;
+        // Attaching a replica takes a server's vote. After a restart, it would pass for an old dump.
+        let is_unmarked = |probe: &Probe| {
+            probe.record.joining.is_none() && !probe.seating.as_ref().is_none_or(Seating::is_vacated)
+        };
+        let running = self.voters().union(same_process.intersection(self.those(is_unmarked)));
         // The command also makes the host reconnect, so it goes to some servers that have no vote to revoke.
-        let mut unseated = replaced.intersection(self.voters()).union(displaced).union(superseded);
+        let mut unseated = replaced.intersection(running).union(displaced).union(superseded);
         // A bootstrap of old servers would found a second cluster beside their successors.
         if !quorum.is_reached_by(self.voters().without(replaced).len()) {
             unseated =
@@ -84,7 +89,9 @@ impl Survey {
         let revoke = |node: NodeId| {
             let probe = self.probes[node.index()].as_ref()?;
             let request = Request::Forget { from: probe.record.epoch.unwrap_or(0) };
-            Some((node, Command::Join { request, seating: self.roster.vacated(node, probe) }))
+            let seating =
+                self.roster.vacated(node, probe).filter(|_| running.union(displaced).contains(node));
+            Some((node, Command::Join { request, seating }))
         };
         self.unseated = unseated.iter().filter_map(revoke).collect();
         self.roster.replaced.iter().for_each(|node| self.probes[node.index()] = None);

@@ -298,7 +298,9 @@ impl<const MAX: usize> ReleasePhase<MAX> {
     }
 
     fn verdict(&self, config: &Config) -> Verdict {
-        match config.quorum.verdict(self.released.len(), self.absent.len()) {
+        // A node without a vote may have lost the key of a valid lease (`R27`).
+        let non_voters = self.tombstones.those(|vote| vote.epoch == 0 && config.compares_epochs());
+        match config.quorum.verdict(self.released.len(), self.absent.without(non_voters).len()) {
             Verdict::Won if !self.is_final(config) => Verdict::Pending,
             verdict => verdict,
         }

@@ -24,7 +24,7 @@ use crate::proto::{
     Timestamp, Ttl,
 };
 
-/// How often a release is sent to a node that fails.
+/// How often a release is sent to a node that fails, at least. A longer TTL gets a round for each second.
 const RELEASE_ROUNDS: u8 = 16;
 
 /// Node timeouts for which a release waits, so that connections can be set up and nodes can rejoin.
@@ -75,7 +75,8 @@ impl Redlock {
     ) -> Decision {
         let (cluster, (decided, decision)) = (&self.cluster, oneshot::channel());
         let node_timeout = cluster.settings.node_timeout * RELEASE_PATIENCE;
-        let config = Config { node_timeout, ..self.config(ttl, RELEASE_ROUNDS) };
+        let rounds = u8::try_from(ttl.as_duration().as_secs()).unwrap_or(u8::MAX).max(RELEASE_ROUNDS);
+        let config = Config { node_timeout, ..self.config(ttl, rounds) };
         let begin =
             |config: &Config, out: &mut _| begin(config, stored(cluster, owner), cluster.clock.now(), out);
         let undecided = || Decision {
@@ -171,6 +172,11 @@ impl Call {
                 if self.exchange.config.mode == Mode::Fenced && self.known.signs.note(node, sign) {
                     self.joins.call();
                 }
+                // Callers count the answers in a report, as the session counts only voters.
+                let Config { mode, quorum, .. } = self.exchange.config;
+                let is_non_voter = sign == Reply::Empty && mode == Mode::Fenced && quorum.nodes() > 1;
+                let answer =
+                    if is_non_voter && answer == NodeAnswer::NotMine { NodeAnswer::Empty } else { answer };
                 // Repeating a release takes nothing back.
                 if self.known.report.answer(node) != Some(&NodeAnswer::Released) {
                     self.known.report.set(node, answer);

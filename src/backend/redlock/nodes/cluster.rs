@@ -118,16 +118,6 @@ impl Cluster {
         Survey::with_histories(self.rejoin(self.wish()), probes.collect(), histories)
     }
 
-    /// The nodes that may lack a valid lease.
-    pub(crate) async fn incomplete(&self) -> NodeSet {
-        let survey = self.survey().await;
-        self.quorum
-            .all()
-            .iter()
-            .filter(|node| self.layout.is_fenced && survey.may_lack_leases(*node))
-            .collect()
-    }
-
     /// Raises the token floor of the voting nodes, and can declare their restarts safe.
     pub(crate) async fn amend(&self, floor: u64, trust_restarts: bool) -> Report {
         let amended = self.each(|node| async move { node.amend(floor, trust_restarts).await }).await;
