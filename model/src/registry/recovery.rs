@@ -62,7 +62,7 @@ fn copies() -> Vec<Entry> {
             ("copied-server-restart", "another node restarts, so that a bootstrap can include the copy"),
             RecoveryModel { restarting: &[0], budget: Budget { restarts: 1, ..budget }, ..same_address },
         )
-        .with_states(130_933),
+        .with_states(128_166),
         mutant(
             ("m-same-generation", "a copy keeps the generation of its seat, and votes beside the original"),
             (copy_first, Mutant::SameGeneration),
@@ -99,7 +99,7 @@ fn releases() -> Vec<Entry> {
     let copied = RecoveryModel { beginning: Beginning::Raised, restarting: &[0], ..copied };
     vec![
         long(("progress-grant-meets-copy", "a slow grant is refused by a copy of its own key"), copied)
-            .with_states(304_775),
+            .with_states(336_288),
         entry(
             (
                 "progress-slow-release",
@@ -117,7 +117,7 @@ fn releases() -> Vec<Entry> {
             ("progress-grant-during-join", "an attempt and its release both overlap a join"),
             RecoveryModel { beginning: Beginning::Raising, ..free(Budget { restarts: 1, ..restarts }) },
         )
-        .with_states(228_899),
+        .with_states(237_984),
         entry(
             ("progress-resent-grant", "the first copy of a grant that was sent twice blocks nobody"),
             resent,
@@ -150,7 +150,8 @@ fn copied_attempts() -> Vec<Entry> {
         ..BASE
     });
     vec![
-        long(("progress-failed-attempt", "a failed attempt removes the copy of its key"), one).with_states(1),
+        long(("progress-failed-attempt", "a failed attempt removes the copy of its key"), one)
+            .with_states(324_536),
         entry(("progress-conflict", "a conflict value ends with its last owner"), two).with_states(21_898),
         mutant(
             ("m-refusal-settles", "a failed attempt leaves the copy of its key, which the next join spreads"),

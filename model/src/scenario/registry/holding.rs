@@ -64,7 +64,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-automatic-two-clients",
             "the same with a contender: never two holders",
             Settings { automatic: Some(Automatic { interval: 1, max_hold: 3 }), ..PAIR },
-            354_791,
+            435_309,
             &[holds(MutualExclusion), holds(TokenOrder), reached(Extended), reached(AllWin)],
         )),
         with(
@@ -109,7 +109,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-fenced",
             "an extension of a fenced lock while the holder accesses the resource",
             Settings { workload: FENCED.workload, ..faults(PAIR, EXTENSION) },
-            890_309,
+            1_175_215,
             &[
                 holds(MutualExclusion),
                 holds(NoLostUpdate),
@@ -162,7 +162,7 @@ fn releases() -> Vec<Scenario> {
                 reduction: Reduction::None,
                 ..faults(PAIR, LOSS)
             },
-            1_377_197,
+            1_553_888,
             &[holds(ReleaseSafety), holds(MutualExclusion), reached(AllWin)],
         )),
     ]
@@ -177,21 +177,21 @@ fn evictions() -> Vec<Scenario> {
             "s7-record-evicted",
             "a node's record is evicted: the node does not vote; exclusion and token order hold",
             faults(FENCED, record),
-            728_291,
+            1_354_937,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(AllWin)],
         )),
         long(scenario(
             "j1-record-evicted",
             "a node rejoins after its record was evicted, with the lock key that it kept; the key may be evicted too",
             numbers(joined(ONE, Faults { evict: 1, ..record }), [1, 0, 0, 0, 0]),
-            1_014_446,
+            1_022_882,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin), reached(Joined)],
         )),
         long(scenario(
             "s7-record-evicted-extended",
             "the same while a holder extends",
             Settings { time: timed(2, 0), ..faults(PAIR, Faults { extend: 1, evict: 0, ..record }) },
-            1_834_749,
+            2_739_886,
             &[holds(MutualExclusion), holds(TokenOrder), reached(Extended), reached(Restored)],
         )),
     ]

@@ -218,7 +218,7 @@ fn exclusion() -> Vec<Scenario> {
             "j5-forgotten-lock",
             "a node loses a lock key, and its rejoin copies the key back: never two holders",
             TIMED,
-            2_801_019,
+            2_863_613,
             &[holds(MutualExclusion), holds(TokenOrder), reached(AllWin), reached(Joined)],
         )),
         long(with(
@@ -310,7 +310,7 @@ fn mutants() -> Vec<Scenario> {
             "forget-any-epoch",
             safe(
                 "h-forget-any-epoch",
-                429_563,
+                430_713,
                 "a node leaves its epoch even if the joiner saw another: as safe for tokens as a restart, but it undoes a join",
                 fresh(joined(TWO, NONE)),
             ),

@@ -260,14 +260,14 @@ fn rounds() -> Vec<Scenario> {
                 prefix: const { &[begin(A), Serve(A, ALL), Do(Action::Extend(A)), Serve(A, &[0]), wipe(0)] },
                 ..extended
             },
-            718_845,
+            868_959,
             &[holds(NoFreeQuorum), reached(Extended), reached(Survives)],
         )),
         long(scenario(
             "r10-bootstrap",
             "the holder extends to a longer TTL while two nodes restart, one with its data, and all bootstrap",
             faults(longer, Faults { extend: 1, restart: 1, ..WIPE }),
-            980_355,
+            1_173_597,
             &[holds(NoFreeQuorum), reached(Extended), reached(Quarantined), reached(Survives)],
         )),
         scenario(

@@ -57,7 +57,7 @@ fn harmless() -> Vec<Scenario> {
                 "h-plain-delete-tokens",
                 "a release that deletes any key breaks exclusion, but affects tokens no more than an early expiry",
                 Settings { reduction: Reduction::Leave, hint: Hint::None, release: true, ..TOKENS },
-                566_310,
+                557_152,
                 &[holds(TokenOrder), reached(AllWin)],
             ),
         )),
@@ -278,7 +278,7 @@ fn extensions() -> Vec<Scenario> {
             "s17-restored",
             "a wiped node votes after a restart delay of one TTL, and the holder restores its key there: never two holders",
             returning,
-            2_880_425,
+            3_426_798,
             &[holds(MutualExclusion), holds(ReleaseSafety), reached(Restored), reached(AllWin)],
         )),
         with(
