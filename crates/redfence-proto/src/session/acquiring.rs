@@ -57,10 +57,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
         // A confirm only repeats the node's own grant. In another epoch the key may be a rejoin's copy, which
         // has neither passed the quarantine nor the attempt's TTL.
         let granted_in = |epoch| self.last[node.index()].is_some_and(|last| last.epoch == epoch);
-        let unchecked = mutated!(config.mutants, ConfirmCountsCopy)
-            || mutated!(config.mutants, ConfirmAnyKey)
-            || mutated!(config.mutants, ConfirmAbsentKey)
-            || mutated!(config.mutants, FloorNotAbove);
+        let unchecked = confirms_any_epoch(config);
         let stand = match reply {
             Reply::Mine(stand) if round == Round::Confirm && !granted_in(stand.epoch) && !unchecked => None,
             Reply::Mine(stand) => Some(stand),
@@ -98,6 +95,9 @@ impl<const MAX: usize> AcquirePhase<MAX> {
         if quorum.verdict(granted, self.refused.len()) == Verdict::Lost {
             return Decision::Lost(self.blame(config));
         }
+        if self.is_split_by_epoch(config) {
+            return Decision::Lost(AcquireFailure::NoQuorum);
+        }
         if now >= deadline(facts, config)
             && !mutated!(config.mutants, NoElapsedCheck)
             && !mutated!(config.mutants, ValidityFromEnd)
@@ -114,6 +114,15 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             return Decision::Confirm(largest);
         }
         Decision::Wait
+    }
+
+    /// Whether no epoch can still have a quorum of grants, as when a rejoin has raised only some nodes.
+    fn is_split_by_epoch(&self, config: &Config) -> bool {
+        let epochs = || self.last.iter().flatten().map(|stand| stand.epoch);
+        let others = epochs().map(|epoch| epochs().filter(|other| *other != epoch).count()).min();
+        config.quorum.is_blocked_by(self.refused.len() + others.unwrap_or(0))
+            && !confirms_any_epoch(config)
+            && !mutated!(config.mutants, EpochIgnored)
     }
 
     /// Equal stands that make a win.
@@ -173,6 +182,14 @@ impl<const MAX: usize> ByNode for AcquirePhase<MAX> {
         self.last[node.index()].hash(state);
         state.write_u8(u8::from(self.refused.contains(node)) | u8::from(self.taken.contains(node)) << 1);
     }
+}
+
+/// The mutants under which a confirm counts outside the epoch of its grant.
+fn confirms_any_epoch(config: &Config) -> bool {
+    mutated!(config.mutants, ConfirmCountsCopy)
+        || mutated!(config.mutants, ConfirmAnyKey)
+        || mutated!(config.mutants, ConfirmAbsentKey)
+        || mutated!(config.mutants, FloorNotAbove)
 }
 
 fn set(nodes: &mut NodeSet, node: NodeId, member: bool) {

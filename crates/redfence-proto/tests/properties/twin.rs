@@ -145,6 +145,11 @@ impl Twin<'_> {
             let reason = if hopeless { AcquireFailure::NoQuorum } else { AcquireFailure::Contended };
             return Some(End::Failed(reason));
         }
+        let stands = self.stands(k);
+        let against = |epoch| words.len() - stands.iter().filter(|stand| stand.epoch == epoch).count();
+        if !stands.is_empty() && stands.iter().all(|stand| against(stand.epoch) > self.spare()) {
+            return Some(End::Failed(AcquireFailure::NoQuorum));
+        }
         if too_late {
             return Some(End::Failed(AcquireFailure::ValidityExhausted));
         }
