@@ -47,22 +47,22 @@ fn copies() -> Vec<Entry> {
     let same_address = RecoveryModel { network: Network::Copied { same_address: true }, ..moved };
     vec![
         entry(("copied-server", "a copy of a node joins while the original still answers one client"), moved)
-            .with_states(6_556),
+            .with_states(6_034),
         entry(
             ("copied-server-first", "the client of the copy acquires before that of the original"),
             copy_first,
         )
-        .with_states(3_510),
+        .with_states(2_284),
         entry(
             ("copied-server-same-address", "both servers have one address, so the original can rejoin"),
             same_address,
         )
-        .with_states(25_353),
+        .with_states(15_653),
         long(
             ("copied-server-restart", "another node restarts, so that a bootstrap can include the copy"),
             RecoveryModel { restarting: &[0], budget: Budget { restarts: 1, ..budget }, ..same_address },
         )
-        .with_states(128_166),
+        .with_states(93_354),
         mutant(
             ("m-same-generation", "a copy keeps the generation of its seat, and votes beside the original"),
             (copy_first, Mutant::SameGeneration),
@@ -77,7 +77,7 @@ fn catching_up() -> Vec<Entry> {
         RecoveryModel { beginning: Beginning::Raising, wipes: true, only_catches_up: true, budget, ..BASE };
     vec![
         entry(("catch-up", "a voter catches up during a join, and a vote that was lost never counts"), model)
-            .with_states(4_714),
+            .with_states(4_212),
         mutant(
             (
                 "m-catch-up-any-epoch",
@@ -99,7 +99,7 @@ fn releases() -> Vec<Entry> {
     let copied = RecoveryModel { beginning: Beginning::Raised, restarting: &[0], ..copied };
     vec![
         long(("progress-grant-meets-copy", "a slow grant is refused by a copy of its own key"), copied)
-            .with_states(336_288),
+            .with_states(345_814),
         entry(
             (
                 "progress-slow-release",
@@ -117,7 +117,7 @@ fn releases() -> Vec<Entry> {
             ("progress-grant-during-join", "an attempt and its release both overlap a join"),
             RecoveryModel { beginning: Beginning::Raising, ..free(Budget { restarts: 1, ..restarts }) },
         )
-        .with_states(237_984),
+        .with_states(235_439),
         entry(
             ("progress-resent-grant", "the first copy of a grant that was sent twice blocks nobody"),
             resent,

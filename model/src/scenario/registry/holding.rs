@@ -184,7 +184,7 @@ fn evictions() -> Vec<Scenario> {
             "j1-record-evicted",
             "a node rejoins after its record was evicted, with the lock key that it kept; the key may be evicted too",
             numbers(joined(ONE, Faults { evict: 1, ..record }), [1, 0, 0, 0, 0]),
-            1_022_882,
+            813_144,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin), reached(Joined)],
         )),
         long(scenario(

@@ -65,55 +65,55 @@ fn one() -> Vec<Scenario> {
     vec![
         safe(
             "j1-lost-data",
-            249_794,
+            200_627,
             "a node loses its data and rejoins above every counter, between and during two attempts",
             numbers(joined(ONE, WIPE), AHEAD),
         ),
         safe(
             "j1-lost-data-twice",
-            206_227,
+            157_841,
             "the same with two data losses, including on a node that is still joining",
             joined(ONE, Faults { wipe: 2, ..NONE }),
         ),
         safe(
             "j1-restart",
-            297_000,
+            234_452,
             "a node restarts with its data, including the lock key: it does not vote until it has rejoined",
             numbers(joined(ONE, Faults { restart: 1, ..NONE }), AHEAD),
         ),
         long(safe(
             "j1-restart-of-all",
-            1_016_097,
+            733_030,
             "every node may restart: a bootstrap continues above the counters that they kept",
             joined(ONE, Faults { restart: 3, ..NONE }),
         )),
         safe(
             "j1-old-copy",
-            401_675,
+            310_290,
             "a node restarts with older data, which may bring a lock key back",
             joined(ONE, Faults { rollback: 1, ..NONE }),
         ),
         safe(
             "j1-late-requests",
-            441_536,
+            341_510,
             "the joiner gives up waiting for a node, and its request arrives at any later time",
             joined(ONE, Faults { wipe: 2, joiner_loss: 1, ..NONE }),
         ),
         long(safe(
             "j1-lossy",
-            932_076,
+            636_723,
             "two of the client's requests or replies are lost or late",
             joined(ONE, Faults { wipe: 1, loss: 2, ..NONE }),
         )),
         long(safe(
             "j1-other-slot",
-            696_810,
+            525_774,
             "counters of other slots increase: slots share only the upper bound on all counters",
             joined(ONE, Faults { wipe: 1, neighbour: 2, ..NONE }),
         )),
         safe(
             "j1-same-slot",
-            629_038,
+            491_103,
             "another lock in the same slot is acquired: they share a counter",
             joined(ONE, Faults { wipe: 1, slot: 1, ..NONE }),
         ),
@@ -128,22 +128,22 @@ fn one() -> Vec<Scenario> {
 fn several() -> Vec<Scenario> {
     let two_losses = Faults { wipe: 2, ..NONE };
     vec![
-        long(safe("j2-two-joiners", 1_914_401, "two joiners at once", at_once(TWO, WIPE))),
+        long(safe("j2-two-joiners", 1_300_567, "two joiners at once", at_once(TWO, WIPE))),
         long(safe(
             "j2-two-joiners-every-look",
-            9_773_704,
+            6_655_722,
             "the same, with each probe as a separate step",
             joined(TWO, WIPE),
         )),
         long(safe(
             "j2-two-joiners-two-losses",
-            13_498_928,
+            8_828_500,
             "two joiners at once, two data losses",
             at_once(TWO, two_losses),
         )),
         long(safe(
             "j2-joiner-dies",
-            5_190_685,
+            3_522_377,
             "one of two joiners crashes at any step; what it has sent may still arrive",
             at_once(TWO, Faults { wipe: 1, joiner_crash: 1, ..NONE }),
         )),
@@ -182,10 +182,10 @@ fn starts() -> Vec<Scenario> {
             "new nodes bootstrap while two clients are already acquiring",
             pair(fresh(joined(ONE, NONE))),
         ),
-        safe("j3-two-first-starts", 430_713, "two bootstraps at once", fresh(joined(TWO, NONE))),
+        safe("j3-two-first-starts", 405_635, "two bootstraps at once", fresh(joined(TWO, NONE))),
         long(safe(
             "j3-late-first-start",
-            2_231_819,
+            1_908_013,
             "a bootstrap that began before a grant reaches its node after it was wiped, and races with a join",
             fresh(at_once(TWO, WIPE)),
         )),
@@ -218,7 +218,7 @@ fn exclusion() -> Vec<Scenario> {
             "j5-forgotten-lock",
             "a node loses a lock key, and its rejoin copies the key back: never two holders",
             TIMED,
-            2_863_613,
+            2_815_596,
             &[holds(MutualExclusion), holds(TokenOrder), reached(AllWin), reached(Joined)],
         )),
         long(with(
@@ -310,7 +310,7 @@ fn mutants() -> Vec<Scenario> {
             "forget-any-epoch",
             safe(
                 "h-forget-any-epoch",
-                430_713,
+                405_635,
                 "a node leaves its epoch even if the joiner saw another: as safe for tokens as a restart, but it undoes a join",
                 fresh(joined(TWO, NONE)),
             ),

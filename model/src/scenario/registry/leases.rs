@@ -122,7 +122,7 @@ fn copies() -> Vec<Scenario> {
             "r6-copy",
             "a node loses its data during or after an acquisition; every request of the rejoin is a step, and one may be late",
             copied,
-            349_924,
+            326_520,
             &[holds(NoFreeQuorum), reached(Survives)],
         ),
         caught("m-no-copy", "a rejoin copies no lease", HELD, (NoFreeQuorum, 22)),
@@ -449,7 +449,7 @@ fn bootstraps() -> Vec<Scenario> {
             "r12-confirm-at-a-copy",
             "a bootstrap spreads the key of an unfinished attempt, whose confirms do not count in the quarantine",
             late,
-            10_014,
+            7_566,
             &[holds(MutualExclusion), reached(Quarantined), reached(Joined)],
         ),
         caught(
@@ -496,7 +496,7 @@ fn replacements() -> Vec<Scenario> {
             "r13-replaced-node",
             "node 3 has replaced node 2, which still runs; clients and joiners use both lists: never two holders",
             replaced,
-            134_411,
+            109_923,
             &[holds(MutualExclusion), holds(NoFreeQuorum), reached(Joined)],
         ),
         caught(

@@ -86,7 +86,7 @@ const SCHEDULES: [Schedule; 5] = [
         mutant: "copy-before-raise",
         settings: Settings { prefix: EARLY_COPY, ..RIVALS },
         steps: 23,
-        states: 734_991,
+        states: 895_719,
         repaired: const { &[holds(TokenOrder), reached(Joined), reached(Win)] },
     },
     Schedule {
