@@ -50,6 +50,7 @@ const RARE: [Mark; 1] = [Mark::QuorumGone];
 const PINNED: &[(u64, &str)] = &[
     (91, "a client greeted nodes that belonged to no cluster yet, and did not ask again which one it was"),
     (149, "a request after a pause waited to close the link that its own first try held while connecting"),
+    (1084, "the notice of a resent grant did not report that the lease had expired"),
     (1373, "a simulated worker exited between two attempts of its remaining waiters"),
 ];
 
@@ -109,7 +110,7 @@ fn write_trace(seed: u64, run: &swarm::Run, world: &world::World) {
 fn seeds_that_once_failed() {
     for (seed, found) in PINNED {
         // Some failed before more was drawn from a seed.
-        for drawn in [Drawn::narrow, Drawn::wide] {
+        for drawn in [Drawn::narrow, Drawn::wide, Drawn::new] {
             let run = swarm::run(&drawn(*seed, Strategy::Fenced));
             assert!(sweep::unexcused(&run).is_empty(), "{found}\n{}", report(*seed, &run, 60));
         }

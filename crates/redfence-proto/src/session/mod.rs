@@ -344,6 +344,10 @@ impl<const MAX: usize> Session<MAX> {
                 if input == Input::resent(node) && !mutated!(config.mutants, ResendIgnored) {
                     self.facts.doubted.insert(node);
                 }
+                // Every input reports an expiry (`R7`). Other decisions wait for the reply that follows.
+                if matches!(&self.phase, Phase::Held(held) if now >= held.valid_until()) {
+                    self.expire(config, now, out);
+                }
                 return;
             }
             other => other,
