@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use redfence::ExtendError;
+use redfence::lock::report::NodeAnswer;
 use redfence::lock::{LockState, Overview, ReleaseOutcome};
 use redfence_proto::Owner;
 use redfence_proto::lua::{INDEX, UNLISTED};
@@ -77,7 +78,7 @@ fn a_non_voting_node_does_not_make_a_valid_lease_a_leftover() {
 }
 
 #[test]
-fn a_non_voting_node_does_not_make_resume_report_a_loss() {
+fn a_non_voting_node_does_not_make_a_search_by_owner_value_report_a_loss() {
     let mut stage = Stage::new(3, 2);
     let [client, heir] = [(); 2].map(|()| stage.client(|builder| builder.auto_join(false)));
     stage.warm(&client, TTL);
@@ -89,6 +90,16 @@ fn a_non_voting_node_does_not_make_resume_report_a_loss() {
         caller.locks.resume(JOB, TTL, None, |found| found == owner).await.err()
     });
     assert!(matches!(error, Some(ExtendError::NoQuorum { .. })), "{error:?}");
+
+    let absent = |stage: &mut Stage, name| {
+        let report = stage.call(&heir, async move |caller| caller.locks.release_owner(name, owner).await);
+        report.expect("a valid name").count(|answer| *answer == NodeAnswer::NotMine)
+    };
+    assert_eq!(absent(&mut stage, JOB), 1);
+    stage.world.refuse(client.host, 2, false);
+    stage.pass(SECOND);
+    stage.finish(&Stage::join(&client, |_| {}));
+    assert_eq!(absent(&mut stage, "another"), 2);
 }
 
 #[test]

@@ -67,19 +67,25 @@ impl Redlock {
     ) -> (Standing, Report) {
         let mut found =
             self.search(self.cluster.quorum.all(), resource, &mut is_ours, Patience::Quorum).await;
-        // Only voters can refute a lease (`R27`). A check of an unused owner value shows enough of them.
         if found.as_ref().is_err_and(|report| self.is_refuted(report)) {
-            let (standing, report) = self.check(resource, Owner::from_bits(0), ttl).await;
-            if standing != Standing::Lost {
-                return (Standing::Unknown, report);
-            }
-            let voters = report.nodes_with(&NodeAnswer::NotMine);
+            let voters = match self.voters(resource, ttl).await {
+                Ok(voters) => voters,
+                Err(report) => return (Standing::Unknown, report),
+            };
             found = self.search(voters, resource, is_ours, Patience::Quorum).await;
         }
         match found {
             Ok(owner) => self.check(resource, owner, ttl).await,
             Err(report) if self.is_refuted(&report) => (Standing::Lost, report),
             Err(report) => (Standing::Unknown, report),
+        }
+    }
+
+    /// Finds enough voters to refute a lease (`R27`), by checking an unused owner value.
+    async fn voters(&self, resource: &str, ttl: Ttl) -> Result<NodeSet, Report> {
+        match self.check(resource, Owner::from_bits(0), ttl).await {
+            (Standing::Lost, report) => Ok(report.nodes_with(&NodeAnswer::NotMine)),
+            (_, report) => Err(report),
         }
     }
 
@@ -120,7 +126,20 @@ impl Redlock {
     /// lock, so a mistaken name must not leave one.
     pub(crate) async fn release_owner(&self, resource: &str, owner: Owner) -> Report {
         let is_ours = |found: Owner| found.converted() == owner.converted() || found == Owner::CONFLICT;
-        match self.search(self.cluster.quorum.all(), resource, is_ours, Patience::Everybody).await {
+        let all = self.cluster.quorum.all();
+        let mut found = self.search(all, resource, is_ours, Patience::Everybody).await;
+        // A node that has not answered may have the only key of a valid lease.
+        if let Err(report) = &found
+            && self.is_refuted(report)
+            && report.nodes_with(&NodeAnswer::NotMine) != all
+        {
+            if let Err(report) = self.voters(resource, Ttl::MIN).await {
+                return report;
+            }
+            // A rejoin may have copied the lease meanwhile.
+            found = self.search(all, resource, is_ours, Patience::Everybody).await;
+        }
+        match found {
             Ok(found) => {
                 // Either value may be the one that some nodes have not converted yet.
                 let owner = if found == Owner::CONFLICT { owner } else { owner.min(found) };
