@@ -1,7 +1,7 @@
 //! Three clients each acquire two of three locks with the shipped [`Chain`]. They name them in a cycle.
 //!
 //! Each lock is assumed to be exclusive, which the other models check. Any lease can end at any moment,
-//! and a client can give up at any step.
+//! and a client can give up at any step. A client may first try both locks at once, and each attempt may fail.
 
 use redfence_proto::several::{Chain, Step, ended, order};
 use stateright::{Model, Property};
@@ -25,6 +25,8 @@ pub enum Host {
     Unordered,
     /// It never looks at earlier leases.
     Unchecked,
+    /// It keeps every lock that its simultaneous attempts have acquired.
+    KeepsAll,
 }
 
 /// The locks and the clients.
@@ -43,13 +45,19 @@ struct Client {
     acquired: usize,
     /// The step has ended, and the machine has not been told yet.
     pending: bool,
+    /// The results of its simultaneous attempts, until it has both.
+    tried: Option<[Option<bool>; 2]>,
 }
 
-/// One step. Except for `Expire`, the number is the client.
+/// One step. Except for `Expire`, the first number is the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// It begins.
     Begin(usize),
+    /// It begins with simultaneous attempts.
+    TryAll(usize),
+    /// Its attempt on the lock at this position is granted or refused.
+    Answer(usize, usize, bool),
     /// It acquires its next lock.
     Acquire(usize),
     /// It reads the validity of its leases, and advances its machine.
@@ -67,7 +75,7 @@ impl Host {
 
     /// The lock that a client waits for.
     fn wanted(self, state: &State, index: usize) -> Option<usize> {
-        let client = state.clients[index].filter(|client| !client.pending)?;
+        let client = state.clients[index].filter(|client| !client.pending && client.tried.is_none())?;
         let Step::Acquire(position) = client.chain.step() else { return None };
         Some(self.locks(index)[position])
     }
@@ -96,9 +104,16 @@ impl Model for Host {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for (index, client) in state.clients.iter().enumerate() {
             let Some(client) = client else {
-                actions.push(Action::Begin(index));
+                actions.extend([Action::Begin(index), Action::TryAll(index)]);
                 continue;
             };
+            for (position, lock) in self.locks(index).into_iter().enumerate() {
+                if client.tried.is_some_and(|tried| tried[position].is_none()) {
+                    actions.push(Action::Answer(index, position, false));
+                    actions
+                        .extend(state.locks[lock].is_none().then_some(Action::Answer(index, position, true)));
+                }
+            }
             if self.wanted(state, index).is_some_and(|lock| state.locks[lock].is_none()) {
                 actions.push(Action::Acquire(index));
             }
@@ -115,9 +130,24 @@ impl Model for Host {
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = state.clone();
         match action {
-            Action::Begin(index) => {
+            Action::Begin(index) | Action::TryAll(index) => {
                 let chain = Chain::new(self.locks(index).len())?;
-                next.clients[index] = Some(Client { chain, acquired: 0, pending: false });
+                let tried = (action == Action::TryAll(index)).then_some([None; 2]);
+                next.clients[index] = Some(Client { chain, acquired: 0, pending: false, tried });
+            }
+            Action::Answer(index, position, granted) => {
+                let (client, locks) = (next.clients[index].as_mut()?, self.locks(index));
+                client.tried.as_mut()?[position] = Some(granted);
+                if granted {
+                    next.locks[locks[position]] = Some(index);
+                }
+                if let Some(tried) = client.tried.take_if(|tried| !tried.contains(&None)) {
+                    (client.acquired, client.pending) =
+                        (client.chain.tried(tried.into_iter().flatten()), true);
+                    for lock in &locks[client.acquired..] {
+                        next.locks[*lock].take_if(|holder| *holder == index && *self != Self::KeepsAll);
+                    }
+                }
             }
             Action::Acquire(index) => {
                 next.locks[self.wanted(state, index)?] = Some(index);

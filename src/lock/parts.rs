@@ -14,6 +14,11 @@ impl DistributedLock {
         self.inner.defaults.ttl
     }
 
+    /// Whether a task of this client is waiting for the lock.
+    pub(crate) fn has_waiters(&self, resource: &str) -> bool {
+        !self.inner.turns.is_empty(resource)
+    }
+
     /// The longest useful TTL for a lock that is held only in passing.
     pub(crate) fn passing_ttl(&self) -> Duration {
         self.inner.backend.semaphore_queue_ttl()

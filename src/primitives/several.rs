@@ -7,13 +7,16 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all, select_all};
 
 use super::held::{Held, lost};
-use super::request::Request;
+use super::request::{Deadline, Request};
 use crate::lease::Attended;
 use crate::lease::error::{AcquireError, ConfigError, ExtendError};
 use crate::lock::{DistributedLock, Lease, LockGuard, LostReason, PortableLease, ReleaseReport, RunError};
 use crate::proto::FencingToken;
 use crate::proto::memory::Fence;
 use crate::proto::several::{Chain, Step, ended, is_long_wait, order};
+
+/// The most locks that are tried at once, which limits the work that one refusal wastes.
+const MAX_TRIED: usize = 256;
 
 /// The type parameter of a [`LockAllRequest`], which holds the locks' names.
 #[derive(Clone, Debug)]
@@ -25,8 +28,9 @@ pub type LockAllRequest = Request<All>;
 impl DistributedLock {
     /// Prepares the acquisition of all these locks, or none. Each is an ordinary lock with its own token.
     ///
-    /// They are acquired one at a time in the order of their names, so callers that give the names in
-    /// different orders do not deadlock. A repeated name counts once.
+    /// Free locks are acquired together, in one round trip. Otherwise the call waits for one lock at a time
+    /// in the order of their names, so callers that give the names in different orders do not deadlock. A
+    /// repeated name counts once.
     ///
     /// ```no_run
     /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::AcquireError> {
@@ -52,15 +56,22 @@ impl Request<All> {
         let (All(names), settings) = (&self.kind, &self.settings);
         let mut chain = Chain::new(names.len()).ok_or(ConfigError::NoResources)?;
         names.iter().try_for_each(|name| settings.locks.checked(name).map(drop))?;
-        let (deadline, mut held, mut has_waited) = (settings.deadline(), Held::default(), false);
+        let (deadline, mut held) = (settings.deadline(), Held::default());
+        let mut refusal = Box::pin(self.try_all(chain, &mut held, deadline)).await;
+        let mut has_waited = is_long_wait(deadline.elapsed());
+        chain.advance(held.valid());
         let error = loop {
             match chain.step() {
                 Step::Acquire(position) => {
-                    let begun = deadline.elapsed();
+                    let (begun, mut refusal) = (deadline.elapsed(), refusal.take());
+                    if let Some(error) = refusal.take_if(|_| deadline.is_over()) {
+                        break error;
+                    }
                     let request = deadline.limit(settings.lock(&names[position]));
                     match held.during(Box::pin(request.acquire())).await {
                         Some(Ok(guard)) => held.push(guard, settings),
-                        Some(Err(error)) => break error,
+                        // An attempt that the deadline has cut short says less than the refusal before it.
+                        Some(Err(error)) => break refusal.filter(|_| error.is_cut_short()).unwrap_or(error),
                         None => {}
                     }
                     has_waited |= position > 0 && is_long_wait(deadline.elapsed().saturating_sub(begun));
@@ -77,7 +88,25 @@ impl Request<All> {
         Err(error)
     }
 
-    /// Tries each lock once, and does not wait for another holder.
+    /// Tries the locks at once, up to the first that another task is waiting for. Adds those that the chain
+    /// keeps to `held`, and returns the error of the next.
+    async fn try_all(&self, chain: Chain, held: &mut Held, deadline: Deadline<'_>) -> Option<AcquireError> {
+        let (All(names), settings) = (&self.kind, &self.settings);
+        let count = names.iter().take(MAX_TRIED).take_while(|name| !settings.locks.has_waiters(name)).count();
+        // Two calls that do not wait could each get some of the locks, and both fail.
+        if count < 2 || !deadline.waits() {
+            return None;
+        }
+        let attempt = |name: &String| deadline.limit(settings.lock(name)).max_attempts(1).into_future();
+        let mut tried = join_all(names[..count].iter().map(attempt)).await;
+        let kept = chain.tried(tried.iter().map(|result| result.as_ref().is_ok_and(|guard| guard.is_held())));
+        tried.drain(..kept).flatten().for_each(|guard| held.push(guard, settings));
+        let refusal = tried.first().and_then(|result| result.as_ref().err().cloned());
+        held.during(join_all(tried.into_iter().flatten().map(LockGuard::release))).await;
+        refusal
+    }
+
+    /// Tries each lock once, in the order of their names, and does not wait for another holder.
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire).

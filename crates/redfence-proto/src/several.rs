@@ -1,8 +1,8 @@
 //! Several locks at once (`R23`).
 //!
-//! Every client acquires its locks one at a time in the [`order`] of their names, so no cycle of waiters can
+//! Every client waits for its locks one at a time in the [`order`] of their names, so no cycle of waiters can
 //! form. It keeps the earlier leases alive while it waits, and [`Chain`] grants the set only if all of them
-//! are valid after the last wait.
+//! are valid after the last wait. Before the first wait, it can [try all locks at once](Chain::tried).
 
 use core::time::Duration;
 
@@ -55,6 +55,14 @@ impl Chain {
     /// The current step.
     pub const fn step(self) -> Step {
         self.step
+    }
+
+    /// Takes the results of simultaneous attempts on the first locks, which the host may make instead of
+    /// the first step. Returns how many leases it keeps: those before the first refusal. It must release the
+    /// others, since waiting for an earlier lock while holding them could deadlock, and then
+    /// [advance](Self::advance).
+    pub fn tried(self, granted: impl IntoIterator<Item = bool>) -> usize {
+        granted.into_iter().take(self.locks).take_while(|granted| *granted).count()
     }
 
     /// Reports whether each lease acquired so far is valid, as read *after* the step. An acquisition that

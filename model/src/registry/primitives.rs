@@ -54,6 +54,11 @@ pub(super) fn several() -> Vec<Entry> {
             &[NO_DEADLOCK],
         ),
         entry(
+            ("several-keeps-all", "a client keeps its second lock although its first was refused"),
+            Host::KeepsAll,
+            &[NO_DEADLOCK],
+        ),
+        entry(
             ("several-unchecked", "a client does not check its first lease after it has acquired the second"),
             Host::Unchecked,
             &[ALL_OR_NONE],
@@ -65,6 +70,11 @@ fn several_step(before: &several::State, action: several::Action, after: &severa
     use several::{Action, Host};
     match action {
         Action::Begin(who) => format!("{} begins to acquire its locks", client(who)),
+        Action::TryAll(who) => format!("{} tries both of its locks at once", client(who)),
+        Action::Answer(who, position, granted) => {
+            let answer = if granted { "granted" } else { "refused" };
+            format!("{} is {answer} its {} lock", client(who), ["first", "second"][position])
+        }
         Action::Acquire(who) => match newly_enabled(&Host::Shipped, before, after, Action::Expire) {
             Some(lock) => format!("{} acquires lock {lock}", client(who)),
             None => format!("{} acquires its next lock", client(who)),

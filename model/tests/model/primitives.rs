@@ -41,8 +41,11 @@ fn ordered_locks_are_granted_whole_and_never_deadlock() {
 
 #[test]
 fn the_callers_order_deadlocks_and_an_unchecked_set_is_granted_in_part() {
-    let cases =
-        [(several::Host::Unordered, several::NO_DEADLOCK), (several::Host::Unchecked, several::ALL_OR_NONE)];
+    let cases = [
+        (several::Host::Unordered, several::NO_DEADLOCK),
+        (several::Host::KeepsAll, several::NO_DEADLOCK),
+        (several::Host::Unchecked, several::ALL_OR_NONE),
+    ];
     for (host, property) in cases {
         host.checker().spawn_bfs().join().assert_any_discovery(property);
     }

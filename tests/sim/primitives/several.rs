@@ -186,3 +186,28 @@ fn invalid_names_are_refused_before_any_wait() {
         assert!(matches!(error, AcquireError::Config(ConfigError::LongResource { .. })));
     });
 }
+
+#[test]
+fn later_locks_are_free_during_the_wait_for_an_earlier_one() {
+    let (mut stage, [client, other]) = stage();
+    let middle = occupy(&mut stage, &other, "b");
+    let call = client.start(async |caller| caller.locks.lock_all(["a", "b", "c", "d"]).await);
+    stage.pass(MOMENT);
+    assert_eq!(held(&mut stage, &other), ["a", "b"]);
+    drop(middle);
+    assert_eq!(stage.finish(&call).unwrap().leases().len(), 4);
+}
+
+#[test]
+fn a_task_that_waits_for_one_of_the_locks_is_not_overtaken() {
+    let (mut stage, [client]) = stage();
+    stage.call(&client, async |caller| {
+        let all = async {
+            drop(caller.locks.acquire("b").await);
+            caller.locks.lock_all(["a", "b"]).await.unwrap().token("b")
+        };
+        let single = async { caller.locks.acquire("b").await.unwrap().token() };
+        let (all, single) = futures_util::future::join(all, single).await;
+        assert!(single < all);
+    });
+}
