@@ -1,7 +1,8 @@
 //! Releases that were asked for and have not reached a node yet.
 //!
-//! Dropping a guard asks for a release in the background. Who acquires the same lock right after that,
-//! in the same process, would otherwise meet the keys of the guard that is gone.
+//! Dropping a guard asks for a release in the background. The next attempt on that lock normally follows it
+//! on the same connections. It can overtake the release, for example if a node lacks the script, and is then
+//! repeated.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -41,17 +42,18 @@ impl Releases {
         Leaving { releases: Arc::clone(self), resource: resource.to_owned() }
     }
 
+    pub(crate) fn is_pending(&self, resource: &str) -> bool {
+        self.all.load(Ordering::Acquire) > 0 && self.by_resource().contains_key(resource)
+    }
+
     /// Returns when no release of this resource is on its way to the first node.
     pub(crate) async fn have_left(&self, resource: &str) {
-        if self.all.load(Ordering::Acquire) == 0 {
-            return;
-        }
         let all = async {
             loop {
                 let left = self.left.notified();
                 tokio::pin!(left);
                 left.as_mut().enable();
-                if !self.by_resource().contains_key(resource) {
+                if !self.is_pending(resource) {
                     return;
                 }
                 left.await;

@@ -123,13 +123,12 @@ impl Drop for LockGuard {
         if self.settled {
             return;
         }
-        // Before the loss, which wakes the next waiter of this process.
-        let leaving = self.hold.releases.as_ref().map(|releases| releases.begin(self.resource()));
-        self.hold.lease.lose(LostReason::Released);
-        if let Some(leaving) = leaving {
-            // Where nobody hears it any more, the release was asked for already.
-            self.hold.commands.send(Box::new(Command::LetGo(leaving)));
+        // Before the loss, which wakes the next waiter of this process. The driver also ends the lease
+        // before it sends the release.
+        if let Some(releases) = &self.hold.releases {
+            self.hold.commands.send(Box::new(Command::LetGo(releases.begin(self.resource()))));
         }
+        self.hold.lease.lose(LostReason::Released);
     }
 }
 

@@ -103,7 +103,7 @@ pub enum Input {
     Released(NodeId),
     /// The connection to a node was lost, and with it the subscription and perhaps a notice.
     Disconnected(NodeId),
-    /// The lease of this process's previous waiter has ended.
+    /// A lease of this process on the lock has ended. An attempt now follows its release to the nodes.
     Vacated,
     /// The time from [`Acquisition::poll_timeout`] has come.
     Wake,
@@ -374,7 +374,8 @@ impl<const MAX: usize> Acquisition<MAX> {
             Input::Reply(node, reply) => Some(waitlist::Input::Reply(node, reply)),
             Input::Notice(node, notice) => Some(waitlist::Input::Notice(node, notice)),
             Input::Wake => Some(waitlist::Input::Wake),
-            Input::Failed(_) | Input::Vacated => None,
+            Input::Vacated => Some(waitlist::Input::Vacated),
+            Input::Failed(_) => None,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Whether a failed attempt is repeated before its caller learns of it.
 //!
-//! Some failures say nothing about the lock: the attempt met its own key, or nodes that are about to rejoin.
+//! Some failures say nothing about the lock: the attempt met its client's own key, or nodes that are about to rejoin.
 
 use crate::Quorum;
 use crate::join::Signs;
@@ -40,12 +40,21 @@ pub enum Next {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Retries {
     has_repeated: bool,
+    follows_release: bool,
 }
 
 impl Retries {
+    /// `follows_release`: this client has dropped a lease on the lock, and no node has confirmed the release.
+    pub const fn new(follows_release: bool) -> Self {
+        Self { has_repeated: false, follows_release }
+    }
+
     /// Decides what follows this failure.
     pub fn after(&mut self, quorum: Quorum, failure: Failure) -> Next {
         let Failure { reason, signs, lost_a_reply, non_voting, unreachable, is_listed } = failure;
+        if core::mem::take(&mut self.follows_release) && reason == AcquireFailure::Contended {
+            return Next::Repeat;
+        }
         if lost_a_reply && reason != AcquireFailure::GivenUp && !self.has_repeated {
             self.has_repeated = true;
             return Next::Repeat;

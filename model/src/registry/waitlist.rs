@@ -86,6 +86,11 @@ fn guarantees() -> Vec<Entry> {
             160_360,
         ),
         holds(
+            ("wait-early-hint", "an attempt that precedes the nodes' notice changes no order"),
+            WaitlistModel { overtakes_per_fault: 0, ..faulty(Held, [0, 1, 1], &[Fault::EarlyHint], 1) },
+            1_111,
+        ),
+        holds(
             ("wait-one-denied", "a client that is denied the lists is served"),
             WaitlistModel { denied: [false, true, false], ..faulty(Held, [1, 1, 0], ANY_FAULT, 1) },
             22_444,

@@ -35,6 +35,7 @@ impl fmt::Display for Action {
             Self::Kill(client) => write!(f, "{} crashes", NAMES[client]),
             Self::Pause(client) => write!(f, "{} pauses", NAMES[client]),
             Self::Cancel(client) => write!(f, "{} gives up waiting", NAMES[client]),
+            Self::Hint(client) => write!(f, "{} hears that a lease of its process has ended", NAMES[client]),
             Self::LoseList(node) => write!(f, "node {} loses its list", node.index()),
         }
     }

@@ -90,6 +90,9 @@ pub enum Fault {
     LostList,
     /// The holder stops, so its keys expire without a release.
     Expiry,
+    /// A waiter hears that a lease of its own process has ended, before the nodes do or although another
+    /// client holds the lock.
+    EarlyHint,
 }
 
 /// Wrong rules that the search must catch.
@@ -140,6 +143,8 @@ pub enum Action {
     Cancel(usize),
     /// [`Fault::LostList`].
     LoseList(NodeId),
+    /// [`Fault::EarlyHint`].
+    Hint(usize),
 }
 
 impl Model for WaitlistModel {

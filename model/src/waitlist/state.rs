@@ -115,6 +115,7 @@ impl State {
                 }
                 Fault::Kill => actions.extend(clients(Client::wants_lock).map(Action::Kill)),
                 Fault::Cancel => actions.extend(clients(Client::wants_lock).map(Action::Cancel)),
+                Fault::EarlyHint => actions.extend(clients(Client::wants_lock).map(Action::Hint)),
                 Fault::Pause => {
                     actions.extend(
                         clients(|client| client.stage == Stage::Waiting && !client.paused).map(Action::Pause),
@@ -137,7 +138,7 @@ impl State {
             self.clients[client].rounds -= 1;
             self.order.began(client);
         }
-        if let Lose(_) | Kill(_) | Pause(_) | Cancel(_) | LoseList(_) = action {
+        if let Lose(_) | Kill(_) | Pause(_) | Cancel(_) | LoseList(_) | Hint(_) = action {
             self.faults_left -= 1;
         }
         match action {
@@ -150,6 +151,7 @@ impl State {
                 self.clients[client].enter_anew(&mut self.network)
             }
             Wake(client) => self.clients[client].handle(Input::Wake, &mut self.network),
+            Hint(client) => self.clients[client].handle(Input::Vacated, &mut self.network),
             ExpireTurn(node) => self.nodes[node.index()].turn = None,
             ExpireKey(node) => self.nodes[node.index()].key = None,
             Resume(client) => self.clients[client].paused = false,

@@ -70,6 +70,8 @@ pub enum Input {
         /// Rivals caused that, and not a fault.
         contended: bool,
     },
+    /// A lease of this process on the lock has ended.
+    Vacated,
 }
 
 /// What a [`Waiter`] asks of its host.
@@ -186,8 +188,10 @@ impl<const MAX: usize> Waiter<MAX> {
                 let turn = config.turn_timeout();
                 self.wake_by(now + Backoff { initial: turn, max: turn }.delay(0, chance));
             }
-            (Phase::Waiting, Input::Released) if self.polls_as_first > 0 => self.attempt(out),
-            (_, Input::Released) => {}
+            (Phase::Waiting, Input::Released) | (_, Input::Vacated) if self.polls_as_first > 0 => {
+                self.attempt(out)
+            }
+            (_, Input::Released | Input::Vacated) => {}
         }
         if self.phase == Phase::Waiting && self.is_called(config) {
             match now < self.not_before {

@@ -20,7 +20,7 @@ use crate::proto::session::{AcquireFailure, Config};
 use crate::proto::{Diagnosis, Owner, Refusals};
 
 impl Redlock {
-    /// Tries once; again if a grant's reply was lost, or if nodes had to join first and could do so at once.
+    /// Tries once; again if it may have met this client's own key, or if nodes had to join first and could do so at once.
     pub(crate) async fn attempt(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
         self.attempt_noting(wanted, |_| {}).await
     }
@@ -31,8 +31,8 @@ impl Redlock {
         wanted: &Wanted,
         mut note: impl FnMut(Owner),
     ) -> Result<LeaseHandle, AcquireError> {
-        self.releases.have_left(&wanted.resource).await;
-        let (first, mut retries) = (self.cluster.clock.now(), Retries::default());
+        let (first, mut retries) =
+            (self.cluster.clock.now(), Retries::new(self.releases.is_pending(&wanted.resource)));
         loop {
             let (began, owner) = (self.cluster.clock.now(), wanted.owner(&*self.cluster.entropy));
             let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
@@ -52,7 +52,10 @@ impl Redlock {
                 is_listed: matches!(wanted.precedence, Precedence::Listed(_)),
             };
             match retries.after(self.cluster.quorum, failure) {
-                Next::Repeat => continue,
+                Next::Repeat => {
+                    self.releases.have_left(&wanted.resource).await;
+                    continue;
+                }
                 Next::AwaitRejoin if self.joins.settled(Goal::Grant, first, began, wanted.deadline).await => {
                     continue;
                 }

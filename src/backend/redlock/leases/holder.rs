@@ -303,6 +303,7 @@ impl Holder {
         self.stop_waiting_for_join(ExtendFailure::Released);
         if let Some(lease) = &self.lease {
             lease.lose(LostReason::Released);
+            self.exchange.cluster.notifications.vacated(&self.exchange.keys.channel);
             // What a node has granted before is no answer to the release.
             let granted =
                 |said: &&mut NodeAnswer| matches!(said, NodeAnswer::Granted { .. } | NodeAnswer::Extended);

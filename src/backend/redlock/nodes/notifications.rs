@@ -42,6 +42,8 @@ struct State {
     waiters: BTreeMap<u64, (Slot, UnboundedSender<Input>)>,
     /// The waiters that want the releases of each channel.
     subscribers: HashMap<String, Vec<u64>>,
+    /// All waiters, by the channel of their lock.
+    by_channel: HashMap<String, Vec<u64>>,
 }
 
 impl Notifications {
@@ -54,12 +56,14 @@ impl Notifications {
     pub(crate) fn open(
         &self,
         slot: Slot,
+        channel: &str,
         inputs: UnboundedSender<Input>,
         draw: impl FnOnce() -> u64,
     ) -> (u64, u64) {
-        let State { client, issued, waiters, .. } = &mut *self.state.lock();
+        let State { client, issued, waiters, by_channel, .. } = &mut *self.state.lock();
         *issued += 1;
         waiters.insert(*issued, (slot, inputs));
+        by_channel.entry(channel.to_owned()).or_default().push(*issued);
         (*client.get_or_insert_with(draw), *issued)
     }
 
@@ -69,13 +73,23 @@ impl Notifications {
     }
 
     pub(crate) fn close(&self, serial: u64, channel: &str) {
-        let State { waiters, subscribers, .. } = &mut *self.state.lock();
+        let State { waiters, subscribers, by_channel, .. } = &mut *self.state.lock();
         waiters.remove(&serial);
-        if let Some(serials) = subscribers.get_mut(channel) {
+        for index in [subscribers, by_channel] {
+            let Some(serials) = index.get_mut(channel) else { continue };
             serials.retain(|other| *other != serial);
             if serials.is_empty() {
-                subscribers.remove(channel);
+                index.remove(channel);
             }
+        }
+    }
+
+    /// Tells a lock's waiters that this client has queued its release, a round trip before the nodes do.
+    pub(crate) fn vacated(&self, channel: &str) {
+        let state = self.state.lock();
+        let serials = state.by_channel.get(channel).into_iter().flatten();
+        for (_, inputs) in serials.filter_map(|serial| state.waiters.get(serial)) {
+            let _ = inputs.send(Input::Vacated);
         }
     }
 

@@ -162,7 +162,8 @@ pub(crate) struct Queued {
 impl Queued {
     pub(crate) fn new(cluster: &Arc<Cluster>, resource: &str, config: Config, label: Option<&str>) -> Self {
         let (keys, (sender, inputs)) = (cluster.keys(resource), unbounded_channel());
-        let (client, serial) = cluster.notifications.open(keys.slot, sender.clone(), || cluster.fresh_id());
+        let (client, serial) =
+            cluster.notifications.open(keys.slot, &keys.channel, sender.clone(), || cluster.fresh_id());
         let label = Label::new(label.unwrap_or_default(), cluster.clock.unix_micros()).written();
         let courier = Arc::new(Courier {
             member: format!("{client:x} {serial} {} {label}", config.turn_timeout().as_millis()),
