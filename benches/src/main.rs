@@ -7,6 +7,7 @@
 
 mod candidates;
 mod cost;
+mod delay_line;
 mod tables;
 
 use std::path::PathBuf;
@@ -60,6 +61,8 @@ enum Table {
     Rounds,
     /// Clients that count together: time, waits, changes of owner.
     Counter,
+    /// Increments of one key in a Redis store, on loopback and with 1 ms added.
+    Updates,
     /// Processes that wait for one lock: order, shares, scripts per turn.
     Waiters,
     /// Hand-overs, timeouts and extensions on each back end, beside timers and undisturbed calls.
@@ -107,6 +110,9 @@ fn main() {
     }
     if wanted(Table::Counter) {
         tables::counter::make(args.rounds);
+    }
+    if wanted(Table::Updates) {
+        tables::updates::make(args.rounds);
     }
     if wanted(Table::Waiters) {
         tables::waiters::make(args.rounds);

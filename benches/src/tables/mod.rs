@@ -17,4 +17,5 @@ pub(crate) mod recipes;
 pub(crate) mod releases;
 pub(crate) mod rounds;
 pub(crate) mod search;
+pub(crate) mod updates;
 pub(crate) mod waiters;

@@ -1,0 +1,117 @@
+//! 3 x 1000 increments of one key in Redis: `update`, beside `GET` and `SET` under an unfenced lock.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use redfence::DistributedLock;
+use redfence::memory::{SharedMemory, StoreUrl, Strategy};
+use redis::AsyncCommands;
+use redis::aio::MultiplexedConnection;
+use tokio::task::JoinSet;
+
+use crate::candidates::{Candidate, TTL};
+use crate::cost::middle;
+use crate::delay_line;
+use crate::support::{Cluster, Options};
+
+const TASKS: usize = 3;
+const EACH: usize = 1_000;
+
+/// A client with its own connections, as a process has.
+enum Client {
+    Plain(Candidate, MultiplexedConnection),
+    Memory(SharedMemory, Strategy),
+}
+
+impl Client {
+    /// One for each column of the table.
+    async fn all(store: &str, nodes: &[String]) -> [Arc<Self>; 4] {
+        let plain = async |locks| {
+            let client = redis::Client::open(store).expect("a URL");
+            Self::Plain(locks, client.get_multiplexed_async_connection().await.expect("a connection"))
+        };
+        let memory = async |strategy| {
+            let store = store.parse::<StoreUrl>().expect("a URL").open("memory:").await.expect("a store");
+            let locks = DistributedLock::builder().nodes(nodes).ttl(TTL).build().expect("a lock");
+            Self::Memory(SharedMemory::shared(store).with_locks(locks), strategy)
+        };
+        [
+            plain(Candidate::minimal(nodes).await).await,
+            plain(Candidate::rslock(nodes)).await,
+            memory(Strategy::Adaptive).await,
+            memory(Strategy::Locked).await,
+        ]
+        .map(Arc::new)
+    }
+
+    async fn increment(&self, key: &str) -> usize {
+        match self {
+            Self::Memory(memory, strategy) => {
+                let counter = memory.json::<usize>(key).strategy(*strategy);
+                counter.update(|count| count.unwrap_or(0) + 1).await.expect("no fault")
+            }
+            Self::Plain(locks, store) => {
+                let (held, mut store) = (locks.acquire(key).await, store.clone());
+                let count = store.get::<_, Option<usize>>(key).await.expect("no fault").unwrap_or(0) + 1;
+                store.set::<_, _, ()>(key, count).await.expect("no fault");
+                locks.release(key, held).await;
+                count
+            }
+        }
+    }
+}
+
+pub(crate) fn make(rounds: usize) {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
+    println!("\n{TASKS} x {EACH} increments in a Redis store, 3 nodes:\n");
+    println!(
+        "| clients | added | minimal loop | rslock | default update | locked update |\n|---|---|---|---|---|---|"
+    );
+    for clients in [1, TASKS] {
+        for added in [Duration::ZERO, Duration::from_millis(1)] {
+            let times = runtime.block_on(compare(clients, added, rounds));
+            let cells = times.map(|time| format!("{time:.2?} ({:.2})", time.div_duration_f64(times[0])));
+            println!("| {clients} | {added:?} | {} |", cells.join(" | "));
+        }
+    }
+}
+
+async fn compare(clients: usize, added: Duration, rounds: usize) -> [Duration; 4] {
+    let servers = Cluster::with(4, &Options::new().append_only(false));
+    let urls: Vec<_> = servers
+        .iter()
+        .map(|server| format!("redis://{}", delay_line::before(server.addr(), added)))
+        .collect();
+    let mut all = Vec::new();
+    for _ in 0..clients {
+        let columns = Client::all(&urls[0], &urls[1..]).await;
+        for client in &columns {
+            client.increment("warm-up").await;
+        }
+        all.push(columns);
+    }
+    let mut times = [const { Vec::new() }; 4];
+    for round in 0..rounds {
+        for (column, times) in times.iter_mut().enumerate() {
+            let tasks = all.iter().cycle().take(TASKS).map(|columns| Arc::clone(&columns[column]));
+            times.push(count(tasks, &format!("counter-{round}-{column}")).await);
+        }
+    }
+    times.map(|times| middle(times.into_iter()))
+}
+
+#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
+async fn count(clients: impl Iterator<Item = Arc<Client>>, key: &str) -> Duration {
+    let (began, mut tasks) = (Instant::now(), JoinSet::new());
+    for client in clients {
+        let key = key.to_owned();
+        tasks.spawn(async move {
+            for _ in 1..EACH {
+                client.increment(&key).await;
+            }
+            client.increment(&key).await
+        });
+    }
+    assert_eq!(tasks.join_all().await.into_iter().max(), Some(TASKS * EACH), "{key}");
+    began.elapsed()
+}
