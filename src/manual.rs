@@ -8,6 +8,10 @@ struct Readme;
 #[doc = include_str!("../docs/agents.md")]
 struct AgentsGuide;
 
+#[cfg(feature = "memory")]
+#[doc = include_str!("../docs/updates.md")]
+struct UpdatesGuide;
+
 #[cfg(all(feature = "embedded", feature = "memory"))]
 #[doc = include_str!("../docs/locks.md")]
 struct LocksGuide;

@@ -149,6 +149,28 @@ def test_readers_leaders_and_delayed_tasks_are_seen_by_the_other_release(
 
 
 # Holds every kind of lease while the other client starts, and then competes with it for one counter.
+UPDATING_CLIENT = """
+import sys, redfence
+from concurrent.futures import ThreadPoolExecutor
+with redfence.Client(sys.argv[1]) as rf, ThreadPoolExecutor(3) as pool:
+    list(pool.map(lambda n: rf.memory.update("count", lambda count: (count or 0) + 1, lock=n % 4 == 0), range(750)))
+"""
+
+
+def test_updates_of_both_releases_count_to_3000_in_one_redis_store(
+    old: Client, new: Client, old_binary: Path, old_checkout: Path, nodes: list[Node]
+) -> None:
+    store = f"--store=redis://127.0.0.1:{nodes[0].port}"
+    with old.serve(store) as one, new.serve(store) as other, ExitStack() as stack:
+        running = []
+        for build in ((old_checkout, old_binary), (CHECKOUT, CURRENT_BINARY)):
+            for server in (one, other):
+                running.append(stack.enter_context(python_client(*build, UPDATING_CLIENT, str(server.base_url))))
+                stack.callback(running[-1].kill)
+        assert [client.wait() for client in running] == [0] * 4
+        assert [server.get("/v1/memory/count").json() for server in (one, other)] == [3000] * 2
+
+
 SHARED_CLIENT = """
 import sys, time, redfence
 directory, name = sys.argv[1:]

@@ -37,6 +37,7 @@
 //! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model
 //! several    clients that each take two of three locks (the shipped chain): a stateright model
 //! two_locks  holders of two locks around one key (the shipped fencing rule): a stateright model
+//! update_queue  tasks that take turns to update one key (the shipped queue): a stateright model
 //! updates    an update of shared memory (the shipped machine) under lost replies: a stateright model
 //! waitlist   wait lists on the nodes (the shipped acquisition and list) under faults: a stateright model
 //! writers    holders that are late, around the shipped reference of a guarded store
@@ -59,6 +60,7 @@ pub mod several;
 pub mod tour;
 pub mod trace;
 pub mod two_locks;
+pub mod update_queue;
 pub mod updates;
 pub mod waitlist;
 pub mod walk;

@@ -9,7 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// * Updates start optimistically. One that meets `persist` consecutive conflicts takes the lock, and
 ///   so do later updates of that key.
 /// * A locked update is uncontended if it neither waited for the lock nor met a conflict. After `calm`
-///   of these in a row, the key is updated optimistically again.
+///   of these in a row, the key is updated optimistically again. An update that inherits its lease from
+///   another task is not counted.
 ///
 /// Locked and optimistic updates both check versions, so they can safely share a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,9 +3,11 @@
 mod driver;
 mod edit;
 mod json;
+mod lease;
 mod log;
 mod outcome;
 mod patience;
+mod queues;
 mod strategy;
 mod warnings;
 
@@ -23,6 +25,7 @@ pub use edit::{Edit, Revision};
 pub use json::JsonValue;
 pub use outcome::{UpdateError, Updated};
 pub(super) use patience::Patience;
+use queues::Queues;
 pub use strategy::Strategy;
 use warnings::Warnings;
 
@@ -55,6 +58,8 @@ pub struct SharedMemory {
     resource: Option<Arc<str>>,
     pub(super) limits: Limits,
     phases: Arc<Phases>,
+    /// Shared by the clones that have the same store, locks and clock.
+    queues: Arc<Queues>,
     pub(super) recipes: Arc<super::recipes::Local>,
     warnings: Arc<Warnings>,
     pub(super) clock: Arc<dyn Clock>,
@@ -90,6 +95,7 @@ impl SharedMemory {
             resource: None,
             limits,
             phases,
+            queues: Arc::default(),
             recipes: Arc::default(),
             warnings,
             clock,
@@ -100,14 +106,14 @@ impl SharedMemory {
     /// Adds the locks that [`Strategy::Locked`] and [`Strategy::Adaptive`] need. A key's lock has the
     /// key's name, or `memory:KEY` if that name is reserved.
     pub fn with_locks(mut self, locks: DistributedLock) -> Self {
-        self.locks = Some(locks);
+        (self.locks, self.queues) = (Some(locks), Arc::default());
         self
     }
 
     /// Guards all keys with the one lock of this name, instead of one lock for each key. Locked updates
     /// of different keys then wait for each other.
     pub fn one_lock(mut self, resource: &str) -> Self {
-        self.resource = Some(Arc::from(resource));
+        (self.resource, self.queues) = (Some(Arc::from(resource)), Arc::default());
         self
     }
 
@@ -139,7 +145,7 @@ impl SharedMemory {
     /// Overrides the clock for pauses, and for the timestamps that [`recipes`](super::recipes) record.
     /// Default: the system clock.
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
-        self.clock = clock;
+        (self.clock, self.queues) = (clock, Arc::default());
         self
     }
 
@@ -152,7 +158,7 @@ impl SharedMemory {
     /// The same locks and settings on another store.
     pub(super) fn with_store(&self, store: Arc<dyn Store>) -> Self {
         // Calls through different stores must not share a write.
-        Self { store, recipes: Arc::default(), ..self.clone() }
+        Self { store, recipes: Arc::default(), queues: Arc::default(), ..self.clone() }
     }
 
     /// Milliseconds since 1970, by the wall clock.
@@ -185,6 +191,11 @@ impl SharedMemory {
         self.phases.is_locked(key)
     }
 
+    /// Whether an update with this strategy would now begin by acquiring the lock.
+    fn locks_first(&self, key: &str, strategy: Strategy) -> bool {
+        strategy == Strategy::Locked || (strategy == Strategy::Adaptive && self.takes_lock(key))
+    }
+
     /// Reads a value without a lock. Another writer may change it at any time afterwards.
     ///
     /// # Errors
@@ -203,6 +214,9 @@ impl SharedMemory {
     /// future is dropped if the lease ends. The value keeps its embeddings and its expiry;
     /// [`revise`](Self::revise) can change them. Dropping the update's future leaves the outcome
     /// unknown.
+    ///
+    /// Concurrent updates of a key through this memory and its clones take turns, and pass on the value and
+    /// the lease. They stop waiting for a turn when none of them has written for a second.
     ///
     /// Each retry is a `tracing` event at level `debug`, and persistent retries are reported at `info`.
     /// An unresponsive store, rejected tokens and abandoned updates are warnings, at most one per

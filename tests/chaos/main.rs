@@ -29,6 +29,8 @@ mod run;
 mod store;
 mod strategy;
 mod table;
+mod updater;
+mod updates;
 mod worker;
 mod workers;
 mod workload;
@@ -41,6 +43,7 @@ fn main() {
         mix::tests(),
         rolling::tests(),
         primitives::tests(),
+        updates::tests(),
         faults::tests(),
         cables::tests(),
         contrast::tests(),

@@ -12,7 +12,7 @@ use crate::support::{Live, PostgresServer, require_postgres, soak, wait_until};
 use crate::workload::Workload::{self, ReadWrite, Transfers, UnlockedReaders};
 use crate::{links, mix, nodes, workers};
 
-type Strike = fn(&Run, &mut Rng);
+pub(crate) type Strike = fn(&Run, &mut Rng);
 
 /// A paused client, lost replies, and a restart with a rejoin.
 const SHORT: [Strike; 3] = [workers::paused_at_the_brink, links::replies_dropped, nodes::emptied];
@@ -87,7 +87,7 @@ fn on_postgres(workload: Workload) {
 
 /// Judges one run after another, until each strike has hit running workers and the readers have had their
 /// turn. One run suffices unless the work ends early, so the result does not depend on the machine's speed.
-fn rounds(start: impl Fn() -> Run, strikes: usize, mut strike: impl FnMut(&Run, usize)) {
+pub(crate) fn rounds(start: impl Fn() -> Run, strikes: usize, mut strike: impl FnMut(&Run, usize)) {
     let (mut next, mut reads) = (0, 0);
     loop {
         let run = start();
@@ -114,6 +114,9 @@ fn judge(run: Run) -> usize {
     let (workload, balances) = (run.plan.workload, balances(&run.store));
     let end = run.finish();
     end.assert_exact();
+    if matches!(workload, Workload::Updates(_)) {
+        return 0;
+    }
     if workload == Transfers {
         assert!(balances.len() == ACCOUNTS && balances.iter().sum::<i64>() == 0, "{balances:?}");
         return 0;

@@ -294,7 +294,12 @@ impl Run {
         wait_until(LIMIT, || self.all_finished());
         let seconds = self.watch.elapsed().as_secs_f64();
         let told: Vec<_> = (0..self.plan.workers).map(|worker| self.told(worker, Told::clone)).collect();
-        let outcome = store::outcome(&self.store, self.plan.workers);
+        let outcome = match self.plan.workload {
+            Workload::Updates(_) => {
+                self.on_nodes(|_| crate::updater::outcome(self.store.url(), self.plan.workers))
+            }
+            _ => store::outcome(&self.store, self.plan.workers),
+        };
         let history = History {
             acquisitions: told.iter().flat_map(|told| told.holds.iter().copied()).collect(),
             writes: outcome.writes.clone(),

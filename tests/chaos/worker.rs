@@ -16,6 +16,7 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use crate::readers;
 use crate::store::{ACCOUNTS, Operation, Store, account};
+use crate::updater;
 use crate::workload::Workload;
 
 /// The environment of a worker process: what it is to do.
@@ -170,17 +171,29 @@ impl Worker {
         while !self.orders.start.load(Ordering::Acquire) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+        if let (Workload::Updates(strategy), Some(locks)) = (self.job.workload, &self.locks) {
+            let memory = updater::open(&self.job.store).await.with_locks(locks.clone());
+            let (pace, obey) =
+                (async |number| self.pace(number).await, async || _ = self.may_write(|| false).await);
+            return updater::work(&memory, strategy, (self.job.worker, self.job.operations), pace, obey)
+                .await;
+        }
         let first = self.store.last_operation(self.job.worker).await + 1;
         println!("from {first}");
         for number in first..=self.job.operations {
-            if number + RESERVE > self.job.operations && self.orders.reserve.load(Ordering::Acquire) {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            } else if !self.job.pace.is_zero() {
-                tokio::time::sleep(self.job.pace).await;
-            }
+            self.pace(number).await;
             let operation = Operation { worker: self.job.worker, number };
             while !self.attempt(operation).await {}
             println!("did {number}");
+        }
+    }
+
+    /// Waits before the operation of this number.
+    async fn pace(&self, number: u64) {
+        if number + RESERVE > self.job.operations && self.orders.reserve.load(Ordering::Acquire) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        } else if !self.job.pace.is_zero() {
+            tokio::time::sleep(self.job.pace).await;
         }
     }
 

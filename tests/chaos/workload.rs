@@ -1,5 +1,7 @@
 //! What the workers do under their locks.
 
+use redfence::memory::Strategy;
+
 /// The work of a run. Every operation also adds one to the counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Workload {
@@ -11,10 +13,21 @@ pub(crate) enum Workload {
     ReadWrite,
     /// The same, but the readers take no lock.
     UnlockedReaders,
+    /// Increments by `SharedMemory::update`, from several tasks. `None` mixes the strategies.
+    Updates(Option<Strategy>),
 }
 
 impl Workload {
-    const ALL: [Self; 4] = [Self::Counter, Self::Transfers, Self::ReadWrite, Self::UnlockedReaders];
+    const ALL: [Self; 8] = [
+        Self::Counter,
+        Self::Transfers,
+        Self::ReadWrite,
+        Self::UnlockedReaders,
+        Self::Updates(None),
+        Self::Updates(Some(Strategy::Adaptive)),
+        Self::Updates(Some(Strategy::Locked)),
+        Self::Updates(Some(Strategy::Optimistic)),
+    ];
 
     /// The inverse of `Debug`.
     pub(crate) fn parse(word: &str) -> Option<Self> {

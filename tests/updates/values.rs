@@ -111,3 +111,34 @@ async fn try_run_returns_the_error_of_the_work_or_of_the_lock() {
     assert!(parse("", "7").await.unwrap_err().is::<redfence::RunError>());
     assert_eq!(parse(KEY, "7").await.unwrap(), 7);
 }
+
+/// The input of the last of three queued updates, if the second is `second`.
+async fn input_after(memory: &SharedMemory, second: impl Future) -> Option<Vec<u8>> {
+    let mut input = None;
+    let last = memory.update(KEY, Strategy::Optimistic, |value| {
+        input = value;
+        async { Ok::<_, Infallible>(Edit::Keep) }
+    });
+    let first = memory.update(KEY, Strategy::Optimistic, plus_one);
+    futures_util::future::join3(first, second, last).await.2.unwrap();
+    input
+}
+
+#[tokio::test]
+async fn a_value_that_expires_as_it_is_written_is_not_passed_on() {
+    let memory = SharedMemory::new(InProcessStore::default());
+    let past = Expiry::At(std::time::UNIX_EPOCH + Duration::from_secs(1));
+    let expired = |_| async { Ok::<_, Infallible>(Revision::set("7").expiry(past)) };
+    assert_eq!(input_after(&memory, memory.revise(KEY, Strategy::Optimistic, expired)).await, None);
+}
+
+#[tokio::test]
+async fn a_repeated_idempotent_update_neither_inherits_nor_passes_on_a_value() {
+    let (memory, name) =
+        (SharedMemory::new(InProcessStore::default()), redfence::memory::Idempotency::new("n", "r"));
+    memory.update_once(KEY, Strategy::Optimistic, name, plus_one).await.unwrap();
+    let again =
+        memory.update_once(KEY, Strategy::Optimistic, name, |_| async { Err::<Edit, _>("ran again") });
+    let again = async { assert_eq!(again.await.unwrap().version, 1) };
+    assert_eq!(number(input_after(&memory, again).await), 2);
+}

@@ -6,6 +6,7 @@ use super::search::{Described, Named, adapt};
 use super::{Entry, Finding, Model, only, wrong_rule};
 use crate::check::Specification;
 use crate::two_locks::{self, TwoLocksModel};
+use crate::update_queue::{self, UpdateQueueModel};
 use crate::updates::{self, UpdateModel};
 use crate::world::{Kind, client};
 use crate::writers::{self, Settings, Shown, Writers};
@@ -26,6 +27,12 @@ const UPDATES: Model = Model {
     name: "updates",
     title: "Updates",
     about: "One update of shared memory, under lost replies, late writes and an expiring lease.",
+};
+
+const UPDATE_QUEUE: Model = Model {
+    name: "update-queue",
+    title: "Queued updates",
+    about: "Three tasks of one process take turns to update a key, and pass on the value and the lease.",
 };
 
 const LOST: &str = "no-lost-update";
@@ -251,6 +258,56 @@ pub(super) fn updates() -> Vec<Entry> {
             None,
             Some(Mutant::ReservationAsConflict),
             &["true-outcome"],
+        ),
+    ]
+}
+
+pub(super) fn update_queue() -> Vec<Entry> {
+    use update_queue::Mutant;
+    const OPTIMISTIC: UpdateQueueModel =
+        UpdateQueueModel { lock_after: [None; 3], updates: 3, faults: 2, mutant: None };
+    const LOCKED: UpdateQueueModel = UpdateQueueModel { lock_after: [Some(0); 3], ..OPTIMISTIC };
+    let entry = |title, model: UpdateQueueModel, violated: &[&'static str]| {
+        let system = adapt(model, |before, action, after| update_queue::describe(before, *action, after));
+        let expect = only(violated).unwrap_or_else(|| system.satisfied());
+        let UpdateQueueModel { updates, faults, mutant, .. } = model;
+        let assumes = format!(
+            "2 attempts, 1 resend, {updates} updates per lease; {faults} faults{}",
+            wrong_rule(mutant)
+        );
+        Entry::new(UPDATE_QUEUE, title, assumes, system, expect)
+    };
+    vec![
+        entry(("queued-optimistic", "an inherited value is as good as a read"), OPTIMISTIC, &[])
+            .with_states(1_112),
+        entry(("queued-locked", "an inherited lease is released in every case"), LOCKED, &[])
+            .with_states(1_113),
+        entry(
+            ("queued-bounded", "a lease serves a limited number of updates"),
+            UpdateQueueModel { updates: 2, ..LOCKED },
+            &[],
+        )
+        .with_states(1_114),
+        entry(
+            ("queued-mixed", "an adaptive, a locked and an optimistic update share a queue"),
+            UpdateQueueModel { lock_after: [Some(1), Some(0), None], ..LOCKED },
+            &[],
+        )
+        .with_states(1_115),
+        entry(
+            ("queued-inherits-late", "a task inherits a value that was requested before its call"),
+            UpdateQueueModel { mutant: Some(Mutant::InheritsLate), ..OPTIMISTIC },
+            &["no-stale-read"],
+        ),
+        entry(
+            ("queued-passes-input", "a task passes on the value that it has replaced"),
+            UpdateQueueModel { mutant: Some(Mutant::PassesInput), ..OPTIMISTIC },
+            &[LOST],
+        ),
+        entry(
+            ("queued-leaks-lease", "a lease stays held when the last waiter is cancelled"),
+            UpdateQueueModel { mutant: Some(Mutant::LeaksLease), ..LOCKED },
+            &["lock-released"],
         ),
     ]
 }

@@ -105,6 +105,7 @@ pub fn everything() -> Vec<Entry> {
         memory::writers(),
         memory::two_locks(),
         memory::updates(),
+        memory::update_queue(),
     ];
     models.into_iter().flatten().collect()
 }

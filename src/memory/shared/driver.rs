@@ -1,25 +1,30 @@
 //! Performs the steps that the [`Update`] machine decides: the I/O of one update.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture, join};
+use redfence_proto::memory::update::queue::Handover;
 use redfence_proto::memory::update::{Bounds, Event, Outcome, Retry, Step, Update};
+use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
+use super::lease::KeyLease;
 use super::log::Log;
+use super::queues::{Offer, QueueEntry};
 use super::{Edit, Patience, Revision, SharedMemory, Strategy, UpdateError, Updated};
 use crate::lock::error::{AcquireError, ConfigError};
 use crate::lock::{DistributedLock, LockGuard};
 use crate::memory::fault::in_full;
-use crate::memory::{Fence, Fetch, Idempotency, KeyedWrite, Operation, REMEMBERED, Read, StoreError};
+use crate::memory::{Entry, Fetch, Idempotency, KeyedWrite, Operation, REMEMBERED, Read, StoreError};
 use crate::proto::Timestamp;
 use crate::proto::namespace::LOCK_INFIX;
 use crate::spans;
 
-/// The longest time for which a dead or cancelled holder delays optimistic writers.
-const MAX_RESERVATION: Duration = Duration::from_secs(10);
-/// Limits the rate of renewals under a lease that is about to end.
-const MIN_RESERVATION: Duration = Duration::from_millis(100);
+tokio::task_local! {
+    /// Set while the work of an update runs. An update within it joins no queue, where it could wait for itself.
+    static COMPUTING: ();
+}
 
 pub(super) struct Driver<'a> {
     memory: &'a SharedMemory,
@@ -28,10 +33,11 @@ pub(super) struct Driver<'a> {
     machine: Update,
     operation: Operation,
     idempotency: Option<Idempotency>,
-    guard: Option<LockGuard>,
-    fence: Option<Fence>,
-    /// Whether the store holds a reservation that should be cleared on release.
-    reserved: bool,
+    lease: Option<KeyLease>,
+    /// Declared after the lease, so that a cancelled update releases the lock before the next asks for it.
+    turn: Option<QueueEntry<'a>>,
+    /// How long a locked update has waited in the queue. That counts as waiting for the first lease.
+    queued: Option<Duration>,
     /// Since when the current write has waited for another's reservation.
     yielding_since: Option<Timestamp>,
     /// When the current write was first sent.
@@ -39,6 +45,8 @@ pub(super) struct Driver<'a> {
     /// The input and the output of the work.
     value: Option<Vec<u8>>,
     revision: Revision,
+    /// Whether `value` is a copy of the work's input, for the next update.
+    has_input: bool,
     last_error: Option<UpdateError>,
     /// For the current request.
     patience: Patience,
@@ -54,32 +62,21 @@ impl<'a> Driver<'a> {
         strategy: Strategy,
         idempotency: Option<Idempotency>,
     ) -> Self {
-        let limits = memory.limits;
-        let lock_after = match strategy {
-            Strategy::Optimistic => None,
-            Strategy::Adaptive if !memory.takes_lock(key) => Some(limits.rule.persist),
-            Strategy::Adaptive | Strategy::Locked => Some(0),
-        };
-        let bounds = Bounds {
-            attempts: limits.max_attempts,
-            resends: limits.resends,
-            lock_after,
-            window: REMEMBERED as u64,
-        };
         Self {
             memory,
             key,
             log: Log { memory, key, strategy },
-            machine: Update::new(bounds),
+            machine: Update::new(bounds(memory, key, strategy)),
             operation: idempotency.map_or_else(|| memory.new_operation(), |name| name.operation()),
             idempotency,
-            guard: None,
-            fence: None,
-            reserved: false,
+            lease: None,
+            turn: None,
+            queued: None,
             yielding_since: None,
             first_sent: None,
             value: None,
             revision: Edit::Keep.into(),
+            has_input: false,
             last_error: None,
             patience: Patience::new(&*memory.store),
             locked_at: None,
@@ -98,25 +95,18 @@ impl<'a> Driver<'a> {
         let (store, strategy) = (self.memory.store.name(), self.log.strategy.name());
         let span = spans::update(store, self.key, strategy);
         let steps = async {
+            self.take_turn().await;
             let mut failure = None;
             let outcome = loop {
                 if let Some(outcome) = self.advance().await {
                     break outcome;
                 }
-                let value = self.value.take();
-                let computing = async { work(value).await.map(convert) };
-                let computed = tokio::select! {
-                    biased;
-                    () = self.interrupted() => None,
-                    () = self.keep_reserved() => None,
-                    computed = computing => Some(computed),
-                };
-                let event = match computed {
+                let value = self.input();
+                let event = match self.compute(pin!(async { work(value).await.map(convert) })).await {
                     None => Event::LeaseEnded,
-                    Some(Ok(revision)) if revision.keeps() => Event::Kept,
                     Some(Ok(revision)) => {
                         (self.revision, self.yielding_since, self.first_sent) = (revision, None, None);
-                        Event::Computed
+                        if self.revision.keeps() { Event::Kept } else { Event::Computed }
                     }
                     Some(Err(error)) => {
                         failure = Some(error);
@@ -139,12 +129,72 @@ impl<'a> Driver<'a> {
         updated
     }
 
+    /// Waits in the key's queue, and takes what the previous update has passed on.
+    fn take_turn(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Log { memory, key, strategy } = self.log;
+            if COMPUTING.try_with(|()| ()).is_ok() {
+                return;
+            }
+            let entry = memory.queues.join(key, strategy, &*memory.clock);
+            let joined =
+                (!entry.is_first() && self.machine.step() == Step::Acquire).then(|| memory.clock.now());
+            self.turn = entry.wait(memory.limits.lock_timeout, || memory.locks_first(key, strategy)).await;
+            self.queued = joined.map(|joined| memory.clock.now().since(joined));
+            // The adaptive rule may have changed its choice meanwhile.
+            self.machine = Update::new(bounds(memory, key, strategy));
+            if let Some(turn) = &self.turn {
+                // An idempotent update looks for its earlier write as part of its read.
+                let Offer { value, lease } = turn.begin(&mut self.machine, self.idempotency.is_none());
+                (self.value, self.lease) = (value, lease);
+            }
+        })
+    }
+
+    /// Reports the next step to the queue. Once the outcome is decided, returns the entry, which is to leave.
+    fn advance_queue(&mut self) -> Option<QueueEntry<'a>> {
+        let turn = self.turn.as_ref()?;
+        let is_known =
+            if self.revision.keeps() { self.has_input } else { !self.revision.may_expire_at_once() };
+        let usable = Handover {
+            // The write that is confirmed may be that of another call with the same idempotency key.
+            value: is_known && self.idempotency.is_none(),
+            lease: self.lease.as_ref().is_some_and(|lease| lease.guard.is_held())
+                && turn.next_strategy().is_some_and(|next| self.memory.locks_first(self.key, next)),
+        };
+        let is_decided = turn.advance(&mut self.machine, usable, |handover| Offer {
+            value: self.revision.take_value(self.value.take()),
+            lease: self.lease.take_if(|_| handover.lease),
+        });
+        self.turn.take_if(|_| is_decided)
+    }
+
+    fn input(&mut self) -> Option<Vec<u8>> {
+        self.has_input = self.turn.as_ref().is_some_and(|turn| turn.next_strategy().is_some());
+        if self.has_input { self.value.clone() } else { self.value.take() }
+    }
+
+    /// Runs the work while the key stays reserved. Returns `None` if the lease ends first.
+    async fn compute<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        let (interrupted, computed) = (self.interrupted(), CancellationToken::new());
+        let computing = async {
+            let _done = computed.clone().drop_guard();
+            tokio::select! {
+                biased;
+                () = interrupted => None,
+                result = COMPUTING.scope((), work) => Some(result),
+            }
+        };
+        let reserving = self.lease.as_mut().map(|lease| lease.keep_reserved(&*self.memory.clock, &computed));
+        join(OptionFuture::from(reserving), computing).await.1
+    }
+
     /// Performs steps until the update ends, or needs the work to run. Boxed, so that callers do not
     /// compile it again.
     fn advance(&mut self) -> BoxFuture<'_, Option<Outcome>> {
         Box::pin(async move {
             loop {
-                let sent = self.memory.clock.now();
+                let (leaving, sent) = (self.advance_queue(), self.memory.clock.now());
                 let result = match self.machine.step() {
                     Step::Done(outcome) => return Some(outcome),
                     Step::Compute => return None,
@@ -153,7 +203,7 @@ impl<'a> Driver<'a> {
                         tokio::select! {
                             biased;
                             () = interrupted => Ok(Event::LeaseEnded),
-                            result = self.perform(step) => result,
+                            result = self.perform(step, leaving) => result,
                         }
                     }
                 };
@@ -162,8 +212,8 @@ impl<'a> Driver<'a> {
                 }
                 let event = result.unwrap_or_else(|error| self.failed(error, sent));
                 if let Event::Fenced(seen) = event {
-                    self.reserved = false;
-                    self.log.fenced(self.fence.as_ref(), seen);
+                    self.forget_reservation();
+                    self.log.fenced(self.lease.as_ref().and_then(KeyLease::fence), seen);
                 }
                 if let Some(sent) = self.first_sent {
                     self.machine.note_write_age(self.memory.clock.now().since(sent));
@@ -179,8 +229,8 @@ impl<'a> Driver<'a> {
 
     /// Completes when the lease ends, if that cancels the current step.
     fn interrupted(&self) -> impl Future<Output = ()> + Send + use<> {
-        let guard = self.guard.as_ref().filter(|_| self.machine.step().ends_with_lease());
-        let lease = guard.map(|guard| guard.lease().clone());
+        let lease = self.lease.as_ref().filter(|_| self.machine.step().ends_with_lease());
+        let lease = lease.map(|lease| lease.guard.lease().clone());
         async move {
             match lease {
                 Some(lease) => _ = lease.lost().await,
@@ -189,13 +239,13 @@ impl<'a> Driver<'a> {
         }
     }
 
-    async fn perform(&mut self, step: Step) -> Result<Event, UpdateError> {
+    async fn perform(&mut self, step: Step, leaving: Option<QueueEntry<'a>>) -> Result<Event, UpdateError> {
         match step {
             Step::Acquire => return self.acquire().await,
             Step::Read => return self.read().await,
             Step::Write { expected } => return self.write(expected).await,
-            Step::Verify => return self.fetch(Fetch::default()).await,
-            Step::Release => self.release().await,
+            Step::Verify => return self.fetch().await,
+            Step::Release => self.release(leaving).await,
             Step::Pause { reason, count } => self.pause(reason, count).await,
             Step::Compute | Step::Done(_) => {}
         }
@@ -218,8 +268,7 @@ impl<'a> Driver<'a> {
             }
             acquired => acquired?,
         };
-        self.fence = guard.fence();
-        Ok(Event::Acquired(self.guard.insert(guard).token()))
+        Ok(Event::Acquired(self.lease.insert(KeyLease::new(guard, &memory.store, self.key)).guard.token()))
     }
 
     async fn lock(&mut self, locks: &DistributedLock, resource: &str) -> Result<LockGuard, AcquireError> {
@@ -230,19 +279,25 @@ impl<'a> Driver<'a> {
             Err(error) if error.is_retryable() => {}
             acquired => return acquired,
         }
-        lock().timeout(self.memory.limits.lock_timeout).acquire().await
+        let queued = self.queued.filter(|_| self.machine.leases_lost() == 0).unwrap_or_default();
+        let mut acquired =
+            lock().timeout(self.memory.limits.lock_timeout.saturating_sub(queued)).acquire().await;
+        if let Err(AcquireError::Contended { waited, .. } | AcquireError::NoQuorum { waited, .. }) =
+            &mut acquired
+        {
+            *waited += queued;
+        }
+        acquired
     }
 
     async fn read(&mut self) -> Result<Event, UpdateError> {
-        let (fence, ttl) = (self.fence.clone(), self.reservation());
-        let options =
-            fence.as_ref().map_or_else(Fetch::default, |fence| Fetch::default().under(fence).reserving(ttl));
-        let read = self.fetch(options).await;
-        match &read {
-            Ok(_) => self.reserved = fence.is_some() && self.memory.store.capabilities().transactions,
-            // The update may have been applied before the claim ended.
-            Err(UpdateError::Store(StoreError::StaleClaim { .. })) => {}
-            Err(_) => return read,
+        let read = match OptionFuture::from(self.lease.as_mut().map(KeyLease::read)).await.flatten() {
+            Some(read) => self.fetched(read),
+            None => self.fetch().await,
+        };
+        // Under a stale claim, the update may have been applied before the claim ended.
+        if !matches!(read, Ok(_) | Err(UpdateError::Store(StoreError::StaleClaim { .. }))) {
+            return read;
         }
         // After the read, so that the work never sees a value that already includes this update.
         if let Some(idempotency) = self.idempotency
@@ -253,8 +308,14 @@ impl<'a> Driver<'a> {
         read
     }
 
-    async fn fetch(&mut self, options: Fetch<'_>) -> Result<Event, UpdateError> {
-        let (value, event) = match self.memory.store.fetch(self.key, options).await? {
+    /// Reads without a fence.
+    async fn fetch(&mut self) -> Result<Event, UpdateError> {
+        let read = self.memory.store.fetch(self.key, Fetch::default()).await;
+        self.fetched(read)
+    }
+
+    fn fetched(&mut self, read: Result<Read<Entry>, StoreError>) -> Result<Event, UpdateError> {
+        let (value, event) = match read? {
             Read::Value { value: entry, version } => (Some(entry.value), Event::Version(version)),
             Read::Missing { version } => (None, Event::Version(version)),
             Read::Fenced { seen } => (None, Event::Fenced(seen)),
@@ -267,12 +328,15 @@ impl<'a> Driver<'a> {
         self.first_sent.get_or_insert_with(|| self.memory.clock.now());
         let store = &*self.memory.store;
         let put = self.revision.put(self.key).expecting(expected);
-        let put = self.fence.as_ref().map_or(put.yielding(), |fence| put.under(fence));
+        let put =
+            self.lease.as_ref().and_then(KeyLease::fence).map_or(put.yielding(), |fence| put.under(fence));
         let written = match self.idempotency {
             Some(idempotency) => idempotency.commit(store, put).await?,
             None => KeyedWrite::of(store.commit(&[put], self.operation).await?),
         };
-        self.reserved &= !matches!(written, KeyedWrite::Applied { .. });
+        if matches!(written, KeyedWrite::Applied { .. }) {
+            self.forget_reservation();
+        }
         self.answered(written)
     }
 
@@ -292,34 +356,14 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn reservation(&self) -> Duration {
-        let remaining = self.guard.as_ref().map_or(Duration::ZERO, |guard| guard.remaining());
-        remaining.clamp(MIN_RESERVATION, MAX_RESERVATION)
+    fn forget_reservation(&mut self) {
+        self.lease.iter_mut().for_each(KeyLease::forget_reservation);
     }
 
-    /// Renews the reservation, and never completes. A failed renewal can only cost a conflict.
-    async fn keep_reserved(&self) {
-        if let Some(fence) = self.fence.as_ref().filter(|_| self.reserved) {
-            loop {
-                self.memory.clock.sleep(self.reservation() / 3).await;
-                let renewed = self.memory.store.fetch(self.key, renewing(fence, self.reservation())).await;
-                if matches!(renewed, Ok(Read::Fenced { .. })) {
-                    break;
-                }
-            }
-        }
-        std::future::pending().await
-    }
-
-    async fn release(&mut self) {
-        if let Some(fence) = self.fence.take()
-            && std::mem::take(&mut self.reserved)
-        {
-            // If this fails, the reservation expires.
-            let _ = self.memory.store.fetch(self.key, renewing(&fence, Duration::ZERO)).await;
-        }
-        if let Some(guard) = self.guard.take() {
-            guard.release().await;
+    /// Passes the turn on as soon as the release is under way, so that the next attempt follows it directly.
+    async fn release(&mut self, leaving: Option<QueueEntry<'a>>) {
+        if let Some(lease) = self.lease.take() {
+            join(lease.into_guard().await.release(), async { drop(leaving) }).await;
         }
     }
 
@@ -346,7 +390,7 @@ impl<'a> Driver<'a> {
         }
         // The machine has heard of any earlier write that went unanswered, and reports it as unknown.
         // Clearing the reservation would cost another timeout, so it is left to expire.
-        self.reserved = false;
+        self.forget_reservation();
         Event::Failed
     }
 
@@ -359,7 +403,10 @@ impl<'a> Driver<'a> {
 
     fn updated(&self, version: u64) -> Updated {
         let (conflicts, fenced) = (self.machine.conflicts(), self.machine.leases_lost());
-        Updated { version, conflicts, fenced, locked: self.locked_at.is_some(), waited: self.waited }
+        let inherited = self.machine.has_inherited_lease();
+        let locked = inherited || self.locked_at.is_some();
+        let waited = inherited || self.waited || (locked && self.queued.is_some());
+        Updated { version, conflicts, fenced, locked, waited }
     }
 
     fn conclude(&mut self, outcome: Outcome) -> Result<Updated, UpdateError> {
@@ -391,6 +438,12 @@ impl<'a> Driver<'a> {
     }
 }
 
-fn renewing(fence: &Fence, ttl: Duration) -> Fetch<'_> {
-    Fetch::default().under(fence).renewing(ttl)
+fn bounds(memory: &SharedMemory, key: &str, strategy: Strategy) -> Bounds {
+    let limits = memory.limits;
+    let lock_after = match strategy {
+        Strategy::Optimistic => None,
+        _ if memory.locks_first(key, strategy) => Some(0),
+        _ => Some(limits.rule.persist),
+    };
+    Bounds { attempts: limits.max_attempts, resends: limits.resends, lock_after, window: REMEMBERED as u64 }
 }

@@ -51,6 +51,24 @@ impl Revision {
         self.edit == Edit::Keep
     }
 
+    /// Whether the value may expire as it is written, so that no read would return it.
+    pub(super) fn may_expire_at_once(&self) -> bool {
+        match self.expiry {
+            Expiry::Keep | Expiry::Never => false,
+            Expiry::After(ttl) => ttl.as_micros() == 0,
+            Expiry::At(_) => true,
+        }
+    }
+
+    /// Takes the value that results from this revision of `old`.
+    pub(super) fn take_value(&mut self, old: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        match std::mem::replace(&mut self.edit, Edit::Keep) {
+            Edit::Set(value) => Some(value),
+            Edit::Remove => None,
+            Edit::Keep => old,
+        }
+    }
+
     pub(super) fn put<'a>(&'a self, key: &'a str) -> Put<'a> {
         let put = match &self.edit {
             Edit::Keep => return Put::check(key),

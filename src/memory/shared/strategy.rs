@@ -11,6 +11,7 @@ pub enum Strategy {
     ///
     /// The key is also reserved in the store, so optimistic updates of any process wait too. A direct
     /// [`Store::write`](crate::memory::Store::write) does not wait, and makes the work run again.
+    /// So can an optimistic write just after the lease has passed from one task to the next.
     /// Classic locks have no token and reserve nothing.
     Locked,
     /// Takes no lock, and runs the work again if the version has changed. Use it for quick work on keys

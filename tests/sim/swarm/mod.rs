@@ -7,6 +7,7 @@ mod faults;
 mod keepers;
 mod others;
 mod primitives;
+mod updates;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -14,6 +14,7 @@ pub(crate) mod memory;
 pub(crate) mod pause;
 pub(crate) mod resp;
 pub(crate) mod stateless;
+pub(crate) mod store;
 pub(crate) mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};

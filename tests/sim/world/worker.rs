@@ -43,13 +43,13 @@ impl Connector for Roads {
 
 /// Owner values and jitter from the seed. No two are equal: the first half counts.
 #[derive(Debug)]
-pub(super) struct Dice {
+pub(crate) struct Dice {
     drawn: Arc<AtomicU64>,
     rng: Mutex<fastrand::Rng>,
 }
 
 impl Dice {
-    pub(super) fn new(drawn: &Arc<AtomicU64>, seed: u64) -> Self {
+    pub(crate) fn new(drawn: &Arc<AtomicU64>, seed: u64) -> Self {
         Self { drawn: Arc::clone(drawn), rng: Mutex::new(fastrand::Rng::with_seed(seed)) }
     }
 

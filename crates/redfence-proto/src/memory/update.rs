@@ -7,6 +7,11 @@
 //! until the store confirms it or proves that it was not applied and never will be. A refusal is such
 //! a proof only while the store would still remember the operation: see [`remembers`] and
 //! [`may_have_expired`].
+//!
+//! The updates of one key in one process take turns in a [`queue`], which can spare them the read and the
+//! acquisition.
+
+pub mod queue;
 
 use std::time::Duration;
 
@@ -161,6 +166,10 @@ pub struct Update {
     streak: u32,
     conflicts: u32,
     leases_lost: u32,
+    /// The first lease was inherited. Its loss uses up no attempt, because part of its time had passed.
+    inherited_lease: bool,
+    /// The value was inherited with that lease, so the key was not reserved. A conflict uses up no attempt.
+    unreserved: bool,
 }
 
 impl Update {
@@ -181,6 +190,8 @@ impl Update {
             streak: 0,
             conflicts: 0,
             leases_lost: 0,
+            inherited_lease: false,
+            unreserved: false,
         }
     }
 
@@ -197,6 +208,11 @@ impl Update {
     /// How many leases ended, or were fenced out, before the write.
     pub const fn leases_lost(&self) -> u32 {
         self.leases_lost
+    }
+
+    /// Whether the update began under the lease of the previous update in its [`queue`].
+    pub const fn has_inherited_lease(&self) -> bool {
+        self.inherited_lease
     }
 
     /// Reports how long ago the latest computed value was first sent. A driver calls this after each
@@ -217,7 +233,7 @@ impl Update {
             (Step::Pause { .. }, Event::Ready) | (Step::Release, _) => self.resume,
             (Step::Acquire, Event::Acquired(token)) => self.acquired(token),
             (Step::Read, Event::Version(version)) => {
-                (self.base, self.yielded) = (version, 0);
+                (self.base, self.yielded, self.unreserved) = (version, 0, false);
                 Step::Compute
             }
             (Step::Compute, Event::Computed) => Step::Write { expected: self.base },
@@ -249,7 +265,7 @@ impl Update {
         match self.seen.take().zip(token) {
             // The holder of `seen` preceded this lease, so a healthy lock issues a larger token.
             Some((seen, offered)) if offered < seen => self.end(Outcome::TokensBehind { seen, offered }),
-            _ if self.leases_lost >= self.bounds.attempts => self.end(Outcome::LeaseLost),
+            _ if self.has_lost_all_leases() => self.end(Outcome::LeaseLost),
             _ => Step::Read,
         }
     }
@@ -266,6 +282,9 @@ impl Update {
             return self.lease_lost();
         }
         self.conflicts = self.conflicts.saturating_add(1);
+        if self.unreserved {
+            return self.pause(Retry::Conflict, 1, Step::Read);
+        }
         self.streak += 1;
         if self.streak >= self.bounds.attempts {
             self.end(Outcome::Conflicts)
@@ -276,10 +295,14 @@ impl Update {
         }
     }
 
+    fn has_lost_all_leases(&self) -> bool {
+        self.leases_lost >= self.bounds.attempts.saturating_add(self.inherited_lease.into())
+    }
+
     fn lease_lost(&mut self) -> Step {
         self.leases_lost += 1;
         // After a refused token, one more lease tells whether the lock's tokens are behind.
-        if self.leases_lost >= self.bounds.attempts && self.seen.is_none() {
+        if self.has_lost_all_leases() && self.seen.is_none() {
             return self.end(Outcome::LeaseLost);
         }
         self.release_before(Step::Pause { reason: Retry::Lease, count: self.leases_lost })

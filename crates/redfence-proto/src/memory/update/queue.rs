@@ -1,0 +1,217 @@
+//! The updates of one key in one process take turns, and pass on the value and the lease (`R28`).
+//!
+//! A driver [joins](Queue::join) the queue and [waits](Queue::wait). In its turn it calls [`Queue::begin`],
+//! and then [`Queue::advance`] before each step of its [`Update`]. It [leaves](Queue::leave) in every case.
+//!
+//! An update inherits a value only if it had joined before the request that read or wrote the value was sent.
+//! The value was then current at some time during the call, exactly as if the update had read it. That
+//! matters for a result that is not written, since no version check follows.
+//!
+//! Each update keeps its own write, version check and operation ID. It can therefore stop waiting at any time,
+//! and compete like an update of another process.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{Outcome, Retry, Step, Update};
+use crate::Timestamp;
+
+/// The bounds that keep a queue from starving its waiters and other processes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub struct Limits {
+    /// The most updates under one lease. Without a lease, the most that follow one read: an optimistic
+    /// writer elsewhere cannot get between writes that are one round trip apart.
+    pub updates: u32,
+    /// The age from which a lease is no longer passed on.
+    pub lease_age: Duration,
+    /// How long updates wait in a queue that writes nothing.
+    pub stall: Duration,
+    /// How long no value is passed on after a conflict, or after a slow function under a lease.
+    pub suspension: Duration,
+    /// A function that takes longer is slow. Under a lease, it needs a reservation.
+    pub quick: Duration,
+}
+
+impl Limits {
+    /// The limits that the library uses.
+    pub const DEFAULT: Self = Self {
+        updates: 12,
+        lease_age: Duration::from_millis(250),
+        stall: Duration::from_secs(1),
+        suspension: Duration::from_secs(1),
+        quick: Duration::from_millis(5),
+    };
+}
+
+/// Identifies a queue entry. Earlier entries have smaller tickets.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Ticket(u64);
+
+/// What a waiting update does next.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Wait {
+    /// Begin its turn.
+    Turn,
+    /// Ask again at this time, or when it becomes the [first](Queue::first).
+    Until(Timestamp),
+    /// Leave the queue, and proceed without a turn.
+    Leave,
+}
+
+/// What passes from one update to the next.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Handover {
+    /// The value that was written or kept, with its version.
+    pub value: bool,
+    /// The lease.
+    pub lease: bool,
+}
+
+/// The queue of one key. It is discarded when it is empty, and a lease that nobody inherited is released.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Queue {
+    limits: Limits,
+    entries: BTreeSet<Ticket>,
+    next: Ticket,
+    /// The current step of the first entry, and when it began.
+    step: Option<(Step, Timestamp)>,
+    /// When the queue last wrote the key or acquired its lock.
+    progressed: Timestamp,
+    acquired: Timestamp,
+    /// The updates that have ended since the acquisition, or since the last read without a lease.
+    updates: u32,
+    suspended_until: Timestamp,
+    /// What the last turn left behind.
+    offer: Handover,
+    version: u64,
+    /// This and later entries joined after the request for `version` was sent.
+    too_late: Ticket,
+}
+
+impl Queue {
+    /// An empty queue.
+    pub fn new(limits: Limits, now: Timestamp) -> Self {
+        Self {
+            limits,
+            entries: BTreeSet::new(),
+            next: Ticket(0),
+            step: None,
+            progressed: now,
+            acquired: now,
+            updates: 0,
+            suspended_until: now,
+            offer: Handover::default(),
+            version: 0,
+            too_late: Ticket(0),
+        }
+    }
+
+    /// Appends an entry.
+    pub fn join(&mut self) -> Ticket {
+        let ticket = self.next;
+        self.entries.insert(ticket);
+        self.next.0 += 1;
+        ticket
+    }
+
+    /// Removes an entry. A turn that is cancelled passes nothing on.
+    pub fn leave(&mut self, ticket: Ticket) {
+        if self.first() == Some(ticket) {
+            self.step = None;
+        }
+        self.entries.remove(&ticket);
+    }
+
+    /// The entry that has the turn.
+    pub fn first(&self) -> Option<Ticket> {
+        self.entries.first().copied()
+    }
+
+    /// The entry that gets the next turn.
+    pub fn second(&self) -> Option<Ticket> {
+        self.entries.iter().nth(1).copied()
+    }
+
+    /// Decides whether an entry goes on waiting. `locks` tells whether its update would begin by acquiring
+    /// the lock. Such an update gains nothing by leaving while the first entry waits for that lock.
+    pub fn wait(&self, ticket: Ticket, locks: bool, now: Timestamp) -> Wait {
+        let is_acquiring = locks && matches!(self.step, Some((Step::Acquire, _)));
+        let until = if is_acquiring { now } else { self.progressed } + self.limits.stall;
+        if self.first() == Some(ticket) {
+            Wait::Turn
+        } else if now < until {
+            Wait::Until(until)
+        } else {
+            Wait::Leave
+        }
+    }
+
+    /// Begins the first entry's turn with a new `update`, and returns what it inherits. The driver discards
+    /// the rest, and releases a lease among it. `accepts_value` is false if the update must read for itself.
+    pub fn begin(&mut self, update: &mut Update, accepts_value: bool, now: Timestamp) -> Handover {
+        let (offer, locks) = (std::mem::take(&mut self.offer), update.step == Step::Acquire);
+        let lease = offer.lease && locks && self.is_lease_young(now);
+        let is_fresh = self.first().is_some_and(|ticket| ticket < self.too_late);
+        let value = offer.value && accepts_value && is_fresh && lease == locks;
+        if lease {
+            (update.step, update.held, update.inherited_lease) = (Step::Read, true, true);
+        }
+        if value {
+            (update.step, update.base, update.unreserved) = (Step::Compute, self.version, lease);
+        }
+        Handover { value, lease }
+    }
+
+    /// Notes the step that the first entry is about to perform. Once its outcome is decided, returns what the
+    /// driver must leave for the next turn; the update then skips the release of a lease that it passes on.
+    ///
+    /// `usable` tells whether the driver knows the stored value, and whether the second entry needs the lock.
+    pub fn advance(&mut self, update: &mut Update, usable: Handover, now: Timestamp) -> Option<Handover> {
+        match self.step.replace((update.step, now)) {
+            Some((Step::Acquire, _)) if update.held => {
+                (self.acquired, self.progressed, self.suspended_until, self.updates) = (now, now, now, 0);
+            }
+            Some((Step::Compute, begun)) if update.held && now.since(begun) > self.limits.quick => {
+                self.suspended_until = now + self.limits.suspension;
+            }
+            _ => {}
+        }
+        match (update.step, update.resume) {
+            (Step::Read, _) if update.held => self.too_late = self.next,
+            (Step::Read, _) => (self.too_late, self.updates) = (self.next, 0),
+            // A write in doubt may have been applied when it was first sent.
+            (Step::Write { .. }, _) if !update.in_doubt => self.too_late = self.next,
+            (Step::Pause { reason: Retry::Conflict, .. }, _) => {
+                self.suspended_until = now + self.limits.suspension;
+            }
+            (Step::Done(outcome), _) | (Step::Release, Step::Done(outcome)) => {
+                self.offer = self.end(update, outcome, usable, now);
+                return Some(self.offer);
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn end(&mut self, update: &mut Update, outcome: Outcome, usable: Handover, now: Timestamp) -> Handover {
+        match outcome {
+            Outcome::Applied(version) => (self.version, self.progressed) = (version, now),
+            Outcome::Kept(version) => self.version = version,
+            _ => return Handover::default(),
+        }
+        self.updates = self.updates.saturating_add(1);
+        if self.updates >= self.limits.updates || self.second().is_none() {
+            return Handover::default();
+        }
+        let lease = usable.lease && update.step == Step::Release && self.is_lease_young(now);
+        if lease {
+            update.step = Step::Done(outcome);
+        }
+        Handover { value: usable.value && self.suspended_until <= now, lease }
+    }
+
+    fn is_lease_young(&self, now: Timestamp) -> bool {
+        now.since(self.acquired) < self.limits.lease_age
+    }
+}

@@ -1,0 +1,110 @@
+//! The lease of a locked update, and its reservation of the key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redfence_proto::memory::update::queue::Limits;
+use tokio_util::sync::CancellationToken;
+
+use crate::lock::LockGuard;
+use crate::lock::clock::Clock;
+use crate::memory::{Entry, Fence, Fetch, Read, Store, StoreError};
+
+/// The longest time for which a dead holder delays optimistic writers.
+const MAX_RESERVATION: Duration = Duration::from_secs(10);
+/// Limits the rate of renewals under a lease that is about to end.
+const MIN_RESERVATION: Duration = Duration::from_millis(100);
+
+/// Dropping it ends the reservation and releases the lock, in the background.
+pub(super) struct KeyLease {
+    pub(super) guard: LockGuard,
+    /// `None` for a classic lock, which has no token.
+    reservation: Option<Reservation>,
+}
+
+struct Reservation {
+    store: Arc<dyn Store>,
+    key: String,
+    fence: Fence,
+    /// Whether the store may have it.
+    is_active: bool,
+}
+
+impl KeyLease {
+    pub(super) fn new(guard: LockGuard, store: &Arc<dyn Store>, key: &str) -> Self {
+        let reservation =
+            |fence| Reservation { store: Arc::clone(store), key: key.to_owned(), fence, is_active: false };
+        Self { reservation: guard.fence().map(reservation), guard }
+    }
+
+    pub(super) fn fence(&self) -> Option<&Fence> {
+        self.reservation.as_ref().map(|reservation| &reservation.fence)
+    }
+
+    /// Reads the key under the fence, and reserves it. `None` for a classic lock.
+    pub(super) async fn read(&mut self) -> Option<Result<Read<Entry>, StoreError>> {
+        let Reservation { store, key, fence, is_active } = self.reservation.as_mut()?;
+        // Set first, because the read may be cancelled after it has taken effect.
+        let was_active = std::mem::replace(is_active, store.capabilities().transactions);
+        let read = store.fetch(key, Fetch::default().under(fence).reserving(span(&self.guard))).await;
+        *is_active &= was_active || read.is_ok();
+        Some(read)
+    }
+
+    /// Keeps the key reserved until `computed` is cancelled. A failed renewal can only cost a conflict.
+    pub(super) async fn keep_reserved(&mut self, clock: &dyn Clock, computed: &CancellationToken) {
+        let Some(Reservation { store, key, fence, is_active }) = &mut self.reservation else { return };
+        if !store.capabilities().transactions {
+            return;
+        }
+        loop {
+            // The write of the previous update has ended the reservation of an inherited lease.
+            let pause = if *is_active { span(&self.guard) / 3 } else { Limits::DEFAULT.quick };
+            tokio::select! {
+                biased;
+                () = computed.cancelled() => return,
+                () = clock.sleep(pause) => *is_active = true,
+            }
+            // Awaited to its end: after the write, it would reserve the key for nobody.
+            if let Ok(Read::Fenced { .. }) = store.fetch(key, renewing(fence, span(&self.guard))).await {
+                *is_active = false;
+                return;
+            }
+        }
+    }
+
+    /// Notes that the reservation has ended, or is left to expire.
+    pub(super) fn forget_reservation(&mut self) {
+        if let Some(reservation) = &mut self.reservation {
+            reservation.is_active = false;
+        }
+    }
+
+    /// Ends the reservation, and returns the guard. If that fails, the reservation expires.
+    pub(super) async fn into_guard(mut self) -> LockGuard {
+        if let Some(Reservation { store, key, fence, is_active: true }) = &self.reservation {
+            let _ = store.fetch(key, renewing(fence, Duration::ZERO)).await;
+        }
+        self.forget_reservation();
+        self.guard
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        if self.is_active
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let (store, key, fence) = (Arc::clone(&self.store), self.key.clone(), self.fence.clone());
+            runtime.spawn(async move { store.fetch(&key, renewing(&fence, Duration::ZERO)).await });
+        }
+    }
+}
+
+fn span(guard: &LockGuard) -> Duration {
+    guard.remaining().clamp(MIN_RESERVATION, MAX_RESERVATION)
+}
+
+fn renewing(fence: &Fence, span: Duration) -> Fetch<'_> {
+    Fetch::default().under(fence).renewing(span)
+}

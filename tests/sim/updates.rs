@@ -1,0 +1,245 @@
+//! The queue of a key's updates, in virtual time (`R28`).
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use redfence::AcquireError;
+use redfence::memory::Strategy::{Adaptive, Locked, Optimistic};
+use redfence::memory::{Edit, SharedMemory, Strategy, UpdateError, Updated};
+use tokio::time::{sleep, timeout};
+
+use crate::stage::{Client, SECOND, Stage};
+use crate::world::store::RemoteStore;
+
+pub(crate) const KEY: &str = "counter";
+
+/// To the nodes of a stage, and to the store.
+pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(10);
+
+/// Three nodes, a store, and connected processes.
+pub(crate) fn stage(processes: usize) -> (Stage, RemoteStore, Vec<(Client, SharedMemory)>) {
+    let (mut stage, store) = (Stage::new(3, processes), RemoteStore::new(ROUND_TRIP / 2, 7));
+    let mut clients = Vec::new();
+    for _ in 0..processes {
+        let (client, store) = (stage.client(|builder| builder), store.clone());
+        stage.warm(&client, SECOND * 10);
+        let memory = stage.call(&client, async move |caller| store.memory(&caller.locks, &caller.clock));
+        clients.push((client, memory));
+    }
+    (stage, store, clients)
+}
+
+fn number(value: Option<Vec<u8>>) -> u64 {
+    value.map_or(0, |text| String::from_utf8(text).expect("digits").parse().expect("a number"))
+}
+
+pub(crate) async fn increment(value: Option<Vec<u8>>) -> Result<Vec<u8>, Infallible> {
+    Ok((number(value) + 1).to_string().into_bytes())
+}
+
+/// An increment whose function takes this long.
+async fn slow(memory: &SharedMemory, strategy: Strategy, span: Duration) -> Updated {
+    let work = async |value| {
+        sleep(span).await;
+        increment(value).await
+    };
+    memory.update(KEY, strategy, work).await.expect("no fault")
+}
+
+async fn quick(memory: &SharedMemory, strategy: Strategy) -> Updated {
+    memory.update(KEY, strategy, increment).await.expect("no fault")
+}
+
+async fn after<T>(delay: Duration, call: impl Future<Output = T>) -> T {
+    sleep(delay).await;
+    call.await
+}
+
+/// Runs a test with two memories that share no queue and no lock client.
+fn run(test: impl AsyncFnOnce(&SharedMemory, &SharedMemory) + 'static) {
+    let (mut stage, store, clients) = stage(1);
+    let (memory, other) = (clients[0].1.clone(), stage.client_on(0, |builder| builder));
+    stage.warm(&other, SECOND * 10);
+    stage.call(&other, async move |caller| test(&memory, &store.memory(&caller.locks, &caller.clock)).await);
+    stage.pass(SECOND / 10);
+    assert_eq!([0, 1, 2].map(|node| stage.world.key(node, KEY)), [None; 3]);
+    stage.assert_safe();
+}
+
+#[test]
+fn each_function_of_a_process_runs_once() {
+    for strategy in [Optimistic, Adaptive, Locked] {
+        run(async move |memory, _| {
+            let all = join_all((0..30).map(|_| slow(memory, strategy, SECOND / 10))).await;
+            for (updated, version) in all.into_iter().zip(1..) {
+                let (locked, waited) = (strategy == Locked, strategy == Locked && version > 1);
+                assert_eq!(updated, Updated { version, conflicts: 0, fenced: 0, locked, waited });
+            }
+        });
+    }
+}
+
+#[test]
+fn a_function_never_receives_a_value_older_than_its_call() {
+    run(async |memory, other| {
+        let overwrite = async {
+            let put = redfence::memory::Put::set(KEY, b"7");
+            other.store().commit(&[put], redfence::memory::Operation(1)).await.unwrap();
+        };
+        let look = memory.update(KEY, Optimistic, async |value| {
+            assert_eq!(number(value), 7);
+            Ok::<_, Infallible>(Edit::Keep)
+        });
+        // The first write is applied at 15 ms and the second at 16 ms. The first is answered at 20 ms.
+        let ms = Duration::from_millis;
+        let (first, (), kept) =
+            tokio::join!(quick(memory, Optimistic), after(ms(11), overwrite), after(ms(18), look));
+        assert_eq!((first.version, kept.unwrap().version), (1, 2));
+    });
+}
+
+#[test]
+fn a_kept_or_removed_value_is_passed_on_and_an_error_stops_nobody() {
+    for strategy in [Optimistic, Locked] {
+        run(async move |memory, _| {
+            let set = || Ok(Edit::Set(b"5".to_vec()));
+            let edits = [set(), Ok(Edit::Keep), Ok(Edit::Keep), Err("failed"), Ok(Edit::Remove), set()];
+            let update = async |edit: Result<Edit, &'static str>| {
+                let mut inputs = Vec::new();
+                let updated = memory.update(KEY, strategy, |value| {
+                    inputs.push(number(value));
+                    std::future::ready(edit.clone())
+                });
+                (updated.await.ok().map(|updated| updated.version), inputs)
+            };
+            let expected = [(Some(1), 0), (Some(1), 5), (Some(1), 5), (None, 5), (Some(2), 5), (Some(3), 0)];
+            assert_eq!(
+                join_all(edits.map(update)).await,
+                expected.map(|(version, input)| (version, vec![input]))
+            );
+        });
+    }
+}
+
+#[test]
+fn a_nested_update_does_not_wait_for_its_caller() {
+    run(async |memory, _| {
+        let outer = memory.update(KEY, Adaptive, async |value| {
+            if value.is_none() {
+                quick(memory, Adaptive).await;
+            }
+            increment(value).await
+        });
+        assert_eq!(timeout(ROUND_TRIP * 7, outer).await.unwrap().unwrap().version, 2);
+    });
+}
+
+#[test]
+fn a_function_that_hangs_delays_others_for_one_second_in_all() {
+    run(async |memory, _| {
+        let others = async {
+            for strategy in [Adaptive, Optimistic, Locked] {
+                quick(memory, strategy).await;
+            }
+        };
+        let limit = SECOND + ROUND_TRIP * 10;
+        let (hung, others) =
+            join(timeout(limit, slow(memory, Adaptive, SECOND * 60)), timeout(limit, others)).await;
+        assert!(hung.is_err() && others.is_ok());
+    });
+}
+
+#[test]
+fn slow_functions_that_write_nothing_run_side_by_side_after_a_second() {
+    run(async |memory, _| {
+        let look = |_| {
+            memory.update(KEY, Adaptive, |_| after(SECOND / 2, async { Ok::<_, Infallible>(Edit::Keep) }))
+        };
+        assert!(timeout(SECOND * 2, join_all((0..100).map(look))).await.unwrap().iter().all(Result::is_ok));
+    });
+}
+
+#[test]
+fn the_lock_timeout_includes_the_time_in_the_queue() {
+    for limit in [SECOND / 2, SECOND * 3] {
+        run(async move |memory, other| {
+            let (_held, memory) =
+                (other.locks().unwrap().acquire(KEY).await, memory.clone().lock_timeout(limit));
+            let all = join_all((0..5).map(|_| memory.update(KEY, Locked, increment)));
+            for result in timeout(limit + ROUND_TRIP * 10, all).await.unwrap() {
+                let Err(UpdateError::Acquire(AcquireError::Contended { waited, .. })) = result else {
+                    panic!("{result:?}")
+                };
+                assert!(waited >= limit, "{waited:?}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_slow_function_under_an_inherited_lease_reserves_the_key() {
+    run(async |memory, other| {
+        let (_, heir, optimist) = tokio::join!(
+            quick(memory, Locked),
+            slow(memory, Locked, SECOND),
+            after(SECOND / 10, quick(other, Optimistic))
+        );
+        assert_eq!((heir.version, heir.conflicts, optimist.version), (2, 0, 3));
+    });
+}
+
+#[test]
+fn a_conflict_before_that_reservation_uses_up_no_attempt() {
+    run(async |memory, other| {
+        let memory = &memory.clone().max_attempts(1);
+        // It reads just after the first write.
+        let optimist = after(Duration::from_millis(21), quick(other, Optimistic));
+        let (_, heir, optimist) = tokio::join!(quick(memory, Locked), slow(memory, Locked, SECOND), optimist);
+        assert_eq!((optimist.version, heir.version, heir.conflicts), (2, 3, 1));
+    });
+}
+
+#[test]
+fn a_cancelled_holder_ends_its_reservation() {
+    run(async |memory, other| {
+        let hung = memory.update(KEY, Locked, |_| pending::<Result<Edit, Infallible>>());
+        assert!(timeout(SECOND, hung).await.is_err());
+        assert_eq!(timeout(ROUND_TRIP * 3, quick(other, Optimistic)).await.unwrap().version, 1);
+    });
+}
+
+#[test]
+fn a_busy_queue_lets_another_process_in() {
+    let table = [
+        (Locked, Duration::ZERO, Locked, 12),
+        (Locked, SECOND / 10, Locked, 3),
+        (Adaptive, Duration::ZERO, Adaptive, 24),
+        (Adaptive, Duration::ZERO, Optimistic, 600),
+    ];
+    for (busy, work, strategy, most) in table {
+        run(async move |memory, other| {
+            let (done, is_over) = (Cell::new(0), Cell::new(false));
+            let task = async |_| {
+                while !is_over.get() {
+                    slow(memory, busy, work).await;
+                    done.set(done.get() + 1);
+                }
+            };
+            let visitor = async {
+                for _ in 0..3 {
+                    sleep(SECOND / 3).await;
+                    let before = done.get();
+                    quick(other, strategy).await;
+                    // Entering the wait list takes four round trips.
+                    let passed = done.get() - before;
+                    assert!(passed <= most + 4, "{passed} {busy} updates passed a {strategy} one");
+                }
+                is_over.set(true);
+            };
+            join(join_all((0..10).map(task)), visitor).await;
+        });
+    }
+}

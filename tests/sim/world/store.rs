@@ -1,0 +1,151 @@
+//! A store for `SharedMemory`: the executable specification of one key, behind a link that delays and loses
+//! messages. A request that was sent arrives even if its caller is cancelled.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use redfence::DistributedLock;
+use redfence::memory::{
+    Action, BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Operation, Put, Read,
+    SharedMemory, Store, StoreError, Written,
+};
+use redfence_proto::memory as reference;
+use redfence_proto::memory::fencing::{LockToken, Reading, Refusal};
+
+use super::clock::WorkerClock;
+use super::worker::Dice;
+
+/// Clones are the same store.
+#[derive(Clone, Debug)]
+pub(crate) struct RemoteStore {
+    state: Arc<Mutex<State>>,
+    /// The time that a message takes.
+    latency: Duration,
+    operations: Arc<AtomicU64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    key: reference::Guarded<Vec<u8>>,
+    /// The value of each version, from 1.
+    pub(crate) history: Vec<Option<Vec<u8>>>,
+    /// The share of requests that get no reply. They arrive late.
+    pub(crate) loss: f64,
+    dice: fastrand::Rng,
+}
+
+impl RemoteStore {
+    pub(crate) fn new(latency: Duration, seed: u64) -> Self {
+        let (key, history, dice) = (Default::default(), Vec::new(), fastrand::Rng::with_seed(seed));
+        let state = Arc::new(Mutex::new(State { key, history, loss: 0.0, dice }));
+        Self { state, latency, operations: Arc::default() }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic")
+    }
+
+    /// The memory of one process.
+    pub(crate) fn memory(&self, locks: &DistributedLock, clock: &Arc<WorkerClock>) -> SharedMemory {
+        let dice = Dice::new(&self.operations, self.state().dice.u64(..));
+        SharedMemory::new(self.clone()).with_locks(locks.clone()).clock(clock.clone()).entropy(Arc::new(dice))
+    }
+
+    async fn request<T: Send + 'static>(
+        &self,
+        serve: impl FnOnce(&mut State, i64) -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let delay = {
+            let state = &mut *self.state();
+            (state.dice.f64() < state.loss).then(|| self.latency * state.dice.u32(1..40))
+        };
+        let store = self.clone();
+        let served = tokio::spawn(async move {
+            tokio::time::sleep(delay.unwrap_or(store.latency)).await;
+            serve(&mut store.state(), micros(turmoil::sim_elapsed().expect("a simulated host")))
+        });
+        tokio::time::sleep(self.latency * 2).await;
+        match delay {
+            Some(_) => Err(StoreError::Unknown { store: "simulated".to_owned(), source: "no reply".into() }),
+            None => Ok(served.await.expect("no panic")),
+        }
+    }
+}
+
+fn micros(span: Duration) -> i64 {
+    span.as_micros().try_into().expect("a short run")
+}
+
+#[async_trait::async_trait]
+impl Store for RemoteStore {
+    fn capabilities(&self) -> Capabilities {
+        redfence::memory::InProcessStore::default().capabilities()
+    }
+
+    async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
+        let fence = options.fence.map(|fence| LockToken::unnamed(fence.token));
+        let reading = options.reserve.map(micros).map_or(Reading::Plain, Reading::Reserving);
+        Ok(
+            match self
+                .request(move |state, now| reference::fetch(&mut state.key, fence, reading, now))
+                .await?
+            {
+                Read::Value { value, version } => {
+                    Read::Value { value: Entry::new(key, value, version), version }
+                }
+                Read::Missing { version } => Read::Missing { version },
+                Read::Fenced { seen } => Read::Fenced { seen },
+            },
+        )
+    }
+
+    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
+        let &[Put { action, expected, fence, yields, .. }] = puts else { unreachable!("one key") };
+        let fence = fence.map(|fence| LockToken::unnamed(fence.token));
+        let value = if let Action::Set(value) = action { Some(value.to_vec()) } else { None };
+        let commit = move |State { key, history, .. }: &mut State, now| {
+            let edit = value.clone().map_or(reference::Edit::Remove, reference::Edit::Set);
+            match reference::commit(
+                vec![reference::Put { key, edit, fence, expected, yields }],
+                operation,
+                now,
+            ) {
+                Ok(reference::Commit { versions, replayed }) => {
+                    history.extend((!replayed).then_some(value));
+                    Committed::Applied { versions, replayed, receipt: Vec::new() }
+                }
+                Err((index, Refusal::Fenced(seen))) => Committed::Fenced { index, seen },
+                Err((index, Refusal::Reserved)) => Committed::Reserved { index },
+                Err((index, Refusal::Conflict)) => {
+                    Committed::Conflict { index, version: key.version(), value: key.value().cloned() }
+                }
+            }
+        };
+        self.request(commit).await
+    }
+
+    async fn read(&self, _: &str, _: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
+        unreachable!("an update fetches")
+    }
+
+    async fn write(&self, _: &str, _: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
+        unreachable!("an update commits")
+    }
+
+    async fn keys(&self, _: &str, _: Option<&str>, _: usize) -> Result<Vec<String>, StoreError> {
+        unreachable!("no part of an update")
+    }
+
+    async fn forget(&self, _: &str) -> Result<(), StoreError> {
+        unreachable!("no part of an update")
+    }
+
+    async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
+        unreachable!("no part of an update")
+    }
+
+    async fn change_backend(&self, _: &BackendId, _: &BackendId) -> Result<(), StoreError> {
+        unreachable!("no part of an update")
+    }
+}
