@@ -131,11 +131,11 @@ impl Session {
             (true, None) => return Err(Refusal::new("rejected", "reserve needs a lock_id.")),
             (true, Some(id)) => {
                 let lease = self.lease(id)?;
-                let held = move || std::future::ready(lease.is_held());
+                let lost = async move { _ = lease.lost().await };
                 self.service
                     .writer(&self.client, &wanted.key)?
                     .under(claimed.as_ref())
-                    .reserve(options, held)
+                    .reserve(options, lost)
                     .await
             }
         };

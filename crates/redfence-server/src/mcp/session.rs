@@ -178,7 +178,9 @@ impl Session {
     /// Gives one lock back.
     pub(super) async fn release(&self, id: &str) -> Result<&'static str, Refusal> {
         let handle = self.held().remove(id).ok_or_else(not_held)?;
-        match self.service.leases.release(&handle.held).await {
+        let outcome = self.service.leases.release(&handle.held).await;
+        self.service.reservations.release(self.service.fence_of(&handle.held)).await;
+        match outcome {
             ReleaseOutcome::Released => Ok("released"),
             ReleaseOutcome::NotHeld => Err(not_held()),
             _ => Ok("too few nodes answered: the lock expires in a few seconds"),

@@ -51,6 +51,7 @@ pub(crate) struct ProblemDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) seen: Option<u64>,
     /// `lost`: why the lock or the claim is lost. `fenced`: `tokens_behind` if the lease is still held.
+    /// `conflict`: `reserved` if a lock holder is updating the value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
     /// `conflict`, `missing`: the current version.

@@ -37,7 +37,7 @@ pub(crate) struct Service {
     pub(crate) locks: DistributedLock,
     pub(crate) memory: SharedMemory,
     pub(crate) embedder: Option<embedder::Embedder>,
-    reservations: Arc<reservations::Reservations>,
+    pub(crate) reservations: Arc<reservations::Reservations>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) workers: Workers,
     /// One permit for each held or pending lease.
@@ -72,6 +72,7 @@ impl Service {
     /// Drops the store before the process can exit, so that SQLite checkpoints its log.
     pub(crate) async fn close(self: Arc<Self>) {
         self.stop.cancel();
+        self.reservations.drain().await;
         let unshared = async {
             while Arc::strong_count(&self) > 1 {
                 tokio::time::sleep(Duration::from_millis(2)).await;

@@ -3,11 +3,13 @@
 //! A reservation only saves work: if it lapses, the holder's write can meet a conflict.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redfence::memory::{Entry, Fence, Fetch, Read, StoreError};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 use super::memory::public;
 use super::write::Writer;
@@ -15,8 +17,11 @@ use super::write::Writer;
 /// How long a reservation outlives a killed server.
 const TTL: Duration = Duration::from_secs(10);
 
-/// How often the lease is checked and the reservation renewed.
+/// How often a reservation is renewed.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a release or a shutdown waits for the store to clear reservations.
+const CLEAR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Further reservations last for one [`TTL`].
 const MAX_RENEWED: usize = 1_000;
@@ -28,63 +33,110 @@ fn id(key: &str, fence: &Fence) -> Id {
     (key.to_owned(), fence.clone(), fence.lock().map(str::to_owned))
 }
 
-/// The renewal tasks. Removing or replacing an entry stops its task.
+/// Controls the task that renews one reservation.
+struct Renewal {
+    /// Stops the task and leaves the store as it is.
+    _stop: DropGuard,
+    /// Makes the task clear the reservation. Only the task does so, or a renewal could overtake it.
+    clear: CancellationToken,
+    finished: CancellationToken,
+}
+
+/// The reservations that this server renews.
 #[derive(Default)]
-pub(super) struct Reservations(Mutex<HashMap<Id, DropGuard>>);
+pub(crate) struct Reservations {
+    renewals: Mutex<HashMap<Id, Renewal>>,
+    tasks: TaskTracker,
+}
 
 impl Reservations {
+    /// Stops renewing a reservation.
     pub(super) fn end(&self, key: &str, fence: &Fence) {
-        self.tasks().remove(&id(key, fence));
+        self.renewals().remove(&id(key, fence));
     }
 
-    fn begin(&self, key: &str, fence: &Fence, shutdown: &CancellationToken) -> Option<CancellationToken> {
-        let mut tasks = self.tasks();
-        let stop = (tasks.len() < MAX_RENEWED).then(|| shutdown.child_token())?;
-        tasks.insert(id(key, fence), stop.clone().drop_guard());
-        Some(stop)
+    /// Clears the reservations of a released lease.
+    pub(crate) async fn release(&self, fence: Option<Fence>) {
+        let Some(fence) = fence else { return };
+        let mut pending = Vec::new();
+        for ((_, holder, _), renewal) in self.renewals().iter() {
+            if *holder == fence && holder.lock() == fence.lock() {
+                renewal.clear.cancel();
+                pending.push(renewal.finished.clone());
+            }
+        }
+        let cleared = async {
+            for finished in pending {
+                finished.cancelled().await;
+            }
+        };
+        let _ = tokio::time::timeout(CLEAR_TIMEOUT, cleared).await;
     }
 
-    fn tasks(&self) -> MutexGuard<'_, HashMap<Id, DropGuard>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Waits until the shutdown has cleared all reservations.
+    pub(super) async fn drain(&self) {
+        self.tasks.close();
+        let _ = tokio::time::timeout(CLEAR_TIMEOUT, self.tasks.wait()).await;
+    }
+
+    /// Returns false if there are too many.
+    fn begin(&self, key: &str, fence: &Fence, renewal: Renewal) -> bool {
+        let mut renewals = self.renewals();
+        let has_room = renewals.len() < MAX_RENEWED;
+        if has_room {
+            renewals.insert(id(key, fence), renewal);
+        }
+        has_room
+    }
+
+    fn renewals(&self) -> MutexGuard<'_, HashMap<Id, Renewal>> {
+        self.renewals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Writer<'_> {
-    /// Reads the key, and reserves it until it is written or `held` returns false. The caller checks
-    /// the right to read.
-    pub(crate) async fn reserve<F>(
+    /// Reads the key, and reserves it until it is written, the lease is released or `lost`, or the server
+    /// stops. The caller checks the right to read.
+    pub(crate) async fn reserve(
         &self,
         options: Fetch<'_>,
-        held: impl Fn() -> F + Send + Sync + 'static,
-    ) -> Result<Read<Entry>, StoreError>
-    where
-        F: Future<Output = bool> + Send,
-    {
+        lost: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<Read<Entry>, StoreError> {
         let key = public(self.key)?.to_owned();
         // A classic lock has no token to reserve with.
         let Some(fence) = options.fence.cloned() else { return self.store().fetch(&key, options).await };
         let read = self.store().fetch(&key, options.reserving(TTL)).await?;
         let (base, all) = (version(&read), Arc::clone(&self.service.reservations));
-        let Some(stop) = base.and_then(|_| all.begin(&key, &fence, &self.service.stop)) else {
+        let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
+        let clear = self.service.stop.child_token();
+        let renewal =
+            Renewal { _stop: stop.clone().drop_guard(), clear: clear.clone(), finished: finished.clone() };
+        if base.is_none() || !all.begin(&key, &fence, renewal) {
             return Ok(read);
-        };
+        }
         let (store, clock) = (Arc::clone(self.service.memory.store()), Arc::clone(&self.service.clock));
-        tokio::spawn(async move {
+        self.service.reservations.tasks.spawn(async move {
+            let _finished = finished.drop_guard();
+            let mut lost = pin!(lost);
             let reserve = |ttl| store.fetch(&key, Fetch::default().under(&fence).renewing(ttl));
             loop {
-                if stop.run_until_cancelled(clock.sleep(INTERVAL)).await.is_none() {
-                    return;
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    () = clear.cancelled() => break,
+                    () = &mut lost => break,
+                    () = clock.sleep(INTERVAL) => {}
                 }
                 // The holder may have written meanwhile, also through another server.
-                if !held().await || reserve(TTL).await.is_ok_and(|read| version(&read) != base) {
+                if reserve(TTL).await.is_ok_and(|read| version(&read) != base) {
                     break;
                 }
             }
+            // If this fails, the reservation expires.
+            let _ = reserve(Duration::ZERO).await;
             if !stop.is_cancelled() {
                 all.end(&key, &fence);
             }
-            // If this fails, the reservation expires.
-            let _ = reserve(Duration::ZERO).await;
         });
         Ok(read)
     }

@@ -52,6 +52,8 @@ pub(crate) struct Write<'a> {
     idempotency: Idempotency,
     condition: Condition,
     pub(crate) content: Content<'a>,
+    /// Shortens the wait for a reserved key.
+    pub(crate) wait: Option<Duration>,
 }
 
 /// The result of a write, as far as the client may see it.
@@ -90,6 +92,7 @@ impl<'a> Write<'a> {
             idempotency: Idempotency::new(name, request).attempt(lease.unwrap_or_default()),
             condition,
             content,
+            wait: None,
         }
     }
 
@@ -139,6 +142,7 @@ impl<'a> Writer<'a> {
         let mut put = write.put(public(self.key)?, fence);
         let clock = &self.service.clock;
         let (begun, mut pause) = (clock.now(), FIRST_PAUSE);
+        let patience = write.wait.map_or(PATIENCE, |wait| wait.min(PATIENCE));
         let written = loop {
             let written = write.idempotency.commit(self.store(), put).await?;
             match (&written, write.condition) {
@@ -151,8 +155,8 @@ impl<'a> Writer<'a> {
                 {
                     break written;
                 }
-                (KeyedWrite::Reserved, _) if clock.now().since(begun) < PATIENCE => {
-                    clock.sleep(pause).await;
+                (KeyedWrite::Reserved, _) if clock.now().since(begun) < patience => {
+                    clock.sleep(pause.min(patience.saturating_sub(clock.now().since(begun)))).await;
                     pause = MAX_PAUSE.min(pause * 2);
                 }
                 (KeyedWrite::Conflict { .. } | KeyedWrite::Reserved, _) => {

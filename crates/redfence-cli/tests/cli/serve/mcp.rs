@@ -76,7 +76,7 @@ impl<'a> Session<'a> {
             .take()
     }
 
-    fn acquire(&self, resource: &str) -> Value {
+    pub(super) fn acquire(&self, resource: &str) -> Value {
         self.tool("lock_acquire", &json!({ "resource": resource, "purpose": "planning", "wait_s": 20 }))
     }
 

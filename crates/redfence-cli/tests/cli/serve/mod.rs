@@ -15,6 +15,7 @@ mod portable;
 mod primitives;
 mod recipes;
 mod reload;
+mod reservations;
 mod results;
 mod rights;
 

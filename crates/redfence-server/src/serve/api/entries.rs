@@ -145,6 +145,7 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D
         ("if-none-match" = Option<String>, Header, description = "`*` writes only if there is no value"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
+        ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),

@@ -281,7 +281,11 @@ pub(super) async fn release(State(daemon): Shared, client: Client, Path(id): Pat
             return claims::release(&daemon, &client, claim).await;
         }
         match daemon.find(&id, &client, Lookup::Unverified).await {
-            Ok(lease) => lease.release().await,
+            Ok(lease) => {
+                let outcome = lease.release().await;
+                daemon.reservations.release(lease.fence()).await;
+                outcome
+            }
             Err(ExtendError::Lost(_)) => ReleaseOutcome::NotHeld,
             Err(_) => ReleaseOutcome::Unknown,
         }

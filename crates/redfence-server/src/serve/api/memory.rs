@@ -1,6 +1,7 @@
 //! Shared memory: values with versions, read and written under the token of a lease.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
@@ -30,6 +31,12 @@ const RETENTION: &str = "redfence-idempotency-ms";
 
 /// On a read under a lease, makes optimistic writers wait.
 const RESERVE: &str = "redfence-reserve";
+
+/// On a conditional write, shortens the wait for a reserved key.
+const WAIT: &str = "redfence-wait-ms";
+
+/// How often the lease behind a reservation is checked.
+const LEASE_POLL: Duration = Duration::from_secs(1);
 
 /// The `reason` of `lost` for a claim that is no longer the latest of its task.
 pub(super) const STALE: &str = "stale";
@@ -85,6 +92,7 @@ pub(super) async fn read(
         ("if-none-match" = Option<String>, Header, description = "`*` writes only if there is no value"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
+        ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -109,6 +117,7 @@ pub(super) async fn write(
         ("if-match" = Option<String>, Header, description = "Delete only if this version is current"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
+        ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
     ), responses(
     (status = 200, description = "The value was deleted", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -141,17 +150,8 @@ pub(super) async fn fetch(
     let read = match single(headers, RESERVE)? {
         None | Some(b"false") => reader.under(claimed.as_ref()).read(options).await,
         Some(b"true") if headers.contains_key(LEASE) => {
-            let request = (Arc::clone(daemon), client.clone(), headers.clone());
-            let held = move || {
-                let (daemon, client, headers) = request.clone();
-                async move {
-                    !daemon
-                        .fence(&client, &headers)
-                        .await
-                        .is_err_and(|why| why.into_response().status() == StatusCode::GONE)
-                }
-            };
-            daemon.writer(client, key)?.under(claimed.as_ref()).reserve(options, held).await
+            let lost = Box::pin(lease_lost(Arc::clone(daemon), client.clone(), headers.clone()));
+            daemon.writer(client, key)?.under(claimed.as_ref()).reserve(options, lost).await
         }
         Some(_) => return Err(Problem::invalid("Redfence-Reserve: use true, together with Redfence-Lease")),
     };
@@ -165,6 +165,25 @@ pub(super) async fn fetch(
     }
 }
 
+/// Completes when the request's lease has expired, or was released through any server.
+async fn lease_lost(daemon: Arc<Daemon>, client: Client, headers: HeaderMap) {
+    loop {
+        daemon.clock.sleep(LEASE_POLL).await;
+        let fence = daemon.fence(&client, &headers).await;
+        if fence.is_err_and(|why| why.into_response().status() == StatusCode::GONE) {
+            return;
+        }
+    }
+}
+
+fn requested_wait(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
+    let Some(text) = single(headers, WAIT)? else { return Ok(None) };
+    match String::from_utf8_lossy(text).parse() {
+        Ok(wait_ms) => Ok(Some(Duration::from_millis(wait_ms))),
+        Err(_) => Err(Problem::invalid("Redfence-Wait-Ms: use a whole number of milliseconds")),
+    }
+}
+
 pub(super) async fn change(
     daemon: &Daemon,
     client: &Client,
@@ -175,7 +194,8 @@ pub(super) async fn change(
     let claimed = daemon.claimed(client, headers)?;
     let writer = daemon.writer(client, key)?.under(claimed.as_ref());
     let name = idempotency_key(headers)?.map_or_else(|| new_name().into_bytes(), <[u8]>::to_vec);
-    let write = Write::new(&name, single(headers, LEASE)?, conditions::of_write(headers)?, content);
+    let mut write = Write::new(&name, single(headers, LEASE)?, conditions::of_write(headers)?, content);
+    write.wait = requested_wait(headers)?;
     let answered = match daemon.fence(client, headers).await.map_err(Problem::into_response) {
         Ok(fence) => match writer.write(&write, fence.as_ref()).await {
             Ok(Outcome::Fenced { seen }) => {
@@ -218,6 +238,7 @@ fn answer(outcome: Outcome) -> Response {
             };
             Problem::new(StatusCode::PRECONDITION_FAILED, "conflict", detail).with(|document| {
                 (document.version, document.value) = (Some(version), value.map(Blob::from));
+                document.reason = reserved.then(|| "reserved".to_owned());
             })
         }
         Outcome::Fenced { seen } => fenced(seen),
