@@ -18,6 +18,7 @@ RULES = [
     (r"\bawait ", ""),
     (r"\bAsync(?=[A-Z])", ""),
     (r"\benter_async_context\b", "enter_context"),
+    (r"\basynccontextmanager\b", "contextmanager"),
     (r"\baclose\b", "close"),
     (r"\b__a(enter|exit)__\b", r"__\1__"),
     (r"from \.entering import enterable\n| *@enterable\n", ""),

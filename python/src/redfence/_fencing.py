@@ -28,6 +28,12 @@ def has_lock(leases: Leases | None) -> bool:
     return any(lease._locks for lease in each(leases))
 
 
+def lock_name(key: str | bytes) -> str:
+    """The lock that guards updates of a key. Lock names that begin with `redfence:` are reserved."""
+    name = key.decode(errors="replace") if isinstance(key, bytes) else key
+    return f"memory:{name}" if name.startswith("redfence:") else name
+
+
 @contextmanager
 def under(leases: Leases | None, *, writing: bool = False) -> Iterator[dict[str, str]]:
     """Surrounds one request, and yields its headers."""

@@ -4,25 +4,27 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from .. import _outcomes
-from .._blocks import current_worker
 from .._entries import Embedding, Vector, attributes, encoded, vector
-from .._fencing import Leases, each, has_lock, under
-from ..errors import Conflict, LeaseLost, NotJSON, Rejected, Unavailable, Unknown, from_blob, to_blob
-from .settled import settled
+from .._fencing import Leases, has_lock, lock_name, under
+from .._patience import DefaultWait
+from ..errors import NotJSON, Rejected, from_blob, to_blob
+from .contention import make_way
 from .transport import AsyncTransport, path
+from .updating import AsyncUpdate
 
 if TYPE_CHECKING:
     from .client import AsyncClient
 
 T = TypeVar("T")
 
-# No key reaches this version, so a write that expects it changes nothing.
-_UNREACHABLE = 2**63 - 1
+# The server waits no longer than this for a reserved key.
+_SERVER_WAIT = 5.0
 
 log = logging.getLogger("redfence")
 
@@ -115,23 +117,40 @@ class AsyncMemory(Generic[T]):
         a write with `expected` keeps the current ones, and any other write clears them. `[]` and `math.inf` always
         clear them. Repeating a write with its `idempotency_key` within 10 minutes returns the first result.
         """
+        target, body = self._request(key, value, embedding, ttl)
+        return await self._change("PUT", key, target, expected, lease, idempotency_key, **body)
+
+    def _request(
+        self, key: str, value: T, embedding: Embedding | None, ttl: float | None
+    ) -> tuple[str, dict[str, Any]]:
         content = self._dump(value)
         if more := attributes(embedding, ttl):
-            body = {"value": to_blob(content), **more}
-            return await self._change("PUT", path("entries", key), expected, lease, idempotency_key, json=body)
-        return await self._change("PUT", path("memory", key), expected, lease, idempotency_key, content=content)
+            return path("entries", key), {"json": {"value": to_blob(content), **more}}
+        return path("memory", key), {"content": content}
 
     async def remove(
         self, key: str, *, expected: int | None = None, lease: Leases | None = None, idempotency_key: str | None = None
     ) -> int:
         """Removes a value, under the same conditions. The version goes on counting."""
-        return await self._change("DELETE", path("memory", key), expected, lease, idempotency_key)
+        return await self._change("DELETE", key, path("memory", key), expected, lease, idempotency_key)
 
     async def _change(
-        self, method: str, target: str, expected: int | None, lease: Leases | None, key: str | None, **body: Any
+        self,
+        method: str,
+        key: str,
+        target: str,
+        expected: int | None,
+        lease: Leases | None,
+        idempotency_key: str | None,
+        wait: float = math.inf,
+        **body: Any,
     ) -> int:
-        mutation = _outcomes.write(key, expected)
+        mutation = _outcomes.write(idempotency_key, expected)
+        if expected is not None and not has_lock(lease):
+            await make_way(self._transport, lock_name(key))
         with under(lease, writing=True) as headers:
+            if wait < _SERVER_WAIT:
+                headers["redfence-wait-ms"] = str(math.ceil(wait * 1000))
             if expected is not None:
                 headers["if-match"] = f'"{expected}"'
             answer = await self._transport.call_again(method, target, mutation=mutation, headers=headers, **body)
@@ -156,43 +175,20 @@ class AsyncMemory(Generic[T]):
         pass its `lease`. `embed` computes the embedding of the new value; without it or `ttl`, the current one is kept.
         With a claim as `lease`, the update is refused once the claim has ended, and `lock` still takes the lock.
 
+        Without `lock`, a client's updates of a key take turns. After three conflicts an update takes the lock if it
+        can, and otherwise backs off. It waits for a locked update without a limit, unless you pass `wait`: it then
+        raises `Busy` after that many seconds.
+
         After `Unknown` the update may have been applied. After any other `RedfenceError` this call did not apply it.
 
         `idempotency_key` makes the call safe to repeat for 10 minutes, from any process. If a write of `key` has used
         it, `change` is not applied again, and the result is the current value, which later writes may have changed or
         removed. Such a call takes the lock if a holder keeps it waiting.
         """
+        return await AsyncUpdate(self, key, change, wait, lease, embed, ttl, idempotency_key).run(lock)
 
-        async def attempts(lease: Leases | None) -> T:
-            refused = None
-            while True:
-                item = await self._read_for_update(key, lease)
-                # Checked after the read, so that `change` never sees its own result.
-                if idempotency_key is not None and await self._is_used(key, idempotency_key):
-                    return cast(T, await self.get(key))
-                if idempotency_key is not None and not has_lock(lease) and item.version == refused:
-                    # The key was reserved. The server refuses the same request from then on, except under a lease.
-                    return await self._locked(key, wait, lease, attempts)
-                value = await settled(change(item.value))
-                if await self._replace(item, value, lease, embed, ttl, idempotency_key):
-                    return value
-                refused = item.version
-
-        return await self._locked(key, wait, lease, attempts) if lock and not has_lock(lease) else await attempts(lease)
-
-    async def _is_used(self, key: str, idempotency_key: str) -> bool:
-        """Whether a write of `key` was applied under this idempotency key. A refusal does not use it up."""
-        headers = {"if-match": f'"{_UNREACHABLE}"', "idempotency-key": _outcomes.checked(idempotency_key)}
-        try:
-            await self._transport.call_again("DELETE", path("memory", key), headers=headers)
-        except Conflict:
-            return False
-        except Unknown as error:
-            raise Unavailable(str(error), error.problem) from error
-        except Rejected as error:
-            if not _outcomes.is_reuse(error):
-                raise
-        return True
+    # The default still equals 60, but can be told from an explicit `wait=60`.
+    cast(Any, update).__kwdefaults__["wait"] = DefaultWait(60)
 
     async def get_or_fill(
         self,
@@ -208,65 +204,12 @@ class AsyncMemory(Generic[T]):
 
         Of all who miss it at the same time one fills, and the others wait for it. See `update` for the options.
         """
-
-        async def attempts(lease: Leases | None) -> T:
-            # No write follows if the value exists, so this read must not reserve the key.
-            item = await self.read(key, lease=lease)
-            if not item.exists:
-                value = await settled(fill())
-                while not item.exists:
-                    if await self._replace(item, value, lease, embed, ttl):
-                        return value
-                    item = await self.read(key, lease=lease)
-            return cast(T, item.value)
-
-        if has_lock(lease):
-            return await attempts(lease)
-        there = await self.read(key, lease=lease)
-        return cast(T, there.value) if there.exists else await self._locked(key, wait, lease, attempts)
-
-    async def _read_for_update(self, key: str, lease: Leases | None) -> AsyncItem[T]:
-        """Under a lock, this makes optimistic writers wait for the write that follows."""
-        with under(lease) as headers:
-            return await self._read(key, {**headers, "redfence-reserve": "true"} if has_lock(lease) else headers)
-
-    async def _replace(
-        self,
-        item: AsyncItem[T],
-        value: T,
-        lease: Leases | None,
-        embed: Callable[[T], Any] | None,
-        ttl: float | None,
-        idempotency_key: str | None = None,
-    ) -> bool:
-        embedding = None if embed is None else await settled(embed(value))
-        options: dict[str, Any] = {"embedding": embedding, "ttl": ttl, "idempotency_key": idempotency_key}
-        try:
-            await self.write(item.key, value, expected=item.version, lease=lease, **options)
-        except (Conflict, Rejected) as error:
-            if isinstance(error, Conflict) or _outcomes.is_reuse(error):
-                return False
-            raise
-        return True
-
-    async def _locked(
-        self, key: str, wait: float | None, claim: Leases | None, work: Callable[[Leases], T | Awaitable[T]]
-    ) -> T:
-        # Lock names with this prefix are reserved.
-        key = f"memory:{key}" if key.startswith("redfence:") else key
-        for held in self._transport.heartbeats.get().tenures.copy():
-            if held.resource == key and held.in_generator is False and held.worker() is current_worker():
-                raise Rejected(f"the caller already holds the lock on {key!r} and would wait for itself; pass lease=")
-        results: list[T] = []
-        try:
-            async with self._client.lock(key, wait=wait) as lease:
-                result = await settled(work((lease, *each(claim))))
-                results.append(result)
-        except LeaseLost:
-            # A write that the store accepted counts, even if the lock was lost afterwards.
-            if not results:
-                raise
-        return results[0]
+        if not has_lock(lease):
+            there = await self.read(key, lease=lease)
+            if there.exists:
+                return cast(T, there.value)
+        filling = AsyncUpdate(self, key, lambda _: fill(), wait, lease, embed, ttl, only_if_missing=True)
+        return await filling.run(lock=True)
 
     async def query(
         self,

@@ -8,12 +8,14 @@ from json import JSONEncoder
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from .._adaptive import Phases
 from .._deadline import now
 from .._endpoint import Endpoint
 from .._exchange import TIMEOUT, Exchange, Response
 from .._fork import PerProcess
 from .._heartbeats import Heartbeats
 from .._outcomes import Mutation
+from .._turns import Turns
 from ..errors import RedfenceError, Rejected, Unavailable, Unknown, _is_transient
 from .queues import slot
 from .waiting import complete, sleep
@@ -44,6 +46,8 @@ class AsyncTransport:
     def __init__(self, url: str | None, token: str | None, verify: Any) -> None:
         self.endpoint = Endpoint(url, token, verify)
         self.heartbeats = PerProcess(partial(Heartbeats, self.endpoint))
+        self.turns = PerProcess(Turns)
+        self.phases = PerProcess(Phases)
         self.url = self.endpoint.url
         self.token = self.endpoint.token
         self.verify = verify

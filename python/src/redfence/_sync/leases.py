@@ -19,6 +19,7 @@ from .._nesting import Nesting
 from .._tenure import VOLUNTARY, Tenure, lease_path
 from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_transient
 from .acquiring import request
+from .contention import make_way
 from .queues import turn
 from .transport import RETRY_FOR
 from .waiting import Block, Waitable, sleep
@@ -185,6 +186,8 @@ def _acquired(
     """One lease for each of `names`. If the caller is interrupted, it has none."""
     leases: list[Lease] = []
     answer = None
+    for name in names:
+        make_way(client.transport, name.resource)
     wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
     for name in names if wait != 0 else ():
         name.warn()

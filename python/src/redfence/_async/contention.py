@@ -1,0 +1,164 @@
+"""Keeps other writers out of an update's way, when its caller has not asked for a lock."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING
+
+from .._adaptive import PERSIST
+from .._fencing import lock_name
+from .._patience import Patience
+from .._turns import Turn
+from ..errors import AlreadyHeld, Busy, RedfenceError
+from .transport import AsyncTransport, path
+from .waiting import BLOCKING, AsyncSignal
+
+if TYPE_CHECKING:
+    from .client import AsyncClient
+    from .leases import AsyncLease
+
+# Tells waiters that the holder is an update with a maximum hold. Clients of all versions must agree on it.
+NOTE = "contended update"
+
+# The maximum hold ends a deadlock between a function and another writer. It is this many times the longest
+# attempt without the lock, and at least MIN_HOLD seconds, which is less than the default wait for a lock.
+HOLD_FACTOR = 4
+MIN_HOLD = 30.0
+
+# The bounds of one wait for the lock, in seconds.
+MIN_WAIT = 1.0
+MAX_WAIT = 30.0
+
+# How often to wait for holders that are not known to be updates, while the lock may be changing hands.
+MAX_DOUBTS = 4
+
+log = logging.getLogger("redfence")
+
+
+class AsyncContention:
+    """One update's turn and its optional lock. No outcome depends on either."""
+
+    def __init__(self, client: AsyncClient, key: str, turn: Turn, patience: Patience) -> None:
+        self._client = client
+        self._name = lock_name(key)
+        self._phases = client.transport.phases.get()
+        self._patience = patience
+        self._conflicts = 0
+        self._longest = 0.0
+        self._calm = True
+        self._began_locked = False
+        self.turn = turn
+        self.lease: AsyncLease | None = None
+
+    def note_conflict(self, seconds: float) -> None:
+        """Records a refused attempt and its duration."""
+        self._calm = False
+        # An attempt with the lock may have been deadlocked, so its duration must not lengthen the next lease.
+        if not self._began_locked:
+            self._conflicts += 1
+            self._longest = max(self._longest, seconds)
+
+    async def prepare(self, insist: bool) -> RedfenceError | None:
+        """Takes the lock if the rule or `insist` calls for it. Returns the error if that failed."""
+        if self.lease is not None and not self.lease.held:
+            await self.give_up()
+        self._began_locked = self.lease is not None
+        if self._began_locked:
+            return None
+        if self._conflicts >= PERSIST:
+            self._phases.lock(self._name)
+        elif not insist and not self._phases.is_locked(self._name):
+            return None
+        try:
+            self.turn.lease = self.lease = await self._acquire()
+        except RedfenceError as error:
+            if _is_update(error) and self._patience.left <= 0:
+                raise
+            log.debug("updating without the lock on %r: %s", self._name, error)
+            self._phases.unlock(self._name)
+            self._conflicts = 0
+            return error
+        self._began_locked = True
+        return None
+
+    async def give_up(self) -> None:
+        """Continues without a lease that was lost or refused."""
+        # After a loss, one attempt without the lock measures how long the next lease must last.
+        self._conflicts = 0 if self.lease is not None and self.lease.held else PERSIST - 1
+        self._phases.unlock(self._name)
+        await self._release()
+
+    async def finish(self) -> None:
+        """Ends the update."""
+        if self.lease is not None and self._calm:
+            self._phases.note_calm(self._name)
+        elif self.lease is not None:
+            self._phases.lock(self._name)
+        await self._release()
+
+    async def _release(self) -> None:
+        lease, self.lease, self.turn.lease = self.lease, None, None
+        if lease is not None:
+            await lease.release()
+
+    async def _acquire(self) -> AsyncLease:
+        """Waits for updates and for a queue that moves, but only briefly for a holder that may never release."""
+        span = HOLD_FACTOR * self._longest
+        # The first request does not wait, because a wait would also cover an outage of the nodes.
+        wait, doubts = 0.0, 0
+        since: int | None = None
+        while True:
+            lock = self._client.lock(self._name, wait=wait, note=NOTE, max_hold=max(MIN_HOLD, span))
+            try:
+                with self._patience.waiting():
+                    return await lock.acquire(expire_if_dropped=True)
+            except Busy as busy:
+                self._calm = False
+                doubts = 0 if _is_update(busy) else doubts + 1
+                if isinstance(busy, AlreadyHeld) or doubts > MAX_DOUBTS or self._patience.left <= 0:
+                    raise
+                wait = min(MAX_WAIT, self._patience.left)
+                if doubts:
+                    before, since = since, await self._held_since()
+                    if since is not None and since == before:
+                        raise
+                    if since is None or before is None:
+                        wait = min(wait, max(MIN_WAIT, span))
+
+    async def _held_since(self) -> int | None:
+        """Identifies the current lease. `None` during a hand-over, and for a holder without a label."""
+        answer = await self._client.transport.call("GET", path("locks", self._name))
+        since: int | None = answer.json().get("since_unix_ms")
+        return since
+
+
+def _is_update(error: RedfenceError) -> bool:
+    return isinstance(error, Busy) and (error.holder or "").endswith(f": {NOTE}")
+
+
+@asynccontextmanager
+async def contending(client: AsyncClient, key: str, patience: Patience) -> AsyncIterator[AsyncContention]:
+    """Surrounds an update, which starts after the client's earlier updates of the key."""
+    turns, name, signal = client.transport.turns.get(), lock_name(key), AsyncSignal()
+    nested = turns.held_up(name, BLOCKING)
+    with turns.join(name, signal.set) as turn:
+        while not nested and (delay := min(turn.delay(), patience.left)) > 0:
+            with patience.waiting():
+                await signal.wait(delay)
+        contention = AsyncContention(client, key, turn, patience)
+        try:
+            yield contention
+        finally:
+            await contention.finish()
+
+
+async def make_way(transport: AsyncTransport, name: str) -> None:
+    """Releases the optional lock of an update that waits for the caller, which would otherwise wait for it in turn."""
+    for turn in transport.turns.get().held_up(name, BLOCKING):
+        if (lease := turn.lease) is not None and lease.held:
+            lease._end("released")
+            # If this fails, the lease expires.
+            with suppress(RedfenceError):
+                await transport.call("DELETE", lease._tenure.path)
