@@ -4,7 +4,7 @@
 use redfence::DistributedLock;
 use redfence::memory::recipes::TaskQueue;
 use redfence::memory::{
-    Change, Idempotency, KeyedWrite, Put, Read, RedisStore, SharedMemory, Store, StoreError,
+    Change, Idempotency, KeyedWrite, Put, Read, RedisStore, SharedMemory, Store, StoreError, new_operation,
 };
 
 use crate::case::{Case, applied, at, cases, fence, in_full, passwords, read, refused_for_good, set, write};
@@ -22,6 +22,8 @@ pub(crate) fn cases() -> Vec<Case> {
     &[Kind::Redis] =>
         a_server_out_of_memory_may_be_asked_again,
         a_full_server_accepts_removals,
+        an_update_runs_few_commands,
+        a_denied_command_leaves_no_part_of_a_commit,
         who_may_not_is_told_so,
         a_server_whose_certificate_is_not_trusted_is_told_so,
     ]
@@ -168,10 +170,63 @@ async fn a_full_server_accepts_removals(kind: Kind) {
         );
     }
     for growing in [&[Put::remove("absent")][..], &[Put::remove("kept"), Put::set("new", b"x")]] {
-        let answer = store.commit(growing, redfence::memory::new_operation()).await;
+        let answer = store.commit(growing, new_operation()).await;
         assert!(matches!(answer, Err(StoreError::Unavailable { .. })), "{answer:?}");
     }
     assert_eq!(store.keys("", None, 9).await.expect("keys"), ["kept"]);
+}
+
+async fn an_update_runs_few_commands(_: Kind) {
+    let server = Options::new().in_memory().start();
+    let store = RedisStore::open_within(&server.url(), PREFIX, LONG).await.expect("the store opens");
+    // Returns the number of commands that scripts have run since the previous call.
+    let commands = || {
+        let stats: String = server.ask(&["INFO", "commandstats"]);
+        server.ask::<()>(&["CONFIG", "RESETSTAT"]);
+        let outside = ["client", "config", "evalsha", "hello", "info", "script"];
+        let rows = stats.lines().filter_map(|line| line.strip_prefix("cmdstat_")?.split_once(":calls="));
+        rows.filter(|(name, _)| !outside.iter().any(|other| name.starts_with(other)))
+            .filter_map(|(_, row)| row.split(',').next()?.parse::<u32>().ok())
+            .sum::<u32>()
+    };
+    write(&store, "k", set(b"x", 1)).await;
+    commands();
+
+    assert_eq!(read(&store, "k").await, at(b"x", 1));
+    assert_eq!(commands(), 4);
+    let put = Put::set("k", b"y").keeping();
+    store.commit(&[put.expecting(1)], new_operation()).await.expect("an answer");
+    assert_eq!(commands(), 16);
+    let keyed = Idempotency::new("n", "r").commit(&store, put.expecting(2)).await;
+    assert_eq!(keyed.expect("an answer"), KeyedWrite::Applied { version: 3 });
+    assert_eq!(commands(), 24);
+}
+
+async fn a_denied_command_leaves_no_part_of_a_commit(_: Kind) {
+    let server = Options::new().in_memory().user("app on >secret ~* +@all").start();
+    let (url, fence) = (server.url_as("app", "secret"), fence(1));
+    for command in
+        "del hdel hexists hget hincrby hmget hset hsetnx time zadd zlexcount zrangebylex zrem".split(' ')
+    {
+        let store =
+            RedisStore::open_within(&url, format!("{command}:"), LONG).await.expect("the store opens");
+        for key in ["forgotten", "removed"] {
+            write(&store, key, set(b"x", 1)).await;
+        }
+        let puts = [Put::set("new", b"y").under(&fence), Put::remove("removed"), Put::forget("forgotten")];
+        server.ask::<()>(&["ACL", "SETUSER", "app", &format!("-{command}")]);
+        let committed = store.commit(&puts, new_operation()).await;
+        server.ask::<()>(&["ACL", "SETUSER", "app", "+@all"]);
+
+        let missing = |version| Read::Missing { version };
+        let expected = match committed {
+            Ok(_) => [at(b"y", 1), missing(2), missing(0)],
+            Err(_) => [missing(0), at(b"x", 1), at(b"x", 1)],
+        };
+        for (put, expected) in puts.iter().zip(expected) {
+            assert_eq!(read(&store, put.key).await, expected, "{} without {command}", put.key);
+        }
+    }
 }
 
 async fn who_may_not_is_told_so(kind: Kind) {

@@ -34,7 +34,7 @@ impl Answer {
         self.text()?.parse().ok()
     }
 
-    /// Consumes the fields that the script function `append` writes.
+    /// Consumes the fields of an entry in a reply of `fetch.lua` or `list.lua`.
     pub(super) fn entry(&mut self, key: &str, now: i64) -> Option<Read<Entry>> {
         let head = Head {
             version: self.number()?,

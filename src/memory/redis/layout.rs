@@ -32,9 +32,15 @@ const SCHEMA: i64 = 2;
 /// The most keys that a listing or maintenance script handles, since it blocks the server.
 pub(super) const CHUNK: usize = 1024;
 
+const WRITE: &str = include_str!("scripts/write.lua");
+
 static OPEN: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/open.lua")));
 static MAINTAIN: LazyLock<Script> = LazyLock::new(|| with_history(include_str!("scripts/maintain.lua")));
-pub(super) static FETCH: LazyLock<Script> = LazyLock::new(|| script(include_str!("scripts/fetch.lua")));
+pub(super) static FETCH: LazyLock<Script> = LazyLock::new(|| {
+    // Lua creates its functions on every call, so a read without a fence skips those that write.
+    let (fence, fetch) = (include_str!("scripts/fence.lua"), include_str!("scripts/fetch.lua"));
+    script(&format!("if ARGV[7] then\n{WRITE}{fence}end\n{fetch}"))
+});
 pub(super) static COMMIT: LazyLock<Script> =
     LazyLock::new(|| with_history(include_str!("scripts/commit.lua")));
 pub(super) static LIST: LazyLock<Script> = LazyLock::new(|| script(include_str!("scripts/list.lua")));
@@ -45,7 +51,7 @@ fn script(body: &str) -> Script {
 
 fn with_history(body: &str) -> Script {
     let history = include_str!("scripts/history.lua");
-    script(&format!("local REMEMBERED_FOR = {}\n{history}{body}", micros(REMEMBERED_FOR)))
+    script(&format!("{WRITE}local REMEMBERED_FOR = {}\n{history}{body}", micros(REMEMBERED_FOR)))
 }
 
 /// The field of a value's hash that remembers [`BEFORE_UPGRADE`].

@@ -148,11 +148,11 @@ impl Store for RedisStore {
 
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
         let mut call = self.layout.call(&FETCH);
-        call.arg(checked_key(key)?)
-            .arg(options.embeddings)
-            .arg(optional(options.fence.map(|fence| &fence.backend)));
-        add_fence(&mut call, options.fence);
-        call.arg(optional(options.reserve.map(micros))).arg(options.is_renewal());
+        call.arg(checked_key(key)?).arg(options.embeddings);
+        if let Some(fence) = options.fence {
+            add_fence(call.arg(fence.backend.as_str()), Some(fence));
+            call.arg(optional(options.reserve.map(micros))).arg(options.is_renewal());
+        }
         let effect = if options.fence.is_some() { Effect::Change } else { Effect::None };
         let (tag, answer) = self.layout.run(effect, Duration::ZERO, &call).await?;
         if tag == "fenced" {

@@ -106,13 +106,16 @@ mod tests {
     use crate::proto::waitlist::scripts::{SHOW, WAIT};
 
     /// The scripts of the store. Text only: this room imports no other.
-    const STORE: [&str; 6] = [
+    const STORE: [&str; 9] = [
         include_str!("../../memory/redis/scripts/commit.lua"),
+        include_str!("../../memory/redis/scripts/fence.lua"),
         include_str!("../../memory/redis/scripts/fetch.lua"),
+        include_str!("../../memory/redis/scripts/history.lua"),
         include_str!("../../memory/redis/scripts/list.lua"),
         include_str!("../../memory/redis/scripts/maintain.lua"),
         include_str!("../../memory/redis/scripts/open.lua"),
         include_str!("../../memory/redis/scripts/prelude.lua"),
+        include_str!("../../memory/redis/scripts/write.lua"),
     ];
 
     fn needed_by(need: Need) -> BTreeSet<String> {
@@ -121,9 +124,7 @@ mod tests {
 
     /// The commands that a script calls.
     fn called(script: &str) -> BTreeSet<String> {
-        let calls = script.split("redis.").filter_map(|text| {
-            text.strip_prefix("call('").or_else(|| text.strip_prefix("pcall('"))?.split('\'').next()
-        });
+        let calls = script.split("call('").skip(1).filter_map(|text| text.split('\'').next());
         calls.map(str::to_ascii_lowercase).collect()
     }
 

@@ -2,126 +2,129 @@
 local requests = {}
 
 function requests.ready()
-  redis.call('ZADD', index, 0, '')
-  return reply('ok', redis.call('HGET', record, 'loss'))
+  call('ZADD', index, '0', '')
+  return {writes, 'ok', call('HGET', record, 'loss')}
 end
 
 function requests.backend()
-  return reply('ok', store[4])
+  return {writes, 'ok', stored_backend}
 end
 
 -- Every mark belongs to a generation, so a new generation ends them all.
 function requests.change_backend(from, to)
-  if store[4] == to then return reply('ok') end
-  if store[4] and store[4] ~= from then return reply('other', store[4], from) end
+  if stored_backend == to then return {writes, 'ok'} end
+  if stored_backend and stored_backend ~= from then return {writes, 'other', stored_backend, from} end
   count_write()
-  redis.call('HSET', record, 'backend', to, 'generation', text(generation + 1))
-  return reply('ok')
+  call('HSET', record, 'backend', to, 'generation', text(generation + 1))
+  return {writes, 'ok'}
 end
 
 -- Returns null if too many expired keys would have to be subtracted.
 function requests.count(from, to, prefix)
-  local count, members = redis.call('ZLEXCOUNT', index, from == '' and '(' or '[' .. from, '(' .. to), due(1000)
+  local count = call('ZLEXCOUNT', index, from == '' and '(' or '[' .. from, '(' .. to)
+  local members = due(deadlines, '1000')
   for _, member in ipairs(members) do
     local key = string.sub(member, 17)
     local hidden = #prefix < #RESERVED and string.sub(key, 1, #RESERVED) == RESERVED
-    if not hidden and string.sub(key, 1, #prefix) == prefix and expired(load(key)) then count = count - 1 end
+    if not hidden and string.sub(key, 1, #prefix) == prefix and load(key).expired then count = count - 1 end
   end
-  return reply('ok', #members < 1000 and text(count))
+  return {writes, 'ok', #members < 1000 and text(count)}
 end
 
 function requests.purge(limit)
   preflight(false)
-  return reply('ok', text(purge(limit)))
+  return {writes, 'ok', text(purge(limit))}
 end
 
 -- Returns the number of dropped operations, '1' if more are due, and '1' if the daily search for histories is due.
 function requests.purge_history(limit)
   preflight(false)
-  local dropped, more = expire_history(limit, 4096)
-  local searched = tonumber(redis.call('HGET', record, 'histories_found') or 0)
-  return reply('ok', text(dropped), more and '1', searched + 86400 * 1000000 <= now and '1')
+  local members = due(histories, limit)
+  local dropped, stopped = expire_history(members, 4096)
+  local more = stopped or #members == tonumber(limit)
+  local searched = tonumber(call('HGET', record, 'histories_found') or 0)
+  return {writes, 'ok', text(dropped), more and '1', now - searched >= 86400 * 1000000 and '1'}
 end
 
 -- Schedules the expiry of operations that clients of 0.3.0 and earlier have recorded.
 function requests.find_histories(...)
   preflight(false)
   for _, key in ipairs({...}) do
-    local aging, version = unpack(redis.call('HMGET', values .. key, 'aging', 'version'))
+    local aging, version = unpack(call('HMGET', values .. key, 'aging', 'version'))
     version = tonumber(version or 0)
     -- The expiry of a value raises its version without an operation.
-    local latest = redis.call('HMGET', values .. key, slot(version), slot(version - 1))
+    local latest = call('HMGET', values .. key, slot(version), slot(version - 1))
     if aging then
-      redis.call('ZADD', histories, 0, string.sub(aging, 1, 16) .. key)
+      call('ZADD', histories, '0', string.sub(aging, 1, 16) .. key)
     elseif latest[1] or latest[2] then
-      start_aging(key, version)
+      start_aging(key, text(version))
     end
   end
-  return reply('ok')
+  return {writes, 'ok'}
 end
 
 function requests.finish_histories()
   preflight(false)
-  redis.call('HSET', record, 'histories_found', text(now))
-  return reply('ok')
+  call('HSET', record, 'histories_found', now)
+  return {writes, 'ok'}
 end
 
 function requests.touch(...)
   preflight(true)
   for _, key in ipairs({...}) do
-    local entry = load(key)
-    if entry.ttl and not expired(entry) then set_expiry(entry, now + entry.ttl, entry.ttl) end
+    local entry, ttl = load(key, 'ttl')
+    if tonumber(ttl) and not entry.expired then set_expiry(entry, text(now + ttl), ttl) end
   end
-  return reply('ok')
+  return {writes, 'ok'}
 end
 
 function requests.index(...)
   for _, key in ipairs({...}) do
-    if redis.call('HEXISTS', values .. key, 'value') == 1 then
-      local entry = load(key)
-      redis.call('ZADD', index, 0, key)
-      set_expiry(entry, entry.expires, entry.ttl)
+    if call('HEXISTS', values .. key, 'value') == 1 then
+      local entry, ttl = load(key, 'ttl')
+      call('ZADD', index, '0', key)
+      set_expiry(entry, entry.expires, ttl)
     end
   end
-  return reply('ok')
+  return {writes, 'ok'}
 end
 
 function requests.finish_index(marker)
-  if redis.call('HGET', record, 'indexing') == 'upgrade' then
-    redis.call('HSET', values .. marker, 'value', '1', 'version', '1')
-    redis.call('ZADD', index, 0, marker)
+  if call('HGET', record, 'indexing') == 'upgrade' then
+    call('HSET', values .. marker, 'value', '1', 'version', '1')
+    call('ZADD', index, '0', marker)
   end
-  redis.call('HDEL', record, 'indexing')
-  return reply('ok')
+  call('HDEL', record, 'indexing')
+  return {writes, 'ok'}
 end
 
 local function lacks(marker, field)
-  local at = redis.call('HMGET', values .. marker, 'version', field)
+  local at = call('HMGET', values .. marker, 'version', field)
   return at[1] and not at[2]
 end
 
 -- Adds `field` to those keys that are removed and have at least this version, and returns their number.
 -- Returns null once the marker has the field, so that a slow client records no later removal.
 function requests.record_removed(marker, field, version, ...)
-  if not lacks(marker, field) then return reply('ok', false) end
+  if not lacks(marker, field) then return {writes, 'ok', false} end
   local count = 0
   for _, key in ipairs({...}) do
     local entry = load(key)
-    if entry.version >= tonumber(version) and redis.call('HEXISTS', entry.name, 'value') == 0 then
-      redis.call('HSET', entry.name, field, '0')
+    if tonumber(entry.version) >= tonumber(version) and call('HEXISTS', entry.name, 'value') == 0 then
+      call('HSET', entry.name, field, '0')
       count = count + 1
     end
   end
   if count > 0 then count_write() end
-  return reply('ok', text(count))
+  return {writes, 'ok', text(count)}
 end
 
 function requests.finish_removed(marker, field)
   if lacks(marker, field) then
-    redis.call('HSET', values .. marker, field, '0')
+    call('HSET', values .. marker, field, '0')
     count_write()
   end
-  return reply('ok')
+  return {writes, 'ok'}
 end
 
 return requests[ARGV[5]](unpack(ARGV, 6))
