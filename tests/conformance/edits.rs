@@ -121,7 +121,12 @@ fn corners() -> Vec<Vec<Call>> {
     let forget = |rest| on_record(Script::Join, &format!("forget {rest}"));
     let history = || on_record(Script::Join, "history");
     let scan = || on_record(Script::Copy, "read 1 99 redfence:cursor:7");
+    let lease =
+        |name: char| [set(&name.to_string(), LEGACY), Call::command(&format!("ZADD {INDEX} 0 {name}"))];
+    let sweep = |by| Call::Script(Script::Sweep, by, words(&format!("1 {NODE_RECORD} 9")));
     vec![
+        // The long member that converts the index stays only where it cannot be removed.
+        ('a'..='h').flat_map(lease).chain([By::Text, By::Denied("ZREM")].map(sweep)).collect(),
         vec![
             claim(),
             admit(),

@@ -13,6 +13,7 @@ pub(crate) fn tests() -> Vec<Live> {
     live_tests![
         current_thread:
             ordinary_use_removes_the_names_of_expired_keys,
+            single_grants_make_an_index_of_several_leases_a_skip_list,
             a_name_that_the_acl_denies_causes_a_quarantine_only_while_its_key_exists
     ]
 }
@@ -41,6 +42,27 @@ async fn ordinary_use_removes_the_names_of_expired_keys() {
         reach_all(&locks).await;
     }
     measured("index", "grants until 601 names were gone", grants);
+}
+
+async fn single_grants_make_an_index_of_several_leases_a_skip_list() {
+    let nodes = diskless(3);
+    let locks = locks(&nodes);
+    let names: Vec<_> = (0..8).map(|number| format!("held/{number}")).collect();
+    let mut held = Vec::new();
+    for name in &names {
+        held.push(hold_everywhere(&locks, &nodes, name).await);
+    }
+    let mut grants = 0;
+    while nodes.iter().any(|node| node.ask::<String>(&["OBJECT", "ENCODING", INDEX]) != "skiplist") {
+        assert!(grants < 10_000, "no sweep has converted the index");
+        locks.try_acquire(NAME).await.expect("free").release().await;
+        // The grants for a node that lags would form a batch.
+        reach_all(&locks).await;
+        grants += 1;
+    }
+    for node in nodes.iter() {
+        assert_eq!(node.ask::<Vec<String>>(&["ZRANGE", INDEX, "0", "-1"]), names);
+    }
 }
 
 async fn a_name_that_the_acl_denies_causes_a_quarantine_only_while_its_key_exists() {

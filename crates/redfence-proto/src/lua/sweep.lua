@@ -10,4 +10,7 @@ if #names == count then
 elseif first > 0 then
   redis.call('DEL', CURSOR)
 end
+-- Makes the index a skip list, as acquire_many.lua does, so that single grants need not check its size.
+local long = INDEX .. INDEX .. INDEX
+if kept >= 8 and redis.pcall('ZADD', INDEX, '0', long) == 1 then redis.pcall('ZREM', INDEX, long) end
 return #names - kept
