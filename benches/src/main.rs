@@ -69,6 +69,8 @@ enum Table {
     Latency,
     /// The release script beside native commands. REDFENCE_REDIS_SERVER chooses the server.
     Releases,
+    /// A Redis server's instructions per update, and per acquire and release. Needs Valgrind.
+    Instructions,
     /// Up to 10 000 locks that are held and extended by themselves: memory, processor time.
     Held,
     /// More nodes, more waiters, longer links.
@@ -122,6 +124,9 @@ fn main() {
     }
     if wanted(Table::Releases) {
         tables::releases::make(args.rounds);
+    }
+    if wanted(Table::Instructions) {
+        tables::instructions::make();
     }
     let mut growing = Vec::new();
     if wanted(Table::Held) {

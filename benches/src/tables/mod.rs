@@ -8,6 +8,7 @@ pub(crate) mod counter;
 pub(crate) mod disk;
 pub(crate) mod growth;
 pub(crate) mod held;
+pub(crate) mod instructions;
 pub(crate) mod latency;
 pub(crate) mod pairs;
 pub(crate) mod peers;
