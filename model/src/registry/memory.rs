@@ -279,21 +279,21 @@ pub(super) fn update_queue() -> Vec<Entry> {
     };
     vec![
         entry(("queued-optimistic", "an inherited value is as good as a read"), OPTIMISTIC, &[])
-            .with_states(1_112),
+            .with_states(240_967),
         entry(("queued-locked", "an inherited lease is released in every case"), LOCKED, &[])
-            .with_states(1_113),
+            .with_states(265_008),
         entry(
             ("queued-bounded", "a lease serves a limited number of updates"),
             UpdateQueueModel { updates: 2, ..LOCKED },
             &[],
         )
-        .with_states(1_114),
+        .with_states(261_609),
         entry(
             ("queued-mixed", "an adaptive, a locked and an optimistic update share a queue"),
             UpdateQueueModel { lock_after: [Some(1), Some(0), None], ..LOCKED },
             &[],
         )
-        .with_states(1_115),
+        .with_states(311_644),
         entry(
             ("queued-inherits-late", "a task inherits a value that was requested before its call"),
             UpdateQueueModel { mutant: Some(Mutant::InheritsLate), ..OPTIMISTIC },

@@ -91,7 +91,7 @@ pub struct Finding {
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 13] = [
+    let models: [Vec<Entry>; 14] = [
         main,
         locks::queues(),
         locks::any_client(),

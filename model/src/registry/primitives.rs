@@ -47,7 +47,7 @@ pub(super) fn several() -> Vec<Entry> {
             Host::Shipped,
             &[],
         )
-        .with_states(8_232),
+        .with_states(31_497),
         entry(
             ("several-unordered", "each client acquires its locks in the order in which it names them"),
             Host::Unordered,

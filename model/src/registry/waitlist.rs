@@ -88,7 +88,7 @@ fn guarantees() -> Vec<Entry> {
         holds(
             ("wait-early-hint", "an attempt that precedes the nodes' notice changes no order"),
             WaitlistModel { overtakes_per_fault: 0, ..faulty(Held, [0, 1, 1], &[Fault::EarlyHint], 1) },
-            1_111,
+            85_087,
         ),
         holds(
             ("wait-one-denied", "a client that is denied the lists is served"),

@@ -36,7 +36,7 @@ fn each_wrong_host_puts_a_reader_beside_a_writer() {
 fn ordered_locks_are_granted_whole_and_never_deadlock() {
     let checker = several::Host::Shipped.checker().spawn_bfs().join();
     checker.assert_properties();
-    assert_eq!(checker.unique_state_count(), 8_232);
+    assert_eq!(checker.unique_state_count(), 31_497);
 }
 
 #[test]
