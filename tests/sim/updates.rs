@@ -243,3 +243,23 @@ fn a_busy_queue_lets_another_process_in() {
         });
     }
 }
+
+#[test]
+fn the_lock_timeout_excludes_the_time_behind_an_update_without_the_lock() {
+    run(async |memory, _| {
+        let memory = &memory.clone().lock_timeout(SECOND / 2);
+        let locked = join_all((0..3).map(|_| slow(memory, Locked, SECOND / 20)));
+        assert_eq!(join(slow(memory, Optimistic, SECOND), locked).await.0.version, 4);
+    });
+}
+
+#[test]
+fn a_lease_is_released_if_the_next_update_is_not_polled() {
+    use futures_util::stream::{StreamExt, iter};
+    run(async |memory, other| {
+        let mut updates = iter(0..2).map(|_| quick(memory, Locked)).buffered(2);
+        assert_eq!(updates.next().await.unwrap().version, 1);
+        assert_eq!(timeout(SECOND / 2, quick(other, Locked)).await.unwrap().version, 2);
+        assert_eq!(updates.next().await.unwrap().version, 3);
+    });
+}

@@ -374,7 +374,8 @@ impl<const MAX: usize> Acquisition<MAX> {
             Input::Reply(node, reply) => Some(waitlist::Input::Reply(node, reply)),
             Input::Notice(node, notice) => Some(waitlist::Input::Notice(node, notice)),
             Input::Wake => Some(waitlist::Input::Wake),
-            Input::Vacated => Some(waitlist::Input::Vacated),
+            // The attempt may overtake the release, which would waste a limited one.
+            Input::Vacated => config.max_attempts.is_none().then_some(waitlist::Input::Vacated),
             Input::Failed(_) => None,
         }
     }

@@ -36,7 +36,7 @@ pub(super) struct Driver<'a> {
     lease: Option<KeyLease>,
     /// Declared after the lease, so that a cancelled update releases the lock before the next asks for it.
     turn: Option<QueueEntry<'a>>,
-    /// How long a locked update has waited in the queue. That counts as waiting for the first lease.
+    /// How long a locked update has queued behind others. That counts as waiting for the first lease.
     queued: Option<Duration>,
     /// Since when the current write has waited for another's reservation.
     yielding_since: Option<Timestamp>,
@@ -133,14 +133,14 @@ impl<'a> Driver<'a> {
     fn take_turn(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Log { memory, key, strategy } = self.log;
-            if COMPUTING.try_with(|()| ()).is_ok() {
+            // Waiting needs Tokio's timers, which an update without conflicts does not.
+            if COMPUTING.try_with(|()| ()).is_ok() || tokio::runtime::Handle::try_current().is_err() {
                 return;
             }
             let entry = memory.queues.join(key, strategy, &*memory.clock);
-            let joined =
-                (!entry.is_first() && self.machine.step() == Step::Acquire).then(|| memory.clock.now());
-            self.turn = entry.wait(memory.limits.lock_timeout, || memory.locks_first(key, strategy)).await;
-            self.queued = joined.map(|joined| memory.clock.now().since(joined));
+            let has_turn = entry.wait(memory.limits.lock_timeout, || memory.locks_first(key, strategy)).await;
+            self.queued = entry.lock_wait().filter(|_| self.machine.step() == Step::Acquire);
+            self.turn = has_turn.then_some(entry);
             // The adaptive rule may have changed its choice meanwhile.
             self.machine = Update::new(bounds(memory, key, strategy));
             if let Some(turn) = &self.turn {

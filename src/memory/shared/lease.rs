@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use redfence_proto::memory::update::queue::Limits;
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +15,8 @@ use crate::memory::{Entry, Fence, Fetch, Read, Store, StoreError};
 const MAX_RESERVATION: Duration = Duration::from_secs(10);
 /// Limits the rate of renewals under a lease that is about to end.
 const MIN_RESERVATION: Duration = Duration::from_millis(100);
+/// The longest time for which an unanswered renewal delays the write.
+const RENEWAL_WAIT: Duration = Duration::from_millis(250);
 
 /// Dropping it ends the reservation and releases the lock, in the background.
 pub(super) struct KeyLease {
@@ -65,8 +68,13 @@ impl KeyLease {
                 () = computed.cancelled() => return,
                 () = clock.sleep(pause) => *is_active = true,
             }
-            // Awaited to its end: after the write, it would reserve the key for nobody.
-            if let Ok(Read::Fenced { .. }) = store.fetch(key, renewing(fence, span(&self.guard))).await {
+            // The write waits briefly for a renewal, which after it would reserve the key for nobody.
+            let renewed = tokio::select! {
+                biased;
+                renewed = store.fetch(key, renewing(fence, span(&self.guard))) => renewed,
+                () = computed.cancelled().then(|()| clock.sleep(RENEWAL_WAIT)) => return,
+            };
+            if let Ok(Read::Fenced { .. }) = renewed {
                 *is_active = false;
                 return;
             }

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use super::Strategy;
 use super::lease::KeyLease;
 use crate::lock::clock::Clock;
+use crate::proto::Timestamp;
 use crate::sync::Mutex;
 
 #[derive(Default)]
@@ -31,16 +32,17 @@ pub(super) struct Offer {
 
 /// Dropping it leaves the queue, and passes the turn on.
 pub(super) struct QueueEntry<'a> {
-    queues: &'a Queues,
+    queues: &'a Arc<Queues>,
     clock: &'a dyn Clock,
     key: &'a str,
     ticket: Ticket,
+    joined: Timestamp,
     called: Arc<Notify>,
 }
 
 impl Queues {
     pub(super) fn join<'a>(
-        &'a self,
+        self: &'a Arc<Self>,
         key: &'a str,
         strategy: Strategy,
         clock: &'a dyn Clock,
@@ -54,7 +56,7 @@ impl Queues {
         });
         let ticket = queue.machine.join();
         queue.waiters.insert(ticket, (strategy, Arc::clone(&called)));
-        QueueEntry { queues: self, clock, key, ticket, called }
+        QueueEntry { queues: self, clock, key, ticket, joined: now, called }
     }
 }
 
@@ -63,8 +65,10 @@ impl QueueEntry<'_> {
         visit(self.queues.0.lock().get_mut(self.key).expect("a queue lasts as long as its entries"))
     }
 
-    pub(super) fn is_first(&self) -> bool {
-        self.queue(|queue| queue.machine.first() == Some(self.ticket))
+    /// See [`Queue::lock_wait`].
+    pub(super) fn lock_wait(&self) -> Option<Duration> {
+        let now = self.clock.now();
+        self.queue(|queue| queue.machine.lock_wait(self.joined, now))
     }
 
     /// The strategy of the update that gets the next turn.
@@ -72,16 +76,16 @@ impl QueueEntry<'_> {
         self.queue(|queue| Some(queue.waiters.get(&queue.machine.second()?)?.0))
     }
 
-    /// Waits for the turn. Returns `None` if the update is to proceed without one.
-    pub(super) async fn wait(self, timeout: Duration, locks: impl Fn() -> bool) -> Option<Self> {
-        let mut now = self.clock.now();
+    /// Waits for the turn. Returns false if the update is to proceed without one.
+    pub(super) async fn wait(&self, timeout: Duration, locks: impl Fn() -> bool) -> bool {
+        let mut now = self.joined;
         let deadline = now + timeout;
         loop {
             let locks = locks();
             let until = match self.queue(|queue| queue.machine.wait(self.ticket, locks, now)) {
-                Wait::Turn => return Some(self),
+                Wait::Turn => return true,
                 Wait::Until(until) if now < deadline => until.min(deadline),
-                Wait::Until(_) | Wait::Leave => return None,
+                Wait::Until(_) | Wait::Leave => return false,
             };
             tokio::select! {
                 biased;
@@ -109,11 +113,24 @@ impl QueueEntry<'_> {
         offer: impl FnOnce(Handover) -> Offer,
     ) -> bool {
         let now = self.clock.now();
-        self.queue(|queue| {
-            let Some(handover) = queue.machine.advance(update, usable, now) else { return false };
-            queue.offer = offer(handover);
-            true
-        })
+        let handover = self.queue(|queue| {
+            queue.machine.advance(update, usable, now).inspect(|handover| queue.offer = offer(*handover))
+        });
+        if handover.is_some_and(|handover| handover.lease) && !update.has_inherited_lease() {
+            self.expire_at(now + Limits::DEFAULT.lease_age);
+        }
+        handover.is_some()
+    }
+
+    /// See [`Queue::expire`]. One timer covers all offers of a lease.
+    fn expire_at(&self, time: Timestamp) {
+        let (queues, key) = (Arc::clone(self.queues), self.key.to_owned());
+        let timer = self.clock.sleep(time.since(self.clock.now()));
+        tokio::spawn(async move {
+            timer.await;
+            let expire = |queue: &mut KeyQueue| queue.offer.lease.take_if(|_| queue.machine.expire(time));
+            let _released = queues.0.lock().get_mut(&key).and_then(expire);
+        });
     }
 }
 

@@ -157,6 +157,17 @@ fn the_next_waiter_of_a_process_asks_the_nodes_after_the_release_or_a_short_time
 }
 
 #[test]
+fn a_local_release_starts_an_attempt_of_the_first_waiter_unless_attempts_are_limited() {
+    for (position, max_attempts, attempts) in [(0, None, true), (1, None, false), (0, Some(2), false)] {
+        let mut host = Host::attempting(Config { max_attempts, ..CONFIG }, Wakeup::Turn);
+        assert_eq!(host.handle(HELD).enter, ALL);
+        let obstacle = Some(Obstacle::Held(Duration::from_secs(9)));
+        host.at_all(|node| Input::Reply(node, Reply::Listed(Standing { ticket: 1, position, obstacle })));
+        assert_eq!(host.handle(Input::Vacated).step, attempts.then_some(Step::Attempt(Rank::Listed)));
+    }
+}
+
+#[test]
 fn limited_attempts_follow_the_backoff_and_leave_the_lists_that_they_overtake() {
     let mut host = Host::attempting(Config { max_attempts: Some(3), ..CONFIG }, Wakeup::Turn);
     assert_eq!(host.handle(HELD).enter, ALL);

@@ -79,6 +79,8 @@ pub struct Queue {
     /// When the queue last wrote the key or acquired its lock.
     progressed: Timestamp,
     acquired: Timestamp,
+    /// Since when every turn has awaited or held the lock.
+    locking_since: Option<Timestamp>,
     /// The updates that have ended since the acquisition, or since the last read without a lease.
     updates: u32,
     suspended_until: Timestamp,
@@ -99,6 +101,7 @@ impl Queue {
             step: None,
             progressed: now,
             acquired: now,
+            locking_since: None,
             updates: 0,
             suspended_until: now,
             offer: Handover::default(),
@@ -147,6 +150,17 @@ impl Queue {
         }
     }
 
+    /// How long an entry has waited for the lock, rather than for updates that take none.
+    pub fn lock_wait(&self, joined: Timestamp, now: Timestamp) -> Option<Duration> {
+        self.locking_since.map(|since| now.since(since.max(joined)))
+    }
+
+    /// Withdraws a lease that has grown too old on offer, because the next update is not being polled.
+    /// Returns whether the driver must release it.
+    pub fn expire(&mut self, now: Timestamp) -> bool {
+        !self.is_lease_young(now) && std::mem::take(&mut self.offer.lease)
+    }
+
     /// Begins the first entry's turn with a new `update`, and returns what it inherits. The driver discards
     /// the rest, and releases a lease among it. `accepts_value` is false if the update must read for itself.
     pub fn begin(&mut self, update: &mut Update, accepts_value: bool, now: Timestamp) -> Handover {
@@ -179,7 +193,9 @@ impl Queue {
         }
         match (update.step, update.resume) {
             (Step::Read, _) if update.held => self.too_late = self.next,
-            (Step::Read, _) => (self.too_late, self.updates) = (self.next, 0),
+            (Step::Read, _) => (self.too_late, self.updates, self.locking_since) = (self.next, 0, None),
+            (Step::Compute, _) if !update.held => self.locking_since = None,
+            (Step::Acquire, _) => _ = self.locking_since.get_or_insert(now),
             // A write in doubt may have been applied when it was first sent.
             (Step::Write { .. }, _) if !update.in_doubt => self.too_late = self.next,
             (Step::Pause { reason: Retry::Conflict, .. }, _) => {
