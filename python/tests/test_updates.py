@@ -340,3 +340,9 @@ def test_a_fill_and_its_embedding_are_computed_once(rf, key):
 
     assert rf.memory.get_or_fill(key, fill, embed=lambda value: embedded.append(value) or []) == 2
     assert embedded == [2]
+
+
+def test_an_update_within_a_locked_update_of_its_key_is_rejected(rf, key):
+    with pytest.raises(redfence.Rejected, match="would wait for itself"):
+        rf.memory.update(key, lambda _: rf.memory.update(key, increment, wait=LIMIT), lock=True)
+    assert rf.memory.update(key, increment) == 1

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from .. import _outcomes
+from .. import _outcomes, _reservations
 from .._blocks import current_worker
 from .._deadline import now
 from .._entries import Embedding
@@ -127,11 +127,16 @@ class AsyncUpdate(Generic[T]):
     async def _compute(self, item: AsyncItem[T]) -> _Draft[T]:
         """Calls `change` and `embed`, unless their last result still applies."""
         if self._draft is None or not (self.only_if_missing or self._draft.base == item.version):
-            with self._contention.turn.computing() if self._contention else nullcontext():
+            with self._computing():
                 value = await settled(self.change(item.value))
                 embedding: Any = None if self.embed is None else await settled(self.embed(value))
             self._draft = _Draft(item.version, value, *self.memory._request(self.key, value, embedding, self.ttl))
         return self._draft
+
+    def _computing(self) -> AbstractContextManager[None]:
+        if self._contention:
+            return self._contention.turn.computing()
+        return nullcontext() if self.only_if_missing else _reservations.holding(self.memory._transport, self.key)
 
     async def _write(self, draft: _Draft[T], expected: int) -> bool:
         """Whether the draft was applied."""
@@ -158,6 +163,8 @@ class AsyncUpdate(Generic[T]):
         is_certain = self.idempotency_key is None or conflict.problem.get("reason") == "reserved"
         if is_certain and self._patience.left <= 0:
             raise self._busy() from conflict
+        if is_certain and _reservations.is_own(self.memory._transport, self.key):
+            raise Rejected(f"the caller is within a locked update of {self.key!r} and would wait for itself")
         if self.idempotency_key is not None:
             self._barred, self._barred_at = conflict.version, now()
         if not is_certain:
