@@ -96,6 +96,7 @@ fn every_model_is_listed_checked_and_traced() {
         "writers-eviction",
         "two-locks-one-mark",
         "update-trusts-refusal",
+        "queued-inherits-late",
     ];
     assert_eq!(models.len(), failures.len(), "{models:?}");
     for (model, name) in models.into_iter().zip(failures) {
