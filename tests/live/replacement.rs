@@ -86,6 +86,9 @@ async fn the_originals_of_promoted_replicas_grant_nothing() {
         let second = old.try_acquire(NAME).await;
         assert!(second.is_err() && !original.votes(), "node {index}: {guard:?} and {second:?}");
         if index == 0 {
+            // The process that sent the replica its data may not have ended yet.
+            let persistence = || original.ask::<String>(&["INFO", "persistence"]);
+            eventually(SOON, || persistence().contains("rdb_bgsave_in_progress:0")).await;
             original.ask::<()>(&["SAVE"]);
             original.restart(Restart::KeepData);
             let old = locks(&originals);
