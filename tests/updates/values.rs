@@ -120,7 +120,7 @@ async fn input_after(memory: &SharedMemory, second: impl Future) -> Option<Vec<u
         async { Ok::<_, Infallible>(Edit::Keep) }
     });
     let first = memory.update(KEY, Strategy::Optimistic, plus_one);
-    futures_util::future::join3(first, second, last).await.2.unwrap();
+    futures_util::future::join3(first, second, last).await.2.expect("in this process");
     input
 }
 
