@@ -1,9 +1,11 @@
 //! Hosts a [`Queue`] for each key that is being updated: wakes its waiters, and holds what they inherit.
 
 use std::collections::{BTreeMap, HashMap};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use redfence_proto::memory::update::Update;
 use redfence_proto::memory::update::queue::{Handover, Limits, Queue, Ticket, Wait};
 use tokio::sync::Notify;
@@ -87,12 +89,15 @@ impl QueueEntry<'_> {
                 Wait::Until(until) if now < deadline => until.min(deadline),
                 Wait::Until(_) | Wait::Leave => return false,
             };
+            // An update without conflicts must work on a runtime without timers, which Tokio reports only by a panic.
+            let sleep = AssertUnwindSafe(async { self.clock.sleep(until.since(now)).await }).catch_unwind();
             tokio::select! {
                 biased;
-                () = self.called.notified() => {}
-                // A caller's clock may stand still.
-                () = self.clock.sleep(until.since(now)) => now = self.clock.now().max(until),
+                () = self.called.notified() => continue,
+                slept = sleep => if slept.is_err() { return false },
             }
+            // A caller's clock may stand still.
+            now = self.clock.now().max(until);
         }
     }
 

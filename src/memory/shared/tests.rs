@@ -150,3 +150,16 @@ async fn locks_are_needed_where_they_are_taken() {
     // Adaptive needs one only when it comes to that.
     memory.update("n", Strategy::Adaptive, plus_one).await.unwrap();
 }
+
+#[test]
+fn concurrent_updates_without_a_conflict_need_no_timers() {
+    let memory = SharedMemory::new(InProcessStore::default());
+    let refuse = async |_| Err::<Vec<u8>, _>("refused");
+    let both = futures_util::future::join(
+        memory.update("count", Strategy::Optimistic, plus_one),
+        memory.update("count", Strategy::Optimistic, refuse),
+    );
+    let (written, refused) = tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(both);
+    assert_eq!(written.unwrap().conflicts, 0);
+    assert!(matches!(refused, Err(UpdateError::Work("refused"))));
+}
