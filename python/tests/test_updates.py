@@ -308,6 +308,17 @@ def test_a_keyed_update_that_may_not_lock_waits_for_a_new_version(rf, flaky, pro
     assert update(flaky, key, increment, idempotency_key="k") == 11
 
 
+def test_a_keyed_update_that_may_not_lock_outlasts_its_refusal(flaky, proxy, key, update, monkeypatch):
+    clock, forbidden, change = [0], refusal(403, "forbidden"), Overtaken(flaky, key, 0)
+    for flavor in ("_async", "_sync"):
+        monkeypatch.setattr(f"redfence.{flavor}.updating.now", lambda: clock[-1])
+    proxy.once("PUT", refusal(412, "conflict", version=0, reason="reserved"))
+    proxy.once("POST", lambda forward: clock.append(100) or forbidden(forward))
+    proxy.once("POST", lambda forward: clock.append(601) or forbidden(forward))
+    assert update(flaky, key, change, idempotency_key="k") == 1
+    assert (change.runs, clock[-1]) == (1, 601)
+
+
 @pytest.mark.parametrize("name", [None, "k"])
 @pytest.mark.parametrize("wait", [0, 0.2])
 def test_an_explicit_wait_ends_with_busy(rf, flaky, key, update, wait, name):

@@ -13,7 +13,7 @@ from .._blocks import current_worker
 from .._deadline import now
 from .._entries import Embedding
 from .._fencing import Leases, each, has_lock, lock_name, under
-from .._patience import Patience
+from .._patience import DefaultWait, Patience
 from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, Unavailable, Unknown
 from .contention import AsyncContention, contending
 from .settled import settled
@@ -31,6 +31,9 @@ _UNREACHABLE = 2**63 - 1
 # The bounds of the random pause after a refusal, in seconds.
 FIRST_PAUSE = 0.002
 MAX_PAUSE = 0.1
+
+# How long the server repeats its refusal of a request with an idempotency key, in seconds.
+REFUSAL_TTL = 600.0
 
 # This leaves the application's random sequence alone, and differs between forked processes.
 _random = random.SystemRandom()
@@ -99,7 +102,8 @@ class AsyncUpdate(Generic[T]):
                 return cast(T, await self.memory.get(self.key))
             if self.only_if_missing and item.exists:
                 return cast(T, item.value)
-            if item.version == self._barred and not has_lock(self._leases()):
+            is_barred = item.version == self._barred and now() - self._barred_at <= REFUSAL_TTL
+            if is_barred and not has_lock(self._leases()):
                 self._check_barred(obstacle)
             else:
                 draft = await self._compute(item)
@@ -173,7 +177,9 @@ class AsyncUpdate(Generic[T]):
     def _check_barred(self, obstacle: RedfenceError | None) -> None:
         """Limits the wait of a write that needs either the lock or a new version."""
         self._refuse_own_lock()
-        if self._patience.left <= 0 or (self.wait is not None and now() - self._barred_at >= self.wait):
+        # The default `wait` applies only to a lock that is held, and not to one that this client cannot take.
+        wait = self.wait if isinstance(obstacle, Busy) or not isinstance(self.wait, DefaultWait) else None
+        if self._patience.left <= 0 or (wait is not None and now() - self._barred_at >= wait):
             raise obstacle or self._busy()
 
     def _busy(self) -> Busy:
