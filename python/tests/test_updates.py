@@ -241,10 +241,62 @@ def test_a_function_can_use_its_own_key_and_lock(rf, key, update, endless_turns,
     assert update(rf, key, change) == result
 
 
-def test_a_function_can_wait_for_another_client_that_needs_the_lock(rf, flaky, key, update, monkeypatch):
+def test_a_function_can_wait_for_another_thread_that_needs_the_lock(rf, flaky, key, update, monkeypatch):
     for module in (contention, async_contention):
         monkeypatch.setattr(module, "MIN_HOLD", 1)
-    assert update(rf, key, Overtaken(rf, key, then=lambda: flaky.acquire(key).release())) == 4
+    with ThreadPoolExecutor(1) as pool:
+        change = Overtaken(rf, key, then=lambda: pool.submit(lambda: flaky.acquire(key).release()).result())
+        assert update(rf, key, change) == 4
+
+
+@pytest.fixture
+def endless_holds(monkeypatch):
+    for module in (contention, async_contention):
+        monkeypatch.setattr(module, "MIN_HOLD", 10 * LIMIT)
+
+
+def test_a_function_can_wait_for_another_client_that_needs_the_lock(rf, flaky, key, update, endless_holds):
+    assert update(rf, key, Overtaken(rf, key, then=lambda: flaky.acquire(key, wait=LIMIT).release())) == 4
+
+
+@pytest.mark.parametrize("one_client", [False, True])
+def test_two_functions_can_update_each_others_keys(rf, flaky, key, update, endless_holds, endless_turns, one_client):
+    both_locked = threading.Barrier(2)
+
+    def work(client, own, other):
+        def once():
+            if change.runs == 4:
+                both_locked.wait(LIMIT)
+                client.memory.update(other, increment, wait=LIMIT)
+
+        change = Overtaken(rf, own, then=once)
+        update(client, own, change)
+
+    keys = [f"{key}/a", f"{key}/b"]
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(work, [rf, rf if one_client else flaky], keys, reversed(keys)))
+    assert [rf.memory.get(name) for name in keys] == [5, 5]
+
+
+def test_a_function_can_wait_for_a_lock_whose_holder_updates_the_key(rf, flaky, key, update, endless_holds):
+    name = f"{key}/lock"
+    change = Overtaken(rf, key, then=lambda: rf.acquire(name, wait=LIMIT).release())
+    with ThreadPoolExecutor(1) as pool, flaky.lock(name, ttl=300):
+        result = pool.submit(update, rf, key, change)
+        eventually(lambda: change.runs == 4)
+        assert flaky.memory.update(key, increment, wait=LIMIT) == 4
+    assert result.result() == 5
+
+
+def test_a_function_that_need_not_wait_keeps_the_lock(rf, key, update, monkeypatch):
+    monkeypatch.setattr("redfence._deadlocks.DEADLOCK_TIMEOUT", LIMIT)
+
+    def nested():
+        rf.memory.update(f"{key}/other", increment)
+        rf.acquire(f"{key}/lock").release()
+        assert [lease.resource for lease in leases(rf)] == [key]
+
+    assert update(rf, key, Overtaken(rf, key, then=nested)) == 4
 
 
 def test_the_loss_of_the_lock_does_not_discard_a_valid_result(rf, key, update):

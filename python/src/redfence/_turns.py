@@ -16,6 +16,9 @@ LONGEST_TURN = 1.0
 
 _enclosing: ContextVar[tuple[Turn, ...]] = ContextVar("redfence_updates", default=())
 
+# The turns of all clients that have a lease.
+_locking: set[Turn] = set()
+
 
 class _Queue:
     """Takes no mutex, because the garbage collector can end a turn at any point in any thread."""
@@ -34,6 +37,15 @@ class Turn:
         self.thread = threading.get_ident()
         self.lease: Grant | None = None
         """The lease that the update acquired without being asked to."""
+
+    def hold(self, lease: Grant | None) -> None:
+        """Sets `lease`."""
+        self.lease = lease
+        (_locking.discard if lease is None else _locking.add)(self)
+
+    def waits_for_caller(self, blocking: bool) -> bool:
+        """Whether the caller runs inside this update's function, or blocks its thread."""
+        return self in _enclosing.get() or (blocking and self.thread == threading.get_ident())
 
     def delay(self) -> float:
         """How much longer to wait, unless the queue moves."""
@@ -75,9 +87,19 @@ class Turns:
                 first.wake()
 
     def held_up(self, name: str, blocking: bool) -> list[Turn]:
-        """The updates that wait for the caller, which runs inside their function or blocks their thread."""
-        queue, enclosing = self._queues.get(name), _enclosing.get()
-        if queue is None or not (blocking or enclosing):
+        """The updates of one key that wait for the caller."""
+        queue = self._queues.get(name)
+        if queue is None or not (blocking or is_nested()):
             return []
-        thread = threading.get_ident() if blocking else None
-        return [turn for turn in queue.turns.copy() if turn in enclosing or turn.thread == thread]
+        return [turn for turn in queue.turns.copy() if turn.waits_for_caller(blocking)]
+
+
+def is_nested() -> bool:
+    """Whether the caller runs inside the function of an update that has not ended."""
+    return any(turn in turn._queue.turns for turn in _enclosing.get())
+
+
+def leases_held_up(blocking: bool) -> list[Grant]:
+    """The leases of the updates that wait for the caller, on any key and through any client."""
+    leases = [turn.lease for turn in _locking.copy() if turn.waits_for_caller(blocking)]
+    return [lease for lease in leases if lease is not None and lease.held]

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from .._adaptive import PERSIST
 from .._fencing import lock_name
 from .._patience import Patience
-from .._turns import Turn
+from .._turns import Turn, is_nested
 from ..errors import AlreadyHeld, Busy, RedfenceError
 from .transport import Transport, path
 from .waiting import BLOCKING, Signal
@@ -74,7 +74,7 @@ class Contention:
         elif not insist and not self._phases.is_locked(self._name):
             return None
         try:
-            self.turn.lease = self.lease = self._acquire()
+            self.lease = self._acquire()
         except RedfenceError as error:
             if _is_update(error) and self._patience.left <= 0:
                 raise
@@ -82,6 +82,7 @@ class Contention:
             self._phases.unlock(self._name)
             self._conflicts = 0
             return error
+        self.turn.hold(self.lease)
         self._began_locked = True
         return None
 
@@ -101,7 +102,8 @@ class Contention:
         self._release()
 
     def _release(self) -> None:
-        lease, self.lease, self.turn.lease = self.lease, None, None
+        lease, self.lease = self.lease, None
+        self.turn.hold(None)
         if lease is not None:
             lease.release()
 
@@ -144,7 +146,7 @@ def _is_update(error: RedfenceError) -> bool:
 def contending(client: Client, key: str, patience: Patience) -> Iterator[Contention]:
     """Surrounds an update, which starts after the client's earlier updates of the key."""
     turns, name, signal = client.transport.turns.get(), lock_name(key), Signal()
-    nested = turns.held_up(name, BLOCKING)
+    nested = is_nested() or turns.held_up(name, BLOCKING)
     with turns.join(name, signal.set) as turn:
         while not nested and (delay := min(turn.delay(), patience.left)) > 0:
             with patience.waiting():

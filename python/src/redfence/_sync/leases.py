@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._blocks import OpenBlocks, Site
 from .._deadline import now
+from .._deadlocks import releasing_if_blocked
 from .._decorator import F, locking
 from .._grant import Wanted, milliseconds, permit_name, read_ticket
 from .._nesting import Nesting
@@ -22,7 +23,7 @@ from .acquiring import request
 from .contention import make_way
 from .queues import turn
 from .transport import RETRY_FOR
-from .waiting import Block, Waitable, sleep
+from .waiting import BLOCKING, Block, Waitable, sleep
 
 if TYPE_CHECKING:
     from .client import Client
@@ -192,13 +193,14 @@ def _acquired(
     for name in names if wait != 0 else ():
         name.warn()
     try:
-        with turn(client.transport.endpoint, names[0].resource, wait):
-            sent, answer = request(client.transport, wanted, names)
-            grants = answer.json()
-            for name, grant in zip(names, grants.get("leases", [grants]), strict=True):
-                leases.append(lease := Lease(client, grant.get("resource", name.resource), sent, grant))
-                lease._tenure.renew = renew
-                name.record(lease._tenure, bounded=terms.get("max_hold") is not None)
+        with releasing_if_blocked(wait, BLOCKING):
+            with turn(client.transport.endpoint, names[0].resource, wait):
+                sent, answer = request(client.transport, wanted, names)
+                grants = answer.json()
+                for name, grant in zip(names, grants.get("leases", [grants]), strict=True):
+                    leases.append(lease := Lease(client, grant.get("resource", name.resource), sent, grant))
+                    lease._tenure.renew = renew
+                    name.record(lease._tenure, bounded=terms.get("max_hold") is not None)
     except BaseException:
         for lease in leases:
             lease._end("released")

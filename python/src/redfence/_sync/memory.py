@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from .. import _outcomes
+from .._deadlocks import releasing_if_blocked
 from .._entries import Embedding, Vector, attributes, encoded, vector
 from .._fencing import Leases, has_lock, lock_name, under
 from .._patience import DefaultWait
@@ -19,6 +20,7 @@ from ..errors import NotJSON, Rejected, from_blob, to_blob
 from .contention import make_way
 from .transport import Transport, path
 from .updating import Update
+from .waiting import BLOCKING
 
 if TYPE_CHECKING:
     from .client import Client
@@ -148,9 +150,10 @@ class Memory(Generic[T]):
         **body: Any,
     ) -> int:
         mutation = _outcomes.write(idempotency_key, expected)
-        if expected is not None and not has_lock(lease):
+        yields = expected is not None and not has_lock(lease)
+        if yields:
             make_way(self._transport, lock_name(key))
-        with under(lease, writing=True) as headers:
+        with under(lease, writing=True) as headers, releasing_if_blocked(wait if yields else 0, BLOCKING):
             if wait < _SERVER_WAIT:
                 headers["redfence-wait-ms"] = str(math.ceil(wait * 1000))
             if expected is not None:
