@@ -8,7 +8,8 @@
 //!
 //! `REDFENCE_CHAOS_SECONDS` is how long the random mix goes on (default 15), `REDFENCE_CHAOS_SEED`
 //! feeds it (default 7), `REDFENCE_CHAOS_JSON` names a file for the table, `REDFENCE_CHAOS_CLASSIC=1` runs
-//! every fault for classic Redlock as well.
+//! every fault for classic Redlock as well. `REDFENCE_CHAOS_FIRST_WORKER` names another build of this program,
+//! which then runs the first worker.
 
 use redfence_testing as support;
 

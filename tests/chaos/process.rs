@@ -88,9 +88,13 @@ impl Process {
     }
 
     fn spawn(&mut self) {
-        let this = std::env::current_exe().expect("a path");
+        let other = std::env::var_os("REDFENCE_CHAOS_FIRST_WORKER").filter(|_| self.job.worker == 0);
+        let program = other.unwrap_or_else(|| std::env::current_exe().expect("a path").into());
         let mut process = KillOnDrop::spawn(
-            Command::new(this).env(WORKER, self.job.to_text()).stdin(Stdio::piped()).stdout(Stdio::piped()),
+            Command::new(program)
+                .env(WORKER, self.job.to_text())
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped()),
         )
         .expect("it starts");
         let orders = process.child().stdin.take().expect("piped");

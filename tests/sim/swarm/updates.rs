@@ -139,10 +139,13 @@ fn run(drawn: &Drawn, strategies: &'static [Strategy], increments: u64) -> (u64,
         let workload = Arc::clone(&shared);
         Box::pin(async move {
             let Host::Worker(process) = worker.host else { unreachable!("only workers run jobs") };
-            let (memory, mut dice) =
-                (workload.store.memory(&worker.locks, &worker.clock), worker.dice.fork());
+            // In a mix, the first process updates as 0.4.0 does: its tasks share no queue.
+            let count = if strategies.len() > 1 && process == 0 { TASKS } else { 1 };
+            let memories: Vec<_> =
+                (0..count).map(|_| workload.store.memory(&worker.locks, &worker.clock)).collect();
+            let (first, mut dice) = (usize::from(process) * TASKS, worker.dice.fork());
             let task =
-                |task| workload.task(&worker, &memory, usize::from(process) * TASKS + task, dice.fork());
+                |task: usize| workload.task(&worker, &memories[task % count], first + task, dice.fork());
             join_all((0..TASKS).map(task)).await;
             // The host stays up for its releases.
             std::future::pending().await
