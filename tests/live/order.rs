@@ -208,7 +208,10 @@ async fn paused_waiters_lose_their_turn_and_keep_their_ticket() {
     guard.release().await;
     let guard = third.await.expect("no panic").expect("two turns have expired");
     site.all(|proxy| proxy.pass());
-    eventually(SOON, || listed(&site.nodes) == 9).await;
+    // A node whose turn ended last may have refused the third. The lock is free there, so a waiter has the turn.
+    let holding = || site.nodes.iter().filter(|node| node.ask(&["EXISTS", NAME]));
+    let lists_all = |node: &RedisServer| node.ask::<u64>(&["ZCARD", &key(LIST_PREFIX)]) == 3;
+    eventually(SOON, || holding().count() >= 2 && holding().all(lists_all)).await;
     guard.release().await;
     assert_eq!(queue.served(3).await, [0, 1, 2]);
 }
