@@ -278,14 +278,30 @@ def test_two_functions_can_update_each_others_keys(rf, flaky, key, update, endle
     assert [rf.memory.get(name) for name in keys] == [5, 5]
 
 
-def test_a_function_can_wait_for_a_lock_whose_holder_updates_the_key(rf, flaky, key, update, endless_holds):
+@pytest.mark.parametrize("polls", [False, True])
+def test_a_function_can_wait_for_a_lock_whose_holder_updates_the_key(rf, flaky, key, update, endless_holds, polls):
     name = f"{key}/lock"
-    change = Overtaken(rf, key, then=lambda: rf.acquire(name, wait=LIMIT).release())
+
+    def take():
+        lease = rf.try_acquire(name) if polls else rf.acquire(name, wait=LIMIT)
+        return lease and lease.release()
+
+    change = Overtaken(rf, key, then=lambda: eventually(take))
     with ThreadPoolExecutor(1) as pool, flaky.lock(name, ttl=300):
         result = pool.submit(update, rf, key, change)
         eventually(lambda: change.runs == 4)
         assert flaky.memory.update(key, increment, wait=LIMIT) == 4
     assert result.result() == 5
+
+
+def test_a_function_with_a_short_wait_gives_up_its_turn(rf, key, update, endless_turns):
+    name = f"{key}/lock"
+    change = Overtaken(rf, key, 0, then=lambda: rf.acquire(name, wait=LIMIT).release())
+    with ThreadPoolExecutor(1) as pool, rf.lock(name, ttl=300):
+        result = pool.submit(update, rf, key, change)
+        eventually(lambda: change.runs)
+        assert rf.memory.update(key, increment) == 1
+    assert result.result() == 2
 
 
 def test_a_function_that_need_not_wait_keeps_the_lock(rf, key, update, monkeypatch):

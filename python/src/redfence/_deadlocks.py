@@ -12,7 +12,8 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ._turns import leases_held_up
+from ._turns import end_turns_before, leases_held_up
+from .errors import Busy
 
 # The longest wait before the release, in seconds. It is random, so that one update of a cycle keeps its lock.
 DEADLOCK_TIMEOUT = 0.5
@@ -21,7 +22,9 @@ DEADLOCK_TIMEOUT = 0.5
 @contextmanager
 def releasing_if_blocked(wait: float | None, blocking: bool) -> Iterator[None]:
     """Surrounds a request that waits for at most `wait` seconds."""
-    if wait == 0 or not (leases := leases_held_up(blocking)):
+    if wait:
+        end_turns_before(wait)
+    if not (leases := leases_held_up(blocking)):
         yield
         return
 
@@ -31,8 +34,13 @@ def releasing_if_blocked(wait: float | None, blocking: bool) -> Iterator[None]:
 
     limit = min(DEADLOCK_TIMEOUT, math.inf if wait is None else wait / 2)
     timer = threading.Timer(random.SystemRandom().uniform(limit / 2, limit), release)
-    timer.start()
+    if wait != 0:
+        timer.start()
     try:
         yield
+    except Busy:
+        # The function may be polling.
+        release()
+        raise
     finally:
         timer.cancel()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -97,6 +98,15 @@ class Turns:
 def is_nested() -> bool:
     """Whether the caller runs inside the function of an update that has not ended."""
     return any(turn in turn._queue.turns for turn in _enclosing.get())
+
+
+def end_turns_before(wait: float) -> None:
+    """Lets others go ahead of the updates that enclose the caller, if its wait might not outlast their turns."""
+    for turn in _enclosing.get() if wait < 2 * LONGEST_TURN else ():
+        if (turns := turn._queue.turns.copy())[:1] == [turn]:
+            turn._queue.moved = -math.inf
+            for other in turns[1:]:
+                other.wake()
 
 
 def leases_held_up(blocking: bool) -> list[Grant]:
