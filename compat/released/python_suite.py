@@ -19,6 +19,8 @@ class PythonSuite:
         # With the released package gone, no test or child process can import it by mistake.
         shutil.rmtree(self.folder / "src")
         (self.folder / "src").symlink_to(checkout / "python/src")
+        # A test compares the package's blocking client with the output of its generator.
+        shutil.copy(checkout / "python/make_sync.py", self.folder)
 
     def run_all(self) -> dict[str, Result]:
         return self._pytest(f"--numprocesses={WORKERS}", "--dist=worksteal")
