@@ -86,6 +86,7 @@ def test_released_python_tests_import_the_current_package(tmp_path, monkeypatch,
     monkeypatch.setattr("released.python_suite.WORKERS", 1)
     files = {
         "new/python/src/redfence.py": 'AGE = "new"',
+        "new/python/make_sync.py": "",
         "old/python/src/redfence.py": 'AGE = "old"',
         "old/python/pytest.ini": "",
         "old/python/tests/test_a.py": RELEASED_TESTS,
