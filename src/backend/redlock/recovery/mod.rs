@@ -1,6 +1,7 @@
 //! Rejoins of nodes that have no vote.
 
 mod joins;
+mod newcomers;
 mod rejoin;
 
 pub(crate) use joins::Joins;

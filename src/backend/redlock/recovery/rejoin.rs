@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::Instrument;
 
+use super::newcomers::Newcomers;
 use crate::backend::redlock::nodes::{Cluster, Wish};
 use crate::lease::report::NodeError;
 use crate::proto::join::{JoinOutcome, Step};
@@ -62,6 +63,7 @@ pub(crate) struct Runs<'a, F, G> {
     on_step: F,
     on_seen: G,
     series: Series,
+    newcomers: Newcomers,
     /// The step that was reported last.
     reported: JoinStep,
     /// Empty nodes that answer in place of those that the operator declared lost.
@@ -81,9 +83,19 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
         on_step: F,
         on_seen: G,
     ) -> (JoinOutcome, Self) {
-        let ((series, stand_ins, refused), reported) = (Default::default(), JoinStep::Look);
-        let mut runs =
-            Self { cluster, wish, on_step, on_seen, series, reported, stand_ins, refused, stragglers };
+        let ((series, newcomers, stand_ins, refused), reported) = (Default::default(), JoinStep::Look);
+        let mut runs = Self {
+            cluster,
+            wish,
+            on_step,
+            on_seen,
+            series,
+            newcomers,
+            reported,
+            stand_ins,
+            refused,
+            stragglers,
+        };
         let span = spans::join();
         let outcome = Box::pin(runs.finish()).instrument(span.clone()).await;
         span.record("outcome", tracing::field::display(outcome));
@@ -140,6 +152,9 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
 
     fn ended(&mut self, rejoin: &Rejoin, outcome: JoinOutcome) {
         self.refused.extend(rejoin.survey().replaced().iter().map(|node| (node, NodeError::Replaced)));
+        if let JoinOutcome::Joined { admitted, .. } = outcome {
+            self.newcomers.log(admitted, self.cluster);
+        }
         let quarantine = rejoin.quarantine();
         let availability = match outcome {
             JoinOutcome::Started { .. } | JoinOutcome::Joined { .. } if quarantine.is_zero() => {
@@ -216,6 +231,11 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
                 self.refused.insert(id, error);
                 (Response::Failed, None)
             });
+            if let Response::Probed(probe) = &response
+                && !self.stand_ins.contains_key(&id)
+            {
+                self.newcomers.note(id, probe);
+            }
             if let Some(history) = history {
                 rejoin.learn(id, history);
             }
