@@ -15,6 +15,9 @@ use crate::proto::rejoin::DEFAULT_CAP;
 use crate::proto::session::Mode;
 use crate::proto::{Drift, Ttl};
 
+/// The default of [`LockBuilder::node_timeout`](crate::LockBuilder::node_timeout).
+pub const DEFAULT_NODE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The settings that a back end is made from.
 #[derive(Clone, Debug)]
 pub(crate) struct BackendConfig {
@@ -54,7 +57,7 @@ impl Default for BackendConfig {
             postgres: None,
             mode: Mode::Fenced,
             drift: Drift::default(),
-            node_timeout: Duration::from_millis(500),
+            node_timeout: DEFAULT_NODE_TIMEOUT,
             prefix: String::new(),
             namespace: String::new(),
             auto_join: true,

@@ -6,10 +6,18 @@ use futures_util::future::BoxFuture;
 
 use super::topology::SentinelReport;
 use super::{Backend, ByteStream};
+use crate::lease::Cause;
 use crate::lease::report::NodeError;
-use crate::proto::NodeId;
+use crate::proto::{NodeId, Owner};
 
 impl Backend {
+    /// Why a lease that was held `window` ago is gone. `None` on Redis, which logs the cause once the nodes answer.
+    pub(crate) fn explain_loss(&self, resource: &str, owner: Owner, window: Duration) -> Option<Cause> {
+        let Some(redlock) = self.as_redlock() else { return Some(Cause::Removed) };
+        redlock.cluster.explain_loss(resource, owner, window);
+        None
+    }
+
     pub(crate) fn connect_to(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn ByteStream>, NodeError>> {
         Box::pin(async move {
             let node = self.as_redlock().and_then(|redlock| redlock.cluster.nodes.get(node.index()));

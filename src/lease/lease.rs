@@ -1,7 +1,7 @@
 //! What a back end hands over when it has acquired: a lease to look at, and a way to ask for more.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -10,12 +10,16 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
+use super::cause::Cause;
 use super::clock::Clock;
 use super::error::ExtendError;
 use super::leaving::{Leaving, Releases};
 use super::report::Report;
 use crate::proto::session::{LostReason, ReleaseOutcome};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
+
+/// An expiry that is noticed this late shows that the process was not running.
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// A read-only, cloneable view of a held lock: its token, its deadline and whether it is lost. Keeping it
 /// does not keep the lock.
@@ -41,6 +45,8 @@ struct State {
     lost: OnceLock<LostReason>,
     /// What every node said to the last extension that failed.
     refused: Mutex<Option<Report>>,
+    /// An extension was tried since the last one that succeeded.
+    unconfirmed: AtomicBool,
     stop: CancellationToken,
     extended: Notify,
     /// Once a caller has it.
@@ -69,6 +75,7 @@ impl Lease {
             cap,
             lost: OnceLock::new(),
             refused: Mutex::default(),
+            unconfirmed: AtomicBool::new(false),
             stop: CancellationToken::new(),
             extended: Notify::new(),
             #[cfg(feature = "metrics")]
@@ -172,7 +179,25 @@ impl Lease {
         self.state.refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// What the lease itself shows about a loss that was noticed just now. `None` if `reason` says it all.
+    pub(crate) fn cause(&self, reason: LostReason) -> Option<Cause> {
+        match reason {
+            LostReason::QuorumGone => Some(Cause::Removed),
+            LostReason::Expired if self.state.clock.now().since(self.valid_until()) > PAUSE => {
+                Some(Cause::Paused)
+            }
+            LostReason::Expired if self.state.unconfirmed.load(Ordering::Relaxed) => Some(Cause::Unreachable),
+            LostReason::Expired => Some(Cause::NotExtended),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn tried_to_extend(&self) {
+        self.state.unconfirmed.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn refused(&self, report: Report) {
+        self.tried_to_extend();
         *self.state.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(report);
     }
 
@@ -229,6 +254,7 @@ impl Lease {
     }
 
     pub(crate) fn prolong(&self, valid_until: Timestamp) {
+        self.state.unconfirmed.store(false, Ordering::Relaxed);
         self.state.valid_until.fetch_max(valid_until.as_micros(), Ordering::AcqRel);
         #[cfg(feature = "metrics")]
         self.measured(|hold| hold.extended(self.state.clock.now(), self.valid_until()));

@@ -4,11 +4,13 @@
 //! `lease` is what a holder has, `report` what each node answered, `error` why an operation failed,
 //! `inspection` what a node knows of a lock, `label` what people write beside it, `capabilities` how back ends differ. `leaving`
 //! keeps an acquisition behind the release before it. `clock` is the only place that reads a clock or
-//! draws chance. `recorder` receives what the state machine did.
+//! draws chance. `recorder` receives what the state machine did. `risk` judges a server's settings, and `cause`
+//! explains a loss.
 //!
 //! **Nothing here imports from `lock`, `backend` or `memory`**; `tests/repository/rooms.rs` checks it.
 
 mod capabilities;
+mod cause;
 pub mod clock;
 pub mod error;
 mod inspection;
@@ -18,8 +20,10 @@ mod lease;
 mod leaving;
 pub mod recorder;
 pub mod report;
+pub mod risk;
 
 pub use capabilities::Capabilities;
+pub(crate) use cause::Cause;
 pub use inspection::{Incarnation, Inspection, Server, Topology, Waiter};
 pub use label::Label;
 pub(crate) use label::{MAX_BYTES as MAX_LABEL_BYTES, one_line};

@@ -32,11 +32,14 @@ pub use portable::PortableLease;
 pub use recovery::{FirstStart, Joined, Nodes};
 pub use run::RunError;
 
+pub use crate::backend::config::DEFAULT_NODE_TIMEOUT;
 #[cfg(feature = "postgres")]
 pub use crate::backend::postgres::{PostgresDeployment, PostgresReplication, PostgresTransaction};
 pub use crate::backend::topology::{SentinelReport, regroup_urls};
 pub use crate::backend::{ByteStream, ConnectFuture, Connector, JoinStep};
 pub use crate::deprecated::lock::*;
+#[doc(hidden)]
+pub use crate::lease::risk;
 pub use crate::lease::{
     Capabilities, Incarnation, Inspection, Label, Lease, ReleaseReport, Server, Topology, Waiter, clock,
     error, recorder, report,

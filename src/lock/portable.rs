@@ -1,7 +1,7 @@
 //! Leases that any process can continue.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tracing::Instrument;
@@ -12,7 +12,7 @@ use super::handle::DistributedLock;
 use crate::backend::Standing;
 use crate::lease::error::ExtendError;
 use crate::lease::report::{NodeAnswer, Report};
-use crate::lease::{Label, ReleaseReport};
+use crate::lease::{Cause, Label, ReleaseReport};
 use crate::proto::session::{LostReason, ReleaseOutcome};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl, Verdict};
 use crate::spans;
@@ -33,6 +33,8 @@ pub struct PortableLease {
     ttl: Ttl,
     since: Timestamp,
     valid_until: AtomicU64,
+    /// The latest extension or check reached no quorum.
+    unanswered: AtomicBool,
     /// Known only to the process that acquired the lease.
     label: Option<Label>,
     #[cfg(feature = "metrics")]
@@ -71,6 +73,7 @@ impl DistributedLock {
                 ttl,
                 since: self.inner.backend.clock().now(),
                 valid_until: AtomicU64::new(until.as_micros()),
+                unanswered: AtomicBool::new(false),
                 label: None,
                 #[cfg(feature = "metrics")]
                 hold: None,
@@ -99,6 +102,7 @@ impl PortableLease {
             token: lease.token(),
             ttl,
             valid_until: AtomicU64::new(lease.valid_until().as_micros()),
+            unanswered: AtomicBool::new(false),
             label: label.map(|text| {
                 Label::new(text, clock.unix_micros()).with_token(lease.token().filter(|_| is_term))
             }),
@@ -212,13 +216,26 @@ impl PortableLease {
     /// cannot be told from a release by another process. Without this call, the lease is counted as kept.
     pub fn record_end(&self, reason: LostReason) {
         if reason != LostReason::Released {
-            tracing::warn!(resource = self.resource, owner = self.owner.short(), %reason, "lost");
+            let window = self.age().min(self.ttl.as_duration());
+            let cause = match reason {
+                LostReason::QuorumGone => {
+                    self.locks.inner.backend.explain_loss(&self.resource, self.owner, window)
+                }
+                LostReason::Expired if self.unanswered.load(Ordering::Relaxed) => Some(Cause::Unreachable),
+                LostReason::Expired => Some(Cause::NotExtended),
+                _ => None,
+            };
+            let cause = cause.map(Cause::as_str);
+            tracing::warn!(resource = self.resource, owner = self.owner.short(), %reason, cause, "lost");
         }
         #[cfg(feature = "metrics")]
         self.hold.iter().for_each(|hold| hold.end(reason, self.now(), self.valid_until()));
     }
 
     async fn learn(&self, (standing, report): (Standing, Report)) -> Result<(), ExtendError> {
+        if standing != Standing::Lost {
+            self.unanswered.store(standing == Standing::Unknown, Ordering::Relaxed);
+        }
         match standing {
             Standing::Held(until) => {
                 self.valid_until.fetch_max(until.as_micros(), Ordering::AcqRel);

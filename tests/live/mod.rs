@@ -6,6 +6,7 @@ use redfence_testing as support;
 
 mod acquire;
 mod batches;
+mod causes;
 mod checker;
 mod child;
 mod clock;
@@ -34,6 +35,7 @@ mod rejoin;
 mod release;
 mod replacement;
 mod restoration;
+mod risks;
 mod semaphore;
 pub(crate) mod setup;
 mod tokens;
@@ -77,6 +79,8 @@ pub(crate) fn tests() -> Vec<support::Live> {
         looking::tests(),
         tokens::tests(),
         told::tests(),
+        risks::tests(),
+        causes::tests(),
         config::tests(),
         user::tests(),
         connections::tests(),

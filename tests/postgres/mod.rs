@@ -10,6 +10,7 @@ mod fence;
 mod races;
 mod schemas;
 mod waiting;
+mod warnings;
 
 pub(crate) fn tests() -> Vec<support::Live> {
     let subjects = [
@@ -20,6 +21,7 @@ pub(crate) fn tests() -> Vec<support::Live> {
         waiting::tests(),
         connections::tests(),
         schemas::tests(),
+        warnings::tests(),
     ];
     subjects.into_iter().flatten().collect()
 }

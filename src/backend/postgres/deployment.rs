@@ -1,23 +1,20 @@
-//! The settings of a server that decide what its locks survive.
+//! Examines a server for diagnostic tools.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::durability::{Durability, PostgresReplication, SETTINGS};
 use super::errors;
 use super::link::Link;
 use super::listener::Listener;
 use super::request::rows;
 use crate::lease::report::NodeError;
+use crate::lease::risk::Risk;
 
 /// How long a test notification may take.
 const DELIVERY: Duration = Duration::from_secs(2);
-
-/// Needs no privileges. A WAL sender with a database serves logical replication, and no standby.
-const SETTINGS: &str = "SELECT current_setting('server_version'), current_setting('fsync')::bool,
-    current_setting('synchronous_commit'), current_setting('synchronous_standby_names') <> '',
-    (SELECT count(*) FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE a.datid IS NULL)";
 
 /// Other roles' start times are null without `pg_read_all_stats`. Autovacuum has no user and holds nothing back.
 const OLDEST_TRANSACTION: &str = "SELECT pid, usename, application_name,
@@ -64,17 +61,12 @@ pub struct PostgresTransaction {
     pub open_for: Option<Duration>,
 }
 
-/// What the promotion of a standby does to the locks in PostgreSQL.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum PostgresReplication {
-    /// No standby is connected or required.
-    NoStandby,
-    /// Commits wait for the standbys in `synchronous_standby_names`. One that confirmed them has every
-    /// lock.
-    Synchronous,
-    /// Commits wait for no standby, so a promotion can lose locks.
-    Asynchronous,
+impl PostgresDeployment {
+    /// The rules that `redfence doctor` shares with the lock's warnings.
+    #[doc(hidden)]
+    pub fn risks(&self) -> Vec<Risk> {
+        Durability { fsync: self.fsync, standbys: self.standbys, replication: self.replication }.risks()
+    }
 }
 
 pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, NodeError> {
@@ -86,12 +78,7 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
         session.primary_id.as_ref().ok_or_else(errors::read_only)?;
         let settings = rows(session.client.simple_query(SETTINGS).await.map_err(failed)?).pop();
         let settings = settings.ok_or_else(errors::unexpected_reply)?;
-        let (synchronous_commit, standbys): (String, usize) = (settings.get(2)?, settings.get(4)?);
-        let replication = match standbys {
-            _ if settings.is_true(3) && synchronous_commit != "local" => PostgresReplication::Synchronous,
-            0 => PostgresReplication::NoStandby,
-            _ => PostgresReplication::Asynchronous,
-        };
+        let Durability { fsync, standbys, replication } = Durability::read(&settings)?;
         let oldest = rows(session.client.simple_query(OLDEST_TRANSACTION).await.map_err(failed)?).pop();
         let oldest_transaction = oldest.and_then(|row| {
             Some(PostgresTransaction {
@@ -110,7 +97,7 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
             notifications = listener.hears(DELIVERY).await;
         }
         let version = settings.text(0).and_then(|text| text.split(' ').next()).unwrap_or_default().to_owned();
-        let (fsync, pooled) = (settings.is_true(1), listener.is_none());
+        let (synchronous_commit, pooled) = (settings.get(2)?, listener.is_none());
         Ok(PostgresDeployment {
             version,
             fsync,

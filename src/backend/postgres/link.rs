@@ -11,6 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 
+use super::audit::Audit;
 use super::client::{Connector, InUse, Pool, checkout, is_rollback};
 use super::request::{Row, rows, transaction};
 use super::{errors, schema};
@@ -40,6 +41,7 @@ impl Terms {
 }
 
 pub(super) struct Link {
+    audit: Audit,
     pool: Pool,
     timeout: Duration,
     /// One permit for each connection. It bounds the work that continues in the background.
@@ -72,6 +74,7 @@ impl Link {
     pub(super) fn new(pool: Pool, timeout: Duration) -> Self {
         let size = pool.status().max_size;
         Self {
+            audit: Audit::new(pool.manager().addresses()),
             pool,
             timeout,
             connections: Arc::new(Semaphore::new(size)),
@@ -203,7 +206,7 @@ impl Link {
             }
             let mut in_use = InUse(None);
             let client = &in_use.0.insert(session).client;
-            let exists = schema::exists(client).await?;
+            let exists = schema::exists(client, &self.audit).await?;
             if !exists && missing == Missing::Skip {
                 drop(in_use.0.take());
                 return Ok(None);

@@ -5,9 +5,11 @@
 //! `link` runs the calls, and `watches` tells a contender when to read its entry again. Pooled
 //! connections carry no session state but `LISTEN`, which is left out behind a pooler.
 
+mod audit;
 pub(crate) mod client;
 mod contender;
 mod deployment;
+mod durability;
 mod errors;
 mod link;
 mod listener;
@@ -21,7 +23,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use self::contender::PostgresContender;
-pub use self::deployment::{PostgresDeployment, PostgresReplication, PostgresTransaction};
+pub use self::deployment::{PostgresDeployment, PostgresTransaction};
+pub use self::durability::PostgresReplication;
 use self::link::{Link, Terms};
 use self::request::{Argument, Encoded, Row, call, flag};
 use self::watches::Watches;

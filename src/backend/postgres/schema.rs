@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio_postgres::Client;
 
+use super::audit::Audit;
 use super::errors;
 use super::request::{Row, rows};
 use crate::lease::report::NodeError;
@@ -21,12 +22,18 @@ const EXISTS: &str =
     "EXISTS (SELECT FROM pg_tables WHERE schemaname = 'redfence_lock' AND tablename = 'version')";
 
 /// Whether the schema exists. Fails if a newer release created it.
-pub(super) async fn exists(client: &Client) -> Result<bool, NodeError> {
-    if !ask(client, &format!("SELECT {EXISTS}")).await?.is_true(0) {
-        return Ok(false);
+pub(super) async fn exists(client: &Client, audit: &Audit) -> Result<bool, NodeError> {
+    let reply = audit.along_with(client, &format!("SELECT {EXISTS}")).await;
+    let row = reply.map_err(|error| errors::of_statement(&error))?.ok_or_else(errors::unexpected_reply)?;
+    if row.is_true(0) {
+        check_version(client).await?;
     }
+    Ok(row.is_true(0))
+}
+
+async fn check_version(client: &Client) -> Result<(), NodeError> {
     match ask(client, "SELECT version FROM redfence_lock.version").await?.get(0)? {
-        VERSION => Ok(true),
+        VERSION => Ok(()),
         found => Err(NodeError::NewerFormat(format!(
             "the schema redfence_lock has version {found}, and this client knows version {VERSION}"
         ))),
@@ -55,7 +62,7 @@ pub(super) async fn create(client: &Client, limit: Duration) -> Result<(), NodeE
         )),
         other => other,
     })?;
-    exists(client).await.map(drop)
+    check_version(client).await
 }
 
 async fn ask(client: &Client, query: &str) -> Result<Row, NodeError> {

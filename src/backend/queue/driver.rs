@@ -514,7 +514,8 @@ impl<C: Contender> Driver<C> {
                 }
             }
             Event::Lost(reason) => {
-                tracing::warn!(resource, owner, %reason, "lost");
+                let cause = self.lease.as_ref().and_then(|lease| Some(lease.cause(reason)?.as_str()));
+                tracing::warn!(resource, owner, %reason, cause, "lost");
                 if let Some(lease) = &self.lease {
                     lease.lose(reason);
                 }

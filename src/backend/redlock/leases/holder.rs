@@ -19,7 +19,7 @@ use crate::backend::redlock::wire::{Answer, Delivery, Precedence};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::Step;
 use crate::lease::report::{NodeAnswer, Report};
-use crate::lease::{Attended, Command, Label, Lease, Leaving, ReleaseReport};
+use crate::lease::{Attended, Cause, Command, Label, Lease, Leaving, ReleaseReport};
 use crate::proto::join::Signs;
 use crate::proto::lane::Lane;
 use crate::proto::rejoin::Goal;
@@ -213,6 +213,7 @@ impl Holder {
             self.stop_waiting_for_join(ExtendFailure::NoQuorum);
             let began = self.exchange.cluster.clock.now();
             self.signs = Signs::default();
+            self.lease.iter().for_each(|lease| lease.tried_to_extend());
             self.extending = Some(Extending { round, ttl, first: began, began, is_joining: false });
         }
         let (resource, owner) = (&self.resource, self.exchange.session.owner());
@@ -393,7 +394,7 @@ impl Holder {
             }
             Event::Lost(reason) => {
                 let report = self.report();
-                tracing::warn!(resource, owner = owner(), %reason, nodes = %report, "lost");
+                self.log_loss(reason, &report);
                 self.exchange.lanes.iter_mut().for_each(Lane::forget_extensions);
                 if let Some(lease) = &self.lease {
                     lease.refused(report);
@@ -410,6 +411,23 @@ impl Holder {
                         usize::from(done.send(ReleaseReport { outcome, report: self.report() }).is_ok());
                 }
             }
+        }
+    }
+
+    fn log_loss(&self, reason: LostReason, report: &Report) {
+        let Exchange { cluster, config, session, .. } = &self.exchange;
+        let cause = match self.lease.as_ref().and_then(|lease| lease.cause(reason)) {
+            Some(Cause::Unreachable) => Some(Cause::of_no_quorum(report)),
+            // A process that was running would have tried.
+            Some(Cause::NotExtended) if config.extend.is_some() => Some(Cause::Paused),
+            // The nodes know more.
+            Some(Cause::Removed) => None,
+            cause => cause,
+        };
+        let (resource, owner, cause) = (self.resource.as_str(), session.owner(), cause.map(Cause::as_str));
+        tracing::warn!(resource, owner = owner.short(), %reason, cause, nodes = %report, "lost");
+        if let (LostReason::QuorumGone, Some(lease)) = (reason, &self.lease) {
+            cluster.explain_loss(resource, owner, lease.age().min(config.ttl.as_duration()));
         }
     }
 
@@ -451,7 +469,8 @@ impl Holder {
     fn extension_failed(&mut self, round: u32, reason: ExtendFailure) {
         let (resource, owner) = (self.resource.as_str(), || self.exchange.session.owner().short());
         let report = self.report();
-        tracing::warn!(resource, owner = owner(), round, %reason, nodes = %report, "not extended");
+        let cause = (reason == ExtendFailure::NoQuorum).then(|| Cause::of_no_quorum(&report).as_str());
+        tracing::warn!(resource, owner = owner(), round, %reason, cause, nodes = %report, "not extended");
         if let Some(lease) = &self.lease {
             lease.refused(report);
         }

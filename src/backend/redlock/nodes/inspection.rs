@@ -67,7 +67,7 @@ impl Cluster {
 impl Node {
     /// Asks what the node knows of a lock and of itself. Writes nothing.
     async fn inspect(
-        &self,
+        self: &Arc<Self>,
         keys: &Arc<Keys>,
     ) -> Result<(Greeting, Result<Inspection, NodeError>), NodeError> {
         let greeting = self.peek().await?;

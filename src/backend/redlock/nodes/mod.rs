@@ -1,10 +1,13 @@
 //! The nodes of one lock client, and requests to one or all of them.
 
+mod audit;
 mod cluster;
 mod common;
+mod health;
 mod inspection;
 mod labels;
 pub(crate) mod listing;
+mod loss;
 mod node;
 mod notifications;
 mod numbers;

@@ -6,6 +6,7 @@ use std::sync::{Arc, MutexGuard};
 use redis::{FromRedisValue, ToRedisArgs, Value};
 
 use super::common::Common;
+use super::health::Health;
 use crate::backend::redlock::transport::{Connection, Dialer, Fault, Link, Observer};
 use crate::backend::redlock::wire::handshake::{self, Greeting};
 use crate::lease::report::NodeError;
@@ -25,6 +26,9 @@ pub(crate) struct Node {
     /// Held while the leases of older clients are converted.
     pub(super) converting: tokio::sync::Mutex<()>,
     pub(super) traffic: Mutex<Traffic>,
+    pub(super) health: Mutex<Health>,
+    /// When `health` was last refreshed after a loss. Held during the refresh.
+    pub(super) refreshed: tokio::sync::Mutex<Timestamp>,
 }
 
 /// What is known from the last greeting.
@@ -49,10 +53,10 @@ impl Node {
         common: &Arc<Common>,
         observer: Arc<dyn Observer>,
     ) -> Arc<Self> {
-        let (greetings, converting, traffic) = Default::default();
+        let (greetings, converting, traffic, health, refreshed) = Default::default();
         let (address, common) = (dialer.target.address(), Arc::clone(common));
         let link = Link::new(id, dialer, common.limits, Arc::clone(&common.clock), observer);
-        Arc::new(Self { id, address, link, common, greetings, converting, traffic })
+        Arc::new(Self { id, address, link, common, greetings, converting, traffic, health, refreshed })
     }
 
     pub(super) fn greetings(&self) -> MutexGuard<'_, Greetings> {
@@ -94,6 +98,7 @@ impl Node {
         now: Timestamp,
     ) -> Result<(), Fault> {
         if !self.common.layout.is_fenced {
+            self.audit_if_due(connection, None);
             return Ok(());
         }
         #[cfg(feature = "metrics")]
@@ -125,6 +130,7 @@ impl Node {
     pub(super) async fn greet(self: &Arc<Self>, connection: &Connection) -> Result<Greeting, Fault> {
         let greeting = handshake::greet(connection, &self.common.layout, &self.address).await?;
         self.observe(&greeting);
+        self.audit_if_due(connection, Some(&greeting));
         let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());
         let mut known = self.greetings();
         known.handshakes.complete(now, blind);

@@ -70,8 +70,11 @@ impl Node {
     }
 
     /// What a probe would return, without writing anything.
-    pub(crate) async fn peek(&self) -> Result<Greeting, NodeError> {
-        let peeking = |connection, _| async move { handshake::peek(&connection, &self.common.layout).await };
+    pub(crate) async fn peek(self: &Arc<Self>) -> Result<Greeting, NodeError> {
+        let peeking = |connection, _| async move {
+            let greeting = handshake::peek(&connection, &self.common.layout).await;
+            greeting.inspect(|greeting| self.audit_if_due(&connection, Some(greeting)))
+        };
         let greeting = self.link.with_connection(peeking).await?;
         self.observe(&greeting);
         self.objection().map_or(Ok(greeting), Err)

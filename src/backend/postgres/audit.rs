@@ -1,0 +1,40 @@
+//! Checks the server's settings once, and warns about each [`Risk`].
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio_postgres::{Client, Error};
+
+use super::client::is_rollback;
+use super::durability::{Durability, SETTINGS};
+use super::request::{Row, rows};
+use crate::lease::risk::Risk;
+
+pub(super) struct Audit {
+    address: String,
+    /// The settings were read, or denied.
+    done: AtomicBool,
+}
+
+impl Audit {
+    pub(super) fn new(address: String) -> Self {
+        Self { address, done: AtomicBool::new(false) }
+    }
+
+    /// Runs a query that reads one row. The check shares its message, and so needs no round trip of its own.
+    pub(super) async fn along_with(&self, client: &Client, query: &str) -> Result<Option<Row>, Error> {
+        if !self.done.load(Ordering::Relaxed) && Risk::is_logged() {
+            match client.simple_query(&format!("{query}; {SETTINGS}")).await.map(rows) {
+                Ok(mut rows) => {
+                    let settings = rows.pop().filter(|_| !self.done.swap(true, Ordering::Relaxed));
+                    if let Some(Ok(durability)) = settings.as_ref().map(Durability::read) {
+                        durability.risks().iter().for_each(|risk| risk.log(&self.address));
+                    }
+                    return Ok(rows.pop());
+                }
+                Err(error) if is_rollback(&error) => self.done.store(true, Ordering::Relaxed),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(rows(client.simple_query(query).await?).pop())
+    }
+}

@@ -1,0 +1,75 @@
+//! Checks a node's settings in the background, and warns once about each [`Risk`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use redis::{FromRedisValue, RedisError};
+
+use super::node::Node;
+use crate::backend::redlock::transport::{Connection, Sight};
+use crate::backend::redlock::wire::handshake::Greeting;
+use crate::lease::risk::{RedisSettings, Risk};
+
+impl Node {
+    /// Follows a handshake; classic mode has none. Only a drain waits for the check, so that a short program
+    /// logs its result too.
+    pub(super) fn audit_if_due(self: &Arc<Self>, connection: &Connection, greeting: Option<&Greeting>) {
+        let (now, mut health) = (self.common.clock.now(), self.health.lock());
+        if let Some(greeting) = greeting {
+            health.note_handshake(greeting, now);
+        }
+        let is_due = health.begin_check(now);
+        drop(health);
+        if is_due && Risk::is_logged() {
+            let (node, connection) = (Arc::clone(self), connection.clone());
+            self.common.tasks.spawn(async move {
+                if node.audit(&connection).await.is_err() {
+                    node.health.lock().checked = None;
+                }
+            });
+        }
+    }
+
+    pub(super) async fn audit(&self, connection: &Connection) -> Result<(), RedisError> {
+        if *connection.sight() == Sight::Hidden {
+            return Ok(());
+        }
+        let asked = self.common.clock.now();
+        // The default sections, because some services reject the names of others.
+        let Some(info) = self.if_permitted(connection, "INFO", &[]).await? else { return Ok(()) };
+        let mut settings = RedisSettings { info: Some(info), config: None };
+        let round_trip = (asked, self.common.clock.now());
+        let clock = self.health.lock().note_info(&settings, round_trip, self.common.settings.drift);
+        let trusts_restarts = self.health.lock().trusts_restarts;
+        if trusts_restarts {
+            settings.config = match settings.field("aof_enabled") {
+                Some("0") => Some(BTreeMap::from([("appendonly".to_owned(), "no".to_owned())])),
+                _ => self.if_permitted(connection, "CONFIG", &["GET", "append*"]).await?,
+            };
+        }
+        for risk in settings.risks(&self.link.server(connection), trusts_restarts).into_iter().chain(clock) {
+            if self.health.lock().warned.insert(risk.check) {
+                risk.log(&self.address);
+            }
+        }
+        Ok(())
+    }
+
+    async fn if_permitted<T: FromRedisValue>(
+        &self,
+        connection: &Connection,
+        command: &'static str,
+        arguments: &[&str],
+    ) -> Result<Option<T>, RedisError> {
+        if self.health.lock().denied.contains(command) {
+            return Ok(None);
+        }
+        match connection.query((command, arguments)).await {
+            Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => {
+                self.health.lock().denied.insert(command);
+                Ok(None)
+            }
+            reply => Ok(redis::from_redis_value(reply?).ok()),
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The log names the likely cause of a lost lease.
+
+use redfence::{ExtendError, LockBuilder};
+
+use crate::live::clock::TestClock;
+use crate::live::setup::{LONG, NAME, SOON, builder, ms, warm};
+use crate::live::support::{Live, RedisServer, eventually, live_tests, log};
+
+pub(crate) fn tests() -> Vec<Live> {
+    live_tests![current_thread: the_nodes_tell_why_keys_are_gone, an_expiry_names_what_prevented_the_extension]
+}
+
+fn single(node: &RedisServer) -> LockBuilder {
+    builder([node.url()]).allow_weak_quorum(true)
+}
+
+/// One client sees all cases, so an earlier cause must not be blamed for a later loss.
+async fn the_nodes_tell_why_keys_are_gone() {
+    let (node, (lines, _listening)) = (RedisServer::start(), log::listen());
+    let locks = single(&node).build().expect("a lock");
+    warm(&locks).await;
+    for cause in ["broken by hand", "evicted_keys has risen", "ended or deleted", "lost their data"] {
+        let guard = locks.try_acquire(NAME).await.expect("free");
+        let portable = locks.lock("portable").acquire_portable().await.expect("free");
+        match cause {
+            "broken by hand" => {
+                for name in [NAME, "portable"] {
+                    locks.break_lock(name, "a test").await.expect("a name");
+                }
+            }
+            "evicted_keys has risen" => {
+                node.ask::<()>(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+                node.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+                eventually(SOON, || !node.exists(NAME) && !node.exists("portable")).await;
+                node.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]);
+            }
+            "ended or deleted" => node.ask(&["DEL", NAME, "portable"]),
+            _ => {
+                node.ask::<()>(&["FLUSHALL"]);
+                warm(&single(&node).build().expect("a lock")).await;
+            }
+        }
+        guard.extend(LONG).await.expect_err(cause);
+        let Err(ExtendError::Lost(reason)) = portable.verify().await else { panic!("{cause}") };
+        portable.record_end(reason);
+        drop(guard);
+        assert!(locks.drain(SOON).await);
+        assert_eq!(lines.of(cause), 2, "{cause}: {lines:?}");
+    }
+}
+
+async fn an_expiry_names_what_prevented_the_extension() {
+    let node = RedisServer::start();
+    for (cause, late) in [("was paused", LONG), ("not extended within", ms(0)), ("were unreachable", ms(0))] {
+        let ((lines, _listening), clock) = (log::listen(), TestClock::start());
+        let locks = single(&node).clock(clock.clone()).build().expect("a lock");
+        let guard = locks.lock(cause).auto_extend(false).timeout(SOON).acquire().await.expect("free");
+        guard.extend(LONG).await.expect("held");
+        if cause == "were unreachable" {
+            node.kill();
+            guard.extend(LONG).await.expect_err("no node");
+        }
+        let lost = || lines.all().into_iter().find(|(_, line)| line.contains("message=lost "));
+        let expiring = async {
+            clock.skip(guard.remaining() + late);
+            eventually(SOON, || lost().is_some()).await;
+        };
+        clock.paused(expiring).await;
+        let (_, line) = lost().expect("logged");
+        assert!(line.split_once("cause=").is_some_and(|(_, rest)| rest.contains(cause)), "{line}");
+    }
+}
