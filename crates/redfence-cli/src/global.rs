@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
 use redfence::credentials::{CredentialsFile, CredentialsProvider};
-use redfence::lock::Mode;
+use redfence::lock::{DEFAULT_NODE_TIMEOUT, Mode};
 use redfence_proto::rejoin::DEFAULT_CAP;
 
 use crate::exit::Exit;
@@ -47,7 +47,7 @@ pub(crate) struct Global {
     pub(crate) mode: Option<ModeArg>,
     /// How long one attempt waits for the nodes. Raise it for distant nodes. The demos ignore this
     /// option and the next two.
-    #[arg(long, global = true, help_heading = HEADING, value_parser = duration, default_value = "500ms", value_name = "DURATION")]
+    #[arg(long, global = true, help_heading = HEADING, value_parser = duration, default_value = duration_text(DEFAULT_NODE_TIMEOUT), value_name = "DURATION")]
     pub(crate) node_timeout: Duration,
     /// Maximum length of the quarantine, in which no new locks are granted after a majority of the nodes has
     /// restarted together. Use the same value on every client.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redfence::lock::clock::{Clock as _, SystemClock};
 use redfence::lock::report::{NodeError, NodeReport, Report};
+use redfence::lock::risk::RedisSettings;
 use redfence::lock::{Inspection, SentinelReport, Server, Wait};
 use redfence::{DistributedLock, NodeId};
 use redfence_proto::lua::INDEX;
@@ -27,10 +28,8 @@ pub(super) struct Facts {
     pub(super) address: String,
     /// What the lock sees of it.
     pub(super) seen: Result<Inspection, NodeError>,
-    /// The fields of INFO.
-    pub(super) info: Option<BTreeMap<String, String>>,
-    /// The settings of [`SETTINGS`].
-    pub(super) config: Option<BTreeMap<String, String>>,
+    /// `INFO`, and the values of [`SETTINGS`].
+    settings: RedisSettings,
     pub(super) clock: Option<NodeClock>,
     /// The commands that it refuses on the index of leases.
     pub(super) denied: Vec<&'static str>,
@@ -61,36 +60,23 @@ pub(super) struct NodeClock {
     pub(super) error: f64,
 }
 
+impl std::ops::Deref for Facts {
+    type Target = RedisSettings;
+
+    fn deref(&self) -> &RedisSettings {
+        &self.settings
+    }
+}
+
 impl Facts {
-    pub(super) fn field(&self, name: &str) -> Option<&str> {
-        self.info.as_ref()?.get(name).map(String::as_str)
-    }
-
-    pub(super) fn setting(&self, name: &str) -> Option<&str> {
-        self.config.as_ref()?.get(name).map(String::as_str)
-    }
-
-    pub(super) fn number(&self, name: &str) -> Option<u64> {
-        self.field(name)?.parse().ok()
-    }
-
     /// The server that answered for it.
     pub(super) fn primary(&self) -> Option<&Server> {
         self.seen.as_ref().ok()?.server.as_ref()
     }
 
-    pub(super) fn replicas(&self) -> Option<u64> {
-        self.number("connected_slaves")
-    }
-
     /// Whether grants wait for replicas.
     pub(super) fn waits(&self) -> bool {
         self.primary().is_some_and(|server| server.wait != Wait::Replicas(0))
-    }
-
-    /// From `INFO` where `CONFIG GET` is denied.
-    pub(super) fn eviction_policy(&self) -> Option<&str> {
-        self.setting("maxmemory-policy").or_else(|| self.field("maxmemory_policy"))
     }
 
     /// Kind and version.
@@ -141,8 +127,7 @@ pub(super) async fn collect(
         let mut facts = Facts {
             address,
             seen,
-            info: None,
-            config: None,
+            settings: RedisSettings::default(),
             clock: None,
             denied: Vec::new(),
             has_foreign_lock: false,
@@ -183,9 +168,8 @@ async fn connect(
 
 impl Facts {
     async fn ask(&mut self, connection: &mut MultiplexedConnection, watch: Duration) {
-        let info: Result<String, RedisError> = redis::cmd("INFO").query_async(connection).await;
-        self.info = info.ok().map(|text| fields(&text));
-        self.config = settings(connection).await.ok();
+        self.settings.info = redis::cmd("INFO").query_async(connection).await.ok();
+        self.settings.config = settings(connection).await.ok();
         let clock = SystemClock::default();
         let Some(first) = self.time(connection, &clock).await else { return };
         tokio::time::sleep(watch).await;
@@ -270,9 +254,4 @@ async fn settings(connection: &mut MultiplexedConnection) -> Result<BTreeMap<Str
         all.extend(told);
     }
     Ok(all)
-}
-
-fn fields(info: &str) -> BTreeMap<String, String> {
-    let lines = info.lines().filter_map(|line| line.trim_end().split_once(':'));
-    lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }

@@ -94,21 +94,7 @@ impl Server {
 }
 
 fn judge(server: &PostgresDeployment) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    if server.replication == PostgresReplication::Synchronous && server.standbys == 0 {
-        let what = "synchronous_standby_names is set, and no standby is connected";
-        let next = "start the standby, or clear synchronous_standby_names";
-        findings.push(finding(Severity::Problem, "standby", what, "every commit waits for a standby", next));
-    }
-    if !server.fsync {
-        let why = "a power failure can lose locks that are still held, and can corrupt the database";
-        findings.push(finding(Severity::Warning, "fsync", "fsync is off", why, "set fsync = on"));
-    }
-    if server.replication == PostgresReplication::Asynchronous {
-        let why = "a promoted standby can lack a lock that is still held, and grant it to a second holder";
-        let next = "set synchronous_standby_names, and synchronous_commit = on";
-        findings.push(finding(Severity::Warning, "replication", "replication is asynchronous", why, next));
-    }
+    let mut findings: Vec<_> = server.risks().into_iter().map(Finding::from).collect();
     if !server.pooled && !server.notifications {
         let what = "a test notification did not arrive";
         let why = "a waiter can take half a second to learn of a release";

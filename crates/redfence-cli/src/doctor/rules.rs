@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use redfence::lock::report::{NodeError, Report};
+use redfence::lock::risk::Risk;
 use redfence::lock::{Availability, Inspection, Topology};
 use redfence_proto::Quorum;
 use serde::Serialize;
@@ -48,6 +49,12 @@ pub(super) struct Finding {
     pub(super) next: String,
 }
 
+impl From<Risk> for Finding {
+    fn from(Risk { check, is_problem, what, why, next }: Risk) -> Self {
+        finding(if is_problem { Severity::Problem } else { Severity::Warning }, check, what, why, next)
+    }
+}
+
 /// What the nodes are judged by.
 #[derive(Debug)]
 pub(super) struct Wanted {
@@ -88,17 +95,17 @@ pub(super) fn judge(
         if let Some(finding) = votes(node, availability) {
             findings.add(Some(node), finding);
         }
-        if node.seen.is_ok() {
+        if let Ok(seen) = &node.seen {
+            let trusts_restarts = seen.record.terms.is_some_and(|terms| terms.trusts_restarts);
+            let risks = seen.server.iter().flat_map(|server| node.risks(server, trusts_restarts));
+            risks.for_each(|risk| findings.add(Some(node), risk.into()));
             let rules = [
                 restarts_seen,
                 index,
                 shared_index,
-                replicas,
-                lagging,
+                no_replica,
                 volatile,
-                eviction,
                 memory,
-                trusted_restarts,
                 snapshots,
                 clock_rate,
                 settings,
@@ -265,45 +272,11 @@ fn shared_index(node: &Facts) -> Option<Finding> {
     })
 }
 
-fn replicas(node: &Facts) -> Option<Finding> {
+fn no_replica(node: &Facts) -> Option<Finding> {
     let is_group = node.primary()?.topology != Topology::Standalone;
-    match node.replicas()? {
-        0 if is_group => {
-            let why = "no failover is possible, and a restart interrupts locking";
-            Some(finding(
-                Severity::Warning,
-                "no-replica",
-                "its primary has no replica",
-                why,
-                "attach a replica",
-            ))
-        }
-        1.. if !node.waits() => {
-            let why = "a promoted replica may lack a lease, and the old primary keeps granting locks (R19)";
-            let next = match is_group {
-                true => "remove wait=0 from its URL",
-                false => "use a redis+sentinel:// URL, or add ?wait=N to its URL, with N replicas",
-            };
-            Some(finding(Severity::Warning, "replicas", "has replicas that are not waited for", why, next))
-        }
-        _ => None,
-    }
-}
-
-/// A replica acknowledges every second.
-const MAX_LAG_SECONDS: u64 = 10;
-
-fn lagging(node: &Facts) -> Option<Finding> {
-    let lag = |replica| {
-        node.field(&format!("slave{replica}"))?
-            .split(',')
-            .find_map(|field| field.strip_prefix("lag=")?.parse().ok())
-    };
-    let worst: u64 = (0..node.replicas()?).filter_map(lag).max()?;
-    (node.waits() && worst >= MAX_LAG_SECONDS).then(|| {
-        let what = format!("a replica has acknowledged nothing for {worst} s");
-        let why = "it is not waited for, so promoting it would lose leases and writes (R19)";
-        finding(Severity::Warning, "replica-lag", what, why, "repair or remove the replica")
+    (is_group && node.replicas()? == 0).then(|| {
+        let why = "no failover is possible, and a restart interrupts locking";
+        finding(Severity::Warning, "no-replica", "its primary has no replica", why, "attach a replica")
     })
 }
 
@@ -315,15 +288,6 @@ fn volatile(node: &Facts) -> Option<Finding> {
     })
 }
 
-fn eviction(node: &Facts) -> Option<Finding> {
-    let (policy, limit) = (node.eviction_policy()?, node.number("maxmemory")?);
-    (limit > 0 && policy != "noeviction").then(|| {
-        let what = format!("may evict locks: maxmemory-policy is {policy}");
-        let why = "a lock key that is evicted lets a second holder in (see docs/limitations.md)";
-        finding(Severity::Problem, "eviction", what, why, "CONFIG SET maxmemory-policy noeviction")
-    })
-}
-
 fn memory(node: &Facts) -> Option<Finding> {
     let (used, limit) = (node.number("used_memory")?, node.number("maxmemory")?);
     let full = node.eviction_policy()? == "noeviction" && limit > 0 && used >= limit / 10 * 9;
@@ -331,22 +295,6 @@ fn memory(node: &Facts) -> Option<Finding> {
         let why = "a full node refuses to lock";
         let next = "give it more memory (CONFIG SET maxmemory), or use the node for locks alone";
         finding(Severity::Warning, "memory", "more than 90 % of its memory is used", why, next)
-    })
-}
-
-fn trusted_restarts(node: &Facts) -> Option<Finding> {
-    let trusts = node.seen.as_ref().ok()?.record.terms?.trusts_restarts;
-    let durable = node.setting("appendonly")? == "yes" && node.setting("appendfsync")? == "always";
-    let replicas = node.number("connected_slaves")? > 0;
-    (trusts && (!durable || replicas)).then(|| {
-        let what = match durable {
-            false => "was started with --trust-restarts, and may lose its last writes",
-            true => "was started with --trust-restarts, and has a replica",
-        };
-        let why = "it votes at once after a restart or a failover, and can issue a token twice (R10)";
-        let next =
-            "CONFIG SET appendonly yes, CONFIG SET appendfsync always, and no replica that may be promoted";
-        finding(Severity::Problem, "trusted-restarts", what, why, next)
     })
 }
 
@@ -361,20 +309,9 @@ fn snapshots(node: &Facts) -> Option<Finding> {
     })
 }
 
-/// What a lock allows for by default (R4).
-const DRIFT: f64 = 0.01;
-
 fn clock_rate(node: &Facts) -> Option<Finding> {
     let clock = node.clock?;
-    let certain = clock.faster.abs() - clock.error;
-    if certain < DRIFT / 10.0 {
-        return None;
-    }
-    let severity = if certain < DRIFT { Severity::Warning } else { Severity::Problem };
-    let word = if clock.faster > 0.0 { "faster" } else { "slower" };
-    let what = format!("its clock runs {:.1} % {word} than this machine's", clock.faster.abs() * 100.0);
-    let why = "locks allow for 1 %; beyond it there can be two holders (R4)";
-    Some(finding(severity, "clock-rate", what, why, "repair the time synchronisation of both machines"))
+    Risk::of_clock(clock.faster, clock.error).map(Finding::from)
 }
 
 fn settings(node: &Facts) -> Option<Finding> {

@@ -250,9 +250,12 @@ fn settings_that_lose_locks_are_found() {
     let urls = urls(&nodes);
     begin(&urls);
     finds(&urls, &[], 2, &[("eviction", &[0])]);
+    let run = || finish(command(&["run", "job", "--nodes", &urls.join(","), "--", "true"])).expect(0).stderr;
+    assert_eq!(run().matches("may evict locks").count(), 1, "a short run warns too");
 
     // Without a limit nothing is evicted.
     nodes[0].ask::<String>(&["CONFIG", "SET", "maxmemory", "0"]);
+    assert_eq!(run(), "");
     finds(&urls, &[], 0, &[]);
 
     nodes[0].ask::<String>(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]);
