@@ -15,10 +15,12 @@ use super::{InProcessStore, RedisStore, Store, StoreError, StoreOptions};
 /// | `in-process` | [`InProcessStore`] | `memory` |
 /// | `redis://HOST:PORT`, `rediss://HOST:PORT` | [`RedisStore`] | `memory`; `tls` for `rediss` |
 /// | `redis+sentinel://HOST:PORT,../NAME`, `redis+cluster://HOST:PORT,..` | [`RedisStore`] | `memory` |
+/// | `redis+unix:///PATH`, `unix:///PATH` | [`RedisStore`] | `memory` |
 /// | `sqlite:PATH` | `SqliteStore` | `sqlite` |
 /// | `postgres://HOST/DB`, `postgresql://HOST/DB` | `PostgresStore` | `postgres` |
 /// | `host=HOST dbname=DB`, as in libpq | `PostgresStore` | `postgres` |
 ///
+/// In a scheme, `valkey` means the same as `redis`.
 /// `redis:URL` and `postgres:URL` are also accepted. Parsing only selects the kind of store;
 /// [`open`](Self::open) validates the rest. `Debug` omits server URLs, which may contain passwords.
 ///
@@ -94,13 +96,8 @@ impl FromStr for StoreUrl {
         }
         match text.split_once(':') {
             None if text == "in-process" => Ok(Self::InProcess),
-            Some(("redis", url)) if url.starts_with("redis://") || url.starts_with("rediss://") => {
-                Ok(Self::Redis(url.to_owned()))
-            }
-            Some(("redis" | "rediss", rest)) if rest.starts_with("//") => Ok(Self::Redis(text.to_owned())),
-            Some(("redis+sentinel" | "rediss+sentinel" | "redis+cluster" | "rediss+cluster", _)) => {
-                Ok(Self::Redis(text.to_owned()))
-            }
+            Some(("redis", url)) if is_redis(url) => Ok(Self::Redis(url.to_owned())),
+            _ if is_redis(text) => Ok(Self::Redis(text.to_owned())),
             // What SQLite keeps in memory is another store for each worker: that is what in-process is for.
             Some(("sqlite", path)) if !["", ":memory:"].contains(&path) => Ok(Self::Sqlite(path.into())),
             Some(("postgres", url)) if url.starts_with("postgres://") || url.starts_with("postgresql://") => {
@@ -113,6 +110,17 @@ impl FromStr for StoreUrl {
                 problem: "use in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB".to_owned(),
             }),
         }
+    }
+}
+
+/// Whether the scheme is one that lock nodes accept.
+fn is_redis(text: &str) -> bool {
+    let Some((scheme, rest)) = text.split_once(':') else { return false };
+    match scheme.to_ascii_lowercase().split('+').collect::<Vec<_>>()[..] {
+        ["redis" | "rediss" | "valkey" | "valkeys"] => rest.starts_with("//"),
+        ["redis" | "rediss" | "valkey" | "valkeys", "sentinel" | "cluster"] => true,
+        ["unix"] | ["redis" | "valkey", "unix"] => rest.starts_with('/'),
+        _ => false,
     }
 }
 
@@ -147,7 +155,17 @@ mod tests {
 
     #[test]
     fn server_urls_parse_with_or_without_their_kind() {
-        for url in ["redis://a:1", "rediss://a:1"] {
+        for url in [
+            "redis://a:1",
+            "rediss://a:1",
+            "valkey://a",
+            "VALKEYS://a",
+            "valkey+sentinel://a/main",
+            "valkeys+cluster://a",
+            "unix:///a",
+            "redis+unix:///a",
+            "valkey+unix:///a",
+        ] {
             for text in [url.to_owned(), format!("redis:{url}")] {
                 assert_eq!(text.parse::<StoreUrl>().unwrap(), StoreUrl::Redis(url.to_owned()), "{text}");
             }

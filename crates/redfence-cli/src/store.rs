@@ -40,7 +40,7 @@ pub(crate) fn options(global: &Global, url: &StoreUrl) -> Result<StoreOptions, F
         Some(provider) => StoreOptions::default().credentials(provider),
         None => StoreOptions::default(),
     };
-    let is_redis = matches!(url, StoreUrl::Redis(url) if url.starts_with("rediss"));
+    let is_redis = matches!(url, StoreUrl::Redis(url) if is_tls(url));
     if is_redis {
         // The nodes may have a private authority while the store has a public one.
         options = options.tls_system_authorities();
@@ -58,6 +58,10 @@ pub(crate) fn options(global: &Global, url: &StoreUrl) -> Result<StoreOptions, F
         }
     }
     Ok(options)
+}
+
+fn is_tls(redis_url: &str) -> bool {
+    matches!(redis_url.to_ascii_lowercase().split([':', '+']).next(), Some("rediss" | "valkeys"))
 }
 
 fn is_of_backend(global: &Global, url: &StoreUrl) -> bool {
