@@ -93,6 +93,7 @@ pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
         Some(Command::Attach(_)) => set.unwrap_or_default(),
         _ => set?,
     };
+    warn_of_ignored_variables(innermost(&matches));
     let origins = Origins::of(&matches, file, &set);
     for (key, _) in origins.of.iter().filter(|(_, origin)| *origin == "file") {
         cli.global.from_file.insert(key, format!("{}, line {}", path.display(), set[key].line));
@@ -166,6 +167,20 @@ fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
 /// An empty environment variable counts as unset.
 fn variable(name: impl AsRef<std::ffi::OsStr>) -> Option<std::ffi::OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
+}
+
+/// Some settings have no variable. Obeying one such as `REDFENCE_PREFIX` would separate this client's locks
+/// from those of releases that ignore it.
+fn warn_of_ignored_variables(matches: &ArgMatches) {
+    for (key, _) in KEYS {
+        let id = key.replace('-', "_");
+        let name = format!("REDFENCE_{}", id.to_ascii_uppercase());
+        if variable(&name).is_some()
+            && matches!(matches.value_source(&id), None | Some(ValueSource::DefaultValue))
+        {
+            output::note!("warning: {name} is ignored; pass --{key}, or set {key} in the configuration file");
+        }
+    }
 }
 
 fn without_empty_variables(command: clap::Command) -> clap::Command {

@@ -201,3 +201,26 @@ fn break_leaves_application_data_alone() {
         assert_eq!(nodes.ask::<String>(0, &["GET", key]), "data");
     }
 }
+
+#[test]
+fn a_variable_that_looks_like_a_setting_is_reported_and_not_obeyed() {
+    let with_variables = |args| {
+        let mut command = command(args);
+        command.envs([
+            ("REDFENCE_PREFIX", "other:"),
+            ("REDFENCE_NODE_TIMEOUT", "7s"),
+            ("REDFENCE_NODES", THREE),
+        ]);
+        finish(command).expect(0)
+    };
+    let shown = with_variables(&["config"][..]);
+    shown.reports("REDFENCE_PREFIX is ignored; pass --prefix");
+    assert!(!shown.reports("REDFENCE_NODE_TIMEOUT is ignored").stdout.contains("other:"));
+    assert_eq!(with_variables(&["--prefix", "other:", "config", "--node-timeout", "7s"]).stderr, "");
+}
+
+#[test]
+fn a_valkeys_store_gets_the_certificates_of_the_nodes() {
+    let args = ["memory", "--store", "valkeys://127.0.0.1:1", "--node-ca", "/nowhere/ca.pem", "get", "k"];
+    redfence(&args).expect(78).reports("/nowhere/ca.pem");
+}
