@@ -3,21 +3,20 @@
 
 #[cfg(any(feature = "tls", feature = "postgres"))]
 mod client;
+mod identity;
 #[cfg(any(feature = "tls", feature = "postgres"))]
 mod verifier;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 
 #[cfg(any(feature = "tls", feature = "postgres"))]
 pub(crate) use self::{client::Client, verifier::Verify};
 pub(crate) use super::config::Tls;
-
-/// What a client shows to servers that ask for it.
-type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// A client's TLS configuration, rebuilt when its files change.
 pub(crate) struct Reloading<T> {
@@ -77,7 +76,7 @@ impl Tls {
             loaded.authorities().map_err(|why| format!("{}: {why}", path.display()))?;
         }
         if let Some((chain, key)) = &self.identity_files {
-            loaded.identity = Some((read(chain)?, read(key)?));
+            loaded.identity = Some((read(chain)?, identity::der_file(key).map_or_else(|| read(key), Ok)?));
             loaded.identity().map_err(|why| format!("{} and {}: {why}", chain.display(), key.display()))?;
         }
         Ok(loaded)
@@ -88,17 +87,11 @@ impl Tls {
         self.authority.as_deref().map(|pem| certificates("the TLS authority", pem)).transpose()
     }
 
-    pub(super) fn identity(&self) -> Result<Option<Identity>, String> {
+    /// What the client shows to servers that ask for it.
+    pub(super) fn identity(&self) -> Result<Option<CertifiedKey>, String> {
         let Some((chain, key)) = &self.identity else { return Ok(None) };
         let chain = certificates("the TLS client certificate", chain)?;
-        // PEM errors are not passed on, because they can quote the key.
-        let key = PrivateKeyDer::from_pem_slice(key).or(Err(
-            "the key of the TLS client certificate cannot be read: no unencrypted PEM private key",
-        ))?;
-        let provider = super::crypto::provider();
-        rustls::sign::CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider)
-            .map_err(|error| format!("the TLS client certificate: {error}"))?;
-        Ok(Some((chain, key)))
+        identity::certified(chain, key, self.authorities()?.unwrap_or_default()).map(Some)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rustls::ClientConfig;
-use rustls::crypto::CryptoProvider;
+use rustls::sign::SingleCertAndKey;
 
 use super::verifier::{Trust, Verifier, Verify};
 use super::{Reloading, Tls};
@@ -38,8 +38,7 @@ impl Client {
 }
 
 fn build(settings: &Tls) -> Result<(ClientConfig, Arc<Trust>), String> {
-    // A program that links two providers has no default.
-    let provider = CryptoProvider::get_default().cloned().unwrap_or_else(|| crypto::provider().into());
+    let provider = crypto::provider()?;
     let named = settings.authorities()?;
     let system = match named.is_none() || settings.keeps_system_authorities {
         true => rustls_native_certs::load_native_certs().certs,
@@ -53,9 +52,7 @@ fn build(settings: &Tls) -> Result<(ClientConfig, Arc<Trust>), String> {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Verifier { trust: trust.clone(), verify: Verify::Host }));
     let config = match settings.identity()? {
-        Some((chain, key)) => builder
-            .with_client_auth_cert(chain, key)
-            .map_err(|error| format!("the TLS client certificate: {error}"))?,
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
         None => builder.with_no_client_auth(),
     };
     Ok((config, trust))

@@ -200,7 +200,7 @@ mod tests {
         host: &str,
     ) -> Result<(), String> {
         let der = |all: &[&Issued]| all.iter().map(|issued| issued.der.clone().into()).collect();
-        let algorithms = crate::backend::crypto::provider().signature_verification_algorithms;
+        let algorithms = crate::backend::crypto::provider().unwrap().signature_verification_algorithms;
         let trust = Arc::new(Trust::new(der(named), der(system), algorithms).unwrap());
         let (shown, host) = (shown.der.clone().into(), ServerName::try_from(host).unwrap());
         let verdict = Verifier { trust, verify }.verify_server_cert(&shown, &[], &host, &[], UnixTime::now());

@@ -74,6 +74,11 @@ impl Issued {
         Self::new(name, alternatives, Some(self), |_| {})
     }
 
+    /// The private key in PKCS #8.
+    pub fn key_der(&self) -> Vec<u8> {
+        self.issuer.key().serialize_der()
+    }
+
     fn new(
         name: &str,
         alternatives: &[&str],

@@ -1,0 +1,130 @@
+//! Pairs a client certificate with its key. As with OpenSSL's clients, only the server judges the certificate.
+
+use std::path::Path;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use rustls::{Error, InconsistentKeys};
+use x509_cert::der::{Decode, Encode};
+use x509_cert::{Certificate, TbsCertificate};
+
+use crate::backend::crypto;
+
+const MAX_DER_BYTES: u64 = 64 << 10;
+
+/// `key` is in PEM or DER. A chain of one certificate is completed from `authorities`.
+pub(super) fn certified(
+    mut chain: Vec<CertificateDer<'static>>,
+    key: &[u8],
+    authorities: Vec<CertificateDer<'static>>,
+) -> Result<CertifiedKey, String> {
+    let key = crypto::provider()?.key_provider.load_private_key(private_key(key)?).or(Err(
+        "the key of the TLS client certificate is damaged or of an unsupported type; use RSA with 2048, 3072 \
+         or 4096 bits, ECDSA with P-256 or P-384, or Ed25519",
+    ))?;
+    if chain.len() == 1 {
+        add_intermediates(&mut chain, authorities);
+    }
+    let identity = CertifiedKey::new(chain, key);
+    match keys_match(&identity) {
+        Some(true) => Ok(identity),
+        Some(false) => Err("the TLS client certificate does not match its key".to_owned()),
+        None => Err("the TLS client certificate cannot be read: invalid X.509".to_owned()),
+    }
+}
+
+/// The contents of a key file in DER, which libpq accepts. A pipe is left unread.
+pub(super) fn der_file(path: &Path) -> Option<Vec<u8>> {
+    path.metadata().ok().filter(|file| file.is_file() && file.len() <= MAX_DER_BYTES)?;
+    std::fs::read(path).ok().filter(|bytes| PrivateKeyDer::try_from(&bytes[..]).is_ok())
+}
+
+/// The parsers' errors are not passed on, because they can quote the key.
+fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
+    match PrivateKeyDer::from_pem_slice(bytes).or_else(|_| bytes.to_vec().try_into()) {
+        Ok(key) => Ok(key),
+        Err(_) if String::from_utf8_lossy(bytes).contains("ENCRYPTED") => {
+            Err("the key of the TLS client certificate is encrypted; decrypt it with `openssl pkey`")
+        }
+        Err(_) => Err("the key of the TLS client certificate cannot be read: no unencrypted PEM private key"),
+    }
+}
+
+/// `None` if the certificate is malformed.
+fn keys_match(identity: &CertifiedKey) -> Option<bool> {
+    match identity.keys_match() {
+        Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => Some(true),
+        Err(Error::InconsistentKeys(_)) => Some(false),
+        // rustls parses neither version 1 nor an unknown critical extension.
+        Err(_) => {
+            let certified = parse(identity.cert.first()?)?.subject_public_key_info.to_der().ok()?;
+            Some(identity.key.public_key()?.as_ref() == certified)
+        }
+    }
+}
+
+/// The server may know only the root.
+fn add_intermediates(
+    chain: &mut Vec<CertificateDer<'static>>,
+    mut authorities: Vec<CertificateDer<'static>>,
+) {
+    while let Some(last) = chain.last().and_then(parse) {
+        let is_issuer = |it: TbsCertificate| it.subject == last.issuer && it.subject != it.issuer;
+        let before = chain.len();
+        chain.extend(authorities.extract_if(.., |it| parse(it).is_some_and(is_issuer)));
+        if chain.len() == before {
+            return;
+        }
+    }
+}
+
+fn parse(certificate: &CertificateDer<'_>) -> Option<TbsCertificate> {
+    Some(Certificate::from_der(certificate).ok()?.tbs_certificate)
+}
+
+#[cfg(test)]
+mod tests {
+    use redfence_testing::{Certificates, Issued};
+
+    use super::*;
+    use crate::backend::tls::{Client, Tls};
+
+    #[test]
+    fn version_1_is_accepted_only_with_its_own_key() {
+        let [own, other] = [(); 2].map(|()| Issued::authority("client", &[]));
+        let mut old = Certificate::from_der(&own.der).unwrap();
+        (old.tbs_certificate.version, old.tbs_certificate.extensions) = (x509_cert::Version::V1, None);
+        for der in [old.to_der().unwrap(), own.der.clone()] {
+            let with = |key: &Issued| certified(vec![der.clone().into()], &key.key_der(), Vec::new());
+            with(&own).unwrap();
+            assert!(with(&other).unwrap_err().contains("does not match"));
+        }
+    }
+
+    #[test]
+    fn a_key_file_may_be_der_but_not_encrypted() {
+        let (folder, own) = (tempfile::tempdir().unwrap(), Issued::authority("client", &[]));
+        let Certificates { authority, certificate, key } = Certificates::write(folder.path(), &own, &own);
+        let tls = Tls {
+            authority_file: Some(authority),
+            identity_files: Some((certificate, key.clone())),
+            ..Tls::default()
+        };
+        let encrypted = std::fs::read_to_string(&key).unwrap().replace("PRIVATE", "ENCRYPTED PRIVATE");
+        std::fs::write(&key, encrypted).unwrap();
+        assert!(Client::new(&tls).err().unwrap().contains("is encrypted"));
+        std::fs::write(&key, own.key_der()).unwrap();
+        assert_eq!(Client::new(&tls).err(), None);
+    }
+
+    #[test]
+    fn the_chain_is_completed_from_the_authorities() {
+        let root = Issued::authority("root", &[]);
+        let [middle, other] = ["middle", "other"].map(|name| root.sign(name, &[]));
+        let own = middle.sign("client", &[]);
+        let der = |all: &[&Issued]| Vec::from_iter(all.iter().map(|it| CertificateDer::from(it.der.clone())));
+        let identity = certified(der(&[&own]), &own.key_der(), der(&[&root, &other, &middle])).unwrap();
+        assert_eq!(identity.cert, der(&[&own, &middle]));
+    }
+}
