@@ -38,6 +38,8 @@ const ACCEPTED: &[Case] = &[
     ("postgres://locked@{addr}/app?passfile={files}/.pgpass", ""),
     ("service=agents", "HOME={files}"),
     ("postgres:///postgres", "PGSERVICE=agents PGSERVICEFILE={files}/.pg_service.conf PGUSER=nobody"),
+    ("postgres://tester@localhost:{port}/app?host={folder}", ""),
+    ("postgres://tester@other:{port}/app?host=localhost&hostaddr=127.0.0.1", ""),
     // This role is refused in plain text.
     ("postgres://encrypted@{addr}/app", ""),
 ];
@@ -219,4 +221,14 @@ fn connection_strings_mean_what_they_mean_to_psql() {
     let stranger = "postgres://tester@localhost:{port}/app?sslrootcert={files}/stranger/authority.pem";
     setup.redfence((stranger, "")).expect(78).reports("self-signed");
     setup.memory((stranger, ""), &["get", "k"]).expect(78).reports("self-signed");
+
+    // The name makes the host count as another machine.
+    let remote = "postgres://tester@db.example:{port}/app?hostaddr=127.0.0.1";
+    setup.redfence((remote, "PGSSLMODE=disable")).expect(78).reports("certificate");
+    let plain = PostgresServer::start();
+    let url = format!("postgres://tester@db.example:{}/postgres?hostaddr=127.0.0.1", plain.addr().port());
+    let lock =
+        |url: &str, variables| setup.run(command(&["--backend", url, "run", "x", "--", "true"]), variables);
+    lock(&url, "").expect(78);
+    lock(&url, "PGSSLMODE=disable").expect(0).reports("allows plain text");
 }

@@ -9,7 +9,7 @@ use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
 
 use super::encryption::Encryption;
 use super::environment::{Settings, Variables};
-use super::parameters::{Parameters, invalid};
+use super::parameters::{Parameters, invalid, lengths_fit};
 use crate::backend::tls::Tls;
 
 /// Where distributions, and then PostgreSQL's own builds, put the server's socket.
@@ -69,8 +69,7 @@ impl Address {
             false => Encryption::new(&settings, tls, hosts.iter().all(is_local))?,
         };
         for config in &mut hosts {
-            let encrypts = encryption.first.is_some() && !is_socket(config);
-            config.ssl_mode(if encrypts { SslMode::Require } else { SslMode::Disable });
+            config.ssl_mode(if is_socket(config) { SslMode::Disable } else { encryption.mode });
         }
         let schema = all.get("schema");
         // The server would shorten a longer name, so that two names could mean one schema.
@@ -132,7 +131,7 @@ fn common(all: &Parameters) -> Result<Config, String> {
 fn hosts(all: &Parameters, common: &Config) -> Result<Vec<Config>, String> {
     let (names, addresses, ports) = (all.list("host"), all.list("hostaddr"), all.list("port"));
     let count = names.len().max(addresses.len()).max(1);
-    if ![0, count].contains(&names.len().min(addresses.len())) || ![0, 1, count].contains(&ports.len()) {
+    if !lengths_fit([names.len(), addresses.len(), ports.len()]) {
         return Err("the lists of host, hostaddr and port have different lengths".to_owned());
     }
     let host = |index: usize| {
@@ -229,6 +228,23 @@ mod tests {
             }
         }
         assert_eq!(verification("postgres://db.example?sslmode=no-verify", &[]), Some(Verify::Nothing));
+    }
+
+    #[test]
+    fn the_variable_disable_allows_plain_text_unless_the_url_asks_for_tls() {
+        for (query, variable, expected) in [
+            ("", "disable", SslMode::Prefer),
+            ("", "prefer", SslMode::Require),
+            ("sslmode=prefer", "disable", SslMode::Require),
+            ("sslrootcert=system", "disable", SslMode::Require),
+            ("sslnegotiation=direct", "disable", SslMode::Require),
+            ("channel_binding=require", "disable", SslMode::Require),
+        ] {
+            match read(&format!("postgres://db.example?{query}"), &[("PGSSLMODE", variable)]) {
+                Ok(address) => assert_eq!(address.hosts[0].get_ssl_mode(), expected, "{query} {variable}"),
+                Err(problem) => assert!(expected == SslMode::Require && problem.contains("no trusted CA")),
+            }
+        }
     }
 
     #[test]

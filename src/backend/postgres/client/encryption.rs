@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
+use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::environment::Settings;
 use super::parameters::Parameters;
+use crate::backend::crypto;
 use crate::backend::tls::{Client, Tls, Verify};
 
 /// Follows the message of a failed TLS handshake.
@@ -16,6 +18,8 @@ pub(super) const ADVICE: &str = "name the server's certificate or its CA in sslr
 pub(super) struct Encryption {
     /// `None`: in plain text.
     pub(super) first: Option<(Client, Verify)>,
+    /// Whether `first` applies always, never, or if the server offers TLS.
+    pub(super) mode: SslMode,
     /// What to try if the server refuses `first`.
     second: Option<(Tls, Verify)>,
     sends_name: bool,
@@ -23,16 +27,19 @@ pub(super) struct Encryption {
 
 impl Encryption {
     /// For Unix sockets, which never use TLS.
-    pub(super) const NONE: Self = Self { first: None, second: None, sends_name: true };
+    pub(super) const NONE: Self =
+        Self { first: None, mode: SslMode::Disable, second: None, sends_name: true };
 
     /// `given` has the certificates from outside the string, which the string overrides.
     pub(super) fn new(settings: &Settings, given: &Tls, is_local: bool) -> Result<Self, String> {
         let Settings { written, all, is_pinned, .. } = settings;
         let sends_name = all.get("sslsni") != Some("0");
-        let mode = all.get("sslmode").unwrap_or("prefer");
-        if mode == "disable" {
-            return Ok(Self::NONE);
-        }
+        let (mode, is_waived) = match all.get("sslmode").unwrap_or("prefer") {
+            // The variable may be meant for another server, so one that offers TLS still gets it.
+            "disable" if *is_pinned && !written.has("sslmode") => ("prefer", true),
+            "disable" => return Ok(Self::NONE),
+            mode => (mode, false),
+        };
         let named = files(written, given.clone());
         let ambient = ambient(settings, &named);
         let is_asked = named.is_given() || ["sslrootcert", "sslcert"].iter().any(|name| written.has(name));
@@ -50,7 +57,7 @@ impl Encryption {
             "require" => Verify::Nothing,
             "allow" | "prefer" if all.get("channel_binding") == Some("require") => Verify::Nothing,
             "allow" | "prefer" => {
-                return Ok(Self { first: None, second: Some((ambient, Verify::Nothing)), sends_name });
+                return Ok(Self { second: Some((ambient, Verify::Nothing)), sends_name, ..Self::NONE });
             }
             _ => {
                 let modes = "disable, allow, prefer, require, verify-ca, verify-full or no-verify";
@@ -70,14 +77,31 @@ impl Encryption {
             }
             loaded => loaded?,
         };
-        if verify != Verify::Nothing && client.trusts_nobody() {
+        let needs_tls = is_asked
+            || all.get("channel_binding") == Some("require")
+            || all.get("sslnegotiation") == Some("direct");
+        let mode = match (is_waived, needs_tls) {
+            (false, _) => SslMode::Require,
+            (true, true) => {
+                tracing::warn!("PGSSLMODE is ignored, because the other PostgreSQL settings require TLS");
+                SslMode::Require
+            }
+            (true, false) => {
+                tracing::warn!(
+                    "PGSSLMODE=disable allows plain text if the server offers no TLS; put sslmode in the \
+                     PostgreSQL URL to require or disable TLS"
+                );
+                SslMode::Prefer
+            }
+        };
+        if mode == SslMode::Require && verify != Verify::Nothing && client.trusts_nobody() {
             let problem = "TLS: this system has no trusted CA certificates";
             return Err(format!("{problem}; install them (Debian: ca-certificates), or {ADVICE}"));
         }
         // A client certificate that the environment holds for another server must not lock this URL out.
         let second = (*is_pinned && ambient.identity_files != named.identity_files)
             .then(|| (Tls { identity_files: named.identity_files, ..ambient }, verify.clone()));
-        Ok(Self { first: Some((client, verify)), second, sends_name })
+        Ok(Self { first: Some((client, verify)), mode, second, sends_name })
     }
 
     /// The connector for a first attempt.
@@ -144,6 +168,7 @@ fn source(tls: &Tls, error: &str) -> &'static str {
     let names = |file: &PathBuf| error.starts_with(&format!("{}:", file.display()));
     match tls.authority_file.as_ref().is_some_and(names) || error.contains("TLS authority") {
         true => "sslrootcert",
+        false if error == crypto::MISSING => "sslmode",
         false => "sslcert and sslkey",
     }
 }

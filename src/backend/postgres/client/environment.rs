@@ -47,7 +47,7 @@ impl Settings {
             match (*name, value.as_str()) {
                 _ if !is_pinned => all.set(name, value)?,
                 ("password" | "passfile" | "application_name" | "sslrootcert" | "sslcert" | "sslkey", _)
-                | ("sslmode", "require" | "verify-ca" | "verify-full") => all.set(name, value)?,
+                | ("sslmode", "disable" | "require" | "verify-ca" | "verify-full") => all.set(name, value)?,
                 ("connect_timeout", seconds) if seconds.parse::<i64>().is_ok() => all.set(name, value)?,
                 // Without a database in the URL, the user would select one.
                 ("user", _) if written.has("dbname") => other_user = Some(value),

@@ -64,7 +64,11 @@ pub(super) const KNOWN: &[(&str, &str)] = &[
 
 /// Values are bytes, because a password need not be UTF-8.
 #[derive(Clone, Default)]
-pub(super) struct Parameters(BTreeMap<&'static str, Vec<u8>>);
+pub(super) struct Parameters {
+    values: BTreeMap<&'static str, Vec<u8>>,
+    /// How many hosts at the start of the list are [overridden](super::overridden) in libpq.
+    pub(super) overridden: usize,
+}
 
 impl Parameters {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
@@ -83,7 +87,7 @@ impl Parameters {
     }
 
     pub(super) fn bytes(&self, name: &str) -> Option<&[u8]> {
-        self.0.get(name).map(Vec::as_slice).filter(|value| !value.is_empty())
+        self.values.get(name).map(Vec::as_slice).filter(|value| !value.is_empty())
     }
 
     /// The elements of a comma-separated value.
@@ -93,17 +97,17 @@ impl Parameters {
 
     /// An empty value counts, so it hides a default.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.values.contains_key(name)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.values.is_empty()
     }
 
     /// Adds those of `defaults` that are missing.
     pub(super) fn fill(&mut self, defaults: Self) {
-        for (name, value) in defaults.0 {
-            self.0.entry(name).or_insert(value);
+        for (name, value) in defaults.values {
+            self.values.entry(name).or_insert(value);
         }
     }
 
@@ -125,7 +129,7 @@ impl Parameters {
         if *name != "password" && std::str::from_utf8(&value).is_err() {
             return Err(invalid(name));
         }
-        self.0.insert(name, value);
+        self.values.insert(name, value);
         Ok(())
     }
 
@@ -151,7 +155,8 @@ impl Parameters {
                 self.set(name, decoded(value))?;
             }
         }
-        // Unlike in libpq, hosts in the query add to the list, as they did in 0.3.0.
+        // Repeated parameters add to the lists if their lengths then fit. libpq keeps only the last.
+        let (mut last_hosts, mut last_addresses) = (hosts.clone(), Vec::new());
         let (mut addresses, mut last_ports, mut follows_password) = (Vec::new(), None, false);
         let elements =
             |value: &[u8]| value.split(|byte| *byte == b',').map(<[u8]>::to_vec).collect::<Vec<_>>();
@@ -161,18 +166,31 @@ impl Parameters {
             match name.as_str() {
                 "host" => {
                     hosts.retain(|host| !host.is_empty());
-                    hosts.extend(elements(&value));
+                    last_hosts = elements(&value);
+                    hosts.extend_from_slice(&last_hosts);
                 }
-                "hostaddr" => addresses.push(value),
+                "hostaddr" => {
+                    last_addresses = elements(&value);
+                    addresses.extend_from_slice(&last_addresses);
+                }
                 "port" => ports.extend(last_ports.insert(elements(&value)).clone()),
                 _ => self.set_after(follows_password, &name, value)?,
             }
             follows_password = name.ends_with("password");
         }
-        if let Some(last) = last_ports.filter(|_| ports.len() != hosts.len().max(addresses.len())) {
-            ports = last;
+        let count = hosts.len().max(addresses.len());
+        let last_ports = last_ports.unwrap_or_else(|| ports.clone());
+        if ports.len() != count {
+            ports.clone_from(&last_ports);
         }
-        for (name, list) in [("host", hosts), ("hostaddr", addresses), ("port", ports)] {
+        let (mut lists, last) = ([hosts, addresses, ports], [last_hosts, last_addresses, last_ports]);
+        if lengths_fit(lists.each_ref().map(Vec::len)) {
+            self.overridden =
+                lists.iter().zip(&last).map(|(all, last)| all.len() - last.len()).max().unwrap_or(0);
+        } else {
+            lists = last;
+        }
+        for (name, list) in ["host", "hostaddr", "port"].into_iter().zip(lists) {
             let value = list.join(&b',');
             if !value.is_empty() {
                 self.set(name, value)?;
@@ -225,6 +243,12 @@ pub(super) fn after_scheme(text: &str) -> Option<&str> {
     text.strip_prefix("postgres://").or_else(|| text.strip_prefix("postgresql://"))
 }
 
+/// Whether lists of `host`, `hostaddr` and `port` with these lengths describe one list of servers.
+pub(super) fn lengths_fit([names, addresses, ports]: [usize; 3]) -> bool {
+    let count = names.max(addresses).max(1);
+    [0, count].contains(&names.min(addresses)) && [0, 1, count].contains(&ports)
+}
+
 pub(super) fn invalid(name: &str) -> String {
     format!("invalid value for option `{name}`")
 }
@@ -252,7 +276,7 @@ mod tests {
 
     fn read(text: &str) -> String {
         let pair = |(name, value): (_, Vec<u8>)| format!("{name}={}", String::from_utf8_lossy(&value));
-        Parameters::parse(text).expect(text).0.into_iter().map(pair).collect::<Vec<_>>().join(" ")
+        Parameters::parse(text).expect(text).values.into_iter().map(pair).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
@@ -265,6 +289,9 @@ mod tests {
             ("postgres:///d?host=a,b&port=1,2", "dbname=d host=a,b port=1,2"),
             ("postgres://a,b/d?port=1&dbname=e&user=u@v", "dbname=e host=a,b port=1 user=u@v"),
             ("postgres://a/?host=b&port=2", "host=a,b port=,2"),
+            ("postgres://a:1,b:2?host=c,d", "host=c,d port=1,2"),
+            ("postgres://a?host=b&hostaddr=::1", "host=b hostaddr=::1"),
+            ("postgres://a?hostaddr=::2&hostaddr=::1", "host=a hostaddr=::1"),
             (r" host = a password='b \' c' user=d\ e dbname=''", "dbname= host=a password=b ' c user=d e"),
             ("port=1 port=2 requiressl=1", "port=2 sslmode=require"),
         ] {

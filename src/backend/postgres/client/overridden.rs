@@ -1,0 +1,130 @@
+//! Checks the hosts of a URL that libpq would not use.
+//!
+//! In libpq, `postgres://a/db?host=b` and `?host=a&host=b` mean only `b`. In `tokio-postgres` and in redfence up
+//! to 0.4.0, they mean `a` and then `b`. If both are primaries, either choice would grant locks that other
+//! clients hold, so the connection is refused.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio_postgres::Config;
+
+use super::ConnectError;
+use super::address::is_socket;
+use super::hosts::{Hosts, address};
+use super::parameters::Parameters;
+use crate::backend::fault::{Verdict, in_full};
+
+/// How long a silent host, which may be a failed standby, delays the first connection.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+const ADVICE: &str = "remove one of them from the URL, or separate the hosts of one cluster with commas";
+
+pub(super) struct Overridden {
+    /// The hosts that libpq uses. Empty if it uses all.
+    kept: Vec<Config>,
+    /// The primary that last passed the check.
+    accepted: Mutex<Option<String>>,
+}
+
+impl Overridden {
+    /// `hosts` were read from `url`.
+    pub(super) fn new(url: &str, hosts: &[Config]) -> Self {
+        let count = Parameters::parse(url).map_or(0, |parameters| parameters.overridden);
+        let kept = hosts.get(count..).filter(|_| count > 0).unwrap_or_default().to_vec();
+        Self { kept, accepted: Mutex::default() }
+    }
+
+    /// [`Hosts::connect`] with the check. `primary` identifies a connection's server, unless it is read-only.
+    pub(super) async fn connect<T, F>(
+        &self,
+        hosts: &Hosts,
+        dial: impl Fn(Config) -> F,
+        primary: fn(&T) -> Option<String>,
+    ) -> Result<T, ConnectError>
+    where
+        F: Future<Output = Result<T, ConnectError>>,
+    {
+        let connecting = hosts.connect(|config| {
+            let overridden = self.contains(&config).then(|| address(&config));
+            let dialing = dial(config);
+            async move { Ok((dialing.await?, overridden)) }
+        });
+        let (connection, overridden) = connecting.await?;
+        let accepted = || self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+        let ours = primary(&connection);
+        let Some(host) = overridden.filter(|_| ours.is_some() && *accepted() != ours) else {
+            return Ok(connection);
+        };
+        let kept = Hosts::new(self.kept.clone());
+        let problem = format!("the URL leads to {host}, but psql would use {}", kept.addresses());
+        // A socket is no standby. It may belong to a proxy that is still starting.
+        let must_answer = self.kept.iter().all(is_socket);
+        let patience = if must_answer { Duration::MAX } else { PATIENCE };
+        match tokio::time::timeout(patience, kept.connect(&dial)).await {
+            Ok(Ok(theirs)) if primary(&theirs) == ours => {}
+            Ok(Ok(theirs)) if primary(&theirs).is_some() => {
+                return Err(ConnectError::lasting(format!("{problem}, which is another server; {ADVICE}")));
+            }
+            Ok(Err(error)) if must_answer && error.verdict == Verdict::Later => {
+                let cause = in_full(&*error.source);
+                return Err(ConnectError::transient(format!("{problem} ({cause}); {ADVICE}")));
+            }
+            _ => tracing::warn!("{problem}; {ADVICE}"),
+        }
+        *accepted() = ours;
+        Ok(connection)
+    }
+
+    fn contains(&self, host: &Config) -> bool {
+        let is_same =
+            |kept: &Config| address(kept) == address(host) && kept.get_hostaddrs() == host.get_hostaddrs();
+        !self.kept.is_empty() && !self.kept.iter().any(is_same)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::address::Address;
+    use super::*;
+
+    /// The first letter of a host's name identifies its server, unless the name describes a state.
+    async fn dial(config: Config) -> Result<Option<String>, ConnectError> {
+        let address = address(&config);
+        match address.trim_start_matches('/').split_once(':').unwrap() {
+            ("down", _) => Err(ConnectError::transient("refused")),
+            ("silent", _) => std::future::pending().await,
+            ("standby", _) => Ok(None),
+            (name, _) => Ok(Some(name[..1].to_owned())),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_overridden_host_is_refused_if_libpq_would_reach_another_primary() {
+        for (url, expected) in [
+            ("a?host=/b", Err(Verdict::Never)),
+            ("a:1?host=b&port=2", Err(Verdict::Never)),
+            ("?host=a&host=down,b", Err(Verdict::Never)),
+            ("?host=a,b&port=1&port=2", Err(Verdict::Never)),
+            ("?hostaddr=127.0.0.1&hostaddr=2001:db8::1", Err(Verdict::Never)),
+            #[cfg(unix)]
+            ("a?host=/down", Err(Verdict::Later)),
+            ("down?host=/b", Ok("b")),
+            ("a?host=/alias", Ok("a")),
+            ("?host=a&host=standby", Ok("a")),
+            ("?host=a&host=down", Ok("a")),
+            ("?host=a&host=silent", Ok("a")),
+            ("a,b?port=1", Ok("a")),
+        ] {
+            let url = format!("postgres://{url}&sslmode=disable");
+            let hosts = Address::read(&url, &Default::default(), &|_| None).unwrap().hosts;
+            let overridden = Overridden::new(&url, &hosts);
+            let reached = overridden.connect(&Hosts::new(hosts), dial, Clone::clone).await;
+            assert_eq!(
+                reached.map(Option::unwrap).map_err(|error| error.verdict),
+                expected.map(str::to_owned),
+                "{url}"
+            );
+        }
+    }
+}
