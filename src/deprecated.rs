@@ -92,7 +92,7 @@ pub(crate) mod lock {
             self.admin().finish_rejoin().await;
         }
 
-        #[cfg(feature = "postgres")]
+        #[cfg(feature = "postgres-no-provider")]
         pub async fn postgres_deployment(
             &self,
         ) -> Option<Result<crate::lock::PostgresDeployment, NodeError>> {
@@ -203,7 +203,7 @@ pub(crate) mod memory {
         }
     }
 
-    #[cfg(feature = "postgres")]
+    #[cfg(feature = "postgres-no-provider")]
     #[doc(hidden)]
     impl crate::memory::PostgresStore {
         #[deprecated(note = "use `open_within`")]

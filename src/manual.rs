@@ -16,7 +16,7 @@ struct UpdatesGuide;
 #[doc = include_str!("../docs/locks.md")]
 struct LocksGuide;
 
-#[cfg(all(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+#[cfg(all(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
 #[doc = include_str!("../docs/backends.md")]
 struct BackendsGuide;
 

@@ -98,7 +98,7 @@ impl BackendConfig {
     }
 
     /// Settings for Redis nodes alone are rejected by other back ends, not dropped silently.
-    #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+    #[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
     pub(super) fn reject_redis_settings(
         &self,
         backend: &'static str,
@@ -137,7 +137,7 @@ impl Kind {
     }
 
     /// The error of a build that lacks this back end.
-    #[cfg(not(all(feature = "etcd", feature = "postgres", feature = "zookeeper")))]
+    #[cfg(not(all(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper")))]
     pub(super) fn not_compiled(self) -> ConfigError {
         let (backend, needs) = match self {
             Self::Redis => ("redis", ""),

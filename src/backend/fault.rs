@@ -37,12 +37,12 @@ impl Verdict {
     }
 }
 
-#[cfg(any(feature = "tls", feature = "postgres"))]
+#[cfg(any(feature = "tls-no-provider", feature = "postgres-no-provider"))]
 fn is_tls(error: &(dyn Error + 'static)) -> bool {
     error.is::<rustls::Error>()
 }
 
-#[cfg(not(any(feature = "tls", feature = "postgres")))]
+#[cfg(not(any(feature = "tls-no-provider", feature = "postgres-no-provider")))]
 fn is_tls(_: &(dyn Error + 'static)) -> bool {
     false
 }

@@ -13,7 +13,7 @@
 pub(crate) mod address;
 pub(crate) mod config;
 pub(crate) mod connector;
-#[cfg(any(feature = "tls", feature = "etcd", feature = "postgres"))]
+#[cfg(any(feature = "tls-no-provider", feature = "etcd", feature = "postgres-no-provider"))]
 pub(crate) mod crypto;
 mod diagnosis;
 #[cfg(feature = "etcd")]
@@ -23,14 +23,14 @@ pub(crate) mod failover;
 #[cfg(feature = "memory")]
 pub(crate) mod fault;
 mod portable;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-no-provider")]
 pub(crate) mod postgres;
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
 mod queue;
 mod recovery;
 mod redis_error;
 pub(crate) mod redlock;
-#[cfg(any(feature = "tls", feature = "etcd", feature = "postgres"))]
+#[cfg(any(feature = "tls-no-provider", feature = "etcd", feature = "postgres-no-provider"))]
 pub(crate) mod tls;
 pub(crate) mod topology;
 pub(crate) mod url;
@@ -47,9 +47,9 @@ pub(crate) use self::config::{BackendConfig, Endpoint};
 pub use self::connector::{ByteStream, ConnectFuture, Connector};
 #[cfg(feature = "etcd")]
 use self::etcd::Etcd;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-no-provider")]
 use self::postgres::Postgres;
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
 use self::queue::Queue;
 pub use self::redlock::JoinStep;
 use self::redlock::{Patience, Precedence, Redlock};
@@ -142,7 +142,7 @@ pub(crate) enum Backend {
     Redlock(Redlock),
     #[cfg(feature = "etcd")]
     Etcd(Queue<Etcd>),
-    #[cfg(feature = "postgres")]
+    #[cfg(feature = "postgres-no-provider")]
     Postgres(Queue<Postgres>),
     #[cfg(feature = "zookeeper")]
     ZooKeeper(Queue<ZooKeeper>),
@@ -161,7 +161,7 @@ macro_rules! on {
             Backend::Redlock($redlock) => $one,
             #[cfg(feature = "etcd")]
             Backend::Etcd($queue) => $other,
-            #[cfg(feature = "postgres")]
+            #[cfg(feature = "postgres-no-provider")]
             Backend::Postgres($queue) => $other,
             #[cfg(feature = "zookeeper")]
             Backend::ZooKeeper($queue) => $other,
@@ -183,11 +183,11 @@ impl Backend {
             config::Kind::Redis => Redlock::build(config, clock, entropy).map(Self::Redlock),
             #[cfg(feature = "etcd")]
             config::Kind::Etcd => etcd::queue(config, clock, entropy).map(Self::Etcd),
-            #[cfg(feature = "postgres")]
+            #[cfg(feature = "postgres-no-provider")]
             config::Kind::Postgres => postgres::queue(config, clock, entropy).map(Self::Postgres),
             #[cfg(feature = "zookeeper")]
             config::Kind::ZooKeeper => zookeeper::queue(config, clock, entropy).map(Self::ZooKeeper),
-            #[cfg(not(all(feature = "etcd", feature = "postgres", feature = "zookeeper")))]
+            #[cfg(not(all(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper")))]
             other => Err(other.not_compiled()),
         }
     }
@@ -197,7 +197,7 @@ impl Backend {
             Self::Redlock(_) => "redlock",
             #[cfg(feature = "etcd")]
             Self::Etcd(_) => "etcd",
-            #[cfg(feature = "postgres")]
+            #[cfg(feature = "postgres-no-provider")]
             Self::Postgres(_) => "postgres",
             #[cfg(feature = "zookeeper")]
             Self::ZooKeeper(_) => "zookeeper",
@@ -213,7 +213,7 @@ impl Backend {
     }
 
     #[cfg_attr(
-        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
+        not(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper")),
         allow(clippy::unnecessary_wraps, reason = "other features add other back ends")
     )]
     fn as_redlock(&self) -> Option<&Redlock> {
@@ -267,7 +267,7 @@ impl Backend {
         on!(self, redlock => redlock.attempt(wanted).await, _ => self.enqueue(wanted, wait).await)
     }
 
-    #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+    #[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
     fn enqueue<'a>(
         &'a self,
         wanted: &'a Wanted,

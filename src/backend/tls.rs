@@ -1,10 +1,10 @@
 //! The TLS settings of locks and stores. Certificates are read before anything connects, so that a wrong one
 //! is reported early.
 
-#[cfg(any(feature = "tls", feature = "postgres"))]
+#[cfg(any(feature = "tls-no-provider", feature = "postgres-no-provider"))]
 mod client;
 mod identity;
-#[cfg(any(feature = "tls", feature = "postgres"))]
+#[cfg(any(feature = "tls-no-provider", feature = "postgres-no-provider"))]
 mod verifier;
 
 use std::path::Path;
@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::sign::CertifiedKey;
 
-#[cfg(any(feature = "tls", feature = "postgres"))]
+#[cfg(any(feature = "tls-no-provider", feature = "postgres-no-provider"))]
 pub(crate) use self::{client::Client, verifier::Verify};
 pub(crate) use super::config::Tls;
 

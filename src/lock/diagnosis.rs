@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::admin::Admin;
 use crate::backend::ByteStream;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-no-provider")]
 use crate::backend::postgres;
 use crate::backend::topology::SentinelReport;
 use crate::lease::report::NodeError;
@@ -27,7 +27,7 @@ impl Admin<'_> {
 
     /// Reads the server's durability and replication settings, and tests whether notifications arrive.
     /// It opens two more connections and writes no data. Returns `None` on other back ends.
-    #[cfg(feature = "postgres")]
+    #[cfg(feature = "postgres-no-provider")]
     pub async fn postgres_deployment(self) -> Option<Result<postgres::PostgresDeployment, NodeError>> {
         let crate::backend::Backend::Postgres(queue) = &self.locks.inner.backend else { return None };
         Some(queue.service.deployment().await)

@@ -33,7 +33,7 @@ pub use recovery::{FirstStart, Joined, Nodes};
 pub use run::RunError;
 
 pub use crate::backend::config::DEFAULT_NODE_TIMEOUT;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-no-provider")]
 pub use crate::backend::postgres::{PostgresDeployment, PostgresReplication, PostgresTransaction};
 pub use crate::backend::topology::{SentinelReport, regroup_urls};
 pub use crate::backend::{ByteStream, ConnectFuture, Connector, JoinStep};

@@ -18,7 +18,7 @@ impl StoreUrl {
         Box::pin(async move {
             match self {
                 Self::Redis(url) => super::redis::creation::check(url, prefix, options).await,
-                #[cfg(feature = "postgres")]
+                #[cfg(feature = "postgres-no-provider")]
                 Self::Postgres(url) => {
                     super::postgres::creation::check(url, options).await.map(|()| Vec::new())
                 }

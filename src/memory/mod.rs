@@ -43,7 +43,7 @@ mod key_range;
 mod operation;
 #[cfg(feature = "memory")]
 mod options;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-no-provider")]
 mod postgres;
 #[cfg(feature = "memory")]
 pub mod recipes;
@@ -90,7 +90,7 @@ pub use key_range::{RESERVED, is_reserved};
 pub use operation::new_operation;
 #[cfg(feature = "memory")]
 pub use options::StoreOptions;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-no-provider")]
 pub use postgres::PostgresStore;
 #[cfg(feature = "memory")]
 pub use search::{Page, Query, filter::Filter, index::VectorIndex, text::fold_text, text::searchable_text};

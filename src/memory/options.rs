@@ -15,7 +15,10 @@ use crate::credentials::{Credentials, CredentialsProvider};
 #[must_use]
 pub struct StoreOptions {
     pub(super) timeout: Option<Duration>,
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has a pool"))]
+    #[cfg_attr(
+        not(feature = "postgres-no-provider"),
+        allow(dead_code, reason = "only PostgreSQL has a pool")
+    )]
     pub(super) pool_size: Option<usize>,
     pub(super) credentials: Option<Arc<dyn CredentialsProvider>>,
     pub(super) existing_only: bool,

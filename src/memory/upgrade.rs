@@ -18,7 +18,7 @@ pub(super) const BEFORE_UPGRADE: Operation = Operation(u128::from_be_bytes(*b"re
 
 /// The version under which SQL stores keep [`BEFORE_UPGRADE`]. They prune operations by version,
 /// and exempt this version from expiry.
-#[cfg(any(feature = "sqlite", feature = "postgres"))]
+#[cfg(any(feature = "sqlite", feature = "postgres-no-provider"))]
 pub(super) const NEVER_PRUNED: i64 = i64::MAX;
 
 /// Logs a change of schema. Version 0 is a store that did not exist.

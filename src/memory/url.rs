@@ -78,9 +78,9 @@ impl StoreUrl {
             Self::Sqlite(path) => Arc::new(super::SqliteStore::open_with(path.clone(), options).await?),
             #[cfg(not(feature = "sqlite"))]
             Self::Sqlite(_) => return Err(disabled("sqlite")),
-            #[cfg(feature = "postgres")]
+            #[cfg(feature = "postgres-no-provider")]
             Self::Postgres(url) => Arc::new(super::PostgresStore::open_with(url, options).await?),
-            #[cfg(not(feature = "postgres"))]
+            #[cfg(not(feature = "postgres-no-provider"))]
             Self::Postgres(_) => return Err(disabled("postgres")),
         })
     }
@@ -142,7 +142,7 @@ impl fmt::Debug for StoreUrl {
     }
 }
 
-#[cfg(not(all(feature = "sqlite", feature = "postgres")))]
+#[cfg(not(all(feature = "sqlite", feature = "postgres-no-provider")))]
 fn disabled(feature: &str) -> StoreError {
     StoreError::Address {
         problem: format!("this kind of store requires the Cargo feature {feature} of redfence"),

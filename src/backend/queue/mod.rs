@@ -68,7 +68,7 @@ pub(crate) enum QueueError {
 /// What became of a renewal from outside.
 #[derive(Debug)]
 #[cfg_attr(
-    not(all(any(feature = "etcd", feature = "postgres"), feature = "zookeeper")),
+    not(all(any(feature = "etcd", feature = "postgres-no-provider"), feature = "zookeeper")),
     expect(dead_code, reason = "etcd and PostgreSQL let others do it, and ZooKeeper does not")
 )]
 pub(crate) enum ExtendOutcome {

@@ -45,7 +45,7 @@ impl Redlock {
         tasks.close();
         let access = Access {
             credentials: config.credentials.clone(),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: tls_client(&targets, &config.tls)?,
             patience: limits.connect * 2,
             confirmation: limits.connect * 3 / 4,
@@ -96,7 +96,7 @@ fn parse(entries: &[Endpoint], infos: &[Endpoint<ConnectionInfo>]) -> Result<Vec
         .iter()
         .map(|Endpoint(info)| (matches!(info.addr(), ConnectionAddr::TcpTls { .. }), Target::of(info)));
     for (place, (encrypts, target)) in (1..).zip(urls.chain(infos)) {
-        if cfg!(not(feature = "tls")) && encrypts {
+        if cfg!(not(feature = "tls-no-provider")) && encrypts {
             return Err(ConfigError::TlsNotCompiled { place });
         }
         let target = target.map_err(|reason| ConfigError::BadNode { place, reason })?;
@@ -154,7 +154,7 @@ fn quorum(nodes: usize, allow_weak: bool) -> Result<Quorum, ConfigError> {
 }
 
 /// TLS for the nodes that want it. Reading the system's authorities takes a moment.
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 fn tls_client(targets: &[Target], tls: &Tls) -> Result<Option<crate::backend::tls::Client>, ConfigError> {
     let mut client = None;
     for (index, target) in targets.iter().enumerate() {
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     fn a_build_without_tls_names_the_feature_that_is_missing() {
         let error = parse(&[Endpoint("rediss://u:secret@host:1".to_owned())], &[]).err().unwrap();
         assert!(matches!(error, ConfigError::TlsNotCompiled { .. }), "{error}");

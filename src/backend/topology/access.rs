@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Target;
 use crate::backend::connector::ByteStream;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use crate::backend::tls::{Client, Verify};
 use crate::credentials::CredentialsProvider;
 use crate::lease::report::NodeError;
@@ -26,7 +26,7 @@ use crate::lease::report::NodeError;
 pub(crate) struct Access {
     pub(crate) credentials: Option<Arc<dyn CredentialsProvider>>,
     /// `None` if no URL asks for TLS.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) tls: Option<Client>,
     /// The longest time for finding the primary.
     pub(crate) patience: Duration,
@@ -48,7 +48,10 @@ pub(crate) struct Connected {
 
 impl Access {
     /// A stream to one server of `target`.
-    #[cfg_attr(not(feature = "tls"), allow(unused_variables, reason = "only TLS needs the URL's names"))]
+    #[cfg_attr(
+        not(feature = "tls-no-provider"),
+        allow(unused_variables, reason = "only TLS needs the URL's names")
+    )]
     pub(crate) async fn open(
         &self,
         target: &Target,
@@ -56,7 +59,7 @@ impl Access {
     ) -> io::Result<Box<dyn ByteStream>> {
         match server {
             ConnectionAddr::Tcp(host, port) => Ok(Box::new(self.tcp(host, *port).await?)),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             ConnectionAddr::TcpTls { host, port, .. } if let Some(tls) = &self.tls => {
                 let name = rustls::pki_types::ServerName::try_from(host.clone()).map_err(io::Error::other)?;
                 let stream = self.tcp(host, *port).await?;
@@ -105,7 +108,7 @@ impl Access {
 
 /// Groups often report IP addresses that their certificates do not list. A host name in the URL stands in
 /// for those.
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 fn verification(target: &Target, host: &str) -> Verify {
     let is_address = |host: &str| host.parse::<std::net::IpAddr>().is_ok();
     let name = |seed: &redis::ConnectionInfo| match seed.addr() {
@@ -117,7 +120,7 @@ fn verification(target: &Target, host: &str) -> Verify {
 }
 
 /// The TLS failure behind an error, if a retry cannot fix it.
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub(crate) fn tls_error(error: &RedisError) -> Option<NodeError> {
     use rustls::{AlertDescription, Error};
     let source = std::error::Error::source(error)?;
@@ -133,7 +136,7 @@ pub(crate) fn tls_error(error: &RedisError) -> Option<NodeError> {
     }
 }
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 pub(crate) fn tls_error(_: &RedisError) -> Option<NodeError> {
     None
 }

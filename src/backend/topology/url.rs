@@ -95,7 +95,7 @@ impl Target {
     }
 
     /// Whether the URL asks for TLS.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) fn encrypts(&self) -> Result<bool, String> {
         match self.first().addr() {
             redis::ConnectionAddr::TcpTls { insecure: true, .. } => {

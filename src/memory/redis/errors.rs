@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     fn a_certificate_that_is_not_trusted_is_no_broken_connection() {
         let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
         let shaken = std::io::Error::new(std::io::ErrorKind::InvalidData, unknown);

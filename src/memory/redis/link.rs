@@ -20,7 +20,7 @@ use super::answer::Answer;
 use super::durability::Settings;
 use super::errors::verdict;
 use crate::backend::failover::{self, Primary};
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use crate::backend::tls::Client;
 use crate::backend::topology::{Access, Connected, Group, Replicas, Server, Target};
 use crate::lease::Topology;
@@ -88,13 +88,13 @@ impl Link {
         if options.tls.is_given() && matches!(target.first().addr(), ConnectionAddr::Tcp(..)) {
             return Err(invalid("TLS certificates are given, so the URL must begin with rediss".to_owned()));
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         let tls =
             target.encrypts().and_then(|encrypts| encrypts.then(|| Client::new(&options.tls)).transpose());
         let timeout = options.timeout.unwrap_or(TIMEOUT);
         let access = Access {
             credentials: options.credentials.clone(),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: tls.map_err(invalid)?,
             patience: timeout / 3,
             confirmation: timeout / 3,
