@@ -40,9 +40,10 @@ impl Entry {
             (format!("/redfence/{NAME}"), |mode: CreateMode| mode.with_acls(Acls::anyone_all()));
         client.mkdir(&folder, &open(CreateMode::Persistent)).await.expect("a folder");
         let mode = if expires { CreateMode::EphemeralSequential } else { CreateMode::PersistentSequential };
-        let (_, sequence) =
-            client.create(&format!("{folder}/other-"), b"", &open(mode)).await.expect("a znode");
-        (Self::Znode(client), format!("{folder}/other-{sequence}"))
+        // Named as by Curator's `InterProcessMutex`.
+        let prefix = format!("{folder}/_c_0f8fad5b-d9cb-469f-a165-70867728950e-lock-");
+        let (_, sequence) = client.create(&prefix, b"", &open(mode)).await.expect("a znode");
+        (Self::Znode(client), format!("{prefix}{sequence}"))
     }
 
     async fn delete(self, path: &str) {

@@ -7,6 +7,7 @@ mod child;
 mod config;
 mod connections;
 mod election;
+mod ensemble;
 mod exclusion;
 mod failover;
 mod foreign;
@@ -42,6 +43,7 @@ pub(crate) fn tests() -> Vec<support::Live> {
         frozen::tests(),
         connections::tests(),
         sessions::tests(),
+        ensemble::tests(),
         failover::tests(),
         foreign::tests(),
         recorded::tests(),

@@ -10,7 +10,10 @@ use std::time::Duration;
 
 use zookeeper_client::{Acls, CreateMode, Error, Stat};
 
-use super::sessions::{Session, Sessions};
+use super::errors::is_connection_loss;
+use super::session::{Session, repeated};
+use super::sessions::Sessions;
+use super::znodes::{Znode, in_order};
 use crate::backend::queue::{Contender, QueueError, names};
 use crate::lease::Label;
 use crate::lease::report::NodeError;
@@ -35,14 +38,6 @@ pub(crate) struct ZooKeeperContender {
     before: Mutex<Option<String>>,
 }
 
-/// A znode of a queue.
-#[derive(Clone, Debug)]
-pub(super) struct Znode {
-    pub(super) path: String,
-    pub(super) owner: String,
-    sequence: i32,
-}
-
 /// Why a wait ended without the turn.
 enum Stopped {
     /// The znode at this path is ahead in the queue and belongs to no session, so it never expires.
@@ -54,24 +49,6 @@ impl From<Error> for Stopped {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
-}
-
-/// The znodes of a queue, the first first; other names are not ours.
-pub(super) fn in_order(folder: &str, names: Vec<String>) -> Vec<Znode> {
-    let mut znodes: Vec<_> = names
-        .into_iter()
-        .filter_map(|name| {
-            let (owner, sequence) = name.split_once('-')?;
-            let sequence = sequence.parse().ok()?;
-            Some(Znode { path: format!("{folder}/{name}"), owner: owner.to_owned(), sequence })
-        })
-        .collect();
-    // Sequence numbers overflow into negative ones. Those in one queue are near each other, so the
-    // distance tells.
-    if let Some(anchor) = znodes.first().map(|znode| znode.sequence) {
-        znodes.sort_unstable_by_key(|znode| znode.sequence.wrapping_sub(anchor));
-    }
-    znodes
 }
 
 impl ZooKeeperContender {
@@ -120,11 +97,7 @@ impl ZooKeeperContender {
     }
 
     async fn list(&self, session: &Session, end: Timestamp) -> Result<Vec<Znode>, Error> {
-        match self.sessions.within(end, session.client.list_children(&self.folder)).await {
-            Ok(names) => Ok(in_order(&self.folder, names)),
-            Err(Error::NoNode) => Ok(Vec::new()),
-            Err(error) => Err(error),
-        }
+        Ok(in_order(&self.folder, self.sessions.within(end, session.children(&self.folder)).await?))
     }
 
     /// Looks for a znode of ours whose creation was not answered.
@@ -194,12 +167,11 @@ impl ZooKeeperContender {
         }
     }
 
-    /// Whether somebody is in the queue.
-    async fn is_taken(&self, session: &Session, end: Timestamp) -> Result<bool, Stopped> {
-        let Some(first) = self.list(session, end).await?.into_iter().next() else { return Ok(false) };
+    /// The error for a queue whose first znode never expires.
+    async fn reject_stray(&self, session: &Session, first: &Znode, end: Timestamp) -> Result<(), QueueError> {
         match self.sessions.within(end, session.client.check_stat(&first.path)).await {
-            Ok(Some(stat)) if stat.ephemeral_owner == 0 => Err(Stopped::Stray(first.path)),
-            _ => Ok(true),
+            Ok(Some(stat)) if stat.ephemeral_owner == 0 => Err(self.stray(&first.path)),
+            _ => Ok(()),
         }
     }
 
@@ -224,7 +196,7 @@ impl ZooKeeperContender {
             Error::SessionExpired | Error::ClientClosed | Error::SessionMoved => return QueueError::Gone,
             Error::UnexpectedError(_) => self.sessions.retire(session),
             _ if session.is_over() => return QueueError::Gone,
-            _ => {}
+            _ => session.note_failure(),
         }
         self.sessions.failed(&error, &self.folder, end).await
     }
@@ -237,16 +209,20 @@ impl Contender for ZooKeeperContender {
 
     async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
         let end = self.sessions.end(limit);
-        let session = self.sessions.get(self.ttl, end).await?;
-        let session = self.session.get_or_init(|| session);
-        if mode == WaitMode::OnlyIfFree {
-            match self.is_taken(session, end).await {
-                Ok(true) => return Ok(None),
-                Ok(false) => {}
-                Err(Stopped::Stray(path)) => return Err(self.stray(&path)),
-                Err(Stopped::Failed(error)) => return Err(self.not_entered(session, error, end).await),
+        let mut session = self.sessions.get(self.ttl, end).await?;
+        if mode == WaitMode::OnlyIfFree || session.is_suspect() {
+            let names;
+            (session, names) = match self.sessions.first_read(session, &self.folder, end).await {
+                Ok(listed) => listed,
+                Err(error) => return Err(self.sessions.failed(&error, &self.folder, end).await),
+            };
+            if mode == WaitMode::OnlyIfFree
+                && let Some(first) = in_order(&self.folder, names).first()
+            {
+                return self.reject_stray(&session, first, end).await.map(|()| None);
             }
         }
+        let session = self.session.get_or_init(|| session);
         let stat = match self.create(session, end).await {
             Ok(stat) => stat,
             Err(error) => return Err(self.not_entered(session, error, end).await),
@@ -300,7 +276,8 @@ impl Contender for ZooKeeperContender {
         let (session, end) = (self.session()?, self.sessions.end(limit));
         let path = self.path.get().ok_or(QueueError::Gone)?;
         let text = self.signed.get().unwrap_or(&self.owner);
-        match self.sessions.within(end, session.client.set_data(path, text.as_bytes(), None)).await {
+        let written = repeated(|| session.client.set_data(path, text.as_bytes(), None));
+        match self.sessions.within(end, written).await {
             Ok(stat) if stat.ephemeral_owner == session.client.session_id().0 => Ok(()),
             Ok(_) | Err(Error::NoNode) => Err(QueueError::Gone),
             Err(error) => Err(self.error(session, error, end).await),
@@ -338,7 +315,16 @@ impl Contender for ZooKeeperContender {
                 Err(error) => return Err(self.error(session, error, end).await),
             },
         };
-        match self.sessions.within(end, session.client.delete(&path, None)).await {
+        let deleted = async {
+            match session.client.delete(&path, None).await {
+                // If the repetition fails, the outcome is unknown: the first request may have deleted it.
+                Err(lost) if is_connection_loss(&lost) => {
+                    session.client.delete(&path, None).await.or(Err(lost))
+                }
+                reply => reply,
+            }
+        };
+        match self.sessions.within(end, deleted).await {
             Ok(()) => Ok(true),
             Err(Error::NoNode) => Ok(false),
             Err(error) => Err(self.error(session, error, end).await),
@@ -346,24 +332,4 @@ impl Contender for ZooKeeperContender {
     }
 
     async fn tidy(&self) {}
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_queue_is_in_order_of_its_sequence_numbers_over_their_overflow() {
-        let names = ["c--2147483648", "x", "b-2147483647", "y-z", "a-2147483646", "d--2147483647"];
-        let owners = |names: Vec<String>| {
-            in_order("/f", names).into_iter().map(|znode| znode.owner).collect::<Vec<_>>().concat()
-        };
-        // Whichever comes first in the list: it is not sorted.
-        assert_eq!(owners(vec!["a-0000000007".to_owned(), "b-0000000003".to_owned()]), "ba");
-        for turn in 0..names.len() {
-            let mut list: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
-            list.rotate_left(turn);
-            assert_eq!(owners(list), "abcd", "rotated by {turn}");
-        }
-    }
 }

@@ -32,6 +32,12 @@ pub(super) fn node_error(error: &Error, place: &str) -> NodeError {
     }
 }
 
+/// Whether the connection ended during a request, which may have been executed. The client reports I/O
+/// errors and its own connection timeout as `Custom`.
+pub(super) fn is_connection_loss(error: &Error) -> bool {
+    matches!(error, Error::ConnectionLoss | Error::Custom(_))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

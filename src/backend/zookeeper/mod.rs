@@ -1,26 +1,33 @@
 //! Locks on ZooKeeper: an ephemeral sequential znode for each acquisition, in order of their
 //! sequence numbers.
 //!
-//! `sessions` keeps the sessions, `errors` tells what is said apart, `contender` is one acquisition. The session is the lease: when it
+//! `connect` opens sessions, `pool` keeps them, and `sessions` picks one for a call. `contender` is one
+//! acquisition, `znodes` orders a queue, and `errors` classifies failures. The session is the lease: when it
 //! ends, its znodes go. Sessions are shared by all acquisitions with similar TTLs, since a server
 //! takes 60 connections from one address by default, and opening a session is a write of its own.
 //! So a lock's znode may outlive its TTL as long as this process lives; the queue removes it then.
 //! Nothing is ever found again by another session: a znode has its acquisition's owner value in its
 //! name, and counts only if the session that created it is the one that asks (field report B89).
 
+mod connect;
 mod contender;
 mod errors;
+mod pool;
+mod session;
 mod sessions;
 mod timeouts;
+mod znodes;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use zookeeper_client::{Client, Error};
+use zookeeper_client::Error;
 
-use self::contender::{Znode, ZooKeeperContender, in_order};
+use self::contender::ZooKeeperContender;
 use self::errors::node_error;
+use self::session::Session;
 use self::sessions::Sessions;
+use self::znodes::{Znode, in_order};
 use super::config::BackendConfig;
 use super::queue::endpoint::Form;
 use super::queue::{ExtendOutcome, Queue, QueueError, Service, Settings, names};
@@ -80,16 +87,18 @@ impl ZooKeeper {
         }
     }
 
-    /// The znodes of a queue, the first first.
-    async fn znodes(&self, client: &Client, queue: &str) -> Result<Vec<Znode>, NodeError> {
+    /// The children of a znode, and the session for the rest of the call.
+    async fn children(&self, path: &str) -> Result<(Arc<Session>, Vec<String>), NodeError> {
+        let session = self.sessions.get(LOOKING, self.sessions.end(Duration::MAX)).await.map_err(first)?;
+        let listed = self.sessions.first_read(session, path, self.sessions.end(Duration::MAX)).await;
+        listed.map_err(|error| node_error(&error, &self.sessions.absolute(path)))
+    }
+
+    /// The same for the znodes of a queue, in order.
+    async fn znodes(&self, queue: &str) -> Result<(Arc<Session>, Vec<Znode>), NodeError> {
         let folder = folder(queue);
-        let end = self.sessions.end(Duration::MAX);
-        let listed = self.sessions.within(end, client.list_children(&folder)).await;
-        match listed {
-            Ok(names) => Ok(in_order(&folder, names)),
-            Err(Error::NoNode) => Ok(Vec::new()),
-            Err(error) => Err(node_error(&error, &self.sessions.absolute(&folder))),
-        }
+        let (session, names) = self.children(&folder).await?;
+        Ok((session, in_order(&folder, names)))
     }
 }
 
@@ -105,12 +114,7 @@ impl Service for ZooKeeper {
     }
 
     async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
-        let session = self.sessions.get(LOOKING, self.sessions.end(Duration::MAX)).await.map_err(first)?;
-        let (root, end) = (format!("/{}", names::ROOT), self.sessions.end(Duration::MAX));
-        let queues = match self.sessions.within(end, session.client.list_children(&root)).await {
-            Err(Error::NoNode) => Vec::new(),
-            queues => queues.map_err(|error| node_error(&error, &self.sessions.absolute(&root)))?,
-        };
+        let (_, queues) = self.children(&format!("/{}", names::ROOT)).await?;
         let mut held = Vec::new();
         for queue in queues {
             let seen = self.inspect(&queue).await?;
@@ -122,8 +126,8 @@ impl Service for ZooKeeper {
     }
 
     async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
-        let session = self.sessions.get(LOOKING, self.sessions.end(Duration::MAX)).await.map_err(first)?;
-        for znode in self.znodes(&session.client, queue).await? {
+        let (session, znodes) = self.znodes(queue).await?;
+        for znode in znodes {
             let end = self.sessions.end(Duration::MAX);
             match self.sessions.within(end, session.client.get_data(&znode.path)).await {
                 Ok((data, stat)) => {
@@ -139,9 +143,8 @@ impl Service for ZooKeeper {
     }
 
     async fn evict(&self, queue: &str, owner: Owner) -> Result<bool, NodeError> {
-        let session = self.sessions.get(LOOKING, self.sessions.end(Duration::MAX)).await.map_err(first)?;
         let owner = owner.to_string();
-        let znodes = self.znodes(&session.client, queue).await?;
+        let (session, znodes) = self.znodes(queue).await?;
         let Some(znode) = znodes.into_iter().find(|znode| znode.owner == owner) else { return Ok(false) };
         let end = self.sessions.end(Duration::MAX);
         match self.sessions.within(end, session.client.delete(&znode.path, None)).await {

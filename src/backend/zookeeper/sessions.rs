@@ -1,28 +1,21 @@
-//! Sessions, one for each class of TTLs in use.
+//! Finds a working session for a call, limits the time of its requests, and reports their failures.
 
-use std::collections::HashMap;
-use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt as _, Shared, join_all};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use futures_util::future::{FutureExt as _, join_all};
 use tokio::time::error::Elapsed;
-use zookeeper_client::{Acls, Client, CreateMode, Error, SessionState};
+use zookeeper_client::Error;
 
-use super::errors::node_error;
-use super::timeouts::{self, Negotiated};
+use super::connect::{open, probe};
+use super::errors::{is_connection_loss, node_error};
+use super::pool::{Attempt, Pools};
+use super::session::Session;
+use super::timeouts;
 use crate::backend::queue::QueueError;
 use crate::lease::clock::Clock;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::{NodeId, Timestamp, Ttl};
-
-/// Sessions kept although nobody uses them: each is a connection that pings.
-const IDLE: usize = 4;
-
-/// Opening a session is a connection, a vote and perhaps a search for a server that is up.
-const OPEN_AT_LEAST: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Sessions {
@@ -31,55 +24,11 @@ pub(super) struct Sessions {
     chroot: String,
     node_timeout: Duration,
     clock: Arc<dyn Clock>,
-    /// By the timeout that was requested.
-    by_class: Mutex<HashMap<Duration, Opening>>,
+    pools: Mutex<Pools>,
 }
 
-/// A session, or one that is being opened for all who want it: for longer than some of them wait.
-type Opening = Shared<BoxFuture<'static, Result<Arc<Session>, Error>>>;
-
-/// One session. It is closed when nobody uses it any more, and its znodes go with it.
-#[derive(Debug)]
-pub(super) struct Session {
-    /// Its paths are relative to the chroot.
-    pub(super) client: Client,
-    /// The same session outside the chroot.
-    root: Client,
-    class: Duration,
-}
-
-impl Session {
-    /// It has ended, for all that this process can know.
-    pub(super) fn is_over(&self) -> bool {
-        self.client.state().is_terminated()
-    }
-
-    pub(super) fn timeout(&self) -> Negotiated {
-        Negotiated { requested: self.class, agreed: self.client.session_timeout() }
-    }
-
-    /// Creates the chroot. That needs the right to create in its parent even if it exists.
-    pub(super) async fn create_chroot(&self) -> Result<(), Error> {
-        self.root.mkdir(self.client.path(), &CreateMode::Persistent.with_acls(Acls::anyone_all())).await
-    }
-
-    /// Returns when the session has ended.
-    pub(super) async fn over(&self) {
-        let mut watcher = self.client.state_watcher();
-        if self.is_over() {
-            return;
-        }
-        while !watcher.changed().await.is_terminated() {}
-    }
-
-    /// Returns when the session is connected, or has ended.
-    pub(super) async fn connected(&self) {
-        let mut watcher = self.client.state_watcher();
-        while self.client.state() == SessionState::Disconnected {
-            watcher.changed().await;
-        }
-    }
-}
+/// The children of a znode, and the session that read them.
+type Listed = (Arc<Session>, Vec<String>);
 
 impl Sessions {
     pub(super) fn new(
@@ -89,7 +38,7 @@ impl Sessions {
         clock: Arc<dyn Clock>,
     ) -> Self {
         let connect = servers.join(",");
-        Self { servers, connect, chroot: chroot.to_owned(), node_timeout, clock, by_class: Mutex::default() }
+        Self { servers, connect, chroot: chroot.to_owned(), node_timeout, clock, pools: Mutex::default() }
     }
 
     pub(super) fn servers(&self) -> &[String] {
@@ -111,55 +60,67 @@ impl Sessions {
 
     /// A session that is open, as far as one can know.
     pub(super) async fn get(&self, ttl: Ttl, end: Timestamp) -> Result<Arc<Session>, QueueError> {
-        match self.within(end, self.opening(ttl)).await {
+        let class = timeouts::class(ttl.as_duration());
+        let opening = self.pools().current().session(class, || self.attempt(class));
+        match self.within(end, opening).await {
             Ok(session) => Ok(session),
             Err(error) => Err(self.failed(&error, "", end).await),
         }
     }
 
-    fn opening(&self, ttl: Ttl) -> Opening {
-        let (mut by_class, class) = (self.by_class(), timeouts::class(ttl.as_duration()));
-        let serves = |(requested, opening): &(&Duration, &Opening)| match opening.peek() {
-            None => **requested == class,
-            Some(Ok(session)) => !session.is_over() && session.timeout().serves(class),
-            Some(Err(_)) => false,
+    /// Lists `path` as the first request of a call, on a new session if `session` is silent or has ended.
+    /// The call must continue on the session that is returned. It has written nothing yet, so it leaves
+    /// nothing behind on the other.
+    pub(super) async fn first_read(
+        &self,
+        session: Arc<Session>,
+        path: &str,
+        end: Timestamp,
+    ) -> Result<Listed, Error> {
+        let elsewhere = async {
+            session.silent_for(self.node_timeout / 5).await;
+            self.read_on_spare(&session, path).await
         };
-        // An open session is preferred, and the choice among several is stable.
-        let rank = |(requested, opening): &(&Duration, &Opening)| (opening.peek().is_none(), **requested);
-        if let Some((_, opening)) = by_class.iter().filter(serves).min_by_key(rank) {
-            return opening.clone();
-        }
-        // What is in use has an owner besides the map.
-        let in_use = |opening: &Opening| match opening.peek() {
-            Some(Ok(session)) => Arc::strong_count(session) > 1,
-            Some(Err(_)) => false,
-            None => true,
+        let read = async {
+            let reply = tokio::select! {
+                biased;
+                reply = session.children(path) => reply,
+                Ok(listed) = elsewhere => return Ok(listed),
+            };
+            match reply {
+                Err(error)
+                    if session.is_over()
+                        || is_connection_loss(&error)
+                        || matches!(error, Error::UnexpectedError(_)) =>
+                {
+                    self.retire(&session);
+                    self.read_on_spare(&session, path).await
+                }
+                reply => Ok((Arc::clone(&session), reply?)),
+            }
         };
-        if by_class.len() >= IDLE {
-            by_class.retain(|_, opening| in_use(opening));
-        }
-        let limit = self.node_timeout.max(OPEN_AT_LEAST);
-        let open = open(self.connect.clone(), self.chroot.clone(), class);
-        let opened = tokio::spawn(async move {
-            let opened = tokio::time::timeout(limit, open).await;
-            opened.unwrap_or(Err(Error::Timeout))
-        });
-        let opening = async move { opened.await.unwrap_or(Err(Error::ClientClosed)) }.boxed().shared();
-        by_class.insert(class, opening.clone());
-        opening
+        self.within(end, read).await
     }
 
-    /// Something went wrong that a session in its right mind does not say, as after the end of the
-    /// runtime that it ran on.
+    async fn read_on_spare(&self, old: &Arc<Session>, path: &str) -> Result<Listed, Error> {
+        let spare = self.pools().current().spare(old, || self.attempt(old.timeout().requested));
+        let session = spare.clone().await?;
+        self.pools().current().replace(old, spare);
+        let names = session.children(path).await?;
+        Ok((session, names))
+    }
+
+    fn attempt(&self, class: Duration) -> Attempt {
+        open(self.servers.clone(), self.chroot.clone(), class, self.node_timeout).boxed()
+    }
+
+    /// Keeps later calls from using a session that has failed.
     pub(super) fn retire(&self, session: &Arc<Session>) {
-        let is_it = |opening: &Opening| {
-            opening.peek().is_some_and(|opened| opened.as_ref().is_ok_and(|open| Arc::ptr_eq(open, session)))
-        };
-        self.by_class().retain(|_, opening| !is_it(opening));
+        self.pools().current().retire(session);
     }
 
-    fn by_class(&self) -> MutexGuard<'_, HashMap<Duration, Opening>> {
-        self.by_class.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pools(&self) -> MutexGuard<'_, Pools> {
+        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A request, until nearly this moment: the rest is for finding out who was silent. One that is
@@ -193,7 +154,7 @@ impl Sessions {
             return self.unanimous(error);
         }
         let limit = end.since(self.clock.now()).min(self.node_timeout / 5);
-        let heard = self.servers.iter().map(|server| tokio::time::timeout(limit, heard_of(server)));
+        let heard = self.servers.iter().map(|server| tokio::time::timeout(limit, probe(server)));
         let said = join_all(heard).await;
         // Whose question was cut short by the end of the caller's time cannot be called mute.
         let mute = match limit < self.node_timeout / 10 {
@@ -211,39 +172,5 @@ impl Sessions {
             },
         };
         QueueError::Failed(self.servers.iter().zip(said).enumerate().map(line).collect())
-    }
-}
-
-async fn open(connect: String, chroot: String, class: Duration) -> Result<Arc<Session>, Error> {
-    // Eagerly: with no server up, who waits shall hear so at once and not after a whole TTL.
-    let connector = Client::connector().with_session_timeout(class).with_fail_eagerly();
-    let root = connector.connect(&connect).await?;
-    let mut client = root.clone();
-    if !chroot.is_empty() {
-        client = client.chroot(chroot.as_str()).map_err(|_| Error::NoNode)?;
-    }
-    tracing::debug!(session = %client.session_id(), timeout = ?client.session_timeout(), "ZooKeeper session");
-    Ok(Arc::new(Session { client, root, class }))
-}
-
-/// What is wrong with a server, if that can be seen from here: asked with a command that every server
-/// answers without a session.
-async fn heard_of(server: &str) -> Option<NodeError> {
-    let mut stream = match TcpStream::connect(server).await {
-        Ok(stream) => stream,
-        Err(error) => return Some(NodeError::Unreachable(error.to_string())),
-    };
-    let mut answer = String::new();
-    let spoken = async {
-        stream.write_all(b"srvr").await?;
-        stream.read_to_string(&mut answer).await
-    };
-    match spoken.await {
-        Ok(1..) if answer.contains("not currently serving") => {
-            Some(NodeError::Other("the server is not serving requests: it has no quorum".to_owned()))
-        }
-        Ok(1..) => None,
-        Ok(0) => Some(NodeError::NoAnswer("the server closed the connection".to_owned())),
-        Err(error) => Some(NodeError::NoAnswer(error.to_string())),
     }
 }

@@ -18,6 +18,16 @@ pub(super) fn class(ttl: Duration) -> Duration {
     classes.map(Duration::from_millis).find(|class| *class >= ttl).unwrap_or(LONGEST)
 }
 
+/// How long a member may be silent before the session moves to another. `None` if the client's default,
+/// two fifths of the session timeout, is shorter.
+///
+/// A holder has a third of its TTL to renew, and the client may try the silent member a second time.
+/// The upper bound allows for a server that grants far less than `class`.
+pub(super) fn connection(class: Duration, node_timeout: Duration) -> Option<Duration> {
+    let timeout = (class / 10).clamp(Duration::from_secs(1), Duration::from_secs(3)).max(node_timeout);
+    (timeout < class * 2 / 5).then_some(timeout)
+}
+
 /// The timeout of a session. The server moves the requested one into its configured range.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Negotiated {

@@ -1,0 +1,84 @@
+//! Opens sessions and probes members. No other module connects to an address.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use zookeeper_client::{Client, Error};
+
+use super::session::Session;
+use super::timeouts;
+use crate::lease::report::NodeError;
+
+/// Opening a session is a connection, a vote and perhaps a search for a server that is up.
+const OPEN_AT_LEAST: Duration = Duration::from_secs(2);
+
+/// Opens a session whose requested timeout is `class`.
+///
+/// The client tries the members one at a time in random order, so a silent one can take all of the
+/// caller's time. A slow attempt is therefore raced by one among the members that respond.
+pub(super) async fn open(
+    servers: Vec<String>,
+    chroot: String,
+    class: Duration,
+    node_timeout: Duration,
+) -> Result<Arc<Session>, Error> {
+    let connect = |members: String| async move {
+        // If no member is up, report that at once instead of retrying for the session timeout.
+        let mut connector = Client::connector().with_session_timeout(class).with_fail_eagerly();
+        if let Some(timeout) = timeouts::connection(class, node_timeout) {
+            connector = connector.with_connection_timeout(timeout);
+        }
+        connector.connect(&members).await
+    };
+    let second = async {
+        tokio::time::sleep(node_timeout / 8).await;
+        connect(responsive(&servers).await?.join(",")).await.ok()
+    };
+    let root = tokio::select! {
+        biased;
+        root = connect(servers.join(",")) => root?,
+        Some(root) = second, if servers.len() > 1 => root,
+        () = tokio::time::sleep(node_timeout.max(OPEN_AT_LEAST)) => return Err(Error::Timeout),
+    };
+    tracing::debug!(session = %root.session_id(), timeout = ?root.session_timeout(), "ZooKeeper session");
+    Session::new(root, &chroot, class).map(Arc::new)
+}
+
+/// The first half of the members to respond, rounded up. Every quorum includes one of them, so a
+/// session that knows only these can still reconnect.
+async fn responsive(servers: &[String]) -> Option<Vec<&str>> {
+    let mut probes = FuturesUnordered::new();
+    for server in servers {
+        probes.push(async move { probe(server).await.is_none().then_some(server.as_str()) });
+    }
+    let mut members = Vec::new();
+    while members.len() < servers.len().div_ceil(2) {
+        members.extend(probes.next().await?);
+    }
+    Some(members)
+}
+
+/// What is wrong with a server, if that can be seen from here: asked with a command that every server
+/// answers without a session.
+pub(super) async fn probe(server: &str) -> Option<NodeError> {
+    let mut stream = match TcpStream::connect(server).await {
+        Ok(stream) => stream,
+        Err(error) => return Some(NodeError::Unreachable(error.to_string())),
+    };
+    let mut answer = String::new();
+    let spoken = async {
+        stream.write_all(b"srvr").await?;
+        stream.read_to_string(&mut answer).await
+    };
+    match spoken.await {
+        Ok(1..) if answer.contains("not currently serving") => {
+            Some(NodeError::Other("the server is not serving requests: it has no quorum".to_owned()))
+        }
+        Ok(1..) => None,
+        Ok(0) => Some(NodeError::NoAnswer("the server closed the connection".to_owned())),
+        Err(error) => Some(NodeError::NoAnswer(error.to_string())),
+    }
+}
