@@ -47,24 +47,16 @@ impl Client {
     /// The same on nodes of any kind.
     pub(crate) fn try_acquire_at(self, urls: &[String], resource: &str, ttl: Duration) -> Option<Held> {
         let ttl = ttl.as_millis().to_string();
-        let mut process = self.run(urls, &["acquire", "--resource", resource, "--ttl", &ttl]);
-        let answer = process.answer();
-        match answer["event"].as_str() {
-            Some("acquired") => {
-                let value = answer["value"].as_str().expect("a value").to_owned();
-                Some(Held { process, value })
-            }
-            Some("refused") => None,
-            _ => panic!("{self:?} says {answer}"),
-        }
+        Held::by(&mut self.command(urls, &["acquire", "--resource", resource, "--ttl", &ttl]))
     }
 
     /// Asks a fresh process to release what `value` holds, as a foreign client could by mistake.
     pub(crate) fn release(self, nodes: &Cluster, resource: &str, value: &str) -> Value {
-        self.run(&nodes.urls(), &["release", "--resource", resource, "--value", value]).answer()
+        let words = ["release", "--resource", resource, "--value", value];
+        Process::start(&mut self.command(&nodes.urls(), &words)).answer()
     }
 
-    fn run(self, urls: &[String], words: &[&str]) -> Process {
+    fn command(self, urls: &[String], words: &[&str]) -> Command {
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("interop");
         let mut command = match self {
             Self::RedlockPy => {
@@ -82,7 +74,7 @@ impl Client {
         if let Some(version) = self.version() {
             command.args(["--version", version]);
         }
-        Process::start(&mut command)
+        command
     }
 
     fn version(self) -> Option<&'static str> {
@@ -101,6 +93,20 @@ pub(crate) struct Held {
 }
 
 impl Held {
+    /// Runs a client that tries once.
+    pub(super) fn by(command: &mut Command) -> Option<Self> {
+        let mut process = Process::start(command);
+        let answer = process.answer();
+        match answer["event"].as_str() {
+            Some("acquired") => {
+                let value = answer["value"].as_str().expect("a value").to_owned();
+                Some(Self { process, value })
+            }
+            Some("refused") => None,
+            _ => panic!("{command:?} says {answer}"),
+        }
+    }
+
     pub(crate) fn release(mut self) {
         self.process.order("release");
         let answer = self.process.answer();
@@ -139,6 +145,6 @@ impl Process {
 }
 
 /// Where `scripts/test` puts the other clients.
-fn installed(path: &str) -> PathBuf {
+pub(super) fn installed(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/interop").join(path)
 }

@@ -1,9 +1,11 @@
-//! Other Redlock clients on the same nodes: each locks, and each and this lock exclude one another.
+//! Other lock clients on the same servers: each locks, and each and this lock exclude one another.
 
 use redfence_testing as support;
 
 mod clients;
 mod exclusion;
+#[cfg(feature = "zookeeper")]
+mod kazoo;
 
 use std::time::Duration;
 
@@ -18,6 +20,8 @@ pub(crate) fn tests() -> Vec<Live> {
     tests.push(
         Live::multi_thread("all::never_two_inside", exclusion::never_two_inside).needing(Client::require_all),
     );
+    #[cfg(feature = "zookeeper")]
+    tests.push(kazoo::test());
     tests
 }
 

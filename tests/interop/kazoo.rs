@@ -1,0 +1,49 @@
+//! kazoo's lock and this one on the same ZooKeeper path.
+
+use std::process::Command;
+
+use redfence::DistributedLock;
+use redfence::lock::error::AcquireError;
+use redfence::lock::{LockState, Overview};
+
+use super::clients::{Held, installed};
+use super::support::{Live, ZooKeeperEnsemble, require_zookeeper};
+use super::{SOON, TTL};
+
+pub(super) fn test() -> Live {
+    Live::multi_thread("kazoo::exclusion_is_mutual_with_a_pattern", exclusion_is_mutual_with_a_pattern)
+        .needing(require)
+}
+
+fn require() -> Result<(), String> {
+    require_zookeeper()?;
+    match python().args(["-c", "import kazoo"]).output() {
+        Ok(output) if output.status.success() => Ok(()),
+        _ => Err("kazoo is not installed: run scripts/test once".to_owned()),
+    }
+}
+
+fn python() -> Command {
+    Command::new(installed("venv/bin/python"))
+}
+
+async fn exclusion_is_mutual_with_a_pattern() {
+    let server = ZooKeeperEnsemble::start(1);
+    let hosts = server.connect_string();
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/interop/kazoo_lock.py");
+    let kazoo = |patterns: &[&str]| Held::by(python().args([script, &hosts, "/redfence/job"]).args(patterns));
+    let locks =
+        DistributedLock::builder().zookeeper(&hosts).ttl(TTL).node_timeout(SOON).build().expect("a lock");
+
+    let theirs = kazoo(&[]).expect("a free lock");
+    let seen = Overview::of(&locks.inspect("job").await.expect("a name"), locks.quorum());
+    assert_eq!((seen.state, seen.holder.as_ref()), (LockState::Held, Some(&theirs.value)));
+    assert!(matches!(locks.try_acquire("job").await, Err(AcquireError::Contended { .. })));
+    theirs.release();
+
+    let ours = locks.try_acquire("job").await.expect("a free lock");
+    kazoo(&[]).expect("by default, kazoo ignores other clients").release();
+    assert!(kazoo(&["-"]).is_none(), "a second holder");
+    ours.release().await;
+    kazoo(&["-"]).expect("a free lock").release();
+}
