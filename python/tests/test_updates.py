@@ -91,7 +91,8 @@ def test_a_slow_function_beside_a_quick_writer_is_written(rf, flaky, key, update
         runs.append(count)
         assert len(runs) <= 4
         try:
-            flaky.memory.update(key, increment, wait=0)
+            with ThreadPoolExecutor(1) as writer:
+                writer.submit(flaky.memory.update, key, increment, wait=0).result()
         except redfence.Busy:
             return "slow"
 
@@ -241,26 +242,49 @@ def test_a_function_can_use_its_own_key_and_lock(rf, key, update, endless_turns,
     assert update(rf, key, change) == result
 
 
-def test_a_function_can_wait_for_another_thread_that_needs_the_lock(rf, flaky, key, update, monkeypatch):
-    for module in (contention, async_contention):
-        monkeypatch.setattr(module, "MIN_HOLD", 1)
-    with ThreadPoolExecutor(1) as pool:
-        change = Overtaken(rf, key, then=lambda: pool.submit(lambda: flaky.acquire(key).release()).result())
-        assert update(rf, key, change) == 4
-
-
-@pytest.fixture
-def endless_holds(monkeypatch):
-    for module in (contention, async_contention):
+@pytest.fixture(autouse=True)
+def endless_holds(request, monkeypatch):
+    """Keeps the maximum hold from ending a deadlock that the client should see."""
+    for module in () if "default_holds" in request.fixturenames else (contention, async_contention):
         monkeypatch.setattr(module, "MIN_HOLD", 10 * LIMIT)
 
 
-def test_a_function_can_wait_for_another_client_that_needs_the_lock(rf, flaky, key, update, endless_holds):
-    assert update(rf, key, Overtaken(rf, key, then=lambda: flaky.acquire(key, wait=LIMIT).release())) == 4
+@pytest.fixture
+def default_holds():
+    """Disables `endless_holds`."""
+
+
+def test_a_function_can_wait_for_another_thread_that_needs_the_lock(rf, flaky, key, update, default_holds):
+    with ThreadPoolExecutor(1) as pool:
+        change = Overtaken(rf, key, then=lambda: pool.submit(lambda: flaky.acquire(key, wait=20).release()).result())
+        assert update(rf, key, change) == 4
+
+
+def test_a_function_can_wait_for_anything_that_another_writer_does_later(rf, flaky, key, update, default_holds):
+    written = threading.Event()
+    change = Overtaken(rf, key, then=lambda: written.wait(LIMIT))
+    with ThreadPoolExecutor(1) as pool:
+        result = pool.submit(update, rf, key, change)
+        eventually(lambda: change.runs == 4)
+        assert flaky.memory.update(key, increment, wait=20) == 4
+        written.set()
+    assert result.result() == 5
+
+
+def test_the_maximum_hold_follows_earlier_updates_of_the_key(rf, key, default_holds, monkeypatch):
+    monkeypatch.setattr("redfence._sync.updating.now", partial(next, iter(range(0, 1000, 5))))
+    with mock.patch.object(rf, "lock", wraps=rf.lock) as lock:
+        rf.memory.update(key, Overtaken(rf, key))
+        rf.memory.update(key, increment)
+    assert [call.kwargs["max_hold"] for call in lock.call_args_list] == [20, 20]
+
+
+def test_a_function_can_wait_for_another_client_that_needs_the_lock(rf, flaky, key, update):
+    assert update(rf, key, Overtaken(rf, key, then=lambda: flaky.acquire(key, wait=0).release())) == 4
 
 
 @pytest.mark.parametrize("one_client", [False, True])
-def test_two_functions_can_update_each_others_keys(rf, flaky, key, update, endless_holds, endless_turns, one_client):
+def test_two_functions_can_update_each_others_keys(rf, flaky, key, update, endless_turns, one_client):
     both_locked = threading.Barrier(2)
 
     def work(client, own, other):
@@ -279,7 +303,7 @@ def test_two_functions_can_update_each_others_keys(rf, flaky, key, update, endle
 
 
 @pytest.mark.parametrize("polls", [False, True])
-def test_a_function_can_wait_for_a_lock_whose_holder_updates_the_key(rf, flaky, key, update, endless_holds, polls):
+def test_a_function_can_wait_for_a_lock_whose_holder_updates_the_key(rf, flaky, key, update, polls):
     name = f"{key}/lock"
 
     def take():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 # The number of consecutive conflicts after which an update takes the lock.
 PERSIST = 3
 
@@ -12,30 +14,44 @@ CALM = 16
 MAX_KEYS = 10_000
 
 
+@dataclass
+class _Phase:
+    calm_updates: int = 0
+    longest_run: float = 0.0
+
+
 class Phases:
     """The keys that one client updates under their locks. A race between threads can only miscount."""
 
     def __init__(self) -> None:
-        self._streaks: dict[str, int] = {}
+        self._locked: dict[str, _Phase] = {}
 
     def is_locked(self, key: str) -> bool:
         """Whether updates of the key start with the lock."""
-        return key in self._streaks
+        return key in self._locked
 
     def lock(self, key: str) -> None:
         """Records that the key is contended."""
-        if len(self._streaks) >= MAX_KEYS:
-            self._streaks.popitem()
-        self._streaks[key] = 0
+        if len(self._locked) >= MAX_KEYS:
+            self._locked.popitem()
+        self._locked.setdefault(key, _Phase()).calm_updates = 0
 
     def unlock(self, key: str) -> None:
         """Makes updates of the key optimistic again."""
-        self._streaks.pop(key, None)
+        self._locked.pop(key, None)
 
     def note_calm(self, key: str) -> None:
         """Records a locked update that neither waited nor met a conflict."""
-        streak = self._streaks.get(key, CALM) + 1
-        if streak < CALM:
-            self._streaks[key] = streak
-        else:
-            self.unlock(key)
+        if phase := self._locked.get(key):
+            phase.calm_updates += 1
+            if phase.calm_updates >= CALM:
+                self.unlock(key)
+
+    def note_run(self, key: str, seconds: float) -> None:
+        """Records how long an update's function took."""
+        if phase := self._locked.get(key):
+            phase.longest_run = max(phase.longest_run, seconds)
+
+    def longest_run(self, key: str) -> float:
+        """The longest such time since the key became contended."""
+        return self._locked.get(key, _Phase()).longest_run

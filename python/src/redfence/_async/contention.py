@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from .._adaptive import PERSIST
 from .._fencing import lock_name
 from .._patience import Patience
-from .._turns import Turn, is_nested
+from .._turns import Turn, is_nested, leases_held_up
 from ..errors import AlreadyHeld, Busy, RedfenceError
-from .transport import AsyncTransport, path
+from .transport import path
 from .waiting import BLOCKING, AsyncSignal
 
 if TYPE_CHECKING:
@@ -22,10 +22,12 @@ if TYPE_CHECKING:
 # Tells waiters that the holder is an update with a maximum hold. Clients of all versions must agree on it.
 NOTE = "contended update"
 
-# The maximum hold ends a deadlock between a function and another writer. It is this many times the longest
-# attempt without the lock, and at least MIN_HOLD seconds, which is less than the default wait for a lock.
+# The maximum hold ends a deadlock between a function and another writer, whatever the function waits for. It is
+# this many times the function's longest run, and at least MIN_HOLD seconds. Earlier updates of the key raise it
+# to at most MAX_INHERITED_HOLD, which is less than the default wait for a lock.
 HOLD_FACTOR = 4
-MIN_HOLD = 30.0
+MIN_HOLD = 2.0
+MAX_INHERITED_HOLD = 30.0
 
 # The bounds of one wait for the lock, in seconds.
 MIN_WAIT = 1.0
@@ -52,13 +54,17 @@ class AsyncContention:
         self.turn = turn
         self.lease: AsyncLease | None = None
 
-    def note_conflict(self, seconds: float) -> None:
-        """Records a refused attempt and its duration."""
+    def note_run(self, seconds: float) -> None:
+        """Records how long a read and the function took."""
+        # A run that outlasted its lease may have been deadlocked, so it must not lengthen the next lease.
+        if self.lease is None or self.lease.held:
+            self._longest = max(self._longest, seconds)
+
+    def note_conflict(self) -> None:
+        """Records a refused attempt."""
         self._calm = False
-        # An attempt with the lock may have been deadlocked, so its duration must not lengthen the next lease.
         if not self._began_locked:
             self._conflicts += 1
-            self._longest = max(self._longest, seconds)
 
     async def prepare(self, insist: bool) -> RedfenceError | None:
         """Takes the lock if the rule or `insist` calls for it. Returns the error if that failed."""
@@ -69,6 +75,7 @@ class AsyncContention:
             return None
         if self._conflicts >= PERSIST:
             self._phases.lock(self._name)
+            self._phases.note_run(self._name, self._longest)
         elif not insist and not self._phases.is_locked(self._name):
             return None
         try:
@@ -97,6 +104,7 @@ class AsyncContention:
             self._phases.note_calm(self._name)
         elif self.lease is not None:
             self._phases.lock(self._name)
+        self._phases.note_run(self._name, self._longest)
         await self._release()
 
     async def _release(self) -> None:
@@ -108,11 +116,12 @@ class AsyncContention:
     async def _acquire(self) -> AsyncLease:
         """Waits for updates and for a queue that moves, but only briefly for a holder that may never release."""
         span = HOLD_FACTOR * self._longest
+        hold = max(MIN_HOLD, span, min(MAX_INHERITED_HOLD, HOLD_FACTOR * self._phases.longest_run(self._name)))
         # The first request does not wait, because a wait would also cover an outage of the nodes.
         wait, doubts = 0.0, 0
         since: int | None = None
         while True:
-            lock = self._client.lock(self._name, wait=wait, note=NOTE, max_hold=max(MIN_HOLD, span))
+            lock = self._client.lock(self._name, wait=wait, note=NOTE, max_hold=hold)
             try:
                 with self._patience.waiting():
                     return await lock.acquire(expire_if_dropped=True)
@@ -156,11 +165,13 @@ async def contending(client: AsyncClient, key: str, patience: Patience) -> Async
             await contention.finish()
 
 
-async def make_way(transport: AsyncTransport, name: str) -> None:
+async def make_way(name: str) -> None:
     """Releases the optional lock of an update that waits for the caller, which would otherwise wait for it in turn."""
-    for turn in transport.turns.get().held_up(name, BLOCKING):
-        if (lease := turn.lease) is not None and lease.held:
+    for lease in leases_held_up(BLOCKING):
+        if lease.resource == name:
             lease._end("released")
+            owner = cast("AsyncLease", lease)._client
+            client = cast("AsyncClient", owner.blocking if BLOCKING else owner.asynchronous)
             # If this fails, the lease expires.
             with suppress(RedfenceError):
-                await transport.call("DELETE", lease._tenure.path)
+                await client.transport.call("DELETE", lease._tenure.path)

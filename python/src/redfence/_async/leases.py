@@ -186,7 +186,7 @@ async def _acquired(
     leases: list[AsyncLease] = []
     answer = None
     for name in names:
-        await make_way(client.transport, name.resource)
+        await make_way(name.resource)
     wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
     for name in names if wait != 0 else ():
         name.warn()

@@ -150,7 +150,7 @@ class AsyncMemory(Generic[T]):
         mutation = _outcomes.write(idempotency_key, expected)
         yields = expected is not None and not has_lock(lease)
         if yields:
-            await make_way(self._transport, lock_name(key))
+            await make_way(lock_name(key))
         with under(lease, writing=True) as headers, releasing_if_blocked(wait if yields else 0, BLOCKING):
             if wait < _SERVER_WAIT:
                 headers["redfence-wait-ms"] = str(math.ceil(wait * 1000))

@@ -107,10 +107,12 @@ class AsyncUpdate(Generic[T]):
                 self._check_barred(obstacle)
             else:
                 draft = await self._compute(item)
+                if self._contention:
+                    self._contention.note_run(now() - begun)
                 if await self._write(draft, item.version):
                     return draft.value
                 if self._contention:
-                    self._contention.note_conflict(now() - begun)
+                    self._contention.note_conflict()
             await sleep(_random.uniform(0, pause))
             pause = min(2 * pause, MAX_PAUSE)
 

@@ -188,7 +188,7 @@ def _acquired(
     leases: list[Lease] = []
     answer = None
     for name in names:
-        make_way(client.transport, name.resource)
+        make_way(name.resource)
     wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
     for name in names if wait != 0 else ():
         name.warn()

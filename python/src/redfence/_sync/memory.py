@@ -152,7 +152,7 @@ class Memory(Generic[T]):
         mutation = _outcomes.write(idempotency_key, expected)
         yields = expected is not None and not has_lock(lease)
         if yields:
-            make_way(self._transport, lock_name(key))
+            make_way(lock_name(key))
         with under(lease, writing=True) as headers, releasing_if_blocked(wait if yields else 0, BLOCKING):
             if wait < _SERVER_WAIT:
                 headers["redfence-wait-ms"] = str(math.ceil(wait * 1000))

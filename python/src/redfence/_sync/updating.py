@@ -108,10 +108,12 @@ class Update(Generic[T]):
                 self._check_barred(obstacle)
             else:
                 draft = self._compute(item)
+                if self._contention:
+                    self._contention.note_run(now() - begun)
                 if self._write(draft, item.version):
                     return draft.value
                 if self._contention:
-                    self._contention.note_conflict(now() - begun)
+                    self._contention.note_conflict()
             sleep(_random.uniform(0, pause))
             pause = min(2 * pause, MAX_PAUSE)
 
