@@ -271,6 +271,32 @@ def test_a_function_can_wait_for_anything_that_another_writer_does_later(rf, fla
     assert result.result() == 5
 
 
+def test_a_deadlock_that_recurs_ends_the_use_of_turns_and_of_the_lock(rf, key, default_holds, monkeypatch):
+    with ThreadPoolExecutor(1) as pool:
+
+        def once():
+            if change.runs == 4:
+                locked.append(len(leases(rf)))
+                pool.submit(rf.memory.update, key, increment).result(LIMIT)
+
+        locked = []
+        for attempt in range(3):
+            if attempt == 2:
+                monkeypatch.setattr(_turns, "LONGEST_TURN", 10 * LIMIT)
+            rf.memory.update(key, change := Overtaken(rf, key, then=once))
+    assert locked == [1, 1, 0]
+    assert rf.memory.get(key) == 15
+    rf.memory.update(key, Overtaken(rf, key, 30, then=lambda: locked.append(len(leases(rf)))))
+    assert locked[-1] == 1
+
+
+def test_one_blocked_run_does_not_lengthen_the_maximum_hold(rf, key, default_holds, monkeypatch):
+    monkeypatch.setattr("redfence._sync.updating.now", partial(next, iter([0, 0, 0]), 20))
+    with mock.patch.object(rf, "lock", wraps=rf.lock) as lock:
+        rf.memory.update(key, Overtaken(rf, key))
+    assert lock.call_args.kwargs["max_hold"] == 2
+
+
 def test_the_maximum_hold_follows_earlier_updates_of_the_key(rf, key, default_holds, monkeypatch):
     monkeypatch.setattr("redfence._sync.updating.now", partial(next, iter(range(0, 1000, 5))))
     with mock.patch.object(rf, "lock", wraps=rf.lock) as lock:

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ._overruns import Overruns
+
 # The number of consecutive conflicts after which an update takes the lock.
 PERSIST = 3
+
+# The same for a key on which the lock seems to cause deadlocks.
+PERSIST_IF_SUSPECT = 30
 
 # The number of consecutive uncontended updates after which the lock is no longer taken.
 CALM = 16
@@ -25,10 +30,15 @@ class Phases:
 
     def __init__(self) -> None:
         self._locked: dict[str, _Phase] = {}
+        self.overruns = Overruns()
 
     def is_locked(self, key: str) -> bool:
         """Whether updates of the key start with the lock."""
-        return key in self._locked
+        return key in self._locked and not self.overruns.is_suspect(key)
+
+    def persistence(self, key: str) -> int:
+        """After how many conflicts an update takes the lock."""
+        return PERSIST_IF_SUSPECT if self.overruns.is_suspect(key) else PERSIST
 
     def lock(self, key: str) -> None:
         """Records that the key is contended."""
@@ -48,7 +58,7 @@ class Phases:
                 self.unlock(key)
 
     def note_run(self, key: str, seconds: float) -> None:
-        """Records how long an update's function took."""
+        """Records how long an update's function took under the lock."""
         if phase := self._locked.get(key):
             phase.longest_run = max(phase.longest_run, seconds)
 

@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 
 from ._deadline import now
 from ._grant import Grant
+from ._overruns import Overruns
 
 # When one turn lasts longer than this, the others go ahead: its function may be waiting for them.
 LONGEST_TURN = 1.0
@@ -69,6 +70,7 @@ class Turns:
 
     def __init__(self) -> None:
         self._queues: WeakValueDictionary[str, _Queue] = WeakValueDictionary()
+        self.overruns = Overruns()
 
     @contextmanager
     def join(self, name: str, wake: Callable[[], object]) -> Iterator[Turn]:
@@ -82,6 +84,7 @@ class Turns:
             yield turn
         finally:
             if queue.turns[0] is turn:
+                self.overruns.note(name, now() - queue.moved >= LONGEST_TURN)
                 queue.moved = now()
             queue.turns.remove(turn)
             for first in queue.turns[:1]:

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import logging
+import statistics
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, cast
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 NOTE = "contended update"
 
 # The maximum hold ends a deadlock between a function and another writer, whatever the function waits for. It is
-# this many times the function's longest run, and at least MIN_HOLD seconds. Earlier updates of the key raise it
+# this many times the function's typical run, and at least MIN_HOLD seconds. Earlier runs under the lock raise it
 # to at most MAX_INHERITED_HOLD, which is less than the default wait for a lock.
 HOLD_FACTOR = 4
 MIN_HOLD = 2.0
@@ -50,7 +51,7 @@ class Contention:
         self._phases = client.transport.phases.get()
         self._patience = patience
         self._conflicts = 0
-        self._longest = 0.0
+        self._runs: list[float] = []
         self._calm = True
         self._began_locked = False
         self.turn = turn
@@ -58,9 +59,12 @@ class Contention:
 
     def note_run(self, seconds: float) -> None:
         """Records how long a read and the function took."""
-        # A run that outlasted its lease may have been deadlocked, so it must not lengthen the next lease.
-        if self.lease is None or self.lease.held:
-            self._longest = max(self._longest, seconds)
+        self._runs = [*self._runs[-2:], seconds]
+        if self.lease is not None:
+            self._phases.overruns.note(self._name, self.lease.lost_reason == "max_hold")
+            # Any other run may have been deadlocked, by this lease or by another update's.
+            if self.lease.held:
+                self._phases.note_run(self._name, seconds)
 
     def note_conflict(self) -> None:
         """Records a refused attempt."""
@@ -75,9 +79,9 @@ class Contention:
         self._began_locked = self.lease is not None
         if self._began_locked:
             return None
-        if self._conflicts >= PERSIST:
+        persistence = self._phases.persistence(self._name)
+        if self._conflicts >= persistence:
             self._phases.lock(self._name)
-            self._phases.note_run(self._name, self._longest)
         elif not insist and not self._phases.is_locked(self._name):
             return None
         try:
@@ -89,6 +93,10 @@ class Contention:
             self._phases.unlock(self._name)
             self._conflicts = 0
             return error
+        if not insist and self._phases.persistence(self._name) > persistence:
+            # The key became suspect during the wait.
+            self._release()
+            return None
         self.turn.hold(self.lease)
         self._began_locked = True
         return None
@@ -106,7 +114,6 @@ class Contention:
             self._phases.note_calm(self._name)
         elif self.lease is not None:
             self._phases.lock(self._name)
-        self._phases.note_run(self._name, self._longest)
         self._release()
 
     def _release(self) -> None:
@@ -117,7 +124,7 @@ class Contention:
 
     def _acquire(self) -> Lease:
         """Waits for updates and for a queue that moves, but only briefly for a holder that may never release."""
-        span = HOLD_FACTOR * self._longest
+        span = HOLD_FACTOR * statistics.median_low(self._runs or [0.0])
         hold = max(MIN_HOLD, span, min(MAX_INHERITED_HOLD, HOLD_FACTOR * self._phases.longest_run(self._name)))
         # The first request does not wait, because a wait would also cover an outage of the nodes.
         wait, doubts = 0.0, 0
@@ -155,9 +162,9 @@ def _is_update(error: RedfenceError) -> bool:
 def contending(client: Client, key: str, patience: Patience) -> Iterator[Contention]:
     """Surrounds an update, which starts after the client's earlier updates of the key."""
     turns, name, signal = client.transport.turns.get(), lock_name(key), Signal()
-    nested = is_nested() or turns.held_up(name, BLOCKING)
+    goes_ahead = is_nested() or turns.held_up(name, BLOCKING) or turns.overruns.is_suspect(name)
     with turns.join(name, signal.set) as turn:
-        while not nested and (delay := min(turn.delay(), patience.left)) > 0:
+        while not goes_ahead and (delay := min(turn.delay(), patience.left)) > 0:
             with patience.waiting():
                 signal.wait(delay)
         contention = Contention(client, key, turn, patience)
