@@ -4,6 +4,8 @@
 #[cfg(all(feature = "etcd", feature = "zookeeper"))]
 mod backends;
 mod compose;
+#[cfg(all(feature = "etcd", feature = "zookeeper", target_os = "linux"))]
+mod connections;
 mod deployments;
 mod interop;
 mod live;
@@ -20,6 +22,8 @@ fn main() {
         #[cfg(all(feature = "etcd", feature = "zookeeper"))]
         ("backends", backends::tests()),
         ("compose", compose::tests()),
+        #[cfg(all(feature = "etcd", feature = "zookeeper", target_os = "linux"))]
+        ("connections", connections::tests()),
         ("deployments", deployments::tests()),
         ("interop", interop::tests()),
         ("live", live::tests()),

@@ -23,15 +23,15 @@ impl Backend {
             let node = self.as_redlock().and_then(|redlock| redlock.cluster.nodes.get(node.index()));
             let node =
                 node.ok_or_else(|| NodeError::Unsupported("there is no such Redis node".to_owned()))?;
-            let dialer = &node.link.dialer;
-            dialer.dial(&dialer.locate().await?.address).await
+            let dialer = node.link.dialer();
+            Ok(dialer.dial(&dialer.locate().await?.address).await?.0)
         })
     }
 
     pub(crate) fn sentinels(&self, node: NodeId, timeout: Duration) -> BoxFuture<'_, Vec<SentinelReport>> {
         Box::pin(async move {
             let node = self.as_redlock().and_then(|redlock| redlock.cluster.nodes.get(node.index()));
-            match node.and_then(|node| node.link.dialer.group.as_ref()) {
+            match node.and_then(|node| node.link.dialer().group.as_ref()) {
                 Some(group) => SentinelReport::of(group, timeout).await,
                 None => Vec::new(),
             }

@@ -53,20 +53,3 @@ impl Primary {
         }
     }
 }
-
-/// Connects, with further short attempts while the first one hangs. The caller bounds the wait.
-pub(crate) async fn connect<T, E>(dial: &Dial<'_, T, E>) -> Result<T, E> {
-    let retries = async {
-        loop {
-            sleep(PROBE_PAUSE).await;
-            if let Ok(Ok(connection)) = timeout(PROBE_TIMEOUT, dial()).await {
-                return connection;
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        first = dial() => first,
-        later = retries => Ok(later),
-    }
-}

@@ -12,6 +12,7 @@
 
 pub(crate) mod address;
 pub(crate) mod config;
+pub(crate) mod connect;
 pub(crate) mod connector;
 #[cfg(any(feature = "tls-no-provider", feature = "etcd", feature = "postgres-no-provider"))]
 pub(crate) mod crypto;
@@ -28,7 +29,7 @@ pub(crate) mod postgres;
 #[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
 mod queue;
 mod recovery;
-mod redis_error;
+pub(crate) mod redis_error;
 pub(crate) mod redlock;
 #[cfg(any(feature = "tls-no-provider", feature = "etcd", feature = "postgres-no-provider"))]
 pub(crate) mod tls;

@@ -4,6 +4,34 @@ use redis::{ErrorKind, RedisError, ServerErrorKind};
 
 use crate::lease::report::NodeError;
 
+/// Why a request has no answer.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Fault {
+    /// An error of the server or of the connection.
+    #[error(transparent)]
+    Redis(#[from] RedisError),
+    /// There is no connection, or the node cannot be used.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+impl Fault {
+    /// Whether the connection broke under the request. One that timed out has ended by itself.
+    pub(crate) fn is_broken(&self) -> bool {
+        let Self::Redis(error) = self else { return false };
+        !error.is_timeout() && (error.is_unrecoverable_error() || error.is_connection_dropped())
+    }
+}
+
+impl From<Fault> for NodeError {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Redis(error) => explain(&error, true),
+            Fault::Node(error) => error,
+        }
+    }
+}
+
 /// What a server says that lacks something: RESP3 (Redis 6), a command, a database.
 fn is_unsupported(text: &str) -> bool {
     let text = text.to_ascii_lowercase();

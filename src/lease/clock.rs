@@ -62,6 +62,30 @@ pub trait Entropy: Send + Sync + fmt::Debug {
     fn chance(&self) -> f64;
 }
 
+/// Tokio's clock, which is virtual in a paused runtime.
+#[cfg(test)]
+#[derive(Debug)]
+pub(crate) struct RuntimeClock(tokio::time::Instant);
+
+#[cfg(test)]
+impl RuntimeClock {
+    #[expect(clippy::disallowed_methods, reason = "virtual time")]
+    pub(crate) fn start() -> Arc<Self> {
+        Arc::new(Self(tokio::time::Instant::now()))
+    }
+}
+
+#[cfg(test)]
+impl Clock for RuntimeClock {
+    fn now(&self) -> Timestamp {
+        Timestamp::ORIGIN + self.0.elapsed()
+    }
+
+    fn unix_micros(&self) -> u64 {
+        self.now().as_micros()
+    }
+}
+
 /// The operating system's clock. See [`Clock`] for its behavior on each platform.
 #[derive(Debug, Default)]
 pub struct SystemClock {

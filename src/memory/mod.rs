@@ -59,6 +59,7 @@ mod sqlite;
 mod store;
 #[cfg(feature = "memory")]
 mod tables;
+mod timeouts;
 #[cfg(feature = "memory")]
 mod upgrade;
 #[cfg(feature = "memory")]

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::StoreError;
-use super::fault::Verdict;
 use crate::backend::config::Tls;
-use crate::credentials::{Credentials, CredentialsProvider};
+use crate::credentials::CredentialsProvider;
 
 /// Settings for [`StoreUrl::open_with`](super::StoreUrl::open_with). A store ignores those that do
 /// not apply to it.
@@ -88,11 +87,5 @@ impl StoreOptions {
             0 => Err(StoreError::NotCreated { store: store.to_owned() }),
             _ => Err(StoreError::NotMigrated { store: store.to_owned() }),
         }
-    }
-
-    pub(super) async fn login(&self, store: &str, address: &str) -> Result<Option<Credentials>, StoreError> {
-        let Some(provider) = &self.credentials else { return Ok(None) };
-        let failed = |error| Verdict::Later.told(store, format!("cannot get credentials: {error}"));
-        provider.credentials(address).await.map(Some).map_err(failed)
     }
 }

@@ -288,7 +288,7 @@ impl Contender for EtcdContender {
         let mine = Compare::create_revision(self.key.as_str(), CompareOp::Equal, revision);
         let txn = Txn::new().when([mine]).and_then([TxnOp::delete(self.key.as_str(), None)]);
         if revision != 0 {
-            let done = self.members.ask(move |mut etcd| {
+            let done = self.members.remove(move |mut etcd| {
                 let txn = txn.clone();
                 async move { etcd.txn(txn).await }
             });

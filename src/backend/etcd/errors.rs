@@ -19,7 +19,7 @@ pub(super) enum Trouble {
     Local(NodeError),
 }
 
-/// gRPC's status codes, as numbers: the crate that names them is not a dependency of ours.
+/// gRPC's status codes.
 mod code {
     pub(super) const INVALID_ARGUMENT: i32 = 3;
     pub(super) const DEADLINE_EXCEEDED: i32 = 4;
@@ -45,7 +45,20 @@ const TLS: [&str; 5] = [
     "TLS",
 ];
 
+/// What a channel says whose connection had ended before the request.
+pub(super) const CLOSED: &str = "the connection had already ended";
+
+impl From<Trouble> for NodeError {
+    fn from((Trouble::NotFound(error) | Trouble::Refusal(error) | Trouble::Local(error)): Trouble) -> Self {
+        error
+    }
+}
+
 impl Trouble {
+    pub(super) fn is_unsent(&self) -> bool {
+        matches!(self, Self::Local(error) if error.to_string().contains(CLOSED))
+    }
+
     pub(super) fn of(error: &Error) -> Self {
         match error {
             Error::GRpcStatus(status) => {
@@ -57,6 +70,10 @@ impl Trouble {
             Error::TransportError(error) => {
                 Self::of_status(code::UNAVAILABLE, with_causes(&error.to_string(), error.source()))
             }
+            Error::IoError(error) if error.kind() != io::ErrorKind::TimedOut => {
+                Self::of_status(code::UNAVAILABLE, error.to_string())
+            }
+            Error::Internal(text) => Self::Local(NodeError::Unreachable(text.clone())),
             error => Self::Local(NodeError::Unreachable(error.to_string())),
         }
     }

@@ -7,32 +7,24 @@
 
 use std::fmt;
 use std::future::Future;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use etcd_client::{Certificate, Client, ConnectOptions, Error, Identity, TlsOptions};
+use etcd_client::{Client, Error};
+use futures_util::future::{TryFutureExt, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::Mutex as AsyncMutex;
 
+use super::dialer::{Connection, Dialer, share_user};
 use super::errors::Trouble;
-use crate::backend::config::{BackendConfig, Tls};
+use crate::backend::config::BackendConfig;
+use crate::backend::connect::{Executor, Network, Open, Slot};
 use crate::backend::queue::endpoint::Form;
-use crate::backend::tls::Reloading;
-use crate::credentials::{Credentials, CredentialsProvider};
+use crate::backend::queue::first_error;
 use crate::lease::clock::Clock;
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::{NodeId, Timestamp};
-
-const FORM: Form = Form {
-    backend: "etcd",
-    expected: "http://[user:password@]host:port, or https://..; write a comma in a password as %2C",
-};
-
-/// Pings on connections that wait for something. Members close a connection that pings more often
-/// than every 5 s.
-const PING: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Members {
@@ -40,24 +32,12 @@ pub(super) struct Members {
     /// Who answered last.
     preferred: AtomicUsize,
     node_timeout: Duration,
+    /// Whether connecting involves a name lookup, TLS or a credentials provider.
+    has_slow_steps: bool,
     clock: Arc<dyn Clock>,
 }
 
-struct Member {
-    /// Without credentials.
-    address: String,
-    options: ConnectOptions,
-    /// The user in the URL.
-    user: Option<String>,
-    credentials: Option<Arc<dyn CredentialsProvider>>,
-    tls: Option<Arc<Reloading<TlsOptions>>>,
-    /// Given up when a question stays without an answer: a connection that died without a word is
-    /// found this way.
-    client: Mutex<Option<(u64, Client)>>,
-    opened: AtomicU64,
-    /// One opens a connection, for all who need it.
-    opening: AsyncMutex<()>,
-}
+struct Member(Arc<Slot<Dialer>>);
 
 /// A member that was asked something. Those that were not have no part in a report.
 struct Asked {
@@ -76,19 +56,44 @@ pub(super) struct Failed {
 
 impl Members {
     pub(super) fn new(config: &BackendConfig, clock: Arc<dyn Clock>) -> Result<Self, ConfigError> {
-        let node_timeout = config.node_timeout;
+        let (node_timeout, executor) = (config.node_timeout, Arc::<Executor>::default());
+        let network = || Network::new(node_timeout, Arc::clone(&executor), Arc::clone(&clock));
         let mut all: Vec<_> = (1..)
             .zip(&config.etcd)
-            .map(|(place, url)| Member::new(place, &url.0, config))
+            .map(|(place, url)| Dialer::new(place, &url.0, config, network()))
             .collect::<Result<_, _>>()?;
         let addresses: Vec<_> = all.iter().map(|member| member.address.clone()).collect();
         Form::distinct(&addresses)?;
         share_user(&mut all);
-        Ok(Self { all, preferred: AtomicUsize::new(0), node_timeout, clock })
+        let has_slow_steps = config.credentials.is_some() || all.iter().any(Dialer::has_slow_steps);
+        let all = all.into_iter().map(Member::new).collect();
+        Ok(Self { all, preferred: AtomicUsize::new(0), node_timeout, has_slow_steps, clock })
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.all.iter().map(|member| member.address.clone()).collect()
+        self.all.iter().map(|member| member.0.dialer.address.clone()).collect()
+    }
+
+    /// Waits for the slow steps of connecting, unless a member is connected.
+    pub(super) async fn connect(&self, limit: Duration) -> Result<(), Report> {
+        if !self.has_slow_steps || self.all.iter().any(|member| member.0.current().is_some()) {
+            return Ok(());
+        }
+        let since = self.clock.now();
+        let attempts = self
+            .all
+            .iter()
+            .enumerate()
+            .map(|(index, member)| member.0.connect(self.node_timeout).map_ok(move |_| index));
+        if let Ok(Ok((index, _))) = tokio::time::timeout(limit, select_ok(attempts)).await {
+            self.preferred.store(index, Ordering::Relaxed);
+            return Ok(());
+        }
+        let asked = |(index, member): (usize, &Member)| {
+            let failure = member.0.failure().filter(|failure| failure.at >= since);
+            Asked { index, since, said: failure.map(|failure| failure.error.into()) }
+        };
+        Err(self.report(self.all.iter().enumerate().map(asked).collect(), limit))
     }
 
     pub(super) fn node_timeout(&self) -> Duration {
@@ -108,10 +113,30 @@ impl Members {
         self.ask_until(self.end(Duration::MAX), question).await
     }
 
+    /// The same for a removal. It is not repeated at one member, which would then report that nothing was there.
+    pub(super) async fn remove<T, F>(&self, question: impl Fn(Client) -> F) -> Result<T, Failed>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        self.ask_in_turn(self.end(Duration::MAX), None, question).await
+    }
+
     /// Asks until a member has answered. Dropping the future takes back what is under way.
     pub(super) async fn ask_until<T, F>(
         &self,
         end: Timestamp,
+        question: impl Fn(Client) -> F,
+    ) -> Result<T, Failed>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        self.ask_in_turn(end, Some(self.node_timeout / 2), question).await
+    }
+
+    async fn ask_in_turn<T, F>(
+        &self,
+        end: Timestamp,
+        suspicion: Option<Duration>,
         question: impl Fn(Client) -> F,
     ) -> Result<T, Failed>
     where
@@ -127,7 +152,7 @@ impl Members {
         for index in order {
             asked.push(Asked { index, since: self.clock.now(), said: None });
             let question = &question;
-            open.push(async move { (index, self.all[index].ask(question).await) });
+            open.push(async move { (index, self.all[index].ask(suspicion, question).await) });
             let until = if asked.len() == self.all.len() { end } else { self.clock.now() + share };
             while let Some((index, answer)) = self.before(until, open.next()).await {
                 let (not_found, refused, error) = match answer {
@@ -149,7 +174,7 @@ impl Members {
         }
         drop(open);
         for mute in asked.iter().filter(|asked| asked.said.is_none()) {
-            self.all[mute.index].hang_up(None);
+            self.all[mute.index].hang_up();
         }
         Err(Failed { report: self.report(asked, time), not_found: false })
     }
@@ -160,7 +185,8 @@ impl Members {
         let now = self.clock.now();
         asked.sort_by_key(|asked| asked.index);
         let line = |Asked { index, since, said }| {
-            let answer = match said {
+            let delay = || self.all[index].0.network.setup.slow_step().map(NodeError::Unreachable);
+            let answer = match said.or_else(delay) {
                 Some(error) => NodeAnswer::Failed(error),
                 None if time < self.node_timeout / 2 => NodeAnswer::Silent,
                 None => {
@@ -168,7 +194,7 @@ impl Members {
                     NodeAnswer::Failed(NodeError::NoAnswer(nothing))
                 }
             };
-            NodeReport { node: NodeId::new(index), address: self.all[index].address.clone(), answer }
+            NodeReport { node: NodeId::new(index), address: self.all[index].0.dialer.address.clone(), answer }
         };
         asked.into_iter().map(line).collect()
     }
@@ -185,7 +211,9 @@ impl Members {
     /// A connection to the member that answered last, for what takes its time.
     pub(super) async fn client(&self) -> Result<Client, Error> {
         let index = self.preferred.load(Ordering::Relaxed);
-        self.all[index].client().await.map(|(_, client)| client)
+        let open = self.all[index].0.connect(self.node_timeout).await;
+        open.map(|open| open.client.clone())
+            .map_err(|trouble| Error::Internal(NodeError::from(trouble).to_string()))
     }
 
     /// Reports something about the stored data, which is the same on every member.
@@ -196,120 +224,47 @@ impl Members {
 }
 
 impl Member {
-    fn new(place: usize, url: &str, config: &BackendConfig) -> Result<Self, ConfigError> {
-        let url = url.trim();
-        let (scheme, rest) = match url.split_once("://") {
-            Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
-            Some(_) => return Err(FORM.bad(place, "not http:// or https://")),
-            None => return Err(FORM.bad(place, "no scheme")),
-        };
-        let (user, rest) = match rest.rsplit_once('@') {
-            Some((user, rest)) => (Some(user), rest),
-            None => (None, rest),
-        };
-        let host = FORM.host_and_port(place, rest.strip_suffix('/').unwrap_or(rest), None)?;
-        let address = format!("{scheme}://{host}");
-        let connect = config.node_timeout.clamp(Duration::from_millis(200), PING);
-        let options = ConnectOptions::new()
-            .with_connect_timeout(connect)
-            .with_keep_alive(PING, connect)
-            .with_tcp_keepalive(PING);
-        let (user, password) = match user.and_then(|user| user.split_once(':')) {
-            Some((name, password)) => (Some(decoded(name)), Some(Credentials::new(decoded(password)))),
-            None => (user.map(decoded), None),
-        };
-        let credentials = config.credentials.clone().or_else(|| Some(Arc::new(password?)));
-        if user.is_some() && credentials.is_none() {
-            return Err(FORM.bad(place, "no password"));
-        }
-        let tls = match scheme {
-            "https" => {
-                // What cannot be read would else be told at the first acquisition.
-                let checked = |tls: &Tls| tls.authorities().and_then(|_| tls.identity()).map(|_| trust(tls));
-                Some(Reloading::new(&config.tls, checked).map_err(|reason| FORM.bad(place, &reason))?)
-            }
-            _ if config.tls.is_given() => {
-                return Err(FORM.bad(place, "TLS certificates are given, so it must be https://"));
-            }
-            _ => None,
-        };
-        let (client, opened, opening) = (Mutex::default(), AtomicU64::new(0), AsyncMutex::default());
-        Ok(Self { address, options, user, credentials, tls, client, opened, opening })
+    fn new(dialer: Dialer) -> Self {
+        let (network, patience) = (Arc::clone(&dialer.network), dialer.patience);
+        Self(Slot::new(dialer, network, patience))
     }
 
-    /// An authentication failure counts only on a new connection, which has the current credentials.
+    /// Without `suspicion`, the question is repeated only if it had no effect.
     async fn ask<T, F: Future<Output = Result<T, Error>>>(
         &self,
+        suspicion: Option<Duration>,
         question: impl Fn(Client) -> F,
     ) -> Result<T, Trouble> {
-        let may_be_outdated = self.credentials.is_some() && self.open().is_some();
-        match self.ask_once(&question).await {
-            Err(Trouble::Refusal(NodeError::Authentication(_))) if may_be_outdated => {}
-            answer => return answer,
-        }
-        self.ask_once(&question).await
-    }
-
-    async fn ask_once<T, F: Future<Output = Result<T, Error>>>(
-        &self,
-        question: &impl Fn(Client) -> F,
-    ) -> Result<T, Trouble> {
-        let (opened, client) = self.client().await.map_err(|error| Trouble::of(&error))?;
-        let answer = question(client).await.map_err(|error| Trouble::of(&error));
         // The client renews its token with the password that it was opened with, which may be outdated.
-        if matches!(answer, Err(Trouble::Local(_) | Trouble::Refusal(NodeError::Authentication(_)))) {
-            self.hang_up(Some(opened));
-        }
-        answer
+        let is_outdated =
+            |trouble: &Trouble| matches!(trouble, Trouble::Refusal(NodeError::Authentication(_)));
+        let is_broken = |trouble: &Trouble| match trouble {
+            Trouble::Local(NodeError::NoAnswer(_) | NodeError::Unreachable(_)) => {
+                suspicion.is_some() || trouble.is_unsent()
+            }
+            _ => is_outdated(trouble),
+        };
+        let send = |open: Arc<Open<Connection>>| {
+            question(open.client.clone()).map_err(move |error| {
+                let trouble = Trouble::of(&error);
+                if matches!(trouble, Trouble::Local(_)) || is_outdated(&trouble) {
+                    self.0.close(open.generation);
+                }
+                trouble
+            })
+        };
+        self.0.request(suspicion, is_broken, send).await
     }
 
-    async fn client(&self) -> Result<(u64, Client), Error> {
-        if let Some(open) = self.open() {
-            return Ok(open);
-        }
-        let _one = self.opening.lock().await;
-        if let Some(open) = self.open() {
-            return Ok(open);
-        }
-        let client = Client::connect([&self.address], Some(self.options().await?)).await?;
-        let opened = self.opened.fetch_add(1, Ordering::Relaxed);
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = Some((opened, client.clone()));
-        Ok((opened, client))
-    }
-
-    /// The options for a new connection, with the current credentials and certificates.
-    async fn options(&self) -> std::io::Result<ConnectOptions> {
-        let mut options = self.options.clone();
-        if let Some(provider) = &self.credentials {
-            let host = self.address.rsplit('/').next().unwrap_or_default();
-            let failed = |error| std::io::Error::other(format!("cannot get credentials: {error}"));
-            let credentials = provider.credentials(host).await.map_err(failed)?;
-            // etcd has no default user, and reports an authentication failure for an empty name.
-            let user = credentials.user().or(self.user.as_deref()).unwrap_or_default();
-            options = options.with_user(user, credentials.password()).with_auto_token_refresh(true);
-        }
-        if let Some(tls) = &self.tls {
-            options = options.with_tls(tls.current().await);
-        }
-        Ok(options)
-    }
-
-    fn open(&self) -> Option<(u64, Client)> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// The next question opens a new connection, unless somebody has done so already.
-    fn hang_up(&self, opened: Option<u64>) {
-        let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
-        if client.as_ref().is_some_and(|(number, _)| opened.is_none_or(|opened| opened == *number)) {
-            *client = None;
-        }
+    /// The next question opens a new connection.
+    fn hang_up(&self) {
+        self.0.current().map(|open| self.0.close(open.generation));
     }
 }
 
 impl fmt::Debug for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Member").field("address", &self.address).finish_non_exhaustive()
+        f.debug_struct("Member").field("address", &self.0.dialer.address).finish_non_exhaustive()
     }
 }
 
@@ -324,39 +279,6 @@ impl Failed {
 
     /// What the first member that said something said.
     pub(super) fn into_first(self) -> NodeError {
-        let said = self.report.into_iter().find_map(|said| match said.answer {
-            NodeAnswer::Failed(error) => Some(error),
-            _ => None,
-        });
-        said.unwrap_or_else(|| NodeError::NoAnswer("no member was asked".to_owned()))
-    }
-}
-
-/// The members of a cluster have the same users, so a member without a user takes the first one in the
-/// list. A password that was given for TLS is never sent without it.
-fn share_user(members: &mut [Member]) {
-    let Some(named) = members.iter().find(|member| member.user.is_some()) else { return };
-    let (user, credentials, encrypted) = (named.user.clone(), named.credentials.clone(), named.tls.is_some());
-    for member in members {
-        if member.user.is_none() && (member.tls.is_some() || !encrypted) {
-            (member.user, member.credentials) = (user.clone(), credentials.clone());
-        }
-    }
-}
-
-/// Text that does not decode to UTF-8 was not meant to be percent-encoded.
-fn decoded(text: &str) -> String {
-    percent_encoding::percent_decode_str(text).decode_utf8().unwrap_or(text.into()).into_owned()
-}
-
-fn trust(tls: &Tls) -> TlsOptions {
-    let mut options = TlsOptions::new();
-    options = match &tls.authority {
-        Some(pem) => options.ca_certificate(Certificate::from_pem(pem)),
-        None => options.with_enabled_roots(),
-    };
-    match &tls.identity {
-        Some((certificate, key)) => options.identity(Identity::from_pem(certificate, key)),
-        None => options,
+        first_error(self.report)
     }
 }

@@ -5,6 +5,7 @@
 //! repeated, removes a newer lock of the same lease.
 
 mod contender;
+mod dialer;
 mod errors;
 mod members;
 
@@ -20,7 +21,7 @@ use super::config::BackendConfig;
 use super::queue::{ExtendOutcome, Queue, Service, Settings, names};
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::ConfigError;
-use crate::lease::report::NodeError;
+use crate::lease::report::{NodeError, Report};
 use crate::lease::{Capabilities, Inspection};
 use crate::proto::{Drift, Owner, Ttl};
 
@@ -111,6 +112,10 @@ impl Service for Etcd {
         self.members.addresses()
     }
 
+    async fn connect(&self, limit: Duration) -> Result<(), Report> {
+        self.members.connect(limit).await
+    }
+
     async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
         let mut queues = BTreeMap::new();
         let mut keys = self.keys(&format!("{}/", names::ROOT)).await?;
@@ -138,7 +143,8 @@ impl Service for Etcd {
         let Some(key) = keys.iter().find(|key| belongs_to(key, owner)) else { return Ok(false) };
         let lease = key.lease();
         // A lease of ours has one key, so this removes that key and nothing else.
-        let revoked = self.members.ask(move |mut etcd| async move { etcd.lease_revoke(lease).await }).await;
+        let revoked =
+            self.members.remove(move |mut etcd| async move { etcd.lease_revoke(lease).await }).await;
         match revoked {
             Ok(_) => Ok(true),
             Err(failed) if failed.is_not_found() => Ok(false),

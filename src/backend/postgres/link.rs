@@ -12,14 +12,11 @@ use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 
 use super::audit::Audit;
-use super::client::{Connector, InUse, Pool, checkout, is_rollback};
+use super::client::{Connector, InUse, Pool, checkout, is_rollback, to_the_end};
 use super::request::{Row, rows, transaction};
 use super::{errors, schema};
+use crate::backend::connect::SETUP_TIMEOUT;
 use crate::lease::report::NodeError;
-
-/// The least time allowed for connecting and creating the schema. That takes many round trips, so it
-/// continues after the request that began it has timed out.
-const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest wait for a busy connection, before a second one is opened.
 const MAX_SHARING: Duration = Duration::from_millis(500);
@@ -29,7 +26,8 @@ const MAX_SHARING: Duration = Duration::from_millis(500);
 pub(super) struct Terms {
     /// The caller's limit for everything.
     pub(super) limit: Duration,
-    /// Whether connecting has the setup timeout, instead of counting towards the node timeout.
+    /// Whether connecting has the setup timeout, instead of counting towards the node timeout. If so, an idle
+    /// connection is tested first.
     pub(super) may_connect: bool,
     /// How long it waits for the pool's only connection, so that a waiter needs no second one.
     pub(super) sharing: Duration,
@@ -88,8 +86,10 @@ impl Link {
         self.pool.manager()
     }
 
+    /// The time for connecting and creating the schema. That takes many round trips, so it continues after the
+    /// request that began it has timed out.
     pub(super) fn setup_timeout(&self) -> Duration {
-        self.timeout.max(SETUP_TIMEOUT)
+        self.connector().network.setup.limit
     }
 
     /// For a read, which may be the first request of its process, or run beside a wait.
@@ -109,13 +109,16 @@ impl Link {
 
     /// Runs a query as one transaction. Returns no rows if the schema does not exist.
     pub(super) async fn query(self: &Arc<Self>, terms: Terms, query: &str) -> Result<Vec<Row>, NodeError> {
-        self.within(terms, self.run(query, terms, Missing::Skip, &AtomicBool::new(false))).await
+        let (link, query) = (Arc::clone(self), query.to_owned());
+        let request = async move { link.run(&query, terms, Missing::Skip, &AtomicBool::new(false)).await };
+        // Otherwise the renewals of a blocked runtime could occupy the whole pool. Entries get only half of it.
+        self.within(terms, self.connector().network.executor.run(Box::pin(request))).await
     }
 
     /// A pooled connection to a primary. The caller bounds the wait.
     pub(super) async fn lend(&self) -> Result<(Object<Connector>, Permits), NodeError> {
         let permits = self.permits(self.reading()).await?;
-        Ok((self.primary().await?, permits))
+        Ok((self.primary(self.reading()).await?, permits))
     }
 
     /// Runs the query that adds an entry, and creates the schema if necessary. `sent` is set before the
@@ -142,7 +145,14 @@ impl Link {
         let connecting = if terms.may_connect { self.setup_timeout() } else { Duration::ZERO };
         let limit = terms.limit.min(self.timeout + connecting);
         let late = |_| NodeError::NoAnswer(self.connector().explain(format!("timed out after {limit:.1?}")));
-        timeout(limit, request).await.map_err(late)?
+        let request = std::pin::pin!(request);
+        let reply = match terms.may_connect {
+            true => {
+                timeout(terms.limit, self.connector().network.setup.timeout(limit, request)).await.flatten()
+            }
+            false => timeout(limit, request).await,
+        };
+        reply.map_err(late)?
     }
 
     fn run<'a>(
@@ -156,7 +166,8 @@ impl Link {
             let mut may_repeat = true;
             loop {
                 let permits = self.permits(terms).await?;
-                let Some(connection) = to_the_end(Arc::clone(self).connect(permits, missing)).await? else {
+                let Some(connection) = to_the_end(Arc::clone(self).connect(permits, terms, missing)).await?
+                else {
                     return Ok(Vec::new());
                 };
                 sent.store(true, Ordering::Release);
@@ -187,8 +198,9 @@ impl Link {
         Ok((permit.map_err(|closed| NodeError::Other(closed.to_string()))?, only))
     }
 
-    async fn primary(&self) -> Result<Object<Connector>, NodeError> {
-        let session = checkout(&self.pool).await.map_err(|error| errors::of_connection(&error))?;
+    async fn primary(&self, terms: Terms) -> Result<Object<Connector>, NodeError> {
+        let suspicion = terms.may_connect.then_some(self.timeout);
+        let session = checkout(&self.pool, suspicion).await.map_err(|error| errors::of_connection(&error))?;
         if session.primary_id.is_some() { Ok(session) } else { Err(errors::read_only()) }
     }
 
@@ -196,11 +208,12 @@ impl Link {
     async fn connect(
         self: Arc<Self>,
         permits: Permits,
+        terms: Terms,
         missing: Missing,
     ) -> Result<Option<Connection>, NodeError> {
         let limit = self.setup_timeout();
         let connecting = async {
-            let session = self.primary().await?;
+            let session = self.primary(terms).await?;
             if self.has_schema.load(Ordering::Acquire) {
                 return Ok::<_, NodeError>(Some(session));
             }
@@ -218,7 +231,7 @@ impl Link {
             Ok(in_use.0.take())
         };
         let late = |_| NodeError::Unreachable(format!("no connection within {limit:?}"));
-        let session = timeout(limit, connecting).await.map_err(late)??;
+        let session = self.connector().network.setup.timeout(limit, connecting).await.map_err(late)??;
         Ok(session.map(|session| Connection { session, _permits: permits }))
     }
 
@@ -256,23 +269,4 @@ impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Link({})", self.connector().name)
     }
-}
-
-/// Awaits `work`, which continues as a task if the caller stops waiting. A connection therefore
-/// survives a request that is cancelled.
-async fn to_the_end<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
-    struct Unfinished<T: Send + 'static>(Option<BoxFuture<'static, T>>);
-
-    impl<T: Send + 'static> Drop for Unfinished<T> {
-        fn drop(&mut self) {
-            if let (Some(work), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
-                runtime.spawn(async move { drop(work.await) });
-            }
-        }
-    }
-
-    let mut unfinished = Unfinished(None);
-    let output = unfinished.0.insert(Box::pin(work)).await;
-    unfinished.0 = None;
-    output
 }

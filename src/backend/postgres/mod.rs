@@ -48,7 +48,7 @@ pub(super) fn queue(
     let BackendConfig { postgres, credentials, node_timeout, drift, prefix, recorder, mutants, tls, .. } =
         config;
     let url = postgres.ok_or(ConfigError::NoNodes)?;
-    let pool = client::pool(&url.0, None, credentials, &tls).map_err(bad_url)?;
+    let pool = client::pool(&url.0, None, credentials, &tls, config.node_timeout).map_err(bad_url)?;
     let link = Arc::new(Link::new(pool, node_timeout));
     let watches = Arc::new(Watches::new(Arc::clone(&link), Arc::clone(&clock)));
     let capabilities = Capabilities {

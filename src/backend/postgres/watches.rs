@@ -15,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::link::Link;
 use super::listener::Listener;
 use super::request::{Argument, Encoded, call};
+use crate::backend::connect::Executor;
 use crate::lease::clock::Clock;
 use crate::lease::report::NodeError;
 
@@ -57,7 +58,8 @@ pub(super) struct Watches {
     listener: Task,
 }
 
-type Task = Mutex<Option<AbortOnDropHandle<()>>>;
+/// With whether it is on the background thread.
+type Task = Mutex<Option<(AbortOnDropHandle<()>, bool)>>;
 
 #[derive(Debug)]
 struct Shared {
@@ -103,20 +105,26 @@ impl Watches {
         if was_idle || (interest == Interest::Turn && !shared.listening.load(Ordering::Acquire)) {
             shared.hurry.notify_one();
         }
-        keep_running(&self.poller, || Arc::clone(shared).poll());
+        let executor = &shared.link.connector().network.executor;
+        keep_running(executor, &self.poller, || Arc::clone(shared).poll());
         if interest == Interest::Turn {
             shared.wanted.notify_one();
-            keep_running(&self.listener, || Arc::clone(shared).listen());
+            keep_running(executor, &self.listener, || Arc::clone(shared).listen());
         }
         Watch { shared, entry, watcher }
     }
 }
 
-/// Starts the task, or starts it again if its runtime has ended.
-fn keep_running<F: Future<Output = ()> + Send + 'static>(task: &Task, start: impl FnOnce() -> F) {
+/// Starts the task, or starts it again if its runtime has ended or is no longer the only one.
+fn keep_running<F: Future<Output = ()> + Send + 'static>(
+    executor: &Executor,
+    task: &Task,
+    start: impl FnOnce() -> F,
+) {
     let mut task = task.lock().unwrap_or_else(PoisonError::into_inner);
-    if task.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
-        *task = Some(AbortOnDropHandle::new(tokio::spawn(start())));
+    let is_shared = executor.is_shared();
+    if task.as_ref().is_none_or(|(task, was_shared)| task.is_finished() || *was_shared != is_shared) {
+        *task = Some((AbortOnDropHandle::new(executor.spawn(start())), is_shared));
     }
 }
 

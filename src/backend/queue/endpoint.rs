@@ -10,6 +10,12 @@ pub(crate) struct Form {
     pub(crate) expected: &'static str,
 }
 
+/// The parts of what [`Form::host_and_port`] returns. An IPv6 address loses its brackets.
+pub(crate) fn split(address: &str) -> (&str, u16) {
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
+}
+
 impl Form {
     /// The error that the address at this place of the list is, from 1.
     pub(crate) fn bad(self, place: usize, reason: &str) -> ConfigError {

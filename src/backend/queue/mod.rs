@@ -28,7 +28,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{FutureExt, try_join_all};
 use tokio_util::task::TaskTracker;
 
 use self::driver::{Driver, Failed, Params, Running};
@@ -94,6 +94,12 @@ pub(crate) trait Service: fmt::Debug + Send + Sync + 'static {
 
     /// The addresses given, without credentials.
     fn endpoints(&self) -> Vec<String>;
+
+    /// Waits for at most `limit` for the name lookups, TLS and credentials that a first request needs, so that they
+    /// count neither towards its timeout nor towards a lease's validity.
+    fn connect(&self, _limit: Duration) -> impl Future<Output = Result<(), Report>> + Send {
+        async { Ok(()) }
+    }
 
     /// The queues that somebody stands in, by their encoded names, with who is first.
     fn list(&self) -> impl Future<Output = Result<Vec<(String, Inspection)>, NodeError>> + Send;
@@ -179,6 +185,11 @@ impl<S: Service> Queue<S> {
     pub(crate) async fn attempt(&self, wanted: &Wanted, wait: Wait) -> Result<LeaseHandle, AcquireError> {
         let clock = Arc::clone(&self.settings.clock);
         let start = clock.now();
+        let limit = if let Wait::AtMost(span) = wait { span } else { Duration::MAX };
+        if let Err(report) = self.service.connect(limit).await {
+            let failed = Failed { reason: AcquireFailure::Unavailable, report };
+            return Err(self.error(wanted, failed, clock.now().since(start)));
+        }
         let owner = wanted.owner(self.settings.entropy.as_ref());
         let contender = self.service.contender(&self.queue(&wanted.resource), owner, wanted.ttl);
         let params = Params {
@@ -232,7 +243,7 @@ impl<S: Service> Queue<S> {
     }
 
     pub(crate) async fn inspect(&self, resource: &str) -> Report<Result<Inspection, NodeError>> {
-        let answer = self.service.inspect(&self.queue(resource)).await;
+        let answer = self.connected(self.service.inspect(&self.queue(resource))).await;
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.address(), answer }])
     }
 
@@ -244,7 +255,7 @@ impl<S: Service> Queue<S> {
             Ok::<_, NodeError>(holder.map_or(Sighting::Free, taken))
         };
         let mut survey = Survey::new(size, Quorum::of(1));
-        if let Ok(sightings) = try_join_all(locks.map(read)).await {
+        if let Ok(sightings) = self.connected(try_join_all(locks.map(read))).await {
             survey.note(sightings);
         }
         survey
@@ -257,12 +268,13 @@ impl<S: Service> Queue<S> {
             let name = names::decoded(&queue)?;
             Some((name.strip_prefix(prefix.as_str())?.to_owned(), seen))
         };
-        let answer = self.service.list().await.map(|all| all.into_iter().filter_map(ours).collect());
+        let answer =
+            self.connected(self.service.list()).await.map(|all| all.into_iter().filter_map(ours).collect());
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.address(), answer }])
     }
 
     pub(crate) async fn evict(&self, resource: &str, owner: Owner) -> Report {
-        let done = self.service.evict(&self.queue(resource), owner).await;
+        let done = self.connected(self.service.evict(&self.queue(resource), owner)).await;
         self.said(match done {
             Ok(true) => NodeAnswer::Released,
             Ok(false) => NodeAnswer::NotMine,
@@ -278,7 +290,8 @@ impl<S: Service> Queue<S> {
         backend: &'static str,
     ) -> Result<Report, ConfigError> {
         let asked = ttl.as_duration();
-        let answer = match self.service.prolong(&self.queue(resource), owner, asked).await {
+        let outcome = self.connected(self.service.prolong(&self.queue(resource), owner, asked).map(Ok)).await;
+        let answer = match outcome.unwrap_or_else(ExtendOutcome::Failed) {
             ExtendOutcome::Done => NodeAnswer::Extended,
             ExtendOutcome::NotFirst => NodeAnswer::NotMine,
             ExtendOutcome::Failed(error) => NodeAnswer::Failed(error),
@@ -294,6 +307,14 @@ impl<S: Service> Queue<S> {
     /// The service as one address: it votes within itself.
     pub(crate) fn address(&self) -> String {
         self.service.endpoints().join(",")
+    }
+
+    async fn connected<T>(
+        &self,
+        request: impl Future<Output = Result<T, NodeError>>,
+    ) -> Result<T, NodeError> {
+        self.service.connect(Duration::MAX).await.map_err(first_error)?;
+        request.await
     }
 
     fn queue(&self, resource: &str) -> String {
@@ -340,4 +361,12 @@ fn is_lasting(report: &Report) -> bool {
     let refuses = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(error) if error.is_permanent());
     report.count(|answer| refuses(answer) && !is_tls(answer)) > 0
         || (!report.is_empty() && report.count(is_tls) == report.len())
+}
+
+pub(crate) fn first_error(report: Report) -> NodeError {
+    let said = report.into_iter().find_map(|said| match said.answer {
+        NodeAnswer::Failed(error) => Some(error),
+        _ => None,
+    });
+    said.unwrap_or_else(|| NodeError::NoAnswer("no member was asked".to_owned()))
 }

@@ -14,6 +14,7 @@ use super::nodes::{Cluster, Common, Node};
 use super::transport::{Dialer, Limits};
 use super::wire::layout::Layout;
 use crate::backend::config::{BackendConfig, Endpoint, Tls};
+use crate::backend::connect::Network;
 use crate::backend::topology::{Access, Group, Target, regroup_urls};
 use crate::lease::Topology;
 use crate::lease::clock::{Clock, Entropy};
@@ -43,19 +44,14 @@ impl Redlock {
         };
         let tasks = TaskTracker::new();
         tasks.close();
-        let access = Access {
-            credentials: config.credentials.clone(),
-            #[cfg(feature = "tls-no-provider")]
-            tls: tls_client(&targets, &config.tls)?,
-            patience: limits.connect * 2,
-            confirmation: limits.connect * 3 / 4,
-            tcp_user_timeout: Some(Duration::from_secs(10)),
-        };
+        #[cfg(feature = "tls-no-provider")]
+        let tls = tls_client(&targets, &config.tls)?;
         let common = Arc::new(Common {
             settings: config,
             quorum,
             limits,
             tasks,
+            executor: Arc::default(),
             layout,
             notifications: Default::default(),
             numbers: Default::default(),
@@ -69,13 +65,21 @@ impl Redlock {
         });
         let drivers = Drivers::new(Arc::clone(&common));
         let node = |(index, target): (usize, Target)| {
-            let group = Group::new(&target, common.layout.namespace.as_str(), access.clone());
-            let dialer = Dialer {
-                target,
-                group,
-                connector: common.settings.connector.clone(),
-                access: access.clone(),
+            let access = Access {
+                network: Network::new(
+                    limits.connect,
+                    Arc::clone(&common.executor),
+                    Arc::clone(&common.clock),
+                ),
+                credentials: common.settings.credentials.clone(),
+                #[cfg(feature = "tls-no-provider")]
+                tls: tls.clone(),
+                patience: limits.connect * 2,
+                confirmation: limits.connect * 3 / 4,
+                tcp_user_timeout: Some(Duration::from_secs(10)),
             };
+            let group = Group::new(&target, common.layout.namespace.as_str(), access.clone());
+            let dialer = Dialer { target, group, connector: common.settings.connector.clone(), access };
             Node::new(NodeId::new(index), dialer, &common, drivers.clone())
         };
         let nodes = targets.into_iter().enumerate().map(node).collect();

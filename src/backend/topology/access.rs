@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, select_ok};
+use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
-use redis::io::tcp::socket2::{SockRef, TcpKeepalive};
 use redis::{AsyncConnectionConfig, ConnectionAddr, RedisConnectionInfo, RedisError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Target;
+use crate::backend::connect::{Network, Peer};
 use crate::backend::connector::ByteStream;
 #[cfg(feature = "tls-no-provider")]
 use crate::backend::tls::{Client, Verify};
@@ -22,8 +22,9 @@ use crate::credentials::CredentialsProvider;
 use crate::lease::report::NodeError;
 
 /// What connections need besides the URL.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Access {
+    pub(crate) network: Arc<Network>,
     pub(crate) credentials: Option<Arc<dyn CredentialsProvider>>,
     /// `None` if no URL asks for TLS.
     #[cfg(feature = "tls-no-provider")]
@@ -43,7 +44,15 @@ pub(crate) struct Access {
 /// A connection of the client library. Dropping this closes it, also for its clones.
 pub(crate) struct Connected {
     pub(crate) connection: MultiplexedConnection,
-    _driver: AbortOnDropHandle<()>,
+    peer: Peer,
+    driver: AbortOnDropHandle<()>,
+}
+
+impl Connected {
+    /// Whether it is open, and its name still leads to its server.
+    pub(crate) fn is_usable(&self) -> bool {
+        !self.driver.is_finished() && !self.peer.has_moved()
+    }
 }
 
 impl Access {
@@ -56,18 +65,26 @@ impl Access {
         &self,
         target: &Target,
         server: &ConnectionAddr,
-    ) -> io::Result<Box<dyn ByteStream>> {
+    ) -> io::Result<(Box<dyn ByteStream>, Peer)> {
         match server {
-            ConnectionAddr::Tcp(host, port) => Ok(Box::new(self.tcp(host, *port).await?)),
+            ConnectionAddr::Tcp(host, port) => {
+                let (stream, peer) = self.tcp(host, *port).await?;
+                Ok((Box::new(stream), peer))
+            }
             #[cfg(feature = "tls-no-provider")]
             ConnectionAddr::TcpTls { host, port, .. } if let Some(tls) = &self.tls => {
-                let name = rustls::pki_types::ServerName::try_from(host.clone()).map_err(io::Error::other)?;
-                let stream = self.tcp(host, *port).await?;
-                let config = Arc::new(tls.config(verification(target, host)).await);
-                Ok(Box::new(tokio_rustls::TlsConnector::from(config).connect(name, stream).await?))
+                let (stream, peer) = self.tcp(host, *port).await?;
+                let config = tls.config(verification(target, host)).await;
+                let hinted = |error: io::Error| match error.kind() {
+                    io::ErrorKind::TimedOut => io::Error::new(error.kind(), with_tls_hint(error.to_string())),
+                    _ => error,
+                };
+                Ok((Box::new(self.network.tls((host, *port), stream, config).await.map_err(hinted)?), peer))
             }
             #[cfg(unix)]
-            ConnectionAddr::Unix(path) => Ok(Box::new(tokio::net::UnixStream::connect(path).await?)),
+            ConnectionAddr::Unix(path) => {
+                Ok((Box::new(tokio::net::UnixStream::connect(path).await?), Peer::default()))
+            }
             other => Err(io::Error::new(io::ErrorKind::Unsupported, format!("unsupported address {other}"))),
         }
     }
@@ -80,29 +97,36 @@ impl Access {
         login: &RedisConnectionInfo,
         config: AsyncConnectionConfig,
     ) -> Result<Connected, RedisError> {
-        let mut stream = Lent::new(self.open(target, server).await?);
-        let (connection, driver) = stream.log_in(server, login, config).await?;
-        Ok(Connected { connection, _driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
+        let (stream, peer) = self.open(target, server).await?;
+        let (connection, driver) = Lent::new(stream).log_in(server, login, config).await?;
+        Ok(Connected { connection, peer, driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
     }
 
-    /// The first of the host's addresses that answers.
-    async fn tcp(&self, host: &str, port: u16) -> io::Result<TcpStream> {
-        let addresses = tokio::net::lookup_host((host, port)).await?;
-        let connecting: Vec<_> = addresses.map(|address| Box::pin(TcpStream::connect(address))).collect();
-        if connecting.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "this host has no address"));
-        }
-        let (stream, _) = select_ok(connecting).await?;
-        stream.set_nodelay(true)?;
-        // Probes detect a connection that a firewall has dropped, and keep it from dropping an idle one.
-        let keepalive = TcpKeepalive::new().with_time(Duration::from_secs(15));
-        #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple", windows))]
-        let keepalive = keepalive.with_interval(Duration::from_secs(5));
-        let socket = SockRef::from(&stream);
-        socket.set_tcp_keepalive(&keepalive)?;
+    /// The settings of the URL, with the current credentials for the data server at this address.
+    pub(crate) async fn login(
+        &self,
+        target: &Target,
+        server: &ConnectionAddr,
+    ) -> Result<RedisConnectionInfo, NodeError> {
+        let settings = target.first().redis_settings().clone();
+        let Some(provider) = &self.credentials else { return Ok(settings) };
+        let credentials = self.network.credentials(&**provider, &server.to_string()).await;
+        Ok(credentials.map_err(NodeError::Unreachable)?.apply(settings))
+    }
+
+    async fn tcp(&self, host: &str, port: u16) -> io::Result<(TcpStream, Peer)> {
+        let (stream, peer) = self.network.tcp(host, port).await?;
         #[cfg(any(target_os = "linux", target_os = "android"))]
-        socket.set_tcp_user_timeout(self.tcp_user_timeout)?;
-        Ok(stream)
+        redis::io::tcp::socket2::SockRef::from(&stream).set_tcp_user_timeout(self.tcp_user_timeout)?;
+        Ok((stream, peer))
+    }
+}
+
+/// Completes the message of a timeout. A server without TLS waits for the end of what it takes for a command.
+pub(crate) fn with_tls_hint(timeout: String) -> String {
+    match timeout.contains("the TLS handshake with") {
+        true => format!("{timeout}; does this port speak TLS? If not, write redis:// instead of rediss://"),
+        false => timeout,
     }
 }
 

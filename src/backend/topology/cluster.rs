@@ -20,12 +20,8 @@ struct Range {
 }
 
 pub(super) async fn ask(group: &Group, member: &ConnectionAddr) -> Result<View, NodeError> {
-    let login = group.login(member).await?;
-    let asking = async {
-        let mut server = group.connect(member, &login).await?;
-        redis::cmd("CLUSTER").arg("SLOTS").query_async(&mut server.connection).await
-    };
-    let entries: Vec<Vec<Value>> = asking.await.map_err(|error| match failure(member, &error) {
+    let answer = group.connections.ask::<Vec<Vec<Value>>>(member, redis::cmd("CLUSTER").arg("SLOTS")).await;
+    let (_, entries) = answer.map_err(|error| match failure(member, &error) {
         failure
             if matches!(failure, NodeError::Unsupported(_))
                 || error.to_string().contains("support disabled") =>

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use redis::{AsyncConnectionConfig, ConnectionAddr, RedisConnectionInfo, RedisError};
+use redis::ConnectionAddr;
 
-use super::access::{Access, Connected, tls_error};
+use super::access::{Access, tls_error, with_tls_hint};
+use super::members::Connections;
 use super::{Target, cluster, sentinel};
-use crate::backend::redis_error::explain;
+use crate::backend::redis_error::{Fault, explain};
 use crate::lease::Topology;
 use crate::lease::report::NodeError;
 use crate::proto::election::{self, Elected, Electorate, Purpose, Undecided};
@@ -27,7 +28,7 @@ pub(crate) struct Group {
     pub(super) slot: usize,
     /// The members that the latest slot map showed, so that the ones in the URL may fail.
     learned: Mutex<Members>,
-    pub(super) sentinels: sentinel::Connections,
+    pub(super) connections: Connections,
 }
 
 #[derive(Clone, Default)]
@@ -58,10 +59,10 @@ impl Group {
         (target.topology != Topology::Standalone).then(|| {
             Arc::new(Self {
                 target: target.clone(),
+                connections: Connections::new(target.clone(), access.clone()),
                 access,
                 slot,
                 learned: Mutex::default(),
-                sentinels: sentinel::Connections::default(),
             })
         })
     }
@@ -112,6 +113,8 @@ impl Group {
             let dispute = match election.result() {
                 Ok(Elected { primary, detail, by_majority }) => {
                     *self.learned.lock().unwrap_or_else(PoisonError::into_inner) = detail.clone();
+                    let members = [&seeds, &detail.primaries, &detail.replicas];
+                    self.connections.retain(|address| members.iter().any(|list| list.contains(address)));
                     let is_known = known.is_some_and(|known| election.are_one(known, primary));
                     return Ok(Ok(Found { primary: primary.clone(), is_known, by_majority }));
                 }
@@ -154,10 +157,16 @@ impl Group {
             };
             let _ = tokio::time::timeout(GRACE, rest).await;
         };
-        let _ = tokio::time::timeout(patience, asking).await;
-        let tls = matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. });
-        let hint = if tls { "; do these ports speak TLS?" } else { "" };
-        let silence = || NodeError::Unreachable(format!("no primary was found within {patience:?}{hint}"));
+        let setup = &self.access.network.setup;
+        let _ = match known {
+            Some(_) => tokio::time::timeout(patience, asking).await,
+            None => setup.timeout(patience, asking).await,
+        };
+        let silence = || {
+            NodeError::Unreachable(with_tls_hint(
+                setup.explain(format!("no primary was found within {patience:?}")),
+            ))
+        };
         error.unwrap_or_else(silence)
     }
 
@@ -170,30 +179,16 @@ impl Group {
             _ => ConnectionAddr::Tcp(host, port),
         }
     }
-
-    /// The credentials for the data server at this address.
-    pub(super) async fn login(&self, address: &ConnectionAddr) -> Result<RedisConnectionInfo, NodeError> {
-        let settings = self.target.first().redis_settings().clone().set_db(0);
-        let Some(provider) = &self.access.credentials else { return Ok(settings) };
-        match provider.credentials(&address.to_string()).await {
-            Ok(credentials) => Ok(credentials.apply(settings)),
-            Err(error) => Err(NodeError::Unreachable(format!("cannot get credentials: {error}"))),
-        }
-    }
-
-    pub(super) async fn connect(
-        &self,
-        address: &ConnectionAddr,
-        login: &RedisConnectionInfo,
-    ) -> Result<Connected, RedisError> {
-        self.access.connect(&self.target, address, login, AsyncConnectionConfig::new()).await
-    }
 }
 
-/// An error of the client library, with the member that caused it.
-pub(super) fn failure(member: impl std::fmt::Display, error: &RedisError) -> NodeError {
+/// An error with the member that caused it.
+pub(super) fn failure(member: impl std::fmt::Display, fault: &Fault) -> NodeError {
     let at = |text| format!("{member}: {text}");
-    match tls_error(error).unwrap_or_else(|| explain(error, false)) {
+    let error = match fault {
+        Fault::Redis(error) => tls_error(error).unwrap_or_else(|| explain(error, false)),
+        Fault::Node(error) => error.clone(),
+    };
+    match error {
         NodeError::Tls(text) => NodeError::Tls(at(text)),
         NodeError::Unreachable(text) | NodeError::Other(text) | NodeError::ClusterShard(text) => {
             NodeError::Unreachable(at(text))

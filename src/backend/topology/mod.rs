@@ -1,19 +1,20 @@
 //! Redis deployments whose primary can change: Sentinel groups and clusters. The lock and the store share this.
 //!
 //! `url` parses their addresses, and `access` connects to a server. `group` finds the primary, from what
-//! `sentinel` and `cluster` learn of single members. `replicas` decides for one connection whether its writes
-//! count (`R19`).
+//! `sentinel` and `cluster` learn through the connections of `members`. `replicas` decides for one connection
+//! whether its writes count (`R19`).
 
 mod access;
 mod cluster;
 mod group;
+mod members;
 mod replicas;
 mod sentinel;
 mod url;
 
 #[cfg(feature = "memory")]
 pub(crate) use access::Connected;
-pub(crate) use access::{Access, Lent, tls_error};
+pub(crate) use access::{Access, Lent, tls_error, with_tls_hint};
 pub(crate) use group::{Group, Server};
 pub(crate) use replicas::Replicas;
 pub use sentinel::SentinelReport;

@@ -1,22 +1,17 @@
 //! What one Sentinel says of the primary.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redis::{ConnectionAddr, InfoDict, RedisConnectionInfo, RedisError, Role, Value};
+use redis::{ConnectionAddr, InfoDict, Role};
 
-use super::access::Connected;
 use super::group::{Group, Members, Server, View, failure};
+use crate::backend::redis_error::Fault;
 use crate::lease::Topology;
 use crate::lease::report::NodeError;
 
 type Entry = HashMap<String, String>;
-
-/// Idle connections to the Sentinels by address, each with the Sentinel's ID.
-#[derive(Default)]
-pub(super) struct Connections(Mutex<HashMap<String, (Connected, String)>>);
 
 /// One Sentinel of a node: [`Admin::sentinels`](crate::lock::Admin::sentinels).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -64,7 +59,7 @@ pub(super) async fn ask(
         flags if flags.contains("failover_in_progress") => return Ok((id, View::Replacing(primary))),
         flags if flags.contains("_down") => return Err(down()),
         _ if known.is_some_and(|known| known.is(&primary)) => {}
-        _ => match is_primary(group, &address, &group.login(&address).await?).await {
+        _ => match is_primary(group, &address).await {
             Ok(true) => {}
             Ok(false) => return Err(down()),
             Err(error) => return Err(failure(format_args!("the primary {address}"), &error)),
@@ -73,56 +68,29 @@ pub(super) async fn ask(
     Ok((id, View::Primary(primary, Members::default())))
 }
 
-/// A connection is kept only once it has answered, so one that hangs is not used again.
 async fn entry(group: &Group, sentinel: &ConnectionAddr) -> Result<(String, Entry), NodeError> {
-    let idle = || group.sentinels.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let read = async |mut server: Connected, id: Option<String>| {
-        let mut questions = redis::pipe();
-        questions.ignore_errors().cmd("SENTINEL").arg("MASTER").arg(&group.target.service);
-        if id.is_none() {
-            questions.cmd("SENTINEL").arg("MYID");
-        }
-        let answers: Vec<Value> = questions.query_async(&mut server.connection).await?;
-        let mut answers = answers.into_iter().map(Value::extract_error);
-        let entry = redis::from_redis_value(answers.next().unwrap_or(Ok(Value::Nil))?)?;
-        // Redis 6.0 lacks MYID, and an ACL may deny it.
-        let id = id.or_else(|| redis::from_redis_value(answers.next()?.ok()?).ok()).unwrap_or_default();
-        idle().insert(sentinel.to_string(), (server, id.clone()));
-        Ok::<_, RedisError>((id, entry))
-    };
-    let kept = idle().remove(&sentinel.to_string());
-    if let Some((server, id)) = kept
-        && let Ok(answer) = read(server, Some(id)).await
-    {
-        return Ok(answer);
-    }
-    let anew = async |login: RedisConnectionInfo| read(group.connect(sentinel, &login).await?, None).await;
-    let answer = match anew(group.target.sentinel_login.clone().unwrap_or_default()).await {
-        // Sentinels often have the password of the servers that they monitor.
-        Err(error) if error.code() == Some("NOAUTH") => anew(group.login(sentinel).await?).await,
-        answer => answer,
-    };
+    let answer = group
+        .connections
+        .ask(sentinel, redis::cmd("SENTINEL").arg("MASTER").arg(&group.target.service))
+        .await;
     answer.map_err(|error| refusal(group, sentinel, &error))
 }
 
-async fn is_primary(
-    group: &Group,
-    address: &ConnectionAddr,
-    login: &RedisConnectionInfo,
-) -> Result<bool, RedisError> {
-    let mut server = group.connect(address, login).await?;
-    match redis::cmd("ROLE").query_async(&mut server.connection).await {
-        Ok(role) => Ok(matches!(role, Role::Primary { .. })),
+async fn is_primary(group: &Group, address: &ConnectionAddr) -> Result<bool, Fault> {
+    match group.connections.ask(address, &redis::cmd("ROLE")).await {
+        Ok((_, role)) => Ok(matches!(role, Role::Primary { .. })),
         // With ?wait=0 a user needs no right to ROLE.
-        Err(error) => {
-            let info = redis::cmd("INFO").arg("replication").query_async(&mut server.connection).await;
-            let info: InfoDict = info.or(Err(error))?;
+        Err(Fault::Redis(error)) if error.code().is_some() => {
+            let info =
+                group.connections.ask::<InfoDict>(address, redis::cmd("INFO").arg("replication")).await;
+            let (_, info) = info.or(Err(error))?;
             Ok(info.get::<String>("role").as_deref() == Some("master"))
         }
+        Err(fault) => Err(fault),
     }
 }
 
-fn refusal(group: &Group, sentinel: &ConnectionAddr, error: &RedisError) -> NodeError {
+fn refusal(group: &Group, sentinel: &ConnectionAddr, error: &Fault) -> NodeError {
     let service = &group.target.service;
     match failure(format_args!("the Sentinel {sentinel}"), error) {
         NodeError::Unsupported(_) => NodeError::Unsupported(format!(

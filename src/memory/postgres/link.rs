@@ -13,8 +13,11 @@ use tokio_postgres::{Error, Row};
 
 use super::encoding::Keys;
 use super::fault::{Effect, misdirected, no_answer, told};
-use crate::backend::postgres::client::{self, Connector, InUse, Pool, Session, is_rollback};
+use crate::backend::postgres::client::{
+    self, ConnectError, Connector, InUse, Pool, Session, is_rollback, to_the_end,
+};
 use crate::memory::fault::Verdict;
+use crate::memory::timeouts::{connecting, patience};
 use crate::memory::{StoreError, StoreOptions};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,6 +36,9 @@ pub(super) struct Link {
     /// Keeps the writers of one blocked key from occupying the whole pool.
     gates: Mutex<BTreeMap<String, Weak<Semaphore>>>,
     per_key: usize,
+    /// The application has chosen the timeout.
+    is_strict: bool,
+    background: Arc<Semaphore>,
     pub(super) keys: Keys,
 }
 
@@ -44,15 +50,17 @@ impl fmt::Debug for Link {
 
 impl Link {
     pub(super) fn new(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
-        let pool = client::pool(url, options.pool_size, options.credentials.clone(), &options.tls)
+        let timeout = options.timeout.unwrap_or(TIMEOUT);
+        let pool = client::pool(url, options.pool_size, options.credentials.clone(), &options.tls, timeout)
             .map_err(|problem| StoreError::Address { problem })?;
         let size = pool.status().max_size;
-        let timeout = options.timeout.unwrap_or(TIMEOUT);
         Ok(Self {
             pool,
             timeout,
             lock_timeout_ms: (timeout.as_millis() * 3 / 4).clamp(1, i32::MAX as u128).to_string(),
             gates: Mutex::default(),
+            is_strict: options.timeout.is_some(),
+            background: Arc::new(Semaphore::new(1)),
             keys: Keys::Verbatim,
             per_key: if size > 2 { 2 } else { 1 },
         })
@@ -164,7 +172,7 @@ impl Link {
             for gate in self.gates(keys) {
                 permits.extend(gate.acquire_owned().await);
             }
-            match client::checkout(&self.pool).await {
+            match self.connection().await {
                 Ok(session) => match &session.misdirected {
                     None => Ok((session, permits)),
                     Some(instead) => Err(misdirected(self.store(), instead)),
@@ -176,7 +184,25 @@ impl Link {
             let problem = format!("no connection within {:?}", self.timeout);
             Verdict::Later.told(self.store(), self.pool.manager().explain(problem))
         };
-        tokio::time::timeout(self.timeout, waiting).await.map_err(late)?
+        connecting(&self.pool.manager().network, self.timeout, self.is_strict, waiting).await.map_err(late)?
+    }
+
+    /// One caller's attempt continues after its timeout, so that a slow login still ends in a connection.
+    async fn connection(&self) -> Result<Object<Connector>, ConnectError> {
+        let (pool, suspicion) = (self.pool.clone(), Some(patience(self.timeout)));
+        let Ok(permit) = Arc::clone(&self.background).try_acquire_owned() else {
+            return client::checkout(&pool, suspicion).await;
+        };
+        to_the_end(async move {
+            let (_permit, setup) = (permit, &pool.manager().network.setup);
+            let late = |_| {
+                ConnectError::transient(
+                    pool.manager().explain(format!("no connection within {:?}", setup.limit)),
+                )
+            };
+            setup.timeout(setup.limit, client::checkout(&pool, suspicion)).await.map_err(late)?
+        })
+        .await
     }
 
     /// In key order, so that callers cannot deadlock.

@@ -1,35 +1,30 @@
-//! The connection to the server.
-//!
-//! It is replaced at the next call after a disconnect, a timeout or a demotion. Each new connection asks for
-//! the current credentials and certificates.
+//! Sends the store's requests, and says what their failures mean.
 
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
-use redis::{
-    AsyncConnectionConfig, ConnectionAddr, ErrorKind, ProtocolVersion, PushInfo, PushKind, RedisError,
-    ScriptInvocation,
-};
+use redis::{ConnectionAddr, ErrorKind, RedisError, ScriptInvocation};
 
 use super::answer::Answer;
 use super::durability::Settings;
 use super::errors::verdict;
-use crate::backend::failover::{self, Primary};
+use super::session::{self, Dialer};
+use crate::backend::connect::{Dial, Network, Open, Slot};
+use crate::backend::redis_error::Fault;
 #[cfg(feature = "tls-no-provider")]
 use crate::backend::tls::Client;
-use crate::backend::topology::{Access, Connected, Group, Replicas, Server, Target};
+use crate::backend::topology::{Access, Target};
 use crate::lease::Topology;
 use crate::lease::clock::{Clock, SystemClock};
 use crate::lease::report::NodeError;
 use crate::memory::fault::Verdict;
-use crate::memory::health::log_warnings;
+use crate::memory::timeouts::{connecting, patience};
 use crate::memory::{Finding, StoreError, StoreOptions};
-use crate::proto::replication::Wait;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -44,40 +39,18 @@ pub(super) enum Effect {
 }
 
 pub(super) struct Link {
-    target: Target,
-    access: Access,
-    group: Option<Arc<Group>>,
-    /// Without credentials.
-    store: String,
-    options: StoreOptions,
+    slot: Arc<Slot<Dialer>>,
     pub(super) timeout: Duration,
+    /// The application has chosen the timeout.
+    is_strict: bool,
     clock: Arc<dyn Clock>,
-    primary: Primary,
-    session: tokio::sync::Mutex<Option<Arc<Session>>>,
-    /// The warnings that were logged last.
-    warned: Mutex<Vec<Finding>>,
 }
 
-/// One connection, and what is known of its server.
-pub(super) struct Session {
-    server: Connected,
-    pub(super) settings: Settings,
-    primary_id: Option<String>,
-    disconnected: Arc<AtomicBool>,
-    retired: AtomicBool,
-    /// Only where failovers are expected.
-    replicas: Option<Replicas>,
-}
-
-impl Session {
-    fn is_usable(&self) -> bool {
-        !self.retired.load(Ordering::Acquire) && !self.disconnected.load(Ordering::Acquire)
-    }
-}
+type Session = Open<session::Session>;
 
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Link({})", self.store)
+        write!(f, "Link({})", self.store())
     }
 }
 
@@ -92,7 +65,10 @@ impl Link {
         let tls =
             target.encrypts().and_then(|encrypts| encrypts.then(|| Client::new(&options.tls)).transpose());
         let timeout = options.timeout.unwrap_or(TIMEOUT);
+        let clock: Arc<dyn Clock> = Arc::<SystemClock>::default();
+        let network = Network::new(timeout, Arc::default(), Arc::clone(&clock));
         let access = Access {
+            network: Arc::clone(&network),
             credentials: options.credentials.clone(),
             #[cfg(feature = "tls-no-provider")]
             tls: tls.map_err(invalid)?,
@@ -101,22 +77,12 @@ impl Link {
             // A server that runs a long script reads nothing.
             tcp_user_timeout: None,
         };
-        Ok(Self {
-            store: format!("redis at {}", target.address()),
-            group: Group::new(&target, prefix, access.clone()),
-            access,
-            target,
-            options: options.clone(),
-            timeout,
-            clock: Arc::<SystemClock>::default(),
-            primary: Primary::default(),
-            session: tokio::sync::Mutex::default(),
-            warned: Mutex::default(),
-        })
+        let slot = Slot::new(Dialer::new(target, prefix, access), network, patience(timeout));
+        Ok(Self { slot, timeout, is_strict: options.timeout.is_some(), clock })
     }
 
     pub(super) fn store(&self) -> &str {
-        &self.store
+        &self.slot.dialer.store
     }
 
     /// Also returns the session that carried the call, for [`replicated`](Self::replicated). Under Sentinel and
@@ -127,7 +93,7 @@ impl Link {
         extra: Duration,
         call: &ScriptInvocation<'_>,
     ) -> Result<(Answer, Arc<Session>), StoreError> {
-        let deadline = self.group.as_ref().map(|_| self.clock.now() + self.timeout);
+        let deadline = self.slot.dialer.group.as_ref().map(|_| self.clock.now() + self.timeout);
         loop {
             match self.invoke_once(effect, extra, call).await {
                 Err(StoreError::Unavailable { .. })
@@ -170,12 +136,16 @@ impl Link {
     /// the reply shows writes of other clients that no replica is known to have.
     pub(super) async fn replicated(
         &self,
-        session: &Session,
+        session: &Arc<Session>,
         effect: Effect,
         unconfirmed: Option<&str>,
     ) -> Result<(), StoreError> {
-        let Some(replicas) = &session.replicas else { return Ok(()) };
-        let check = |mut connection: MultiplexedConnection| async move {
+        if session.replicas.is_none() {
+            return Ok(());
+        }
+        let (checked, unconfirmed) = (Arc::clone(session), unconfirmed.map(str::to_owned));
+        let check = move |mut connection: MultiplexedConnection| async move {
+            let Some(replicas) = &checked.replicas else { return Ok(Ok(())) };
             if !replicas.waits() || (effect == Effect::None && unconfirmed.is_none()) {
                 return Ok(replicas.follow(&mut connection).await);
             }
@@ -186,13 +156,14 @@ impl Link {
             }
             Ok(replicas.acknowledge(&mut connection).await)
         };
+        let check = |connection| self.slot.network.executor.run(Box::pin(check(connection)));
         match self.ask_on(session, effect, Duration::ZERO, check).await? {
             Ok(()) if session.disconnected.load(Ordering::Acquire) => {
                 Err(self.no_answer(effect, "the connection ended before the replicas had answered"))
             }
             Ok(()) => Ok(()),
             Err(error) => {
-                session.retired.store(true, Ordering::Release);
+                self.slot.close(session.generation);
                 Err(if effect == Effect::None { self.refusal(error) } else { self.no_answer(effect, error) })
             }
         }
@@ -223,13 +194,17 @@ impl Link {
     {
         let limit = self.timeout.saturating_add(extra);
         let give_up = async {
-            self.primary.give_up(session.primary_id.as_deref(), limit, &|| Box::pin(self.dial())).await
+            let dialer = &self.slot.dialer;
+            dialer.primary.give_up(session.primary_id.as_deref(), limit, &|| dialer.dial()).await
         };
         tokio::select! {
             biased;
-            answer = work(session.server.connection.clone()) => answer.map_err(|error| self.failed(session, effect, error)),
+            answer = work(session.server.connection.clone()) => {
+                session.note_answer(self.clock.now());
+                answer.map_err(|error| self.failed(session, effect, error))
+            }
             why = give_up => {
-                session.retired.store(true, Ordering::Release);
+                self.slot.close(session.generation);
                 Err(self.no_answer(effect, why))
             }
         }
@@ -240,24 +215,26 @@ impl Link {
         if matches!(code, None | Some("NOAUTH" | "WRONGPASS" | "MASTERDOWN" | "MOVED"))
             || text.contains("read only")
         {
-            session.retired.store(true, Ordering::Release);
+            self.slot.close(session.generation);
         }
         match (code, verdict(&error)) {
-            (Some("MOVED" | "ASK"), _) if self.target.topology == Topology::Cluster => Verdict::Later
-                .told(&self.store, format!("a failover or a slot migration is under way: {text}")),
+            (Some("MOVED" | "ASK"), _) if self.slot.dialer.target.topology == Topology::Cluster => {
+                Verdict::Later
+                    .told(self.store(), format!("a failover or a slot migration is under way: {text}"))
+            }
             (Some("CROSSSLOT" | "MOVED" | "ASK"), _) => Verdict::Never.told(
-                &self.store,
+                self.store(),
                 format!("the server is in a Redis Cluster; write redis+cluster://HOST:PORT: {text}"),
             ),
             (Some("ERR"), _) if session.settings.is_sentinel() => Verdict::Never
-                .told(&self.store, "the server is a Sentinel; write redis+sentinel://HOST:PORT/NAME"),
+                .told(self.store(), "the server is a Sentinel; write redis+sentinel://HOST:PORT/NAME"),
             // A script that fails unexpectedly may already have written.
             (Some("ERR"), Some(Verdict::Never))
                 if effect == Effect::Change && text.contains("script") && !text.contains("WRONGTYPE") =>
             {
                 self.no_answer(effect, error)
             }
-            (Some(_), Some(verdict)) => verdict.told(&self.store, error),
+            (Some(_), Some(verdict)) => verdict.told(self.store(), error),
             _ => self.no_answer(effect, error),
         }
     }
@@ -267,60 +244,33 @@ impl Link {
         self.no_answer(effect, "unexpected reply to a script")
     }
 
-    /// The timeout includes the wait for other callers that are connecting.
+    /// A connection that has answered recently. An idle one is tested first, because a write that is lost on it
+    /// would have an unknown outcome.
     pub(super) async fn session(&self) -> Result<Arc<Session>, StoreError> {
-        let opening = async {
-            let mut slot = self.session.lock().await;
-            let session = match slot.take().filter(|session| session.is_usable()) {
-                Some(session) => session,
-                None => Arc::new(Box::pin(failover::connect(&|| Box::pin(self.dial()))).await?),
-            };
-            Ok(Arc::clone(slot.insert(session)))
-        };
-        tokio::time::timeout(self.timeout, opening).await.map_err(|_| {
-            // A server without TLS waits for the end of what it takes for a command.
-            let tls = matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. });
-            let hint = if tls { "; does this port speak TLS?" } else { "" };
-            Verdict::Later.told(&self.store, format!("no connection within {:?}{hint}", self.timeout))
-        })?
+        match self.slot.current().filter(|session| !session.is_idle(self.clock.now())) {
+            Some(session) => Ok(session),
+            None => Box::pin(self.tested()).await,
+        }
     }
 
-    async fn dial(&self) -> Result<Session, StoreError> {
-        let server = match &self.group {
-            Some(group) => group.locate().await.map_err(|error| self.refusal(error))?,
-            None => Server::at(self.target.first().addr().clone()),
+    async fn tested(&self) -> Result<Arc<Session>, StoreError> {
+        let test = |session: Arc<Session>| async move {
+            if session.is_idle(self.clock.now()) {
+                // No ACL can deny this command, and any reply will do.
+                session.server.connection.clone().send_packed_command(redis::cmd("HELLO").arg(3)).await?;
+            }
+            Ok(session)
         };
-        let (address, group, clock) = (server.address.clone(), self.group.clone(), Arc::clone(&self.clock));
-        let replicas = Replicas::new(&self.target, group, server, self.timeout / 3, clock);
-        // RESP3: the end of a connection is told.
-        let mut login = self.target.first().redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
-        if let Some(credentials) = self.options.login(&self.store, &address.to_string()).await? {
-            login = credentials.apply(login);
-        }
-        let disconnected = Arc::new(AtomicBool::new(false));
-        let flag = Arc::clone(&disconnected);
-        let hear = move |push: PushInfo| {
-            flag.fetch_or(push.kind == PushKind::Disconnection, Ordering::AcqRel);
-            Ok::<(), std::convert::Infallible>(())
-        };
-        let config = AsyncConnectionConfig::new().set_push_sender(hear);
-        let opening = async {
-            let server = self.access.connect(&self.target, &address, &login, config).await?;
-            self.inspect(server, disconnected).await
-        };
-        let session = opening.await.map_err(|error| {
-            // What does not speak Redis will not learn it.
-            let unsaid = if error.kind() == ErrorKind::Parse { Verdict::Never } else { Verdict::Later };
-            verdict(&error).unwrap_or(unsaid).told(&self.store, error)
-        })?;
-        // The replicas are counted before the first write, while a failure still means that nothing was done.
-        if let Some(replicas) = &replicas {
-            replicas
-                .follow(&mut session.server.connection.clone())
-                .await
-                .map_err(|error| self.refusal(error))?;
-        }
-        Ok(Session { replicas, ..session })
+        let testing = self.slot.request(Some(patience(self.timeout)), |_| true, test);
+        let session = connecting(&self.slot.network, self.timeout, self.is_strict, testing).await;
+        session.unwrap_or_else(|_| Err(self.slot.timed_out(self.timeout))).map_err(|fault| match fault {
+            Fault::Node(error) => self.refusal(error),
+            Fault::Redis(error) => {
+                // What does not speak Redis will not learn it.
+                let unsaid = if error.kind() == ErrorKind::Parse { Verdict::Never } else { Verdict::Later };
+                verdict(&error).unwrap_or(unsaid).told(self.store(), error)
+            }
+        })
     }
 
     /// A failure to find or to keep a primary.
@@ -328,37 +278,21 @@ impl Link {
         let verdict = match error {
             NodeError::Authentication(_) | NodeError::Denied(_) => Verdict::Denied,
             // The store's error has its own advice.
-            NodeError::Tls(cause) => return Verdict::Tls.told(&self.store, cause),
+            NodeError::Tls(cause) => return Verdict::Tls.told(self.store(), cause),
             _ if error.is_permanent() => Verdict::Never,
             _ => Verdict::Later,
         };
-        verdict.told(&self.store, error)
+        verdict.told(self.store(), error)
     }
 
     pub(super) fn findings(&self, settings: &Settings) -> Vec<Finding> {
-        settings.findings(self.target.wait != Wait::Replicas(0))
-    }
-
-    async fn inspect(&self, server: Connected, disconnected: Arc<AtomicBool>) -> Result<Session, RedisError> {
-        let settings = Settings::read(server.connection.clone()).await?;
-        let (findings, primary_id) = (self.findings(&settings), settings.primary_id());
-        if let Some(id) = &primary_id {
-            self.primary.observe(id);
-        }
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        if *warned != findings {
-            log_warnings(&self.store, &findings);
-            *warned = findings;
-        }
-        // A replica serves one request, since the address may move to the primary at any time.
-        let retired = settings.is_replica().into();
-        Ok(Session { server, retired, settings, primary_id, disconnected, replicas: None })
+        self.slot.dialer.findings(settings)
     }
 
     fn no_answer(&self, effect: Effect, source: impl Into<Box<dyn Error + Send + Sync>>) -> StoreError {
         match effect {
-            Effect::None => Verdict::Later.told(&self.store, source),
-            Effect::Change => StoreError::Unknown { store: self.store.clone(), source: source.into() },
+            Effect::None => Verdict::Later.told(self.store(), source),
+            Effect::Change => StoreError::Unknown { store: self.store().to_owned(), source: source.into() },
         }
     }
 }

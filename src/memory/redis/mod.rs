@@ -11,6 +11,7 @@ mod durability;
 mod errors;
 mod layout;
 mod link;
+mod session;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -37,7 +37,7 @@ impl Members {
     }
 
     /// Where each serves its clients.
-    pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.members.iter().map(|(_, port)| port.addr())
     }
 

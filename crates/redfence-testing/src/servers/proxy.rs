@@ -33,6 +33,20 @@ pub enum Flow {
     Hold,
     /// Swallowed. As TCP cannot go on behind a gap, the connection is closed when the flow changes.
     Lose,
+    /// The next chunk closes the connection.
+    Refuse,
+    /// A chunk that opens a TLS handshake arrives this much later.
+    DelayHandshake(Duration),
+}
+
+impl Flow {
+    fn delay(self, bytes: &[u8]) -> Option<Duration> {
+        match self {
+            Self::Delay(by) => Some(by),
+            Self::DelayHandshake(by) if matches!(bytes, [0x16, 3, 1, _, _, 1, ..]) => Some(by),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,6 +69,7 @@ const PASS: Flows = Flows { requests: Flow::Pass, replies: Flow::Pass };
 #[derive(Debug)]
 pub struct Proxy {
     port: Arc<Port>,
+    addr: SocketAddr,
     orders: queue::UnboundedSender<(Order, mpsc::Sender<()>)>,
     log: Log,
     carried: Arc<AtomicUsize>,
@@ -70,8 +85,8 @@ enum Order {
     Reset,
     /// The same; new ones lead to another server.
     Redirect(SocketAddr),
-    /// Open connections are swallowed from now on; new ones pass.
-    Abandon,
+    /// The requests of open connections meet this flow, and their replies are swallowed; new ones pass.
+    Abandon(Flow),
     /// Only new connections lead to another server.
     Retarget(SocketAddr),
 }
@@ -116,14 +131,23 @@ impl Proxy {
         Self::start(target, Kind::Watched)
     }
 
+    /// Another proxy with the same port number, at 127.0.0.2.
+    pub fn twin(&self, target: SocketAddr) -> Self {
+        Self::start_at(Arc::clone(&self.port), [127, 0, 0, 2], target, Kind::Plain)
+    }
+
     fn start(target: SocketAddr, kind: Kind) -> Self {
-        let port = Arc::new(Port::reserve());
+        Self::start_at(Arc::new(Port::reserve()), [127, 0, 0, 1], target, kind)
+    }
+
+    fn start_at(port: Arc<Port>, ip: [u8; 4], target: SocketAddr, kind: Kind) -> Self {
+        let addr = (ip, port.number()).into();
         let log = Log::default();
         let (orders, inbox) = queue::unbounded_channel();
         let carried = Arc::default();
         let note =
             Note { log: (kind == Kind::Watched).then(|| Arc::clone(&log)), carried: Arc::clone(&carried) };
-        let worker = Worker::new(Arc::clone(&port), target, kind, note);
+        let worker = Worker::new(addr, target, kind, note);
         let thread = std::thread::Builder::new()
             .name(format!("proxy to {target}"))
             .spawn(move || {
@@ -131,13 +155,13 @@ impl Proxy {
                 runtime.expect("a runtime").block_on(worker.run(inbox));
             })
             .expect("a thread");
-        let proxy = Self { port, orders, log, carried, thread: Some(thread) };
+        let proxy = Self { port, addr, orders, log, carried, thread: Some(thread) };
         proxy.pass();
         proxy
     }
 
     pub fn addr(&self) -> SocketAddr {
-        self.port.addr()
+        self.addr
     }
 
     pub fn url(&self) -> String {
@@ -211,7 +235,12 @@ impl Proxy {
     /// Forgets every open connection without a word to either side, as a firewall does with those that
     /// were idle for long. New ones are accepted.
     pub fn abandon(&self) {
-        self.order(Order::Abandon);
+        self.order(Order::Abandon(Flow::Lose));
+    }
+
+    /// The same, but the next request on such a connection closes it.
+    pub fn abandon_and_refuse(&self) {
+        self.order(Order::Abandon(Flow::Refuse));
     }
 
     /// The commands that came from clients since the start or the last [`Proxy::forget`], the
@@ -270,7 +299,7 @@ struct Note {
 
 /// What runs on the proxy's thread.
 struct Worker {
-    port: Arc<Port>,
+    addr: SocketAddr,
     target: SocketAddr,
     kind: Kind,
     note: Note,
@@ -283,10 +312,10 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(port: Arc<Port>, target: SocketAddr, kind: Kind, note: Note) -> Self {
+    fn new(addr: SocketAddr, target: SocketAddr, kind: Kind, note: Note) -> Self {
         let (flows, _) = watch::channel(PASS);
         let (abandoned, connections) = (Vec::new(), JoinSet::new());
-        Self { port, target, kind, note, flows, abandoned, listener: None, connections }
+        Self { addr, target, kind, note, flows, abandoned, listener: None, connections }
     }
 
     /// Ends when the [`Proxy`] is dropped.
@@ -316,8 +345,8 @@ impl Worker {
                 self.connections.shutdown().await;
             }
             Order::Reset => self.connections.shutdown().await,
-            Order::Abandon => {
-                self.flows.send_replace(Flows { requests: Flow::Lose, replies: Flow::Lose });
+            Order::Abandon(requests) => {
+                self.flows.send_replace(Flows { requests, replies: Flow::Lose });
                 self.abandoned.push(std::mem::replace(&mut self.flows, watch::channel(PASS).0));
             }
             Order::Retarget(target) => self.target = target,
@@ -330,7 +359,7 @@ impl Worker {
 
     async fn listen(&mut self) {
         while self.listener.is_none() {
-            match bind(self.port.addr()) {
+            match bind(self.addr) {
                 Ok(listener) => self.listener = Some(listener),
                 Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
             }
@@ -455,9 +484,12 @@ impl Deliver {
         while let Some(chunk) = self.waiting.front() {
             match flow {
                 Flow::Hold => return Ok(()),
-                Flow::Delay(by) if chunk.arrived + by > Instant::now() => return Ok(()),
+                _ if self.due(flow).is_some_and(|due| due > Instant::now()) => return Ok(()),
+                Flow::Refuse => return Err(Torn),
                 Flow::Lose => self.lossy = true,
-                Flow::Pass | Flow::Delay(_) => self.to.write_all(&chunk.bytes).await.map_err(|_| Torn)?,
+                Flow::Pass | Flow::Delay(_) | Flow::DelayHandshake(_) => {
+                    self.to.write_all(&chunk.bytes).await.map_err(|_| Torn)?
+                }
             }
             self.waiting.pop_front();
         }
@@ -465,10 +497,8 @@ impl Deliver {
     }
 
     fn due(&self, flow: Flow) -> Option<Instant> {
-        match (flow, self.waiting.front()) {
-            (Flow::Delay(by), Some(chunk)) => Some(chunk.arrived + by),
-            _ => None,
-        }
+        let chunk = self.waiting.front()?;
+        Some(chunk.arrived + flow.delay(&chunk.bytes)?)
     }
 }
 

@@ -107,9 +107,9 @@ fn said_by_client(error: &Error) -> Option<Verdict> {
 }
 
 fn is_disconnect(error: &Error) -> bool {
-    use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    use std::io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof};
     let cause = error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
-    cause.is_some_and(|cause| matches!(cause.kind(), BrokenPipe | ConnectionReset | UnexpectedEof))
+    cause.is_some_and(|cause| matches!(cause.kind(), BrokenPipe | ConnectionReset | TimedOut | UnexpectedEof))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::stream::{BoxStream, StreamExt};
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::{LoadBalanceHosts, SslMode};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls, Socket};
@@ -13,12 +13,16 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::address::{default_host, is_socket};
 use super::encryption::Encryption;
+use super::handshake::Timed;
 use super::hosts::{address, host_and_port};
 use super::{ConnectError, passfile};
+use crate::backend::connect::{Network, Peer};
 use crate::backend::fault::Verdict;
 use crate::credentials::CredentialsProvider;
+use crate::lease::clock::random_bits;
 
 pub(super) struct Login {
+    pub(super) network: Arc<Network>,
     pub(super) encryption: Encryption,
     pub(super) credentials: Option<Arc<dyn CredentialsProvider>>,
     pub(super) passfile: Option<PathBuf>,
@@ -33,13 +37,17 @@ pub(super) struct Opened {
     /// Must be polled for the client to work.
     pub(super) messages: BoxStream<'static, Result<AsyncMessage, Error>>,
     pub(super) tls: Option<MakeRustlsConnect>,
+    pub(super) peer: Peer,
 }
 
 impl Login {
     pub(super) async fn open(&self, mut config: Config) -> Result<Opened, ConnectError> {
         if let Some(provider) = &self.credentials {
-            let failed = |error| ConnectError::transient(format!("cannot get credentials: {error}"));
-            let credentials = provider.credentials(&address(&config)).await.map_err(failed)?;
+            let credentials = self
+                .network
+                .credentials(&**provider, &address(&config))
+                .await
+                .map_err(ConnectError::transient)?;
             config.password(credentials.password());
             if let Some(user) = credentials.user() {
                 config.user(user);
@@ -76,21 +84,52 @@ impl Login {
         config
     }
 
-    async fn connect(&self, mut config: Config) -> Result<Opened, ConnectError> {
+    /// Tries the host's addresses in turn, as libpq does.
+    async fn connect(&self, config: Config) -> Result<Opened, ConnectError> {
+        if is_socket(&config) || !config.get_hostaddrs().is_empty() {
+            return Box::pin(self.negotiate(config)).await;
+        }
+        let (host, port) = host_and_port(&config);
+        let mut addresses = self.network.resolve(&host, port).await.map_err(ConnectError::transient)?;
+        if config.get_load_balance_hosts() == LoadBalanceHosts::Random {
+            addresses.all.sort_by_cached_key(|_| random_bits());
+        }
+        let mut failure = ConnectError::transient("this host has no address");
+        for address in &addresses.all {
+            let mut config = config.clone();
+            config.hostaddr(address.ip());
+            match Box::pin(self.negotiate(config)).await {
+                Ok(opened) => return Ok(Opened { peer: addresses.peer(*address), ..opened }),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn negotiate(&self, mut config: Config) -> Result<Opened, ConnectError> {
         if is_socket(&config) {
-            return dial(&config, None).await;
+            return self.dial(&config, None).await;
         }
         let tls = self.encryption.first().await;
         let is_plain = tls.is_none();
-        let error = match dial(&config, tls).await {
+        let error = match self.dial(&config, tls).await {
             Err(error) if error.verdict == Verdict::Tls || is_plain && is_refused(&error) => error,
             result => return result,
         };
         let Some(tls) = self.encryption.second().await else { return Err(error) };
-        match dial(config.ssl_mode(SslMode::Require), Some(tls)).await {
+        match self.dial(config.ssl_mode(SslMode::Require), Some(tls)).await {
             Err(second) if second.verdict == Verdict::Tls => Err(error),
             result => result,
         }
+    }
+
+    async fn dial(&self, config: &Config, tls: Option<MakeRustlsConnect>) -> Result<Opened, ConnectError> {
+        let timed = |tls| Timed { tls, network: Arc::clone(&self.network), address: address(config) };
+        let (client, messages) = match tls.clone() {
+            Some(tls) => dial_with(config, timed(tls)).await?,
+            None => dial_with(config, NoTls).await?,
+        };
+        Ok(Opened { client, messages, tls, peer: Peer::default() })
     }
 }
 
@@ -100,14 +139,6 @@ fn is_refused(error: &ConnectError) -> bool {
     said.is_some_and(|said| {
         *said.code() == SqlState::INVALID_AUTHORIZATION_SPECIFICATION || said.message() == "SSL required"
     })
-}
-
-async fn dial(config: &Config, tls: Option<MakeRustlsConnect>) -> Result<Opened, ConnectError> {
-    let (client, messages) = match tls.clone() {
-        Some(tls) => dial_with(config, tls).await?,
-        None => dial_with(config, NoTls).await?,
-    };
-    Ok(Opened { client, messages, tls })
 }
 
 async fn dial_with<T: MakeTlsConnect<Socket, Stream: Send + 'static>>(

@@ -2,9 +2,11 @@
 //! among hosts, the pool, and the classes of errors.
 
 mod address;
+mod checkout;
 mod encryption;
 mod environment;
 mod fault;
+mod handshake;
 mod hosts;
 mod login;
 mod opening;
@@ -15,5 +17,6 @@ mod parameters;
 mod passfile;
 mod pool;
 
+pub(crate) use checkout::{InUse, checkout, to_the_end};
 pub(crate) use fault::{ConnectError, classify, is_rollback};
-pub(crate) use pool::{Connector, InUse, Pool, Session, checkout, pool};
+pub(crate) use pool::{Connector, Pool, Session, pool};

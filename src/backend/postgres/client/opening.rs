@@ -3,14 +3,14 @@
 //! A login occupies one of the server's `max_connections` from its start, so clients that overlap their
 //! attempts can fill a server that is slow after a restart.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::ConnectError;
+use crate::backend::connect::Network;
 use crate::backend::fault::{Verdict, in_full};
-use crate::lease::clock::{Clock, SystemClock};
 use crate::proto::Timestamp;
 
 /// The pause after a failure is a quarter of the outage so far, within these bounds. A short outage therefore
@@ -25,9 +25,8 @@ const MAX_SETTLING: Duration = Duration::from_millis(250);
 /// A silent attempt is replaced after this time, since the address may have moved. Each replacement has twice as long.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-#[derive(Default)]
 pub(super) struct Opening {
-    clock: SystemClock,
+    network: Arc<Network>,
     turn: tokio::sync::Mutex<()>,
     history: Mutex<History>,
 }
@@ -55,6 +54,10 @@ pub(super) struct Turn<'a> {
 }
 
 impl Opening {
+    pub(super) fn new(network: Arc<Network>) -> Self {
+        Self { network, turn: Default::default(), history: Mutex::default() }
+    }
+
     /// Waits for earlier attempts and for the pause. If one of them fails, its error is returned.
     pub(super) async fn turn(&self) -> Result<Turn<'_>, ConnectError> {
         let failures = self.history().failures;
@@ -66,7 +69,7 @@ impl Opening {
             }
             history.not_before
         };
-        let now = self.clock.now();
+        let now = self.network.clock.now();
         if let Some(at) = not_before.filter(|at| *at > now) {
             sleep(at.since(now)).await;
         }
@@ -89,14 +92,14 @@ impl Turn<'_> {
     where
         F: Future<Output = Result<T, ConnectError>>,
     {
-        let (started, mut patience) = (self.opening.clock.now(), PATIENCE);
+        let (started, mut patience) = (self.opening.network.clock.now(), PATIENCE);
         let result = loop {
-            match timeout(patience, dial()).await {
+            match self.opening.network.setup.timeout(patience, dial()).await {
                 Ok(result) => break result,
                 Err(_) => patience *= 2,
             }
         };
-        let (now, mut history) = (self.opening.clock.now(), self.opening.history());
+        let (now, mut history) = (self.opening.network.clock.now(), self.opening.history());
         let earlier = history.outage.take();
         let pause = match &result {
             Ok(_) => {
@@ -125,10 +128,15 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
+    use crate::lease::clock::SystemClock;
+
+    fn opening() -> Opening {
+        Opening::new(Network::new(PATIENCE, Arc::default(), Arc::<SystemClock>::default()))
+    }
 
     #[tokio::test(start_paused = true)]
     async fn callers_that_waited_share_a_failure() {
-        let (opening, attempts) = (Opening::default(), AtomicU32::new(0));
+        let (opening, attempts) = (opening(), AtomicU32::new(0));
         let dial = || async {
             attempts.fetch_add(1, Ordering::Relaxed);
             sleep(PATIENCE / 2).await;
@@ -146,7 +154,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_attempt_is_replaced_by_a_more_patient_one() {
-        let (opening, attempts) = (Opening::default(), AtomicU32::new(0));
+        let (opening, attempts) = (opening(), AtomicU32::new(0));
         let dial = || async {
             let attempt = attempts.fetch_add(1, Ordering::Relaxed) + 1;
             sleep(PATIENCE * 3).await;

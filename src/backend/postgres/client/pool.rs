@@ -4,9 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use deadpool::managed::{
-    Manager, Metrics, Object, PoolError, QueueMode, RecycleError, RecycleResult, WeakPool,
-};
+use deadpool::managed::{Manager, Metrics, QueueMode, RecycleError, RecycleResult, WeakPool};
 use deadpool_postgres::ClientWrapper;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
@@ -22,10 +20,13 @@ use super::hosts::Hosts;
 use super::login::{Login, Opened};
 use super::opening::{Opening, Turn};
 use super::{ConnectError, environment, options};
+use crate::backend::connect::{Network, Peer};
 use crate::backend::failover::Primary;
 use crate::backend::fault::in_full;
 use crate::backend::tls::Tls;
 use crate::credentials::CredentialsProvider;
+use crate::lease::clock::SystemClock;
+use crate::proto::Timestamp;
 
 const POOL_SIZE: usize = 10;
 const MAX_POOL_SIZE: usize = 1000;
@@ -63,6 +64,7 @@ pub(crate) fn pool(
     size: Option<usize>,
     credentials: Option<Arc<dyn CredentialsProvider>>,
     tls: &Tls,
+    request_timeout: Duration,
 ) -> Result<Pool, String> {
     let Address { hosts, encryption, other_user, passfile, schema, pool_size, pool_idle_timeout } =
         Address::read(url, tls, &environment::variable)?;
@@ -72,12 +74,21 @@ pub(crate) fn pool(
     }
     let application = hosts[0].get_application_name().unwrap_or_default().to_owned();
     let hosts = Hosts::new(hosts);
+    let network = Network::new(request_timeout, Arc::default(), Arc::<SystemClock>::default());
     let connector = Connector {
         name: hosts.name(),
         hosts,
-        login: Login { encryption, credentials, passfile, other_user, needs_other_user: false.into() },
+        login: Login {
+            network: Arc::clone(&network),
+            encryption,
+            credentials,
+            passfile,
+            other_user,
+            needs_other_user: false.into(),
+        },
         idle_timeout: pool_idle_timeout.unwrap_or(IDLE_TIMEOUT),
-        opening: Opening::default(),
+        opening: Opening::new(Arc::clone(&network)),
+        network,
         has_warned: Arc::default(),
         pool: Arc::default(),
         application,
@@ -90,18 +101,6 @@ pub(crate) fn pool(
     Ok(pool)
 }
 
-/// An idle connection, or else a new one. The caller bounds the wait.
-pub(crate) async fn checkout(pool: &Pool) -> Result<Object<Connector>, ConnectError> {
-    loop {
-        match Box::pin(pool.get()).await {
-            Ok(session) => return Ok(session),
-            Err(PoolError::Backend(NotOpened::Unneeded)) => {}
-            Err(PoolError::Backend(NotOpened::Failed(error))) => return Err(error),
-            Err(other) => return Err(ConnectError::transient(other.to_string())),
-        }
-    }
-}
-
 /// Why the pool got no new connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotOpened {
@@ -111,21 +110,13 @@ pub(crate) enum NotOpened {
     Failed(#[from] ConnectError),
 }
 
-/// Closes a connection on drop, because a statement may still be running on it.
-pub(crate) struct InUse(pub(crate) Option<Object<Connector>>);
-
-impl Drop for InUse {
-    fn drop(&mut self) {
-        drop(self.0.take().map(Object::take));
-    }
-}
-
 /// Replaces the manager of `deadpool_postgres`, which cannot report a credentials provider's error
 /// or tell which server a connection leads to.
 pub(crate) struct Connector {
     hosts: Hosts,
     login: Login,
     opening: Opening,
+    pub(crate) network: Arc<Network>,
     /// The end of a connection has been logged, and none has been opened since.
     has_warned: Arc<AtomicBool>,
     idle_timeout: Duration,
@@ -150,6 +141,11 @@ pub(crate) struct Session {
     /// The notifications of a pooled connection, until a listener takes them.
     pub(crate) notifications: Option<UnboundedReceiver<Notification>>,
     tls: Option<MakeRustlsConnect>,
+    peer: Peer,
+    /// When it was last taken from the pool.
+    pub(super) used: Timestamp,
+    /// Whether the background thread serves it.
+    is_shared: bool,
 }
 
 impl Connector {
@@ -163,8 +159,9 @@ impl Connector {
         self.open(self.opening.turn().await?, inbox).await
     }
 
-    /// Completes the message of a timeout with the latest failure to connect, if the last attempt failed.
+    /// Completes the message of a timeout with the step that is slow, and with the last attempt's failure.
     pub(crate) fn explain(&self, timeout: String) -> String {
+        let timeout = self.network.setup.explain(timeout);
         match self.opening.failure() {
             Some(cause) => format!("{timeout} (cannot connect: {cause})"),
             None => timeout,
@@ -194,7 +191,7 @@ impl Connector {
     async fn dial_host(&self, config: Config, inbox: Option<&Inbox>) -> Result<Session, ConnectError> {
         let asked = |name| options::setting(config.get_options()?, name).filter(|_| self.schema.is_none());
         let (search_path, role) = (asked("search_path"), asked("role"));
-        let Opened { client, messages, tls } = Box::pin(self.login.open(config)).await?;
+        let Opened { client, messages, tls, peer } = Box::pin(self.login.open(config)).await?;
         let is_open = Arc::new(AtomicBool::new(false));
         let client = ClientWrapper::new(client, self.drive(messages, inbox.cloned(), Arc::clone(&is_open)));
         let row = client.query_typed_one(ABOUT, &[(&search_path, Type::TEXT), (&role, Type::TEXT)]).await?;
@@ -203,7 +200,18 @@ impl Connector {
         }
         let (primary_id, read_committed, misdirected) = (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
         is_open.store(true, Ordering::Relaxed);
-        Ok(Session { client, primary_id, read_committed, misdirected, notifications: None, tls })
+        let (used, is_shared) = (self.network.clock.now(), self.network.executor.is_background());
+        Ok(Session {
+            client,
+            primary_id,
+            read_committed,
+            misdirected,
+            notifications: None,
+            tls,
+            peer,
+            used,
+            is_shared,
+        })
     }
 
     /// Runs a connection. Meanwhile it closes the pool's idle ones, so an empty pool needs no task.
@@ -294,7 +302,8 @@ impl Manager for Connector {
             Some(id) => self.primary.is(id),
             None => metrics.age() < STANDBY_LIFETIME,
         };
-        if current && !session.client.is_closed() {
+        let is_served = session.is_shared || !self.network.executor.is_shared();
+        if current && is_served && !session.peer.has_moved() && !session.client.is_closed() {
             Ok(())
         } else {
             Err(RecycleError::message("stale connection"))

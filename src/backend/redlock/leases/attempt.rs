@@ -31,6 +31,13 @@ impl Redlock {
         wanted: &Wanted,
         mut note: impl FnMut(Owner),
     ) -> Result<LeaseHandle, AcquireError> {
+        if self.cluster.needs_connections() {
+            tokio::select! {
+                biased;
+                () = self.cluster.connect() => {}
+                () = until(&*self.cluster.clock, wanted.deadline) => return Err(self.error(wanted, self.given_up())),
+            }
+        }
         let (first, mut retries) =
             (self.cluster.clock.now(), Retries::new(self.releases.is_pending(&wanted.resource)));
         loop {
@@ -87,18 +94,22 @@ impl Redlock {
         }
         // The attempt is given up, and tells at once what the nodes have said. If it has won at this very
         // moment, it is being released.
-        Ok(Err(verdict.await.map_err(|_| AcquireError::Shutdown)?.err().unwrap_or_else(|| Failed {
+        Ok(Err(verdict.await.map_err(|_| AcquireError::Shutdown)?.err().unwrap_or_else(|| self.given_up())))
+    }
+
+    fn given_up(&self) -> Failed {
+        Failed {
             reason: AcquireFailure::GivenUp,
             elapsed: Duration::ZERO,
             report: self.cluster.silence(),
             signs: Signs::default(),
             lost_a_reply: false,
-        })))
+        }
     }
 
     fn error(&self, wanted: &Wanted, failed: Failed) -> AcquireError {
         let Failed { reason, elapsed, report, .. } = failed;
-        let (resource, report) = (wanted.resource.clone(), self.joins.explain(report));
+        let (resource, report) = (wanted.resource.clone(), self.cluster.explain(self.joins.explain(report)));
         let quorum = self.cluster.quorum;
         let (needed, nodes) = (quorum.needed(), quorum.nodes());
         let count = |test: fn(&NodeError) -> bool| {

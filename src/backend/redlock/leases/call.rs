@@ -74,6 +74,7 @@ impl Redlock {
         begin: impl FnOnce(&Config, Owner, Timestamp, &mut Vec<Output>) -> Session,
     ) -> Decision {
         let (cluster, (decided, decision)) = (&self.cluster, oneshot::channel());
+        cluster.connect().await;
         let node_timeout = cluster.settings.node_timeout * RELEASE_PATIENCE;
         let rounds = u8::try_from(ttl.as_duration().as_secs()).unwrap_or(u8::MAX).max(RELEASE_ROUNDS);
         let config = Config { node_timeout, ..self.config(ttl, rounds) };
@@ -250,12 +251,13 @@ pub(super) fn stored(cluster: &Cluster, owner: Owner) -> Owner {
 
 /// The owner of a lock key, and its remaining life in milliseconds.
 pub(super) async fn holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(Owner, u64)>, NodeError> {
+    let keys = &keys;
     // The second read shows that the TTL was this owner's.
     let reading = |connection: Connection, _| async move {
         let value = || connection.query::<Option<Vec<u8>>>(("GET", &keys.lock));
         try_join3(value(), connection.query::<i64>(("PTTL", &keys.lock)), value()).await
     };
-    let (before, life, after) = node.link.with_connection(reading).await?;
+    let (before, life, after) = node.link.repeatable(reading).await?;
     let value = before.filter(|before| after.as_ref() == Some(before));
     let owner = value.and_then(|value| String::from_utf8(value).ok()?.parse().ok());
     Ok(owner.zip(u64::try_from(life).ok()))

@@ -11,7 +11,7 @@ use crate::backend::Wanted;
 use crate::backend::redlock::nodes::Node;
 use crate::lease::LeaseHandle;
 use crate::lease::error::AcquireError;
-use crate::lease::report::{NodeAnswer, NodeError};
+use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::split::{Next, Shortfall, Sighting, TryOnce, Votes};
 use crate::proto::{NodeSet, Owner};
 
@@ -19,6 +19,7 @@ impl Redlock {
     pub(crate) async fn try_once(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
         let (clock, quorum) = (&*self.cluster.clock, self.cluster.quorum);
         let (begun, mut call, mut owners, mut attempts) = (clock.now(), TryOnce::default(), Vec::new(), 0);
+        let was_idle = self.cluster.nodes.iter().any(|node| node.link.is_idle());
         loop {
             attempts += 1;
             let error = match self.attempt_noting(wanted, |owner| owners.push(owner)).await {
@@ -27,6 +28,12 @@ impl Redlock {
             };
             let (report, skipped) = match error {
                 AcquireError::Contended { report, .. } => (report, NodeSet::EMPTY),
+                // Its connections were dead, and the next attempt waits for the new ones.
+                AcquireError::NoQuorum { ref report, .. }
+                    if attempts == 1 && was_idle && self.has_lost_connections(report) =>
+                {
+                    continue;
+                }
                 AcquireError::NoQuorum { ref report, .. } => {
                     let silent = report.nodes_with(&NodeAnswer::Silent);
                     let warming =
@@ -65,6 +72,11 @@ impl Redlock {
                 }
             }
         }
+    }
+
+    fn has_lost_connections(&self, report: &Report) -> bool {
+        report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_)))) > 0
+            || self.cluster.nodes.iter().any(|node| node.link.is_setting_up())
     }
 
     /// Reads the lock key at every node but the skipped ones. Also returns how long a quorum took.

@@ -37,7 +37,7 @@ impl Watch {
             && self.joins.may_run()
             && !self.is_running.swap(true, Ordering::SeqCst)
         {
-            tokio::spawn(run(Running(Arc::clone(self))));
+            self.joins.cluster.executor.spawn(run(Running(Arc::clone(self))));
         }
         Watched(Arc::clone(self))
     }

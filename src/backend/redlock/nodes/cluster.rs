@@ -175,13 +175,44 @@ impl Cluster {
         node: &Node,
         asking: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, NodeError> {
-        let (mut asking, mut wait) = (tokio::spawn(asking), self.wait());
+        self.connect().await;
+        let (mut asking, mut wait) = (self.executor.spawn(asking), self.wait());
         loop {
             match tokio::time::timeout(self.settings.node_timeout, &mut asking).await {
                 Ok(answer) => return answer.map_err(|_| self.timed_out()),
                 Err(_) => self.prolong(&mut wait, node)?,
             }
         }
+    }
+
+    /// Whether a call could fail only because name lookups, TLS or a credentials provider are slow.
+    pub(crate) fn needs_connections(&self) -> bool {
+        let links = || self.nodes.iter().map(|node| &node.link);
+        links().any(|link| link.has_slow_steps)
+            && !self.quorum.is_reached_by(links().filter(|link| link.current().is_some()).count())
+    }
+
+    /// If so, waits until a quorum is connected or cannot be. Node timeouts and a lease's validity start later.
+    pub(crate) async fn connect(&self) {
+        if !self.needs_connections() {
+            return;
+        }
+        let mut open: FuturesUnordered<_> =
+            self.nodes.iter().map(|node| node.link.connect().boxed()).collect();
+        let mut connected = 0;
+        while !self.quorum.is_reached_by(connected) && self.quorum.is_reached_by(connected + open.len()) {
+            connected += usize::from(open.next().await == Some(true));
+        }
+    }
+
+    /// Says which silent nodes are waiting for such a step.
+    pub(crate) fn explain(&self, mut report: Report) -> Report {
+        for id in report.nodes_with(&NodeAnswer::Silent).iter() {
+            if let Some(error) = self.nodes[id.index()].link.delay() {
+                report.set(id, NodeAnswer::Failed(error));
+            }
+        }
+        report
     }
 
     pub(crate) fn wait(&self) -> Wait {
@@ -191,7 +222,7 @@ impl Cluster {
     /// Fails unless a wait whose time has come goes on.
     pub(crate) fn prolong(&self, wait: &mut Wait, node: &Node) -> Result<(), NodeError> {
         let goes_on = wait.prolong(self.clock.now(), |then| node.link.advanced_since(then));
-        if goes_on { Ok(()) } else { Err(self.timed_out()) }
+        if goes_on { Ok(()) } else { Err(node.link.delay().unwrap_or_else(|| self.timed_out())) }
     }
 
     fn timed_out(&self) -> NodeError {

@@ -8,6 +8,7 @@ use tokio_util::task::TaskTracker;
 use super::notifications::Notifications;
 use super::numbers::Numbers;
 use crate::backend::BackendConfig;
+use crate::backend::connect::Executor;
 use crate::backend::redlock::transport::Limits;
 use crate::backend::redlock::wire::layout::Layout;
 use crate::lease::clock::{Clock, Entropy};
@@ -20,6 +21,7 @@ pub(crate) struct Common {
     pub(crate) limits: Limits,
     /// The work that a drain waits for.
     pub(crate) tasks: TaskTracker,
+    pub(crate) executor: Arc<Executor>,
     pub(crate) layout: Arc<Layout>,
     pub(crate) notifications: Notifications,
     pub(crate) numbers: Numbers,

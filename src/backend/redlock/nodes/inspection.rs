@@ -17,6 +17,7 @@ use crate::lease::report::{NodeError, NodeReport, Report};
 impl Cluster {
     /// Asks every node for all its locks.
     pub(crate) async fn list(&self) -> Report<Result<Vec<(String, Inspection)>, NodeError>> {
+        self.connect().await;
         let locks = self.nodes.iter().map(|node| listing::locks(node, &self.settings.prefix));
         self.report(join_all(locks).await)
     }

@@ -36,7 +36,7 @@ pub(crate) async fn locks(node: &Node, prefix: &str) -> Result<Vec<(String, Insp
     }
     loop {
         let scanning = |connection, _| async move { scan(&connection, layout, prefix, (cursor, STEP)).await };
-        let (next, keys) = node.link.with_connection(scanning).await?;
+        let (next, keys) = node.link.repeatable(scanning).await?;
         if !keys.is_empty() {
             look(node, prefix, &keys, &mut found).await?;
         }

@@ -77,16 +77,17 @@ impl Node {
         !self.common.layout.is_fenced || handshakes.is_current(on, now) && objection.is_none()
     }
 
-    /// Sends a command that has nothing to do with a vote.
+    /// Sends a command that has nothing to do with a vote, and that may be done twice.
     pub(crate) async fn query<T: FromRedisValue>(&self, words: impl ToRedisArgs) -> Result<T, NodeError> {
-        Ok(self.link.with_connection(|connection, _| async move { connection.query(words).await }).await?)
+        let words = &words.to_redis_args();
+        Ok(self.link.repeatable(|connection, _| async move { connection.query(words).await }).await?)
     }
 
     /// Reads these keys. One that cannot be read has an error as its value.
     pub(crate) async fn get(&self, keys: &[String]) -> Result<Vec<Value>, NodeError> {
         Ok(self
             .link
-            .with_connection(|connection, _| async move { connection.ask_each("GET", keys).await })
+            .repeatable(|connection, _| async move { connection.ask_each("GET", keys).await })
             .await?)
     }
 
@@ -131,6 +132,9 @@ impl Node {
         let greeting = handshake::greet(connection, &self.common.layout, &self.address).await?;
         self.observe(&greeting);
         self.audit_if_due(connection, Some(&greeting));
+        if self.objection().is_some() {
+            connection.supersede();
+        }
         let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());
         let mut known = self.greetings();
         known.handshakes.complete(now, blind);

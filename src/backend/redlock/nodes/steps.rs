@@ -75,7 +75,7 @@ impl Node {
             let greeting = handshake::peek(&connection, &self.common.layout).await;
             greeting.inspect(|greeting| self.audit_if_due(&connection, Some(greeting)))
         };
-        let greeting = self.link.with_connection(peeking).await?;
+        let greeting = self.link.repeatable(peeking).await?;
         self.observe(&greeting);
         self.objection().map_or(Ok(greeting), Err)
     }
@@ -87,7 +87,7 @@ impl Node {
             let Some(replicas) = connection.replicas() else { return Ok(()) };
             replicas.acknowledge(&mut connection.clone()).await
         };
-        self.link.with_connection(replicated).await?;
+        self.link.repeatable(replicated).await?;
         match self.query::<()>(("SET", self.common.layout.no_resource().lock, "", "XX")).await {
             // The embedded node has no XX.
             Err(NodeError::Other(text)) if text.contains("syntax error") => Ok(()),

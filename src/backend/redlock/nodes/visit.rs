@@ -84,7 +84,7 @@ impl Visit {
 
     /// Sends the message, with all steps that it needs. What goes wrong is the answer.
     pub(crate) fn ask(self: Arc<Self>) -> BoxFuture<'static, Vec<Answer>> {
-        Box::pin(async move {
+        Arc::clone(&self.node.common.executor).run(Box::pin(async move {
             let answers = match self.admission {
                 Admission::Refuse => {
                     let text = "unresponsive, with earlier requests still pending";
@@ -94,7 +94,7 @@ impl Visit {
                 Admission::Send => self.ask_once(false).await.unwrap_or_else(|failure| self.failed(failure)),
             };
             self.noted(&self.message.questions, answers)
-        })
+        }))
     }
 
     fn failed(&self, error: impl Into<NodeError>) -> Vec<Answer> {
@@ -104,30 +104,9 @@ impl Visit {
     /// The connection may have died while nobody used it. Its silence is not waited for in full.
     async fn ask_after_a_pause(&self) -> Vec<Answer> {
         let node = &self.node;
-        let mut first = Box::pin(self.ask_once(false));
-        let answers = match tokio::time::timeout(node.common.limits.suspicion, &mut first).await {
-            Ok(Err(fault)) if fault.is_broken() => Err(fault),
-            Ok(answers) => return answers.unwrap_or_else(|failure| self.failed(failure)),
-            Err(_) => {
-                let generation = node.greetings().handshakes.connection();
-                // Both go on together: the first may hold the link, because it is connecting.
-                let second = async {
-                    node.link.close(generation, "unresponsive after a pause").await;
-                    Box::pin(self.ask_once(true)).await
-                };
-                tokio::select! {
-                    biased;
-                    answers = &mut first => answers,
-                    answers = second => answers,
-                }
-            }
-        };
-        let answers = match answers {
-            Err(fault) if fault.is_broken() => Box::pin(self.ask_once(true)).await,
-            answers => answers,
-        };
+        let (answers, is_repeated) = node.link.after_idling(|again| Box::pin(self.ask_once(again))).await;
         let answers = answers.unwrap_or_else(|failure| self.failed(failure));
-        match self.message.first().was_sent(node.id) {
+        match is_repeated && self.message.first().was_sent(node.id) {
             true => answers.into_iter().map(Answer::resent).collect(),
             false => answers,
         }

@@ -69,7 +69,7 @@ impl Joins {
         }
         drop(state);
         let running = Running(Arc::clone(self));
-        tokio::spawn(async move {
+        self.cluster.executor.spawn(async move {
             let stop = running.0.stop.clone();
             let _ = stop.run_until_cancelled(running.0.join()).await;
         });

@@ -269,7 +269,7 @@ fn execute(
             Command::Read { .. } | Command::Write { .. } => node.execute(command, None).await,
         };
         if let Some(connection) = node.link.current().filter(|_| reconnects) {
-            node.link.close(connection, "its address may lead to another server now").await;
+            node.link.close(connection, "its address may lead to another server now");
         }
         response
     })

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 
@@ -14,6 +14,7 @@ use redis::{Cmd, FromRedisValue, Pipeline, RedisError, RedisFuture, ServerError,
 use tokio::sync::oneshot;
 
 use super::sight::Sight;
+use crate::backend::connect::{IDLE, Peer};
 use crate::backend::topology::Replicas;
 use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
@@ -28,6 +29,9 @@ struct Shared {
     clock: Arc<dyn Clock>,
     queue: Mutex<Queue>,
     superseded: AtomicBool,
+    peer: Peer,
+    /// When the server last sent anything, in microseconds.
+    heard: AtomicU64,
     sight: Mutex<Sight>,
     /// Only where failovers are expected.
     replicas: Option<Replicas>,
@@ -53,13 +57,30 @@ pub(super) enum Recipient {
 }
 
 impl Connection {
-    pub(super) fn new(clock: Arc<dyn Clock>, replicas: Option<Replicas>) -> Self {
+    pub(super) fn new(clock: Arc<dyn Clock>, peer: Peer, replicas: Option<Replicas>) -> Self {
         let (queue, superseded, sight) = Default::default();
-        Self(Arc::new(Shared { clock, queue, superseded, sight, replicas }))
+        Self(Arc::new(Shared {
+            heard: clock.now().as_micros().into(),
+            clock,
+            queue,
+            superseded,
+            peer,
+            sight,
+            replicas,
+        }))
     }
 
     pub(super) fn queue(&self) -> MutexGuard<'_, Queue> {
         self.0.queue.lock()
+    }
+
+    pub(super) fn note_heard(&self) {
+        self.0.heard.store(self.0.clock.now().as_micros(), Ordering::Relaxed);
+    }
+
+    /// Whether it may have died without notice.
+    pub(super) fn is_idle(&self) -> bool {
+        self.0.clock.now().since(Timestamp::from_micros(self.0.heard.load(Ordering::Relaxed))) >= IDLE
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -68,7 +89,14 @@ impl Connection {
 
     /// Whether the server is a replica, or another has taken its place.
     pub(crate) fn is_superseded(&self) -> bool {
-        self.0.superseded.load(Ordering::Relaxed) || self.replicas().is_some_and(Replicas::has_failed)
+        self.0.superseded.load(Ordering::Relaxed)
+            || self.0.peer.has_moved()
+            || self.replicas().is_some_and(Replicas::has_failed)
+    }
+
+    /// Has the connection replaced after a pause, because the address may then lead to another server.
+    pub(crate) fn supersede(&self) {
+        self.0.superseded.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn sight(&self) -> MutexGuard<'_, Sight> {

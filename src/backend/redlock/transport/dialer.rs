@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use redis::{AsyncConnectionConfig, ConnectionAddr, ProtocolVersion, RedisError};
 
+use crate::backend::connect::Peer;
 use crate::backend::connector::{ByteStream, Connector};
 use crate::backend::redis_error;
 use crate::backend::topology::{Access, Group, Lent, Server, Target, tls_error};
@@ -27,34 +28,35 @@ impl Dialer {
     }
 
     /// Opens a stream, and logs in there.
-    pub(crate) async fn dial(&self, server: &ConnectionAddr) -> Result<Box<dyn ByteStream>, NodeError> {
+    pub(crate) async fn dial(
+        &self,
+        server: &ConnectionAddr,
+    ) -> Result<(Box<dyn ByteStream>, Peer), NodeError> {
         let stream = match &self.connector {
-            Some(connector) => connector.connect(&server.to_string()).await,
+            Some(connector) => {
+                connector.connect(&server.to_string()).await.map(|stream| (stream, Peer::default()))
+            }
             None => self.access.open(&self.target, server).await,
         };
         let explain = |error| tls_error(&error).unwrap_or_else(|| redis_error::explain(&error, false));
-        let stream = stream.map_err(RedisError::from).map_err(explain)?;
+        let (stream, peer) = stream.map_err(RedisError::from).map_err(explain)?;
         // RESP3: releases are heard on the same connection.
-        let mut settings = self.target.first().redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
-        if let Some(provider) = &self.access.credentials {
-            let failed = |error| NodeError::Unreachable(format!("cannot get credentials: {error}"));
-            settings = provider.credentials(&server.to_string()).await.map_err(failed)?.apply(settings);
-        }
+        let settings = self.access.login(&self.target, server).await?.set_protocol(ProtocolVersion::RESP3);
         // The client library logs in, and gives the stream back.
         let mut lent = Lent::new(stream);
         let login = lent.log_in(server, &settings, AsyncConnectionConfig::new()).await.map(drop);
         login.map_err(|error| tls_error(&error).unwrap_or_else(|| login_error(&error)))?;
         let kept = || NodeError::Unreachable("the client library has kept the connection".to_owned());
-        lent.take_back().ok_or_else(kept)
+        Ok((lent.take_back().ok_or_else(kept)?, peer))
     }
 
-    /// What else a connection timeout can mean.
-    pub(crate) fn timeout_hint(&self) -> String {
-        let encrypts = matches!(self.target.first().addr(), ConnectionAddr::TcpTls { .. });
-        // A server without TLS waits for the end of what it takes for a command.
-        let tls = encrypts.then_some("; if it does not use TLS, write redis:// instead of rediss://");
-        let provider = self.access.credentials.as_ref().map(|_| " (including the time to get credentials)");
-        provider.into_iter().chain(tls).collect()
+    /// Whether connecting can involve a name lookup, TLS or a credentials provider.
+    pub(super) fn has_slow_steps(&self) -> bool {
+        let is_direct = match self.target.first().addr() {
+            ConnectionAddr::Tcp(host, _) => host.parse::<std::net::IpAddr>().is_ok(),
+            address => !matches!(address, ConnectionAddr::TcpTls { .. }),
+        };
+        self.group.is_some() || self.access.credentials.is_some() || self.connector.is_none() && !is_direct
     }
 }
 

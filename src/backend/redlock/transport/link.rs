@@ -1,17 +1,15 @@
 //! The connection to one node: opened when it is needed, opened again by itself.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-use redis::{PushInfo, PushKind, RedisError};
-use tokio::sync::Mutex;
 
 use super::connection::Connection;
 use super::dialer::Dialer;
-use super::pump::Pump;
-use crate::backend::redis_error::explain;
-use crate::backend::topology::{Replicas, Target};
+use super::opener::{Established, Limits, Observer, Opener};
+use crate::backend::connect::{Failure, Open, Slot, repeat_once};
+use crate::backend::redis_error::Fault;
+use crate::backend::topology::{Target, with_tls_hint};
 use crate::lease::Server;
 use crate::lease::clock::Clock;
 use crate::lease::report::NodeError;
@@ -24,103 +22,12 @@ const RECONNECT: Backoff = Backoff { initial: Duration::from_millis(20), max: Du
 /// The pause after a node has rejected the credentials or the TLS handshake. Requests wait it out.
 const AFTER_REJECTION: Duration = Duration::from_millis(100);
 
-/// The minimum age at which a connection to a replica is replaced. It limits the rate of reconnects.
-const REPLICA_RECONNECT: Duration = Duration::from_secs(1);
-
-/// The same where failovers are expected.
-const FAILOVER_RECONNECT: Duration = Duration::from_millis(100);
-
-/// Bounds on waiting for one node.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
-    /// For a connection and its handshake.
-    pub(crate) connect: Duration,
-    /// For one answer: after this the connection is taken for dead, and a new one is opened.
-    pub(crate) stall: Duration,
-    /// For the first answer after a pause: a connection may have died while nobody used it.
-    pub(crate) suspicion: Duration,
-}
-
-/// Learns what happens on the connections of a link.
-pub(crate) trait Observer: Send + Sync {
-    /// A connection is open. It works only while its pump is run.
-    fn opened(&self, node: NodeId, generation: u64, pump: Pump);
-
-    /// The node has published a message.
-    fn pushed(&self, node: NodeId, push: &PushInfo);
-
-    /// A connection has ended, and its subscriptions with it.
-    fn closed(&self, node: NodeId);
-}
-
 /// The way to one node.
 pub(crate) struct Link {
-    id: NodeId,
-    /// Without credentials.
-    address: String,
-    pub(crate) dialer: Dialer,
-    limits: Limits,
-    clock: Arc<dyn Clock>,
-    observer: Arc<dyn Observer>,
-    /// Held while connecting: whoever comes meanwhile waits for the same connection.
-    state: Mutex<State>,
-    /// When a step of setting up the connection last completed, in microseconds.
-    advanced: AtomicU64,
-    /// Counts connection attempts, so that an old failure cannot close a newer connection. It changes only
-    /// while `state` is held.
-    generation: AtomicU64,
-}
-
-#[derive(Default)]
-struct State {
-    open: Option<Open>,
-    failure: Option<Failure>,
-}
-
-/// The latest connection attempt has failed.
-struct Failure {
-    /// Told to those who ask during the pause: why there is no connection, as it was.
-    error: NodeError,
-    generation: u64,
-    in_a_row: u32,
-    not_before: Timestamp,
-}
-
-/// The connection that is asked, and when it was opened.
-struct Open(Connection, Timestamp);
-
-impl Drop for Open {
-    fn drop(&mut self) {
-        self.0.end();
-    }
-}
-
-/// Why a request has no answer.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Fault {
-    /// An error of the server or of the connection.
-    #[error(transparent)]
-    Redis(#[from] RedisError),
-    /// There is no connection, or the node cannot be used.
-    #[error(transparent)]
-    Node(#[from] NodeError),
-}
-
-impl Fault {
-    /// Whether the connection broke under the request. One that timed out has ended by itself.
-    pub(crate) fn is_broken(&self) -> bool {
-        let Self::Redis(error) = self else { return false };
-        !error.is_timeout() && (error.is_unrecoverable_error() || error.is_connection_dropped())
-    }
-}
-
-impl From<Fault> for NodeError {
-    fn from(fault: Fault) -> Self {
-        match fault {
-            Fault::Redis(error) => explain(&error, true),
-            Fault::Node(error) => error,
-        }
-    }
+    slot: Arc<Slot<Opener>>,
+    /// How long a request waits for a connection.
+    patience: Duration,
+    pub(crate) has_slow_steps: bool,
 }
 
 impl Link {
@@ -131,156 +38,138 @@ impl Link {
         clock: Arc<dyn Clock>,
         observer: Arc<dyn Observer>,
     ) -> Self {
-        let (state, advanced, generation) = Default::default();
-        Self {
-            id,
-            address: dialer.target.address(),
-            dialer,
-            limits,
-            clock,
-            observer,
-            state,
-            advanced,
-            generation,
-        }
+        let discovery = dialer.group.as_ref().map_or(Duration::ZERO, |_| dialer.access.patience);
+        let (patience, has_slow_steps) = (limits.connect + discovery, dialer.has_slow_steps());
+        let (address, network) = (dialer.target.address(), Arc::clone(&dialer.access.network));
+        let opener = Opener { id, address, dialer, limits, clock, observer, advanced: 0.into() };
+        Self { slot: Slot::new(opener, network, patience), patience, has_slow_steps }
+    }
+
+    fn opener(&self) -> &Opener {
+        &self.slot.dialer
+    }
+
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.opener().dialer
     }
 
     /// The server at the other end of this connection.
     pub(crate) fn server(&self, connection: &Connection) -> Server {
-        let Target { topology, wait, .. } = self.dialer.target;
-        let address =
-            connection.replicas().map_or(self.address.clone(), |replicas| replicas.primary().to_string());
+        let Target { topology, wait, .. } = self.dialer().target;
+        let address = connection
+            .replicas()
+            .map_or(self.opener().address.clone(), |replicas| replicas.primary().to_string());
         Server { topology, address, wait, incarnation: connection.sight().incarnation() }
     }
 
     /// The number of the open connection, if there is one.
     pub(crate) fn current(&self) -> Option<u64> {
-        let state = self.state.try_lock().ok()?;
-        state.open.as_ref().filter(|open| !open.0.has_ended()).map(|_| self.generation())
-    }
-
-    fn generation(&self) -> u64 {
-        self.generation.load(Ordering::Relaxed)
+        self.slot.current().map(|open| open.generation)
     }
 
     /// Notes that a step of setting up the connection has completed.
     pub(crate) fn advance(&self) {
-        self.advanced.store(self.clock.now().as_micros(), Ordering::Relaxed);
+        self.opener().advance();
     }
 
     /// Whether one has since then: if so, a timeout means that the node is distant, not that it is down.
     pub(crate) fn advanced_since(&self, then: Timestamp) -> bool {
-        self.advanced.load(Ordering::Relaxed) > then.as_micros()
+        self.opener().advanced.load(Ordering::Relaxed) > then.as_micros()
     }
 
-    /// Does some work on the connection, in the order of the calls. `work` receives its number, which
-    /// is new when the connection is.
+    /// Whether a name lookup, TLS or a credentials provider is delaying the connection.
+    pub(crate) fn is_setting_up(&self) -> bool {
+        self.slot.network.setup.extends() && self.current().is_none()
+    }
+
+    /// Says which of them, once it has taken a while.
+    pub(crate) fn delay(&self) -> Option<NodeError> {
+        let step = self.slot.network.setup.slow_step().filter(|_| self.current().is_none())?;
+        Some(NodeError::Unreachable(with_tls_hint(step)))
+    }
+
+    /// Connects, and waits for those steps. Returns whether there is a connection.
+    pub(crate) async fn connect(&self) -> bool {
+        let is_pausing = self.slot.failure().is_some_and(|failure| !self.pause(&failure).is_zero());
+        (!is_pausing || self.is_setting_up()) && self.slot.connect(self.patience).await.is_ok()
+    }
+
+    /// Does some work on the connection. `work` receives its number, which is new when the connection is.
     pub(crate) async fn with_connection<T, E: Into<Fault>, F: Future<Output = Result<T, E>>>(
         &self,
         work: impl FnOnce(Connection, u64) -> F,
     ) -> Result<T, Fault> {
-        // No await between taking the connection and queueing on it: the order of requests is that
-        // of the lock.
-        let (connection, generation) = self.connection().await?;
-        let fault: Fault = match work(connection, generation).await {
+        let parts = |open: Arc<Open<Established>>| (open.connection.clone(), open.generation);
+        let (connection, generation) = match self.slot.current().map(parts) {
+            Some(parts) => parts,
+            None => parts(Box::pin(self.open()).await?),
+        };
+        let fault = match work(connection.clone(), generation).await.map_err(Into::into) {
             Ok(value) => return Ok(value),
-            Err(error) => error.into(),
+            // The check of the replicas does not tell how the connection ended.
+            Err(Fault::Node(NodeError::NoAnswer(_))) if connection.has_ended() => connection.reason().into(),
+            Err(fault) => fault,
         };
         if fault.is_broken() {
-            Box::pin(self.close(generation, &fault.to_string())).await;
+            self.close(generation, &fault.to_string());
         }
         Err(fault)
     }
 
-    async fn connection(&self) -> Result<(Connection, u64), NodeError> {
-        let arrived = self.generation();
-        let mut state = self.state.lock().await;
-        // Found without losing a request on it.
-        drop(state.open.take_if(|open| open.0.has_ended()));
-        // After a failover, the address may lead to the new primary.
-        let demoted = |Open(connection, since): &mut Open| {
-            let age = if connection.replicas().is_some() { FAILOVER_RECONNECT } else { REPLICA_RECONNECT };
-            connection.is_superseded() && self.clock.now().since(*since) >= age
-        };
-        if state.open.take_if(demoted).is_some() {
-            tracing::info!(node = %self.address, "reconnecting, because the server is a read-only replica or was replaced");
-            self.observer.closed(self.id);
-        }
-        if let Some(open) = &state.open {
-            return Ok((open.0.clone(), self.generation()));
-        }
-        Box::pin(self.open(&mut state, arrived)).await
+    /// The same for work that may be done twice. It is repeated if an idle connection turns out to be dead.
+    pub(crate) async fn repeatable<T, E: Into<Fault>, F: Future<Output = Result<T, E>>>(
+        &self,
+        work: impl Fn(Connection, u64) -> F,
+    ) -> Result<T, Fault> {
+        let send = |_| Box::pin(self.with_connection(&work));
+        if self.is_idle() { self.after_idling(send).await.0 } else { send(false).await }
     }
 
-    /// `arrived`: the latest attempt that had started when the request was made.
-    async fn open(&self, state: &mut State, arrived: u64) -> Result<(Connection, u64), NodeError> {
-        if let Some(failure) = state.failure.as_ref().filter(|failure| self.clock.now() < failure.not_before)
-        {
-            // A permanent error ends the caller's retries, so it must not be older than the request.
-            if !failure.error.is_permanent() || failure.generation > arrived {
-                return Err(failure.error.clone());
-            }
-            tokio::time::sleep(failure.not_before.since(self.clock.now())).await;
-        }
-        let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
-        match self.connect().await {
-            Ok(pump) => {
-                let connection = pump.connection().clone();
-                *state = State { open: Some(Open(connection.clone(), self.clock.now())), failure: None };
-                self.advance();
-                self.observer.opened(self.id, generation, pump);
-                Ok((connection, generation))
-            }
-            Err(error) => {
-                let before = state.failure.take();
-                if error.is_permanent()
-                    && before.as_ref().is_none_or(|before| before.error.kind() != error.kind())
-                {
-                    tracing::warn!(node = %self.address, %error, "cannot connect");
-                } else {
-                    tracing::debug!(node = %self.address, %error, "cannot connect");
-                }
-                let in_a_row = before.map_or(1, |before| before.in_a_row.saturating_add(1));
-                let pause = match error.is_permanent() {
-                    true => AFTER_REJECTION.min(self.limits.suspicion / 2),
-                    false => RECONNECT.delay(in_a_row - 1, 1.0),
-                };
-                let not_before = self.clock.now() + pause;
-                state.failure = Some(Failure { error: error.clone(), generation, in_a_row, not_before });
-                Err(error)
-            }
-        }
+    /// Sends a request, and again on a new connection if the present one is dead. `send` learns whether it is the
+    /// repetition, and the result tells whether there was one.
+    pub(crate) async fn after_idling<T, F: Future<Output = Result<T, Fault>>>(
+        &self,
+        send: impl Fn(bool) -> F,
+    ) -> (Result<T, Fault>, bool) {
+        let reused = self.current();
+        let second = async {
+            reused.into_iter().for_each(|generation| self.close(generation, "unresponsive after a pause"));
+            send(true).await
+        };
+        repeat_once(send(false), reused.map(|_| self.opener().limits.suspicion), Fault::is_broken, second)
+            .await
     }
 
-    async fn connect(&self) -> Result<Pump, NodeError> {
-        let limit = self.limits.connect;
-        // Discovery may take longer than a node timeout, and its error says more than a timeout does.
-        let discovering = || self.dialer.group.iter().for_each(|_| self.advance());
-        discovering();
-        let server = self.dialer.locate().await?;
-        discovering();
-        let late = |_| {
-            NodeError::Unreachable(format!("no connection within {limit:?}{}", self.dialer.timeout_hint()))
+    pub(crate) fn is_idle(&self) -> bool {
+        self.slot.current().is_some_and(|open| open.connection.is_idle())
+    }
+
+    async fn open(&self) -> Result<Arc<Open<Established>>, NodeError> {
+        if let Some(failure) = self.slot.failure().filter(|failure| !self.pause(failure).is_zero()) {
+            // A permanent error ends the caller's retries, so it must not be older than the request. That of a
+            // slow attempt would then never be seen.
+            if !failure.error.is_permanent() || failure.is_slow {
+                return Err(failure.error);
+            }
+            tokio::time::sleep(self.pause(&failure)).await;
+        }
+        self.slot.attempt().await.map_err(|failure| failure.error)
+    }
+
+    /// What is left of the pause after a failure.
+    fn pause(&self, failure: &Failure<NodeError>) -> Duration {
+        let pause = match (failure.error.is_permanent(), failure.is_slow) {
+            (true, true) => RECONNECT.max,
+            (true, false) => AFTER_REJECTION.min(self.opener().limits.suspicion / 2),
+            (false, _) => RECONNECT.delay(failure.in_a_row - 1, 1.0),
         };
-        let stream = tokio::time::timeout(limit, self.dialer.dial(&server.address)).await.map_err(late)??;
-        let (id, observer, clock) = (self.id, Arc::clone(&self.observer), Arc::clone(&self.clock));
-        let hear = move |push: PushInfo| match push.kind {
-            PushKind::Disconnection => observer.closed(id),
-            _ => observer.pushed(id, &push),
-        };
-        let Dialer { target, group, .. } = &self.dialer;
-        let replicas =
-            Replicas::new(target, group.clone(), server, self.limits.suspicion, Arc::clone(&clock));
-        Ok(Pump::new(Connection::new(clock, replicas), stream, self.limits.stall, hear))
+        (failure.at + pause).since(self.opener().clock.now())
     }
 
     /// Gives this connection up, unless there is a newer one.
-    pub(crate) async fn close(&self, generation: u64, reason: &str) {
-        let mut state = self.state.lock().await;
-        if self.generation() == generation && state.open.is_some() {
-            tracing::debug!(node = %self.address, reason, "connection closed");
-            state.open = None;
-            self.observer.closed(self.id);
+    pub(crate) fn close(&self, generation: u64, reason: &str) {
+        if self.slot.close(generation) {
+            tracing::debug!(node = %self.opener().address, reason, "connection closed");
         }
     }
 }

@@ -3,12 +3,16 @@
 mod connection;
 mod dialer;
 mod link;
+mod opener;
 mod pump;
 mod resp;
 mod sight;
 
 pub(crate) use connection::Connection;
 pub(crate) use dialer::Dialer;
-pub(crate) use link::{Fault, Limits, Link, Observer};
+pub(crate) use link::Link;
+pub(crate) use opener::{Limits, Observer};
 pub(crate) use pump::Pump;
 pub(crate) use sight::Sight;
+
+pub(crate) use crate::backend::redis_error::Fault;

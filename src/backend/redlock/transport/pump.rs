@@ -169,6 +169,7 @@ impl Pump {
                 Poll::Pending => break Ok(()),
             }
         };
+        self.connection.note_heard();
         let mut rest = &self.reading[..];
         loop {
             match resp::parse(&mut rest) {

@@ -5,21 +5,7 @@ use redis::ErrorKind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
-use crate::lease::clock::{Clock, until};
-
-/// Tokio's clock, which is virtual in a paused runtime.
-#[derive(Debug)]
-struct RuntimeClock(tokio::time::Instant);
-
-impl Clock for RuntimeClock {
-    fn now(&self) -> Timestamp {
-        Timestamp::ORIGIN + self.0.elapsed()
-    }
-
-    fn unix_micros(&self) -> u64 {
-        self.now().as_micros()
-    }
-}
+use crate::lease::clock::{Clock, RuntimeClock, until};
 
 /// The other end of a connection, and what was heard on it.
 fn connected(stall: Duration) -> (Connection, DuplexStream, Arc<Mutex<Vec<PushKind>>>) {
@@ -29,9 +15,8 @@ fn connected(stall: Duration) -> (Connection, DuplexStream, Arc<Mutex<Vec<PushKi
         let heard = Arc::clone(&heard);
         move |push: PushInfo| heard.lock().unwrap().push(push.kind)
     };
-    #[expect(clippy::disallowed_methods, reason = "virtual time")]
-    let clock = Arc::new(RuntimeClock(tokio::time::Instant::now()));
-    let connection = Connection::new(clock.clone(), None);
+    let clock = RuntimeClock::start();
+    let connection = Connection::new(clock.clone(), Default::default(), None);
     tokio::spawn(host(Pump::new(connection.clone(), Box::new(ours), stall, hear), clock));
     (connection, theirs, heard)
 }
@@ -137,7 +122,8 @@ async fn a_node_that_goes_on_answers_those_who_have_not_waited_for_long() {
 #[tokio::test(start_paused = true)]
 async fn the_host_gets_one_reply_for_each_of_its_commands_in_their_order() {
     let ((ours, mut node), second) = (duplex(64), Duration::from_secs(1));
-    let connection = Connection::new(Arc::<crate::lease::clock::SystemClock>::default(), None);
+    let connection =
+        Connection::new(Arc::<crate::lease::clock::SystemClock>::default(), Default::default(), None);
     let mut pump = Pump::new(connection.clone(), Box::new(ours), second, |_| {});
     let context = &mut Context::from_waker(std::task::Waker::noop());
     pump.send(b"a", 1, Timestamp::ORIGIN);

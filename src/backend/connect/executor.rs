@@ -1,0 +1,102 @@
+//! Chooses the Tokio runtime that serves a client's connections.
+//!
+//! While one runtime uses a client, it serves them itself, which saves two thread switches per request. Once a
+//! second one does, they move to a background thread, so that a blocked runtime cannot stop the others.
+
+use std::sync::OnceLock;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::runtime::{Builder, Handle};
+use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::sync::Mutex;
+
+#[derive(Debug, Default)]
+pub(crate) struct Executor {
+    /// The only runtime so far, apart from those that have shut down.
+    user: Mutex<Option<Handle>>,
+    background: OnceLock<Handle>,
+}
+
+impl Executor {
+    /// Whether connections belong on the background thread. The caller's runtime counts as a user.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.background().is_some()
+    }
+
+    /// Whether the caller runs on that thread.
+    #[cfg(feature = "postgres-no-provider")]
+    pub(crate) fn is_background(&self) -> bool {
+        self.background.get().is_some_and(|background| background.id() == Handle::current().id())
+    }
+
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.background().cloned().unwrap_or_else(Handle::current).spawn(work)
+    }
+
+    /// For work that other callers may wait for. It ends when the result is dropped.
+    pub(crate) fn run<T: Send + 'static>(&self, work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
+        let Some(background) = self.background() else { return work };
+        let task = AbortOnDropHandle::new(background.spawn(work));
+        // That runtime never shuts down, so only a panic ends the task early.
+        task.map(|output| output.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())))
+            .boxed()
+    }
+
+    fn background(&self) -> Option<&Handle> {
+        if self.background.get().is_none() {
+            let (current, mut user) = (Handle::try_current().ok()?, self.user.lock());
+            match &*user {
+                Some(user) if user.id() == current.id() => {}
+                Some(user) if !has_shut_down(user) => _ = self.background.set(thread()?),
+                _ => *user = Some(current),
+            }
+        }
+        self.background.get()
+    }
+}
+
+/// Such a runtime cancels a new task at once.
+fn has_shut_down(runtime: &Handle) -> bool {
+    matches!(runtime.spawn(async {}).now_or_never(), Some(Err(_)))
+}
+
+/// The runtime of the process's one background thread.
+fn thread() -> Option<Handle> {
+    static RUNTIME: OnceLock<Option<Handle>> = OnceLock::new();
+    let start = || {
+        let (started, handle) = std::sync::mpsc::channel();
+        std::thread::Builder::new().name("redfence-io".to_owned()).spawn(move || {
+            match Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => {
+                    let _ = started.send(Ok(runtime.handle().clone()));
+                    runtime.block_on(std::future::pending())
+                }
+                Err(error) => _ = started.send(Err(error)),
+            }
+        })?;
+        handle.recv().map_err(std::io::Error::other)?
+    };
+    let warn = |error| tracing::warn!(%error, "cannot start a thread for connections that runtimes share");
+    RUNTIME.get_or_init(|| start().map_err(warn).ok()).clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_runtimes_that_exist_together_share_a_client() {
+        let (executor, runtime) = (Executor::default(), || Builder::new_current_thread().build().unwrap());
+        let is_shared = async || executor.is_shared();
+        assert!(!runtime().block_on(is_shared()));
+        let kept = runtime();
+        assert!(!kept.block_on(is_shared()));
+        assert!(runtime().block_on(is_shared()) && kept.block_on(is_shared()));
+    }
+}

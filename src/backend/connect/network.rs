@@ -1,0 +1,80 @@
+//! The steps of opening a connection: the name lookup, TCP, TLS and the credentials.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{TryFutureExt, select_ok};
+use redis::io::tcp::socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+
+use super::executor::Executor;
+use super::resolver::{Addresses, Peer, Resolver};
+use super::setup::{Setup, Step};
+use crate::credentials::{Credentials, CredentialsProvider};
+use crate::lease::clock::Clock;
+
+/// What the connections to one node, member or store share.
+#[derive(Debug)]
+pub(crate) struct Network {
+    pub(crate) setup: Setup,
+    /// That of the whole client.
+    pub(crate) executor: Arc<Executor>,
+    pub(crate) clock: Arc<dyn Clock>,
+    resolver: Resolver,
+}
+
+impl Network {
+    pub(crate) fn new(
+        request_timeout: Duration,
+        executor: Arc<Executor>,
+        clock: Arc<dyn Clock>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            setup: Setup::new(request_timeout, Arc::clone(&clock)),
+            executor,
+            clock,
+            resolver: Resolver::default(),
+        })
+    }
+
+    pub(crate) async fn resolve(&self, host: &str, port: u16) -> io::Result<Addresses> {
+        self.setup.step(Step::Lookup, host, self.resolver.resolve(host, port, &self.clock)).await
+    }
+
+    /// The first of the host's addresses that answers.
+    pub(crate) async fn tcp(&self, host: &str, port: u16) -> io::Result<(TcpStream, Peer)> {
+        let addresses = self.resolve(host, port).await?;
+        let connect = |address| Box::pin(TcpStream::connect(address).map_ok(move |stream| (stream, address)));
+        let ((stream, address), _) = select_ok(addresses.all.clone().into_iter().map(connect)).await?;
+        stream.set_nodelay(true)?;
+        // Probes detect a connection that a firewall has dropped, and keep it from dropping an idle one.
+        let keepalive = TcpKeepalive::new().with_time(Duration::from_secs(15));
+        #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple", windows))]
+        let keepalive = keepalive.with_interval(Duration::from_secs(5));
+        SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+        Ok((stream, addresses.peer(address)))
+    }
+
+    #[cfg(feature = "tls-no-provider")]
+    pub(crate) async fn tls(
+        &self,
+        (host, port): (&str, u16),
+        stream: TcpStream,
+        config: rustls::ClientConfig,
+    ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+        let name = rustls::pki_types::ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let handshake = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream);
+        self.setup.step(Step::Tls, &format!("{host}:{port}"), Box::pin(handshake)).await
+    }
+
+    /// The error is a complete message.
+    pub(crate) async fn credentials(
+        &self,
+        provider: &dyn CredentialsProvider,
+        address: &str,
+    ) -> Result<Credentials, String> {
+        let credentials = self.setup.step(Step::Credentials, address, provider.credentials(address)).await;
+        credentials.map_err(|error| format!("cannot get credentials: {error}"))
+    }
+}

@@ -1,0 +1,39 @@
+//! Repeats a request that has met a dead connection.
+
+use std::pin::pin;
+use std::time::Duration;
+
+/// A connection that has been unused for this long may have died without notice.
+pub(crate) const IDLE: Duration = Duration::from_secs(1);
+
+/// Sends `first`, and then `second` if the connection breaks or is silent for `suspicion`. Both may take effect.
+/// Also returns whether `second` was started.
+pub(crate) async fn repeat_once<T, E>(
+    first: impl Future<Output = Result<T, E>>,
+    suspicion: Option<Duration>,
+    is_broken: impl Fn(&E) -> bool,
+    second: impl Future<Output = Result<T, E>>,
+) -> (Result<T, E>, bool) {
+    let (mut first, mut second) = (pin!(first), pin!(second));
+    let early = match suspicion {
+        Some(suspicion) => tokio::time::timeout(suspicion, &mut first).await,
+        None => Ok((&mut first).await),
+    };
+    let answer = match early {
+        Ok(Err(error)) if is_broken(&error) => second.await,
+        Ok(answer) => return (answer, false),
+        // The server may only be slow, so the first request continues.
+        Err(_) => tokio::select! {
+            biased;
+            answer = &mut first => match answer {
+                Err(error) if is_broken(&error) => second.await,
+                answer => answer,
+            },
+            answer = &mut second => match answer {
+                Err(_) => first.await,
+                answer => answer,
+            },
+        },
+    };
+    (answer, true)
+}

@@ -1,0 +1,196 @@
+//! The steps of connecting that can be slow although the server is healthy.
+//!
+//! Each has its own time limit, and does not count towards the limits of those who wait for the connection.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::pin::pin;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
+
+use crate::lease::clock::Clock;
+use crate::proto::Timestamp;
+use crate::sync::Mutex;
+
+/// The least limit for each step, and for the rest of one attempt to connect.
+pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The most that steps add to a wait.
+const MAX_EXTENSION: Duration = Duration::from_secs(30);
+
+/// A step that is shorter than this explains no timeout.
+const SLOW: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Step {
+    Lookup,
+    Tls,
+    Credentials,
+}
+
+/// A step, and its host or address.
+type Task = (Step, String);
+
+#[derive(Debug)]
+pub(crate) struct Setup {
+    pub(crate) limit: Duration,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Oldest first, with their starts.
+    running: Vec<(Task, Timestamp)>,
+    /// These extend no wait. They timed out last time, or they are handshakes with a server that is known to be
+    /// quick, and that is therefore down if it takes long.
+    suspect: BTreeSet<Task>,
+    /// For how long any other step has been running, as of `counted`.
+    extension: Duration,
+    counted: Option<Timestamp>,
+}
+
+impl State {
+    fn extends(&self) -> bool {
+        self.running.iter().any(|(task, _)| !self.suspect.contains(task))
+    }
+}
+
+struct Running<'a>(&'a Setup, (Task, Timestamp));
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.counted();
+        if let Some(index) = state.running.iter().position(|entry| *entry == self.1) {
+            state.running.remove(index);
+        }
+    }
+}
+
+impl Setup {
+    /// `request_timeout` raises the limit of a step.
+    pub(super) fn new(request_timeout: Duration, clock: Arc<dyn Clock>) -> Self {
+        Self { limit: request_timeout.max(SETUP_TIMEOUT), clock, state: Mutex::default() }
+    }
+
+    /// The state, with its extension up to date. Every change must go through this.
+    fn counted(&self) -> MutexGuard<'_, State> {
+        let (mut state, now) = (self.state.lock(), self.clock.now());
+        if let Some(since) = state.counted.replace(now).filter(|_| state.extends()) {
+            state.extension += now.since(since);
+        }
+        state
+    }
+
+    pub(crate) async fn step<T>(
+        &self,
+        step: Step,
+        subject: &str,
+        work: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let (task, started) = ((step, subject.to_owned()), self.clock.now());
+        let running = Running(self, (task.clone(), started));
+        self.counted().running.push(running.1.clone());
+        let result = timeout(self.limit, work).await;
+        match result.is_err() || step == Step::Tls && self.clock.now().since(started) < SLOW {
+            true => self.counted().suspect.insert(task.clone()),
+            false => self.counted().suspect.remove(&task),
+        };
+        let late = || format!("{} took over {:?}", describe(&task), self.limit);
+        result.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, late())))
+    }
+
+    /// A timeout that stands still during the steps.
+    pub(crate) async fn timeout<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Elapsed> {
+        let extension = || self.counted().extension;
+        let (mut work, before, mut waited, mut left) = (pin!(work), extension(), Duration::ZERO, limit);
+        loop {
+            let span = left.max(limit / 8);
+            let result = timeout(span, &mut work).await;
+            waited = waited.saturating_add(span);
+            left = limit.saturating_add(MAX_EXTENSION.min(extension() - before)).saturating_sub(waited);
+            if result.is_ok() || left.is_zero() {
+                return result;
+            }
+        }
+    }
+
+    /// Whether such a timeout stands still now.
+    pub(crate) fn extends(&self) -> bool {
+        self.state.lock().extends()
+    }
+
+    pub(super) fn is_running(&self, step: Step) -> bool {
+        self.state.lock().running.iter().any(|((running, _), _)| *running == step)
+    }
+
+    /// Names the step that is slow, if there is one.
+    pub(crate) fn slow_step(&self) -> Option<String> {
+        let state = self.state.lock();
+        let (task, _) = state.running.first().filter(|(_, since)| self.clock.now().since(*since) >= SLOW)?;
+        Some(format!("{} has not finished", describe(task)))
+    }
+
+    /// Completes the message of a timeout with it.
+    pub(crate) fn explain(&self, timeout: String) -> String {
+        self.slow_step().map(|step| format!("{timeout}: {step}")).unwrap_or(timeout)
+    }
+}
+
+fn describe((step, subject): &Task) -> String {
+    match step {
+        Step::Lookup => format!("the name lookup of {subject}"),
+        Step::Tls => format!("the TLS handshake with {subject}"),
+        Step::Credentials => format!("the credentials provider's call for {subject}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::lease::clock::RuntimeClock;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// A step within a timeout of one second.
+    async fn take(setup: &Setup, step: Step, seconds: u32) -> Result<io::Result<()>, Elapsed> {
+        setup.timeout(SECOND, setup.step(step, "host", tokio::time::sleep(SECOND * seconds).map(Ok))).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_extends_a_wait_until_it_has_timed_out() {
+        let setup = Setup::new(SECOND, RuntimeClock::start());
+        take(&setup, Step::Lookup, 5).await.unwrap().unwrap();
+        let error = take(&setup, Step::Lookup, 60).await.unwrap().unwrap_err();
+        assert_eq!(error.to_string(), "the name lookup of host took over 10s");
+        take(&setup, Step::Lookup, 5).await.unwrap_err();
+        take(&setup, Step::Lookup, 0).await.unwrap().unwrap();
+        take(&setup, Step::Lookup, 5).await.unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_whose_handshake_was_quick_is_not_waited_for() {
+        let setup = Setup::new(SECOND, RuntimeClock::start());
+        for seconds in [5, 5, 0] {
+            take(&setup, Step::Tls, seconds).await.unwrap().unwrap();
+        }
+        take(&setup, Step::Tls, 5).await.unwrap_err();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn endless_steps_extend_a_wait_by_a_bounded_time() {
+        let setup = Setup::new(SECOND, RuntimeClock::start());
+        let endless = async { while take(&setup, Step::Lookup, 5).await.is_ok() {} };
+        setup.timeout(SECOND, endless).await.unwrap_err();
+        assert_eq!(setup.clock.now().since(Timestamp::ORIGIN), SECOND + MAX_EXTENSION);
+    }
+}

@@ -1,0 +1,303 @@
+//! One connection that callers share. It is opened on demand, by a task that no caller can cancel.
+//!
+//! An attempt that outlasts the slot's patience fails for those who wait, but continues. Meanwhile callers start
+//! short attempts beside it, because its packets may have been lost for good.
+
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
+
+use super::network::Network;
+use super::retry::{IDLE, repeat_once};
+use super::setup::Step;
+use crate::proto::Timestamp;
+use crate::sync::Mutex;
+
+/// Opens connections of one kind.
+pub(crate) trait Dial: Send + Sync + 'static {
+    type Connection: Send + Sync;
+    type Error: Clone + Send + Sync;
+
+    fn dial(&self) -> BoxFuture<'_, Result<Self::Connection, Self::Error>>;
+
+    /// Whether new requests may use it.
+    fn is_usable(&self, open: &Open<Self::Connection>) -> bool;
+
+    /// The error for an attempt that has not finished.
+    fn timed_out(&self, message: String) -> Self::Error;
+
+    /// Called before any caller receives the connection.
+    fn opened(&self, _open: &Open<Self::Connection>) {}
+
+    fn failed(&self, _error: &Self::Error, _previous: Option<&Self::Error>) {}
+}
+
+pub(crate) struct Open<T> {
+    connection: T,
+    /// Greater than that of every earlier connection of the slot.
+    pub(crate) generation: u64,
+    pub(crate) since: Timestamp,
+    /// When it last answered, in microseconds.
+    answered: AtomicU64,
+}
+
+impl<T> Deref for Open<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.connection
+    }
+}
+
+impl<T> Open<T> {
+    pub(crate) fn note_answer(&self, now: Timestamp) {
+        self.answered.store(now.as_micros(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_idle(&self, now: Timestamp) -> bool {
+        now.since(Timestamp::from_micros(self.answered.load(Ordering::Relaxed))) >= IDLE
+    }
+}
+
+/// Why the latest attempt has produced no connection.
+#[derive(Clone)]
+pub(crate) struct Failure<E> {
+    pub(crate) error: E,
+    pub(crate) at: Timestamp,
+    pub(crate) in_a_row: u32,
+    /// The attempt outlasted the patience.
+    pub(crate) is_slow: bool,
+    /// It had no result yet.
+    pub(crate) is_timeout: bool,
+}
+
+type Opened<D> = Arc<Open<<D as Dial>::Connection>>;
+type Outcome<D> = Result<Opened<D>, Failure<<D as Dial>::Error>>;
+
+pub(crate) struct Slot<D: Dial> {
+    pub(crate) dialer: Arc<D>,
+    pub(crate) network: Arc<Network>,
+    patience: Duration,
+    state: Mutex<State<D>>,
+    /// Wakes in the order of waiting, as a repeatable simulation needs.
+    news: Notify,
+}
+
+struct State<D: Dial> {
+    latest: Option<Outcome<D>>,
+    /// Counts the outcomes.
+    outcomes: u64,
+    /// The attempt that callers wait for, and the one that has outlasted the patience.
+    awaited: Option<Attempt>,
+    slow: Option<Attempt>,
+    attempts: u64,
+    /// Whether the connection and the attempts are on the background thread.
+    is_shared: bool,
+}
+
+struct Attempt {
+    number: u64,
+    /// Dropping it ends the task.
+    _wanted: oneshot::Receiver<()>,
+}
+
+impl<D: Dial> Slot<D> {
+    pub(crate) fn new(dialer: D, network: Arc<Network>, patience: Duration) -> Arc<Self> {
+        let state =
+            State { latest: None, outcomes: 0, awaited: None, slow: None, attempts: 0, is_shared: false };
+        let (dialer, state) = (Arc::new(dialer), Mutex::new(state));
+        Arc::new(Self { dialer, network, patience, state, news: Notify::new() })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State<D>> {
+        let (is_shared, mut state) = (self.network.executor.is_shared(), self.state.lock());
+        if is_shared && !std::mem::replace(&mut state.is_shared, true) {
+            (state.latest, state.awaited, state.slow) = (None, None, None);
+            self.news.notify_waiters();
+        }
+        state
+    }
+
+    /// The connection, if one is open and usable.
+    pub(crate) fn current(&self) -> Option<Opened<D>> {
+        self.state().latest.as_ref()?.as_ref().ok().filter(|open| self.dialer.is_usable(open)).cloned()
+    }
+
+    pub(crate) fn failure(&self) -> Option<Failure<D::Error>> {
+        self.state().latest.as_ref()?.as_ref().err().cloned()
+    }
+
+    /// Gives this connection up, unless it has been replaced. Returns whether it did.
+    pub(crate) fn close(&self, generation: u64) -> bool {
+        let is_it = |latest: &mut Outcome<D>| latest.as_ref().is_ok_and(|open| open.generation == generation);
+        self.state.lock().latest.take_if(is_it).is_some()
+    }
+
+    /// The connection, or the outcome of one attempt. It takes at most the patience.
+    pub(crate) async fn attempt(self: &Arc<Self>) -> Outcome<D> {
+        let seen = self.state().outcomes;
+        loop {
+            let news = self.news.notified();
+            let task = {
+                let mut state = self.state();
+                match &state.latest {
+                    // A new connection serves those who have waited for it, even if it takes no others.
+                    Some(outcome) if state.outcomes != seen => return outcome.clone(),
+                    Some(Ok(open)) if self.dialer.is_usable(open) => return Ok(Arc::clone(open)),
+                    Some(Ok(_)) => state.latest = None,
+                    _ => {}
+                }
+                state.awaited.is_none().then(|| self.start(&mut state))
+            };
+            if let Some(task) = task {
+                self.network.executor.spawn(task);
+                // A runtime that is shutting down drops the task at once.
+                tokio::task::coop::consume_budget().await;
+            }
+            news.await;
+        }
+    }
+
+    /// Waits for a connection or a refusal for `limit`, not counting the steps that have their own.
+    pub(crate) fn connect(self: &Arc<Self>, limit: Duration) -> BoxFuture<'_, Result<Opened<D>, D::Error>> {
+        let attempts = async {
+            loop {
+                match self.attempt().await {
+                    Err(failure) if failure.is_timeout => {}
+                    outcome => return outcome.map_err(|failure| failure.error),
+                }
+            }
+        };
+        Box::pin(async move {
+            self.network.setup.timeout(limit, attempts).await.map_err(|_| self.timed_out(limit))?
+        })
+    }
+
+    /// Sends a request, and repeats it on a new connection if a reused one `is_broken`, or has been idle and is
+    /// silent for `suspicion`. The caller bounds the wait.
+    pub(crate) async fn request<T, F: Future<Output = Result<T, D::Error>>>(
+        self: &Arc<Self>,
+        suspicion: Option<Duration>,
+        is_broken: impl Fn(&D::Error) -> bool,
+        request: impl Fn(Opened<D>) -> F,
+    ) -> Result<T, D::Error> {
+        let (clock, request) = (&self.network.clock, &request);
+        let send = |open: Opened<D>| async move {
+            request(Arc::clone(&open)).await.inspect(|_| open.note_answer(clock.now()))
+        };
+        let anew = Box::pin(async { send(self.connect(self.limit()).await?).await });
+        let Some(open) = self.current() else { return anew.await };
+        let (generation, suspicion) = (open.generation, suspicion.filter(|_| open.is_idle(clock.now())));
+        let second = async {
+            self.close(generation);
+            anew.await
+        };
+        repeat_once(Box::pin(send(open)), suspicion, is_broken, second).await.0
+    }
+
+    /// The error for a caller that has waited for `limit`.
+    pub(crate) fn timed_out(&self, limit: Duration) -> D::Error {
+        self.dialer.timed_out(self.network.setup.explain(format!("no connection within {limit:?}")))
+    }
+
+    fn limit(&self) -> Duration {
+        self.patience.max(self.network.setup.limit)
+    }
+
+    fn start(self: &Arc<Self>, state: &mut State<D>) -> BoxFuture<'static, ()> {
+        state.attempts += 1;
+        let (number, (mut wanted, _wanted)) = (state.attempts, oneshot::channel());
+        state.awaited = Some(Attempt { number, _wanted });
+        // A provider may charge for each call, and a second one would be no quicker.
+        let dials = state.slow.is_none() || !self.network.setup.is_running(Step::Credentials);
+        let task = Task { slot: Arc::downgrade(self), number };
+        let (dialer, network) = (Arc::clone(&self.dialer), Arc::clone(&self.network));
+        let (patience, limit) = (self.patience, self.limit());
+        let attempt = async move {
+            let mut dialing = if dials { dialer.dial() } else { Box::pin(std::future::pending()) };
+            let result = timeout(patience, &mut dialing).await.ok();
+            if task.report(result, dials)
+                && let Ok(result) = network.setup.timeout(limit, dialing).await
+            {
+                task.report(Some(result), false);
+            }
+        };
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = wanted.closed() => {}
+                () = attempt => {}
+            }
+        })
+    }
+}
+
+/// An attempt's link to its slot, which it does not keep alive.
+struct Task<D: Dial> {
+    slot: Weak<Slot<D>>,
+    number: u64,
+}
+
+impl<D: Dial> Task<D> {
+    /// Removes the attempt from the slot, and tells whether it was the slow one.
+    fn leave(&self, state: &mut State<D>) -> Option<(Attempt, bool)> {
+        let take = |place: &mut Option<Attempt>| place.take_if(|attempt| attempt.number == self.number);
+        take(&mut state.awaited).zip(Some(false)).or_else(|| take(&mut state.slow).zip(Some(true)))
+    }
+
+    /// Publishes a result, or the lack of one. Returns whether the attempt continues.
+    fn report(&self, result: Option<Result<D::Connection, D::Error>>, may_continue: bool) -> bool {
+        let Some(slot) = self.slot.upgrade() else { return false };
+        let (now, is_timeout, mut state) = (slot.network.clock.now(), result.is_none(), slot.state());
+        let Some((attempt, was_slow)) = self.leave(&mut state) else { return false };
+        state.outcomes += 1;
+        let previous = state.latest.take().and_then(Result::err);
+        state.latest = Some(match result.unwrap_or_else(|| Err(slot.timed_out(slot.patience))) {
+            Ok(connection) => {
+                let open = Open {
+                    connection,
+                    generation: state.outcomes,
+                    since: now,
+                    answered: now.as_micros().into(),
+                };
+                slot.dialer.opened(&open);
+                (state.awaited, state.slow) = (None, None);
+                Ok(Arc::new(open))
+            }
+            Err(error) => {
+                slot.dialer.failed(&error, previous.as_ref().map(|previous| &previous.error));
+                let in_a_row = previous.map_or(1, |previous| previous.in_a_row.saturating_add(1));
+                Err(Failure { error, at: now, in_a_row, is_slow: was_slow || is_timeout, is_timeout })
+            }
+        });
+        let continues = may_continue && is_timeout && state.slow.is_none();
+        if continues {
+            state.slow = Some(attempt);
+        }
+        slot.news.notify_waiters();
+        continues
+    }
+}
+
+/// A task also ends with its runtime, or by a panic in a provider or a connector.
+impl<D: Dial> Drop for Task<D> {
+    fn drop(&mut self) {
+        let Some(slot) = self.slot.upgrade() else { return };
+        if std::thread::panicking() {
+            self.report(
+                Some(Err(slot.dialer.timed_out("a panic ended the attempt to connect".to_owned()))),
+                false,
+            );
+        } else if self.leave(&mut slot.state.lock()).is_some() {
+            slot.news.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

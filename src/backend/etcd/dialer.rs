@@ -1,0 +1,158 @@
+//! Reads the URL of one member, and opens connections to it with the current credentials and certificates.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_client::{Channel, Client, ConnectOptions, Error};
+use futures_util::future::BoxFuture;
+use hyper_util::rt::TokioIo;
+use tonic::transport::{Endpoint, Uri};
+
+use super::errors::{CLOSED, Trouble};
+use crate::backend::config::BackendConfig;
+use crate::backend::connect::{Dial, Network, Open, Peer};
+use crate::backend::connector::ByteStream;
+use crate::backend::queue::endpoint::{Form, split};
+use crate::backend::tls::{self, Verify};
+use crate::credentials::{Credentials, CredentialsProvider};
+use crate::lease::error::ConfigError;
+use crate::lease::report::NodeError;
+
+const FORM: Form = Form {
+    backend: "etcd",
+    expected: "http://[user:password@]host:port, or https://..; write a comma in a password as %2C",
+};
+
+/// Pings on connections that wait for something. Members close a connection that pings more often
+/// than every 5 s.
+const PING: Duration = Duration::from_secs(10);
+
+pub(super) struct Dialer {
+    /// The URL without credentials.
+    pub(super) address: String,
+    /// `host:port`.
+    server: String,
+    pub(super) network: Arc<Network>,
+    /// For the reply to a ping, and until a second attempt to connect begins.
+    pub(super) patience: Duration,
+    /// The user in the URL.
+    user: Option<String>,
+    credentials: Option<Arc<dyn CredentialsProvider>>,
+    tls: Option<tls::Client>,
+}
+
+pub(super) struct Connection {
+    pub(super) client: Client,
+    peer: Peer,
+}
+
+impl Dialer {
+    pub(super) fn new(
+        place: usize,
+        url: &str,
+        config: &BackendConfig,
+        network: Arc<Network>,
+    ) -> Result<Self, ConfigError> {
+        let url = url.trim();
+        let (scheme, rest) = match url.split_once("://") {
+            Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
+            Some(_) => return Err(FORM.bad(place, "not http:// or https://")),
+            None => return Err(FORM.bad(place, "no scheme")),
+        };
+        let (user, rest) = match rest.rsplit_once('@') {
+            Some((user, rest)) => (Some(user), rest),
+            None => (None, rest),
+        };
+        let server = FORM.host_and_port(place, rest.strip_suffix('/').unwrap_or(rest), None)?;
+        let address = format!("{scheme}://{server}");
+        let (user, password) = match user.and_then(|user| user.split_once(':')) {
+            Some((name, password)) => (Some(decoded(name)), Some(Credentials::new(decoded(password)))),
+            None => (user.map(decoded), None),
+        };
+        let credentials = config.credentials.clone().or_else(|| Some(Arc::new(password?)));
+        if user.is_some() && credentials.is_none() {
+            return Err(FORM.bad(place, "no password"));
+        }
+        let tls = match scheme {
+            "https" => Some(tls::Client::new(&config.tls).map_err(|reason| FORM.bad(place, &reason))?),
+            _ if config.tls.is_given() => {
+                return Err(FORM.bad(place, "TLS certificates are given, so it must be https://"));
+            }
+            _ => None,
+        };
+        let patience = config.node_timeout.clamp(Duration::from_millis(200), PING);
+        Ok(Self { address, server, network, patience, user, credentials, tls })
+    }
+
+    /// Whether connecting involves a name lookup or TLS.
+    pub(super) fn has_slow_steps(&self) -> bool {
+        self.tls.is_some() || self.server.parse::<std::net::SocketAddr>().is_err()
+    }
+
+    async fn stream(&self) -> io::Result<(Box<dyn ByteStream>, Peer)> {
+        let (host, port) = split(&self.server);
+        let (stream, peer) = self.network.tcp(host, port).await?;
+        let Some(tls) = &self.tls else { return Ok((Box::new(stream), peer)) };
+        let mut config = tls.config(Verify::Host).await;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Ok((Box::new(self.network.tls((host, port), stream, config).await?), peer))
+    }
+
+    async fn open(&self) -> Result<Connection, Error> {
+        let (stream, peer) = self.stream().await?;
+        // The channel must not reconnect by itself.
+        let mut stream = Some(TokioIo::new(stream));
+        let once = tower::service_fn(move |_: Uri| std::future::ready(stream.take().ok_or(CLOSED)));
+        // With https here, a build of tonic that has TLS would add a second layer.
+        let endpoint = Endpoint::from_static("http://etcd").origin(self.address.parse()?);
+        let endpoint = endpoint
+            .http2_keep_alive_interval(PING)
+            .keep_alive_timeout(self.patience)
+            .keep_alive_while_idle(true);
+        let channel = Channel::Tonic(endpoint.connect_with_connector(once).await?);
+        let mut options = ConnectOptions::new();
+        if let Some(provider) = &self.credentials {
+            let credentials =
+                self.network.credentials(&**provider, &self.server).await.map_err(Error::Internal)?;
+            // etcd has no default user, and reports an authentication failure for an empty name.
+            let user = credentials.user().or(self.user.as_deref()).unwrap_or_default();
+            options = options.with_user(user, credentials.password()).with_auto_token_refresh(true);
+        }
+        Ok(Connection { client: Client::from_channel(channel, Some(options)).await?, peer })
+    }
+}
+
+impl Dial for Dialer {
+    type Connection = Connection;
+    type Error = Trouble;
+
+    fn dial(&self) -> BoxFuture<'_, Result<Connection, Trouble>> {
+        Box::pin(async move { self.open().await.map_err(|error| Trouble::of(&error)) })
+    }
+
+    fn is_usable(&self, open: &Open<Connection>) -> bool {
+        !open.peer.has_moved()
+    }
+
+    fn timed_out(&self, message: String) -> Trouble {
+        Trouble::Local(NodeError::Unreachable(message))
+    }
+}
+
+/// The members of a cluster have the same users, so a member without a user takes the first one in the
+/// list. A password that was given for TLS is never sent without it.
+pub(super) fn share_user(members: &mut [Dialer]) {
+    let Some(named) = members.iter().find(|member| member.user.is_some()) else { return };
+    let (user, credentials, encrypted) = (named.user.clone(), named.credentials.clone(), named.tls.is_some());
+    for member in members {
+        if member.user.is_none() && (member.tls.is_some() || !encrypted) {
+            (member.user, member.credentials) = (user.clone(), credentials.clone());
+        }
+    }
+}
+
+/// Text that does not decode to UTF-8 was not meant to be percent-encoded.
+fn decoded(text: &str) -> String {
+    percent_encoding::percent_decode_str(text).decode_utf8().unwrap_or(text.into()).into_owned()
+}

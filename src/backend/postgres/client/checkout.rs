@@ -1,0 +1,73 @@
+//! Takes a connection from the pool, and keeps a caller's cancellation from costing it.
+
+use std::time::Duration;
+
+use deadpool::managed::{Object, PoolError};
+use futures_util::future::BoxFuture;
+use tokio::time::timeout;
+
+use super::ConnectError;
+use super::pool::{Connector, NotOpened, Pool};
+use crate::backend::connect::IDLE;
+
+/// An idle connection, or else a new one. With `suspicion`, one that has been unused for a while must first answer
+/// within that time, because a statement that is lost on it would have an unknown outcome. The caller bounds the wait.
+pub(crate) async fn checkout(
+    pool: &Pool,
+    suspicion: Option<Duration>,
+) -> Result<Object<Connector>, ConnectError> {
+    let network = &pool.manager().network;
+    loop {
+        let mut session = network.executor.run(Box::pin(get(pool.clone()))).await?;
+        let is_idle = network.clock.now().since(session.used) >= IDLE;
+        if let Some(suspicion) = suspicion.filter(|_| is_idle)
+            && !matches!(timeout(suspicion, session.client.check_connection()).await, Ok(Ok(())))
+        {
+            // The other idle connections are no younger.
+            drop(Object::take(session));
+            pool.retain(|_, _| false);
+            continue;
+        }
+        session.used = network.clock.now();
+        return Ok(session);
+    }
+}
+
+async fn get(pool: Pool) -> Result<Object<Connector>, ConnectError> {
+    loop {
+        match pool.get().await {
+            Ok(session) => return Ok(session),
+            Err(PoolError::Backend(NotOpened::Unneeded)) => {}
+            Err(PoolError::Backend(NotOpened::Failed(error))) => return Err(error),
+            Err(other) => return Err(ConnectError::transient(other.to_string())),
+        }
+    }
+}
+
+/// Closes a connection on drop, because a statement may still be running on it.
+pub(crate) struct InUse(pub(crate) Option<Object<Connector>>);
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        drop(self.0.take().map(Object::take));
+    }
+}
+
+/// Awaits `work`, which continues as a task if the caller stops waiting. A connection therefore
+/// survives a request that is cancelled.
+pub(crate) async fn to_the_end<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    struct Unfinished<T: Send + 'static>(Option<BoxFuture<'static, T>>);
+
+    impl<T: Send + 'static> Drop for Unfinished<T> {
+        fn drop(&mut self) {
+            if let (Some(work), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+                runtime.spawn(async move { drop(work.await) });
+            }
+        }
+    }
+
+    let mut unfinished = Unfinished(None);
+    let output = unfinished.0.insert(Box::pin(work)).await;
+    unfinished.0 = None;
+    output
+}

@@ -1,0 +1,134 @@
+//! Turns a node's streams into connections, and says when one must be replaced.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use redis::{PushInfo, PushKind};
+
+use super::connection::Connection;
+use super::dialer::Dialer;
+use super::pump::Pump;
+use crate::backend::connect::{Dial, Open};
+use crate::backend::topology::{Replicas, with_tls_hint};
+use crate::lease::clock::Clock;
+use crate::lease::report::NodeError;
+use crate::proto::NodeId;
+use crate::sync::Mutex;
+
+/// The minimum age at which a superseded connection is replaced. It limits the rate of reconnects.
+const REPLICA_RECONNECT: Duration = Duration::from_secs(1);
+
+/// The same where failovers are expected.
+const FAILOVER_RECONNECT: Duration = Duration::from_millis(100);
+
+/// Bounds on waiting for one node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// How long a request waits for a connection.
+    pub(crate) connect: Duration,
+    /// For one answer: after this the connection is taken for dead, and a new one is opened.
+    pub(crate) stall: Duration,
+    /// For the first answer after a pause: a connection may have died while nobody used it.
+    pub(crate) suspicion: Duration,
+}
+
+/// Learns what happens on the connections of a link.
+pub(crate) trait Observer: Send + Sync {
+    /// A connection is open. It works only while its pump is run.
+    fn opened(&self, node: NodeId, generation: u64, pump: Pump);
+
+    /// The node has published a message.
+    fn pushed(&self, node: NodeId, push: &PushInfo);
+
+    /// A connection has ended, and its subscriptions with it.
+    fn closed(&self, node: NodeId);
+}
+
+pub(super) struct Opener {
+    pub(super) id: NodeId,
+    /// Without credentials.
+    pub(super) address: String,
+    pub(super) dialer: Dialer,
+    pub(super) limits: Limits,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) observer: Arc<dyn Observer>,
+    /// When a step of setting up the connection last completed, in microseconds.
+    pub(super) advanced: AtomicU64,
+}
+
+/// Dropping it ends the connection, once its requests are answered.
+pub(super) struct Established {
+    pub(super) connection: Connection,
+    /// Until the observer takes it.
+    pump: Mutex<Option<Pump>>,
+    observer: (NodeId, Arc<dyn Observer>),
+}
+
+impl Drop for Established {
+    fn drop(&mut self) {
+        if self.pump.lock().is_none() && !self.connection.has_ended() {
+            self.connection.end();
+            self.observer.1.closed(self.observer.0);
+        }
+    }
+}
+
+impl Opener {
+    pub(super) fn advance(&self) {
+        self.advanced.store(self.clock.now().as_micros(), Ordering::Relaxed);
+    }
+}
+
+impl Dial for Opener {
+    type Connection = Established;
+    type Error = NodeError;
+
+    fn dial(&self) -> BoxFuture<'_, Result<Established, NodeError>> {
+        Box::pin(async move {
+            let Dialer { target, group, .. } = &self.dialer;
+            // Discovery may take longer than a node timeout, and its error says more than a timeout does.
+            let discovering = || group.iter().for_each(|_| self.advance());
+            discovering();
+            let server = self.dialer.locate().await?;
+            discovering();
+            let (stream, peer) = self.dialer.dial(&server.address).await?;
+            let (id, observer, clock) = (self.id, Arc::clone(&self.observer), Arc::clone(&self.clock));
+            let hear = move |push: PushInfo| match push.kind {
+                PushKind::Disconnection => observer.closed(id),
+                _ => observer.pushed(id, &push),
+            };
+            let replicas =
+                Replicas::new(target, group.clone(), server, self.limits.suspicion, Arc::clone(&clock));
+            let connection = Connection::new(clock, peer, replicas);
+            let pump = Mutex::new(Some(Pump::new(connection.clone(), stream, self.limits.stall, hear)));
+            Ok(Established { connection, pump, observer: (id, Arc::clone(&self.observer)) })
+        })
+    }
+
+    fn is_usable(&self, open: &Open<Established>) -> bool {
+        let Established { connection, .. } = &**open;
+        let age = if connection.replicas().is_some() { FAILOVER_RECONNECT } else { REPLICA_RECONNECT };
+        !connection.has_ended() && (!connection.is_superseded() || self.clock.now().since(open.since) < age)
+    }
+
+    fn timed_out(&self, message: String) -> NodeError {
+        NodeError::Unreachable(with_tls_hint(message))
+    }
+
+    fn opened(&self, open: &Open<Established>) {
+        self.advance();
+        if let Some(pump) = open.pump.lock().take() {
+            self.observer.opened(self.id, open.generation, pump);
+        }
+    }
+
+    fn failed(&self, error: &NodeError, previous: Option<&NodeError>) {
+        if error.is_permanent() && previous.is_none_or(|previous| previous.kind() != error.kind()) {
+            tracing::warn!(node = %self.address, %error, "cannot connect");
+        } else {
+            tracing::debug!(node = %self.address, %error, "cannot connect");
+        }
+    }
+}

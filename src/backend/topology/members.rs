@@ -1,0 +1,135 @@
+//! The connections on which a group's Sentinels and servers are asked for the primary.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use redis::{
+    AsyncConnectionConfig, Cmd, ConnectionAddr, FromRedisValue, RedisConnectionInfo, RedisError, Value,
+};
+
+use super::Target;
+use super::access::{Access, Connected, with_tls_hint};
+use crate::backend::connect::{Dial, Open, Slot};
+use crate::backend::redis_error::Fault;
+use crate::lease::Topology;
+use crate::lease::report::NodeError;
+use crate::sync::Mutex;
+
+pub(super) struct Connections {
+    target: Target,
+    access: Access,
+    slots: Mutex<HashMap<String, Arc<Slot<Dialer>>>>,
+}
+
+struct Dialer {
+    target: Target,
+    access: Access,
+    address: ConnectionAddr,
+}
+
+struct Member {
+    server: Connected,
+    /// A Sentinel's own ID, if it tells it.
+    id: String,
+}
+
+/// Closes a connection that has not answered, so that one that hangs is not used again.
+struct Unanswered<'a>(&'a Slot<Dialer>, Option<u64>);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.1.map(|generation| self.0.close(generation));
+    }
+}
+
+impl Connections {
+    pub(super) fn new(target: Target, access: Access) -> Self {
+        Self { target, access, slots: Mutex::default() }
+    }
+
+    /// Sends a command that changes nothing. Also returns the member's ID. The caller bounds the wait.
+    pub(super) async fn ask<T: FromRedisValue>(
+        &self,
+        address: &ConnectionAddr,
+        command: &Cmd,
+    ) -> Result<(String, T), Fault> {
+        let (id, value) = self.request(address, command).await?;
+        Ok((id, redis::from_redis_value(value).map_err(RedisError::from)?))
+    }
+
+    /// Closes the connections to all other members.
+    pub(super) fn retain(&self, is_kept: impl Fn(&ConnectionAddr) -> bool) {
+        self.slots.lock().retain(|_, slot| is_kept(&slot.dialer.address));
+    }
+
+    fn request<'a>(
+        &'a self,
+        address: &'a ConnectionAddr,
+        command: &'a Cmd,
+    ) -> BoxFuture<'a, Result<(String, Value), Fault>> {
+        let new = || {
+            let dialer =
+                Dialer { target: self.target.clone(), access: self.access.clone(), address: address.clone() };
+            Slot::new(dialer, Arc::clone(&self.access.network), self.access.patience)
+        };
+        let slot = Arc::clone(self.slots.lock().entry(address.to_string()).or_insert_with(new));
+        Box::pin(async move {
+            let slot = &slot;
+            let send = |member: Arc<Open<Member>>| async move {
+                let mut unanswered = Unanswered(slot, Some(member.generation));
+                let value = command.query_async(&mut member.server.connection.clone()).await?;
+                unanswered.1.take();
+                Ok((member.id.clone(), value))
+            };
+            // A refusal can be due to the credentials with which the connection was opened.
+            slot.request(Some(self.access.confirmation / 3), |_| true, send).await
+        })
+    }
+}
+
+impl Dialer {
+    fn is_sentinel(&self) -> bool {
+        self.target.topology == Topology::Sentinel
+            && self.target.seeds.iter().any(|seed| *seed.addr() == self.address)
+    }
+
+    async fn open(&self, login: RedisConnectionInfo) -> Result<Member, RedisError> {
+        let mut server =
+            self.access.connect(&self.target, &self.address, &login, AsyncConnectionConfig::new()).await?;
+        if !self.is_sentinel() {
+            return Ok(Member { server, id: String::new() });
+        }
+        match redis::cmd("SENTINEL").arg("MYID").query_async(&mut server.connection).await {
+            Err(error) if matches!(error.code(), None | Some("NOAUTH")) => Err(error),
+            // Redis 6.0 lacks MYID, and an ACL may deny it.
+            id => Ok(Member { server, id: id.unwrap_or_default() }),
+        }
+    }
+}
+
+impl Dial for Dialer {
+    type Connection = Member;
+    type Error = Fault;
+
+    fn dial(&self) -> BoxFuture<'_, Result<Member, Fault>> {
+        Box::pin(async move {
+            if self.is_sentinel() {
+                match self.open(self.target.sentinel_login.clone().unwrap_or_default()).await {
+                    // Sentinels often have the password of the servers that they monitor.
+                    Err(error) if error.code() == Some("NOAUTH") => {}
+                    member => return Ok(member?),
+                }
+            }
+            Ok(self.open(self.access.login(&self.target, &self.address).await?.set_db(0)).await?)
+        })
+    }
+
+    fn is_usable(&self, member: &Open<Member>) -> bool {
+        member.server.is_usable()
+    }
+
+    fn timed_out(&self, message: String) -> Fault {
+        NodeError::Unreachable(with_tls_hint(message)).into()
+    }
+}

@@ -1,0 +1,111 @@
+//! Opens the store's connections. Each asks for the current credentials and certificates.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::future::BoxFuture;
+use redis::{AsyncConnectionConfig, ProtocolVersion, PushInfo, PushKind};
+
+use super::durability::Settings;
+use crate::backend::connect::{Dial, Open};
+use crate::backend::failover::Primary;
+use crate::backend::redis_error::Fault;
+use crate::backend::topology::{Access, Connected, Group, Replicas, Server, Target, with_tls_hint};
+use crate::lease::report::NodeError;
+use crate::memory::Finding;
+use crate::memory::health::log_warnings;
+use crate::proto::replication::Wait;
+use crate::sync::Mutex;
+
+pub(super) struct Dialer {
+    pub(super) target: Target,
+    access: Access,
+    pub(super) group: Option<Arc<Group>>,
+    /// Without credentials.
+    pub(super) store: String,
+    pub(super) primary: Primary,
+    /// The warnings that were logged last.
+    warned: Mutex<Vec<Finding>>,
+}
+
+/// One connection, and what is known of its server.
+pub(super) struct Session {
+    pub(super) server: Connected,
+    pub(super) settings: Settings,
+    pub(super) primary_id: Option<String>,
+    pub(super) disconnected: Arc<AtomicBool>,
+    is_replica: bool,
+    /// Only where failovers are expected.
+    pub(super) replicas: Option<Replicas>,
+}
+
+impl Dialer {
+    pub(super) fn new(target: Target, prefix: &str, access: Access) -> Self {
+        let (store, group) =
+            (format!("redis at {}", target.address()), Group::new(&target, prefix, access.clone()));
+        Self { target, access, group, store, primary: Primary::default(), warned: Mutex::default() }
+    }
+
+    pub(super) fn findings(&self, settings: &Settings) -> Vec<Finding> {
+        settings.findings(self.target.wait != Wait::Replicas(0))
+    }
+
+    fn warn(&self, settings: &Settings) {
+        let (findings, mut warned) = (self.findings(settings), self.warned.lock());
+        if *warned != findings {
+            log_warnings(&self.store, &findings);
+            *warned = findings;
+        }
+    }
+}
+
+impl Dial for Dialer {
+    type Connection = Session;
+    type Error = Fault;
+
+    fn dial(&self) -> BoxFuture<'_, Result<Session, Fault>> {
+        Box::pin(async move {
+            let Self { target, access, group, .. } = self;
+            let primary = match group {
+                Some(group) => group.locate().await?,
+                None => Server::at(target.first().addr().clone()),
+            };
+            // RESP3: the end of a connection is told.
+            let login = access.login(target, &primary.address).await?.set_protocol(ProtocolVersion::RESP3);
+            let disconnected = Arc::new(AtomicBool::new(false));
+            let flag = Arc::clone(&disconnected);
+            let hear = move |push: PushInfo| {
+                flag.fetch_or(push.kind == PushKind::Disconnection, Ordering::AcqRel);
+                Ok::<(), std::convert::Infallible>(())
+            };
+            let config = AsyncConnectionConfig::new().set_push_sender(hear);
+            let server = access.connect(target, &primary.address, &login, config).await?;
+            let settings = Settings::read(server.connection.clone()).await?;
+            let primary_id = settings.primary_id().inspect(|id| self.primary.observe(id));
+            self.warn(&settings);
+            let clock = Arc::clone(&access.network.clock);
+            let replicas = Replicas::new(target, group.clone(), primary, access.confirmation, clock);
+            // The replicas are counted before the first write, while a failure still means that nothing was done.
+            if let Some(replicas) = &replicas {
+                replicas.follow(&mut server.connection.clone()).await?;
+            }
+            Ok(Session {
+                server,
+                is_replica: settings.is_replica(),
+                settings,
+                primary_id,
+                disconnected,
+                replicas,
+            })
+        })
+    }
+
+    /// A replica serves only those who waited for it, since the address may move to the primary at any time.
+    fn is_usable(&self, session: &Open<Session>) -> bool {
+        !session.is_replica && !session.disconnected.load(Ordering::Acquire) && session.server.is_usable()
+    }
+
+    fn timed_out(&self, message: String) -> Fault {
+        NodeError::Unreachable(with_tls_hint(message)).into()
+    }
+}

@@ -1,0 +1,46 @@
+//! Host names that a test controls. This replaces `getaddrinfo` in the test program, so that it also applies to
+//! the lookups of client libraries.
+
+#![expect(unsafe_code, reason = "a C function is replaced")]
+
+use std::collections::BTreeMap;
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::net::IpAddr;
+use std::sync::Mutex;
+use std::time::Duration;
+
+static NAMES: Mutex<BTreeMap<String, (IpAddr, Duration)>> = Mutex::new(BTreeMap::new());
+
+/// Lookups of `name` return this address from now on, after `delay`.
+pub(crate) fn point(name: &str, ip: IpAddr, delay: Duration) {
+    NAMES.lock().expect("not poisoned").insert(name.to_owned(), (ip, delay));
+}
+
+type Lookup = unsafe extern "C" fn(*const c_char, *const c_char, *const c_void, *mut c_void) -> c_int;
+
+const RTLD_NEXT: isize = -1;
+
+unsafe extern "C" {
+    fn dlsym(handle: *mut c_void, name: *const c_char) -> *mut c_void;
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn getaddrinfo(
+    host: *const c_char,
+    service: *const c_char,
+    hints: *const c_void,
+    result: *mut c_void,
+) -> c_int {
+    // SAFETY: the caller passes null or a C string.
+    let name = (!host.is_null()).then(|| unsafe { CStr::from_ptr(host) }.to_string_lossy());
+    let entry = name.and_then(|name| NAMES.lock().ok()?.get(&*name).copied());
+    let ip = entry.and_then(|(ip, delay)| {
+        std::thread::sleep(delay);
+        CString::new(ip.to_string()).ok()
+    });
+    // SAFETY: this is the C library's function, and it receives the caller's arguments or another C string.
+    unsafe {
+        let real: Lookup = std::mem::transmute(dlsym(RTLD_NEXT as *mut c_void, c"getaddrinfo".as_ptr()));
+        real(ip.as_deref().map_or(host, CStr::as_ptr), service, hints, result)
+    }
+}
