@@ -231,4 +231,7 @@ fn connection_strings_mean_what_they_mean_to_psql() {
         |url: &str, variables| setup.run(command(&["--backend", url, "run", "x", "--", "true"]), variables);
     lock(&url, "").expect(78);
     lock(&url, "PGSSLMODE=disable").expect(0).reports("allows plain text");
+
+    let ambiguous = format!("postgres://tester@{}/postgres?host={{folder}}&port={{port}}", plain.addr());
+    lock(&setup.filled(&ambiguous), "").expect(78).reports("which is another server");
 }

@@ -11,7 +11,6 @@ mod hosts;
 mod login;
 mod opening;
 mod options;
-#[allow(dead_code, reason = "the pool does not call it yet")]
 mod overridden;
 mod parameters;
 mod passfile;

@@ -19,6 +19,7 @@ use super::address::Address;
 use super::hosts::Hosts;
 use super::login::{Login, Opened};
 use super::opening::{Opening, Turn};
+use super::overridden::Overridden;
 use super::{ConnectError, environment, options};
 use crate::backend::connect::{Network, Peer};
 use crate::backend::failover::Primary;
@@ -73,10 +74,12 @@ pub(crate) fn pool(
         return Err(format!("pool_size must be between 1 and {MAX_POOL_SIZE}"));
     }
     let application = hosts[0].get_application_name().unwrap_or_default().to_owned();
+    let overridden = Overridden::new(url, &hosts);
     let hosts = Hosts::new(hosts);
     let network = Network::new(request_timeout, Arc::default(), Arc::<SystemClock>::default());
     let connector = Connector {
         name: hosts.name(),
+        overridden,
         hosts,
         login: Login {
             network: Arc::clone(&network),
@@ -114,6 +117,7 @@ pub(crate) enum NotOpened {
 /// or tell which server a connection leads to.
 pub(crate) struct Connector {
     hosts: Hosts,
+    overridden: Overridden,
     login: Login,
     opening: Opening,
     pub(crate) network: Arc<Network>,
@@ -174,7 +178,8 @@ impl Connector {
     }
 
     async fn open(&self, turn: Turn<'_>, inbox: Option<&Inbox>) -> Result<Session, ConnectError> {
-        let dial = || Box::pin(self.hosts.connect(move |config| self.dial_host(config, inbox)));
+        let dial_host = move |config| self.dial_host(config, inbox);
+        let dial = || Box::pin(self.overridden.connect(&self.hosts, dial_host, |it| it.primary_id.clone()));
         let session = turn.open(&self.name, dial).await?;
         self.has_warned.store(false, Ordering::Relaxed);
         if let Some(id) = &session.primary_id {
