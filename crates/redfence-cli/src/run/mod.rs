@@ -9,6 +9,7 @@
 mod alarm;
 mod args;
 mod channel;
+mod extension;
 mod held;
 mod job;
 mod metrics;
@@ -70,7 +71,10 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     let schedule = Schedule::new(&args)?;
     let busy_address = metrics::serve(global, &args).await?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-    let locks = nodes::lock_with(global, |builder| {
+    let locks = nodes::lock_with(global, |mut builder| {
+        if let Some(interval) = extension::interval(global.backend.as_deref(), args.ttl) {
+            builder = builder.extend_interval(interval);
+        }
         OutageWait::observe(outage.as_ref(), builder.clock(Arc::clone(&clock)))
     })?;
     let hold = MinHold::new(&locks, &clock, &args, outage.as_ref().map(OutageWait::deadline));

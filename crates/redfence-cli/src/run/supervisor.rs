@@ -1,6 +1,5 @@
 //! Runs the command for as long as the lock is held, and no longer.
 
-use std::convert::Infallible;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -24,9 +23,6 @@ use super::tree::Reach;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::note;
-
-/// The least time between two early extensions.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 
 /// A lock, and what is needed to run a command under it.
 pub(super) struct Supervisor {
@@ -158,20 +154,6 @@ impl Supervisor {
         Ok(())
     }
 
-    /// On ZooKeeper, the automatic extension is due only a ninth of the TTL before the command's grace
-    /// period begins. An election or a move to another member can take longer, so extend more often.
-    async fn extend_early(&self) -> Infallible {
-        while self.is_on_zookeeper() && self.guard.is_held() {
-            let remaining = self.guard.remaining();
-            self.clock.sleep((remaining / 8).max(SHORTEST_PAUSE)).await;
-            // Any TTL up to the granted one renews the lock in full. It must be in whole milliseconds.
-            self.guard
-                .extend(Duration::new(remaining.as_secs(), remaining.subsec_millis() * 1_000_000))
-                .await;
-        }
-        std::future::pending().await
-    }
-
     fn is_on_zookeeper(&self) -> bool {
         self.guard.weakest().fence().is_some_and(|fence| fence.backend.as_str() == "zookeeper")
     }
@@ -259,7 +241,6 @@ impl Running<'_> {
             () = due => Woken::Due(step),
             signal = signals.next() => Woken::Signal(signal),
             reason = lease.lost(), if !self.lost => Woken::Lost(reason),
-            never = self.lock.extend_early() => match never {},
         }
     }
 
@@ -411,20 +392,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_shortened_zookeeper_lease_is_used_at_once_and_extended_early() {
+    async fn a_shortened_zookeeper_lease_is_used_at_once() {
         let cluster = EmbeddedCluster::start(3).await.unwrap();
         let builder =
             DistributedLock::builder().nodes(cluster.urls()).backend_id(BackendId::new("zookeeper"));
         let locks = builder.build().unwrap();
         let guard = locks.lock("a").auto_extend(false).await.unwrap();
-        let lease = guard.lease().clone();
         let mut supervisor = supervisor(&locks, Held::One(guard));
         assert!(supervisor.wait_for_time(Duration::from_hours(1)).await.is_ok());
-        tokio::select! {
-            never = supervisor.extend_early() => match never {},
-            _ = lease.extended(lease.valid_until()) => {}
-            reason = lease.lost() => panic!("{reason}"),
-        }
     }
 
     fn supervisor(locks: &DistributedLock, guard: Held) -> Supervisor {
