@@ -1,23 +1,18 @@
-//! ZooKeeper's sessions while a member is silent or restarts, a connection is dead, or a runtime is blocked.
-
-use std::sync::mpsc;
+//! What ZooKeeper's sessions add to the table in `tests/connections`: a random choice of member, and locks that
+//! stay on a session which new calls have left.
 
 use redfence::lock::error::AcquireError;
 use redfence::lock::{LockState, Overview};
 use redfence::{DistributedLock, LockGuard};
 
-use crate::backends::service::{
-    Kind, NAME, Proxied, SHORT_TTL, SOON, Service, acquire, ms, on, release, soon,
-};
+use crate::backends::service::{Kind, NAME, Proxied, SOON, Service, acquire, ms, on, release, soon};
 use crate::backends::support::{Live, Proxy, eventually};
 
 pub(crate) fn tests() -> Vec<Live> {
     on![ZooKeeper =>
         holders_and_new_calls_avoid_a_silent_member,
-        holders_outlive_a_rolling_restart,
         the_first_call_on_a_dead_connection_succeeds,
         an_extension_and_a_release_are_repeated_after_a_reset,
-        a_blocked_runtime_loses_only_its_own_locks,
     ]
 }
 
@@ -47,19 +42,6 @@ async fn holders_and_new_calls_avoid_a_silent_member(kind: Kind) {
     calls.join_all().await;
 }
 
-async fn holders_outlive_a_rolling_restart(kind: Kind) {
-    let service = Service::start(kind, 3);
-    let mut guards = Vec::new();
-    for index in 0..4 {
-        let locks = service.builder().extend_interval(ms(200)).build().expect("a lock");
-        guards.push(hold(&locks, &format!("held{index}")).await);
-    }
-    for member in 0..3 {
-        service.restart(member);
-        until_extended(&guards).await;
-    }
-}
-
 async fn the_first_call_on_a_dead_connection_succeeds(kind: Kind) {
     let proxied = Proxied::start(kind);
     let locks = proxied.builder().node_timeout(SOON / 5).build().expect("a lock");
@@ -83,33 +65,6 @@ async fn an_extension_and_a_release_are_repeated_after_a_reset(kind: Kind) {
     let guard = acquire(&proxied.builder().node_timeout(SOON).build().expect("a lock")).await;
     Death::ResetOnUse.before(&proxied.proxy, guard.extend(SOON)).await.expect("extended");
     Death::ResetOnUse.before(&proxied.proxy, release(guard)).await;
-}
-
-async fn a_blocked_runtime_loses_only_its_own_locks(kind: Kind) {
-    let service = Service::start(kind, 1);
-    let locks = service.builder().ttl(SHORT_TTL).build().expect("a lock");
-    let (shared, (held, is_held)) = (locks.clone(), tokio::sync::oneshot::channel());
-    let (block, must_block) = tokio::sync::oneshot::channel();
-    let (unblock, blocked) = mpsc::channel();
-    let worker = std::thread::spawn(move || {
-        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(
-            async {
-                let guard = hold(&shared, NAME).await;
-                held.send(()).expect("the test waits");
-                must_block.await.expect("the test runs");
-                blocked.recv().expect("the test runs");
-                assert!(!guard.is_held());
-            },
-        );
-    });
-    is_held.await.expect("the worker has its lock");
-    let healthy = hold(&locks, "healthy").await;
-    block.send(()).expect("the worker waits");
-    release(locks.try_acquire("free").await.expect("free")).await;
-    service.until_places(NAME, 0).await;
-    release(healthy).await;
-    unblock.send(()).expect("the worker waits");
-    worker.join().expect("no panic");
 }
 
 /// How an idle connection ends.

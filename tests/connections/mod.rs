@@ -62,7 +62,7 @@ pub(crate) fn tests() -> Vec<Live> {
         row!(an_idle_connection_that_is_silent_costs_no_call, [Redis, Sentinel, RedisStore]),
         row!(a_silent_member_costs_no_lease_and_no_call, []),
         row!(a_rolling_restart_costs_no_lease, []),
-        row!(a_blocked_runtime_does_not_stop_another, [Redis, PostgresStore]),
+        row!(a_blocked_runtime_does_not_stop_another, [Redis, ZooKeeper, PostgresStore]),
     ];
     let cells = |Row { name, case, short, exception }| {
         COLUMNS.into_iter().filter(move |(kind, ..)| exception(*kind).is_none()).map(

@@ -40,6 +40,8 @@ struct Name {
     /// Callers share one lookup, so a resolver that hangs occupies one thread.
     running: Mutex<Option<Shared<BoxFuture<'static, Answer>>>>,
     latest: Mutex<Option<(Answer, Timestamp)>>,
+    /// How long that lookup took.
+    duration: Mutex<Duration>,
 }
 
 /// Where a host is.
@@ -79,6 +81,7 @@ impl Resolver {
                 clock: Arc::clone(clock),
                 running: Mutex::default(),
                 latest: Mutex::default(),
+                duration: Mutex::default(),
             })
         };
         let name = Arc::clone(self.0.lock().entry(host.to_owned()).or_insert_with(new));
@@ -97,6 +100,11 @@ impl Resolver {
 }
 
 impl Addresses {
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn lookup_time(&self) -> Duration {
+        self.name.as_ref().map_or(Duration::ZERO, |name| *name.duration.lock())
+    }
+
     /// Watches the name for a connection to one of the addresses.
     pub(crate) fn peer(&self, address: SocketAddr) -> Peer {
         let is_cached = self.is_cached;
@@ -162,10 +170,12 @@ impl Name {
         }
         let (name, (done, answer)) = (Arc::clone(self), oneshot::channel());
         let thread = std::thread::Builder::new().name("redfence-lookup".to_owned()).spawn(move || {
+            let started = name.clock.now();
             let answer = match (name.host.as_str(), 0).to_socket_addrs().map(Vec::from_iter) {
                 Ok(all) if all.is_empty() => Err("this host has no address".to_owned()),
                 all => all.map_err(|error| error.to_string()),
             };
+            *name.duration.lock() = name.clock.now().since(started);
             *name.latest.lock() = Some((answer.clone(), name.clock.now()));
             *name.running.lock() = None;
             let _ = done.send(answer);

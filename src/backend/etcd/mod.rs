@@ -112,7 +112,7 @@ impl Service for Etcd {
         self.members.addresses()
     }
 
-    async fn connect(&self, limit: Duration) -> Result<(), Report> {
+    async fn connect(&self, _: Option<Ttl>, limit: Duration) -> Result<(), Report> {
         self.members.connect(limit).await
     }
 

@@ -97,7 +97,11 @@ pub(crate) trait Service: fmt::Debug + Send + Sync + 'static {
 
     /// Waits for at most `limit` for the name lookups, TLS and credentials that a first request needs, so that they
     /// count neither towards its timeout nor towards a lease's validity.
-    fn connect(&self, _limit: Duration) -> impl Future<Output = Result<(), Report>> + Send {
+    fn connect(
+        &self,
+        _ttl: Option<Ttl>,
+        _limit: Duration,
+    ) -> impl Future<Output = Result<(), Report>> + Send {
         async { Ok(()) }
     }
 
@@ -186,7 +190,7 @@ impl<S: Service> Queue<S> {
         let clock = Arc::clone(&self.settings.clock);
         let start = clock.now();
         let limit = if let Wait::AtMost(span) = wait { span } else { Duration::MAX };
-        if let Err(report) = self.service.connect(limit).await {
+        if let Err(report) = self.service.connect(Some(wanted.ttl), limit).await {
             let failed = Failed { reason: AcquireFailure::Unavailable, report };
             return Err(self.error(wanted, failed, clock.now().since(start)));
         }
@@ -313,7 +317,7 @@ impl<S: Service> Queue<S> {
         &self,
         request: impl Future<Output = Result<T, NodeError>>,
     ) -> Result<T, NodeError> {
-        self.service.connect(Duration::MAX).await.map_err(first_error)?;
+        self.service.connect(None, Duration::MAX).await.map_err(first_error)?;
         request.await
     }
 
@@ -368,5 +372,5 @@ pub(crate) fn first_error(report: Report) -> NodeError {
         NodeAnswer::Failed(error) => Some(error),
         _ => None,
     });
-    said.unwrap_or_else(|| NodeError::NoAnswer("no member was asked".to_owned()))
+    said.unwrap_or_else(|| NodeError::NoAnswer("no member has answered".to_owned()))
 }

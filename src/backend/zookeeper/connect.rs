@@ -8,8 +8,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use zookeeper_client::{Client, Error};
 
+use super::lookup::look_up;
 use super::session::Session;
 use super::timeouts;
+use crate::backend::connect::Network;
 use crate::lease::report::NodeError;
 
 /// Opening a session is a connection, a vote and perhaps a search for a server that is up.
@@ -20,11 +22,13 @@ const OPEN_AT_LEAST: Duration = Duration::from_secs(2);
 /// The client tries the members one at a time in random order, so a silent one can take all of the
 /// caller's time. A slow attempt is therefore raced by one among the members that respond.
 pub(super) async fn open(
+    network: Arc<Network>,
     servers: Vec<String>,
     chroot: String,
     class: Duration,
     node_timeout: Duration,
 ) -> Result<Arc<Session>, Error> {
+    let (servers, peers) = look_up(&network, &servers).await;
     let connect = |members: String| async move {
         // If no member is up, report that at once instead of retrying for the session timeout.
         let mut connector = Client::connector().with_session_timeout(class).with_fail_eagerly();
@@ -44,7 +48,7 @@ pub(super) async fn open(
         () = tokio::time::sleep(node_timeout.max(OPEN_AT_LEAST)) => return Err(Error::Timeout),
     };
     tracing::debug!(session = %root.session_id(), timeout = ?root.session_timeout(), "ZooKeeper session");
-    Session::new(root, &chroot, class).map(Arc::new)
+    Session::new(root, &chroot, class, peers).map(Arc::new)
 }
 
 /// The first half of the members to respond, rounded up. Every quorum includes one of them, so a
@@ -52,7 +56,14 @@ pub(super) async fn open(
 async fn responsive(servers: &[String]) -> Option<Vec<&str>> {
     let mut probes = FuturesUnordered::new();
     for server in servers {
-        probes.push(async move { probe(server).await.is_none().then_some(server.as_str()) });
+        probes.push(async move {
+            for address in server.split(',') {
+                if probe(address).await.is_none() {
+                    return Some(server.as_str());
+                }
+            }
+            None
+        });
     }
     let mut members = Vec::new();
     while members.len() < servers.len().div_ceil(2) {

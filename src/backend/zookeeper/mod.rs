@@ -12,6 +12,7 @@
 mod connect;
 mod contender;
 mod errors;
+mod lookup;
 mod pool;
 mod session;
 mod sessions;
@@ -30,10 +31,10 @@ use self::sessions::Sessions;
 use self::znodes::{Znode, in_order};
 use super::config::BackendConfig;
 use super::queue::endpoint::Form;
-use super::queue::{ExtendOutcome, Queue, QueueError, Service, Settings, names};
+use super::queue::{ExtendOutcome, Queue, QueueError, Service, Settings, first_error, names};
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::ConfigError;
-use crate::lease::report::{NodeAnswer, NodeError};
+use crate::lease::report::{NodeError, Report};
 use crate::lease::{Capabilities, Inspection};
 use crate::proto::{Drift, Owner, Ttl};
 
@@ -113,6 +114,10 @@ impl Service for ZooKeeper {
         self.sessions.servers().to_vec()
     }
 
+    async fn connect(&self, ttl: Option<Ttl>, limit: Duration) -> Result<(), Report> {
+        self.sessions.connect(ttl.unwrap_or(LOOKING), limit).await
+    }
+
     async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
         let (_, queues) = self.children(&format!("/{}", names::ROOT)).await?;
         let mut held = Vec::new();
@@ -165,14 +170,10 @@ fn folder(queue: &str) -> String {
 }
 
 fn first(trouble: QueueError) -> NodeError {
-    let said = match trouble {
-        QueueError::Gone => None,
-        QueueError::Failed(report) => report.into_iter().find_map(|said| match said.answer {
-            NodeAnswer::Failed(error) => Some(error),
-            _ => None,
-        }),
-    };
-    said.unwrap_or_else(|| NodeError::NoAnswer("the session has ended".to_owned()))
+    match trouble {
+        QueueError::Gone => NodeError::NoAnswer("the session has ended".to_owned()),
+        QueueError::Failed(report) => first_error(report),
+    }
 }
 
 /// Servers and chroot of a connect string.

@@ -61,7 +61,10 @@ impl Pool {
     pub(super) fn session(&mut self, class: Duration, open: impl FnOnce() -> Attempt) -> Opening {
         // Polling collects the result of an attempt that ended without a caller.
         self.by_class.retain(|_, opening| {
-            opening.clone().now_or_never().is_none_or(|opened| opened.is_ok_and(|session| !session.is_over()))
+            opening
+                .clone()
+                .now_or_never()
+                .is_none_or(|opened| opened.is_ok_and(|session| session.is_usable()))
         });
         let serves = |(requested, opening): &(&Duration, &Opening)| {
             opened(opening).map_or(**requested == class, |session| session.timeout().serves(class))

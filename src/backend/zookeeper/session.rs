@@ -8,6 +8,7 @@ use zookeeper_client::{Acls, Client, CreateMode, Error, SessionState};
 
 use super::errors::is_connection_loss;
 use super::timeouts::Negotiated;
+use crate::backend::connect::Peer;
 
 /// One session. It is closed when nobody uses it any more, and its znodes go with it.
 #[derive(Debug)]
@@ -17,6 +18,7 @@ pub(super) struct Session {
     /// The same session outside the chroot.
     root: Client,
     class: Duration,
+    peers: Vec<Peer>,
     /// Counts the replies to reads, which tells a busy connection from a dead one.
     replies: AtomicUsize,
     /// A request has failed since the last of those replies.
@@ -24,12 +26,19 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(root: Client, chroot: &str, class: Duration) -> Result<Self, Error> {
+    pub(super) fn new(root: Client, chroot: &str, class: Duration, peers: Vec<Peer>) -> Result<Self, Error> {
         let mut client = root.clone();
         if !chroot.is_empty() {
             client = client.chroot(chroot).map_err(|_| Error::NoNode)?;
         }
-        Ok(Self { client, root, class, replies: AtomicUsize::new(0), has_failed: AtomicBool::new(false) })
+        Ok(Self {
+            client,
+            root,
+            class,
+            peers,
+            replies: AtomicUsize::new(0),
+            has_failed: AtomicBool::new(false),
+        })
     }
 
     /// The children of a znode. A missing znode has none.
@@ -66,6 +75,11 @@ impl Session {
     /// It has ended, for all that this process can know.
     pub(super) fn is_over(&self) -> bool {
         self.client.state().is_terminated()
+    }
+
+    /// Whether new calls may use it. The client does not tell which member it is connected to, so no name may have moved.
+    pub(super) fn is_usable(&self) -> bool {
+        !self.is_over() && !self.peers.iter().any(Peer::has_moved)
     }
 
     pub(super) fn timeout(&self) -> Negotiated {

@@ -9,9 +9,11 @@ use zookeeper_client::Error;
 
 use super::connect::{open, probe};
 use super::errors::{is_connection_loss, node_error};
+use super::lookup::MAX_LOOKUP;
 use super::pool::{Attempt, Pools};
 use super::session::Session;
 use super::timeouts;
+use crate::backend::connect::Network;
 use crate::backend::queue::QueueError;
 use crate::lease::clock::Clock;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
@@ -24,6 +26,7 @@ pub(super) struct Sessions {
     chroot: String,
     node_timeout: Duration,
     clock: Arc<dyn Clock>,
+    network: Arc<Network>,
     pools: Mutex<Pools>,
 }
 
@@ -38,7 +41,16 @@ impl Sessions {
         clock: Arc<dyn Clock>,
     ) -> Self {
         let connect = servers.join(",");
-        Self { servers, connect, chroot: chroot.to_owned(), node_timeout, clock, pools: Mutex::default() }
+        let network = Network::new(node_timeout, Arc::default(), Arc::clone(&clock));
+        Self {
+            servers,
+            connect,
+            network,
+            chroot: chroot.to_owned(),
+            node_timeout,
+            clock,
+            pools: Mutex::default(),
+        }
     }
 
     pub(super) fn servers(&self) -> &[String] {
@@ -56,6 +68,20 @@ impl Sessions {
     /// When something that begins now has to be over: after the node timeout, or sooner.
     pub(super) fn end(&self, limit: Duration) -> Timestamp {
         self.clock.now() + limit.min(self.node_timeout)
+    }
+
+    /// If the servers have names, waits until a session is open.
+    pub(super) async fn connect(&self, ttl: Ttl, limit: Duration) -> Result<(), Report> {
+        if self.servers.iter().all(|server| server.parse::<std::net::SocketAddr>().is_ok()) {
+            return Ok(());
+        }
+        let (class, setup, started) =
+            (timeouts::class(ttl.as_duration()), &self.network.setup, self.clock.now());
+        let opening = self.pools().current().session(class, || self.attempt(class));
+        let opened =
+            tokio::time::timeout(limit, setup.timeout(self.node_timeout + MAX_LOOKUP, opening)).await;
+        let Err(error) = opened.flatten().unwrap_or(Err(Error::Timeout)) else { return Ok(()) };
+        Err(self.report(&error, "", self.end(limit.saturating_sub(self.clock.now().since(started)))).await)
     }
 
     /// A session that is open, as far as one can know.
@@ -111,7 +137,8 @@ impl Sessions {
     }
 
     fn attempt(&self, class: Duration) -> Attempt {
-        open(self.servers.clone(), self.chroot.clone(), class, self.node_timeout).boxed()
+        open(Arc::clone(&self.network), self.servers.clone(), self.chroot.clone(), class, self.node_timeout)
+            .boxed()
     }
 
     /// Keeps later calls from using a session that has failed.
@@ -141,17 +168,28 @@ impl Sessions {
 
     /// An error that every server would report.
     pub(super) fn unanimous(&self, error: NodeError) -> QueueError {
+        QueueError::Failed(self.of_all(error))
+    }
+
+    fn of_all(&self, error: NodeError) -> Report {
         let (address, answer) = (self.connect.clone(), NodeAnswer::Failed(error));
-        QueueError::Failed(Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }]))
+        Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
     }
 
     /// What an error about `place` says of the servers. The client does not tell which server it was
     /// at: what the service has said, it has said as one, and if nobody spoke each server is asked
     /// for itself.
     pub(super) async fn failed(&self, error: &Error, place: &str, end: Timestamp) -> QueueError {
+        QueueError::Failed(self.report(error, place, end).await)
+    }
+
+    async fn report(&self, error: &Error, place: &str, end: Timestamp) -> Report {
         let error = node_error(error, &self.absolute(place));
         if !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_)) {
-            return self.unanimous(error);
+            return self.of_all(error);
+        }
+        if let Some(step) = self.network.setup.slow_step() {
+            return self.of_all(NodeError::Unreachable(step));
         }
         let limit = end.since(self.clock.now()).min(self.node_timeout / 5);
         let heard = self.servers.iter().map(|server| tokio::time::timeout(limit, probe(server)));
@@ -171,6 +209,6 @@ impl Sessions {
                 Err(Elapsed { .. }) => mute.clone(),
             },
         };
-        QueueError::Failed(self.servers.iter().zip(said).enumerate().map(line).collect())
+        self.servers.iter().zip(said).enumerate().map(line).collect()
     }
 }
