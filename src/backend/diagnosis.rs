@@ -1,11 +1,12 @@
-//! What diagnostic tools can ask of Redis nodes, through the lock's own credentials and TLS settings.
+//! What diagnostic tools can ask of nodes and members, through the lock's own credentials and TLS settings.
 
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use super::Backend;
+use super::connect::Connecting;
 use super::topology::SentinelReport;
-use super::{Backend, ByteStream};
 use crate::lease::Cause;
 use crate::lease::report::NodeError;
 use crate::proto::{NodeId, Owner};
@@ -18,13 +19,36 @@ impl Backend {
         None
     }
 
-    pub(crate) fn connect_to(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn ByteStream>, NodeError>> {
+    pub(crate) fn connect_to(&self, node: NodeId) -> Connecting<'_> {
         Box::pin(async move {
             let node = self.as_redlock().and_then(|redlock| redlock.cluster.nodes.get(node.index()));
             let node =
                 node.ok_or_else(|| NodeError::Unsupported("there is no such Redis node".to_owned()))?;
             let dialer = node.link.dialer();
             Ok(dialer.dial(&dialer.locate().await?.address).await?.0)
+        })
+    }
+
+    pub(crate) fn connect_timeout(&self, node: NodeId, timeout: Duration) -> Connecting<'_> {
+        let (index, missing) =
+            (node.index(), || NodeError::Unsupported("there is no such node or member".to_owned()));
+        Box::pin(async move {
+            let (network, mut connecting) = match self {
+                Self::Redlock(redlock) => {
+                    let dialer = redlock.cluster.nodes.get(index).ok_or_else(missing)?.link.dialer();
+                    (&*dialer.access.network, self.connect_to(node))
+                }
+                #[cfg(feature = "etcd")]
+                Self::Etcd(queue) => queue.service.connect_to(index).ok_or_else(missing)?,
+                #[cfg(feature = "zookeeper")]
+                Self::ZooKeeper(queue) => queue.service.connect_to(index).ok_or_else(missing)?,
+                #[cfg(feature = "postgres-no-provider")]
+                Self::Postgres(_) => return Err(missing()),
+            };
+            let late = |_| {
+                NodeError::Unreachable(network.setup.explain(format!("no connection within {timeout:?}")))
+            };
+            network.setup.timeout(timeout, &mut connecting).await.map_err(late)?
         })
     }
 

@@ -20,6 +20,19 @@ impl Admin<'_> {
         self.locks.inner.backend.connect_to(node).await
     }
 
+    /// Like [`connect_to`](Self::connect_to), with a timeout that excludes name lookups, TLS and the credentials
+    /// provider. It also reaches a member of etcd or ZooKeeper, by its position in the list, without logging in.
+    ///
+    /// # Errors
+    /// If there is no such node or member, or no connection in time.
+    pub async fn connect_timeout(
+        self,
+        node: NodeId,
+        timeout: Duration,
+    ) -> Result<Box<dyn ByteStream>, NodeError> {
+        self.locks.inner.backend.connect_timeout(node, timeout).await
+    }
+
     /// Asks each Sentinel in a node's URL. The result is empty for other nodes and back ends.
     pub async fn sentinels(self, node: NodeId, timeout: Duration) -> Vec<SentinelReport> {
         self.locks.inner.backend.sentinels(node, timeout).await

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{FutureExt, join_all};
 use redfence::LockGuard;
 use redfence::credentials::{Credentials, CredentialsFuture, CredentialsProvider};
 use redfence_testing::{Flow, Proxy, Stopwatch, eventually};
@@ -72,6 +72,8 @@ async fn is_named_and_waited_for(deployment: &Deployment, settings: Settings, st
             Ok(Client::Locks(locks)) => {
                 let error =
                     locks.acquire_timeout("impatient", NODE_TIMEOUT).await.expect_err("no connection");
+                let single = locks.lock("impatient").max_attempts(1).timeout(Duration::from_millis(1));
+                single.await.expect_err("one attempt has the same deadline");
                 // No such call outlasts the step, so only work in the background lets one succeed.
                 until(async || locks.acquire_timeout("impatient", NODE_TIMEOUT).await.is_ok()).await;
                 error.to_string()
@@ -86,6 +88,17 @@ async fn is_named_and_waited_for(deployment: &Deployment, settings: Settings, st
         impatient
     );
     assert_eq!((taken.map(drop), read), (Ok(()), Ok(false)));
+}
+
+pub(crate) async fn a_release_that_is_cancelled_while_connecting_continues(kind: Kind) {
+    let deployment = Deployment::start(kind, Shape::Smallest);
+    let client = Client::warm(&deployment).await;
+    let Client::Locks(locks) = &client else { unreachable!() };
+    let lease = locks.lock("x").ttl(SOON * 10).acquire_portable().await.expect("free");
+    deployment.proxies().for_each(Proxy::reset);
+    sleep(IDLE).await;
+    assert!(lease.release().now_or_never().is_none());
+    until(async || client.is_taken("x").await == Ok(false)).await;
 }
 
 pub(crate) async fn a_name_that_led_to_another_deployment_is_followed(kind: Kind) {

@@ -138,3 +138,20 @@ fn a_grant_whose_handshake_shows_a_server_that_is_listed_twice() {
     let owner = await_key(&mut stage, Y);
     assert_voided(stage, owner);
 }
+
+/// Likewise for an extension, at each moment of the reconnection. Only the server of Y is reachable.
+#[test]
+fn an_extension_does_not_count_one_server_twice() {
+    for steps in 1..20 {
+        let (mut stage, client) = on_a_bare_quorum();
+        let guard =
+            stage.finish(&client.start(async |caller| caller.locks.try_acquire(JOB).await)).expect("free");
+        stage.world.route(client.host, X, Y);
+        stage.world.disconnect(Host::Node(X));
+        stage.pass(SECOND / 2);
+        attempt(&client, "other");
+        (0..steps).for_each(|_| stage.world.step());
+        let extended = stage.finish(&client.start(async move |_| guard.extend(SECOND * 10).await.is_ok()));
+        assert!(!extended, "after {steps} steps: {}", stage.world.tail());
+    }
+}

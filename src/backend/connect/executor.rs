@@ -3,12 +3,14 @@
 //! While one runtime uses a client, it serves them itself, which saves two thread switches per request. Once a
 //! second one does, they move to a background thread, so that a blocked runtime cannot stop the others.
 
+use std::io;
 use std::sync::OnceLock;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::sync::Mutex;
@@ -27,7 +29,6 @@ impl Executor {
     }
 
     /// Whether the caller runs on that thread.
-    #[cfg(feature = "postgres-no-provider")]
     pub(crate) fn is_background(&self) -> bool {
         self.background.get().is_some_and(|background| background.id() == Handle::current().id())
     }
@@ -48,6 +49,21 @@ impl Executor {
             .boxed()
     }
 
+    /// For the application's code, which must not block the background thread.
+    pub(crate) async fn isolate<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = io::Result<T>> + Send + 'static,
+    ) -> io::Result<T> {
+        if !self.is_background() {
+            return work.await;
+        }
+        let (runtime, stop) = (Handle::current(), CancellationToken::new());
+        let _stops = stop.clone().drop_guard();
+        let output =
+            tokio::task::spawn_blocking(move || runtime.block_on(stop.run_until_cancelled(work))).await?;
+        output.ok_or(io::ErrorKind::Interrupted)?
+    }
+
     fn background(&self) -> Option<&Handle> {
         if self.background.get().is_none() {
             let (current, mut user) = (Handle::try_current().ok()?, self.user.lock());
@@ -66,7 +82,8 @@ fn has_shut_down(runtime: &Handle) -> bool {
     matches!(runtime.spawn(async {}).now_or_never(), Some(Err(_)))
 }
 
-/// The runtime of the process's one background thread.
+/// The runtime of the process's one background thread. It must have no second thread: the Redis driver notes a
+/// request as queued and queues it in one poll, and nothing may run in between (`R10`, `R12`).
 fn thread() -> Option<Handle> {
     static RUNTIME: OnceLock<Option<Handle>> = OnceLock::new();
     let start = || {
@@ -80,7 +97,7 @@ fn thread() -> Option<Handle> {
                 Err(error) => _ = started.send(Err(error)),
             }
         })?;
-        handle.recv().map_err(std::io::Error::other)?
+        handle.recv().map_err(io::Error::other)?
     };
     let warn = |error| tracing::warn!(%error, "cannot start a thread for connections that runtimes share");
     RUNTIME.get_or_init(|| start().map_err(warn).ok()).clone()
@@ -98,5 +115,14 @@ mod tests {
         let kept = runtime();
         assert!(!kept.block_on(is_shared()));
         assert!(runtime().block_on(is_shared()) && kept.block_on(is_shared()));
+    }
+
+    #[tokio::test]
+    async fn the_applications_code_may_block() {
+        let executor =
+            std::sync::Arc::new(Executor { background: thread().unwrap().into(), ..Executor::default() });
+        let blocking = async { Ok(tokio::task::block_in_place(|| 7)) };
+        let task = executor.clone().spawn(async move { executor.isolate(blocking).await });
+        assert_eq!(task.await.unwrap().unwrap(), 7);
     }
 }

@@ -12,7 +12,7 @@ mod setup;
 mod slot;
 
 pub(crate) use executor::Executor;
-pub(crate) use network::Network;
+pub(crate) use network::{Connecting, Network};
 pub(crate) use resolver::Peer;
 pub(crate) use retry::{IDLE, repeat_once};
 #[cfg(feature = "postgres-no-provider")]

@@ -1,18 +1,24 @@
 //! The steps of opening a connection: the name lookup, TCP, TLS and the credentials.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{TryFutureExt, select_ok};
+use futures_util::future::{BoxFuture, TryFutureExt, select_ok};
 use redis::io::tcp::socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use super::executor::Executor;
 use super::resolver::{Addresses, Peer, Resolver};
 use super::setup::{Setup, Step};
+use crate::backend::connector::ByteStream;
 use crate::credentials::{Credentials, CredentialsProvider};
 use crate::lease::clock::Clock;
+use crate::lease::report::NodeError;
+
+/// A stream for a diagnostic tool.
+pub(crate) type Connecting<'a> = BoxFuture<'a, Result<Box<dyn ByteStream>, NodeError>>;
 
 /// What the connections to one node, member or store share.
 #[derive(Debug)]
@@ -42,18 +48,34 @@ impl Network {
         self.setup.step(Step::Lookup, host, self.resolver.resolve(host, port, &self.clock)).await
     }
 
+    /// `connect` receives the host's addresses, and tells which one it has used.
+    pub(crate) async fn connect<T, E: From<io::Error>, F: Future<Output = Result<(T, SocketAddr), E>>>(
+        &self,
+        (host, port): (&str, u16),
+        connect: impl Fn(Vec<SocketAddr>) -> F,
+    ) -> Result<(T, Peer), E> {
+        let mut may_repeat = true;
+        loop {
+            let addresses = self.resolve(host, port).await?;
+            match connect(addresses.all.clone()).await {
+                Err(_) if std::mem::take(&mut may_repeat) && addresses.forget() => {}
+                result => return result.map(|(connection, address)| (connection, addresses.peer(address))),
+            }
+        }
+    }
+
     /// The first of the host's addresses that answers.
     pub(crate) async fn tcp(&self, host: &str, port: u16) -> io::Result<(TcpStream, Peer)> {
-        let addresses = self.resolve(host, port).await?;
-        let connect = |address| Box::pin(TcpStream::connect(address).map_ok(move |stream| (stream, address)));
-        let ((stream, address), _) = select_ok(addresses.all.clone().into_iter().map(connect)).await?;
+        let one = |address| Box::pin(TcpStream::connect(address).map_ok(move |stream| (stream, address)));
+        let any = |all: Vec<SocketAddr>| select_ok(all.into_iter().map(one)).map_ok(|(first, _)| first);
+        let (stream, peer) = self.connect((host, port), any).await?;
         stream.set_nodelay(true)?;
         // Probes detect a connection that a firewall has dropped, and keep it from dropping an idle one.
         let keepalive = TcpKeepalive::new().with_time(Duration::from_secs(15));
         #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple", windows))]
         let keepalive = keepalive.with_interval(Duration::from_secs(5));
         SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
-        Ok((stream, addresses.peer(address)))
+        Ok((stream, peer))
     }
 
     #[cfg(feature = "tls-no-provider")]
@@ -71,10 +93,12 @@ impl Network {
     /// The error is a complete message.
     pub(crate) async fn credentials(
         &self,
-        provider: &dyn CredentialsProvider,
+        provider: &Arc<dyn CredentialsProvider>,
         address: &str,
     ) -> Result<Credentials, String> {
-        let credentials = self.setup.step(Step::Credentials, address, provider.credentials(address)).await;
+        let (provider, asked) = (Arc::clone(provider), address.to_owned());
+        let call = self.executor.isolate(async move { provider.credentials(&asked).await });
+        let credentials = self.setup.step(Step::Credentials, address, call).await;
         credentials.map_err(|error| format!("cannot get credentials: {error}"))
     }
 }

@@ -105,6 +105,11 @@ impl Addresses {
         self.name.as_ref().map_or(Duration::ZERO, |name| *name.duration.lock())
     }
 
+    /// None of them has worked. Returns whether they were cached, so that a lookup may give others.
+    pub(crate) fn forget(&self) -> bool {
+        self.name.as_ref().filter(|_| self.is_cached).map(|name| name.latest.lock().take()).is_some()
+    }
+
     /// Watches the name for a connection to one of the addresses.
     pub(crate) fn peer(&self, address: SocketAddr) -> Peer {
         let is_cached = self.is_cached;
@@ -114,6 +119,8 @@ impl Addresses {
             let task = tokio::spawn(async move {
                 until_moved(address.ip(), is_cached, |max_age| name.answer(max_age)).await;
                 tracing::info!(host = name.host, %address, "reconnecting, because the name no longer has this address");
+                // The next connection waits for an answer of its own, or a name that rotates would move again at once.
+                *name.latest.lock() = None;
                 flag.store(true, Ordering::Relaxed);
             });
             (moved, AbortOnDropHandle::new(task))

@@ -6,18 +6,19 @@ use std::time::Duration;
 /// A connection that has been unused for this long may have died without notice.
 pub(crate) const IDLE: Duration = Duration::from_secs(1);
 
-/// Sends `first`, and then `second` if the connection breaks or is silent for `suspicion`. Both may take effect.
-/// Also returns whether `second` was started.
+/// Sends `first`, and then `second` if the connection breaks or `is_silent` after `suspicion`.
+/// Both may take effect. Also returns whether `second` was started.
 pub(crate) async fn repeat_once<T, E>(
     first: impl Future<Output = Result<T, E>>,
-    suspicion: Option<Duration>,
+    suspicion: Duration,
+    is_silent: impl FnOnce() -> bool,
     is_broken: impl Fn(&E) -> bool,
     second: impl Future<Output = Result<T, E>>,
 ) -> (Result<T, E>, bool) {
     let (mut first, mut second) = (pin!(first), pin!(second));
-    let early = match suspicion {
-        Some(suspicion) => tokio::time::timeout(suspicion, &mut first).await,
-        None => Ok((&mut first).await),
+    let early = match tokio::time::timeout(suspicion, &mut first).await {
+        Err(_) if !is_silent() => Ok((&mut first).await),
+        early => early,
     };
     let answer = match early {
         Ok(Err(error)) if is_broken(&error) => second.await,

@@ -45,7 +45,7 @@ pub(crate) struct Setup {
 struct State {
     /// Oldest first, with their starts.
     running: Vec<(Task, Timestamp)>,
-    /// These extend no wait. They timed out last time, or they are handshakes with a server that is known to be
+    /// These extend no wait. They failed slowly last time, or they are handshakes with a server that is known to be
     /// quick, and that is therefore down if it takes long.
     suspect: BTreeSet<Task>,
     /// For how long any other step has been running, as of `counted`.
@@ -95,7 +95,8 @@ impl Setup {
         let running = Running(self, (task.clone(), started));
         self.counted().running.push(running.1.clone());
         let result = timeout(self.limit, work).await;
-        match result.is_err() || step == Step::Tls && self.clock.now().since(started) < SLOW {
+        let (is_quick, has_failed) = (self.clock.now().since(started) < SLOW, !matches!(result, Ok(Ok(_))));
+        match result.is_err() || if is_quick { step == Step::Tls } else { has_failed } {
             true => self.counted().suspect.insert(task.clone()),
             false => self.counted().suspect.remove(&task),
         };

@@ -83,6 +83,8 @@ pub(crate) struct Slot<D: Dial> {
     pub(crate) dialer: Arc<D>,
     pub(crate) network: Arc<Network>,
     patience: Duration,
+    /// The shortest time that a request has taken. A distant server must not be taken for a silent one.
+    round_trip: Mutex<Option<Duration>>,
     state: Mutex<State<D>>,
     /// Wakes in the order of waiting, as a repeatable simulation needs.
     news: Notify,
@@ -111,7 +113,7 @@ impl<D: Dial> Slot<D> {
         let state =
             State { latest: None, outcomes: 0, awaited: None, slow: None, attempts: 0, is_shared: false };
         let (dialer, state) = (Arc::new(dialer), Mutex::new(state));
-        Arc::new(Self { dialer, network, patience, state, news: Notify::new() })
+        Arc::new(Self { dialer, network, patience, round_trip: Mutex::default(), state, news: Notify::new() })
     }
 
     fn state(&self) -> MutexGuard<'_, State<D>> {
@@ -130,6 +132,10 @@ impl<D: Dial> Slot<D> {
 
     pub(crate) fn failure(&self) -> Option<Failure<D::Error>> {
         self.state().latest.as_ref()?.as_ref().err().cloned()
+    }
+
+    pub(crate) fn is_connecting(&self) -> bool {
+        self.state().awaited.is_some()
     }
 
     /// Gives this connection up, unless it has been replaced. Returns whether it did.
@@ -182,22 +188,35 @@ impl<D: Dial> Slot<D> {
     /// silent for `suspicion`. The caller bounds the wait.
     pub(crate) async fn request<T, F: Future<Output = Result<T, D::Error>>>(
         self: &Arc<Self>,
-        suspicion: Option<Duration>,
+        suspicion: Duration,
         is_broken: impl Fn(&D::Error) -> bool,
         request: impl Fn(Opened<D>) -> F,
     ) -> Result<T, D::Error> {
         let (clock, request) = (&self.network.clock, &request);
         let send = |open: Opened<D>| async move {
-            request(Arc::clone(&open)).await.inspect(|_| open.note_answer(clock.now()))
+            let sent = clock.now();
+            let answer = request(Arc::clone(&open)).await?;
+            open.note_answer(clock.now());
+            let mut fastest = self.round_trip.lock();
+            *fastest = Some(clock.now().since(sent).min(fastest.unwrap_or(Duration::MAX)));
+            Ok(answer)
         };
         let anew = Box::pin(async { send(self.connect(self.limit()).await?).await });
         let Some(open) = self.current() else { return anew.await };
-        let (generation, suspicion) = (open.generation, suspicion.filter(|_| open.is_idle(clock.now())));
+        let suspicion = suspicion.max(self.round_trip.lock().unwrap_or_default() * 2);
         let second = async {
-            self.close(generation);
+            self.close(open.generation);
             anew.await
         };
-        repeat_once(Box::pin(send(open)), suspicion, is_broken, second).await.0
+        repeat_once(
+            Box::pin(send(Arc::clone(&open))),
+            suspicion,
+            || open.is_idle(clock.now()),
+            is_broken,
+            second,
+        )
+        .await
+        .0
     }
 
     /// The error for a caller that has waited for `limit`.
@@ -213,8 +232,9 @@ impl<D: Dial> Slot<D> {
         state.attempts += 1;
         let (number, (mut wanted, _wanted)) = (state.attempts, oneshot::channel());
         state.awaited = Some(Attempt { number, _wanted });
-        // A provider may charge for each call, and a second one would be no quicker.
-        let dials = state.slow.is_none() || !self.network.setup.is_running(Step::Credentials);
+        // A provider may charge for each call, so one that is busy is asked again at growing intervals.
+        let is_due = matches!(&state.latest, Some(Err(Failure { in_a_row: 2 | 4 | 8 | 16, .. })));
+        let dials = state.slow.is_none() || is_due || !self.network.setup.is_running(Step::Credentials);
         let task = Task { slot: Arc::downgrade(self), number };
         let (dialer, network) = (Arc::clone(&self.dialer), Arc::clone(&self.network));
         let (patience, limit) = (self.patience, self.limit());

@@ -290,9 +290,9 @@ impl Contender for EtcdContender {
         if revision != 0 {
             let done = self.members.remove(move |mut etcd| {
                 let txn = txn.clone();
-                async move { etcd.txn(txn).await }
+                async move { Ok(etcd.txn(txn).await?.succeeded()) }
             });
-            return Ok(done.await.map_err(failed)?.succeeded());
+            return done.await.map_err(failed);
         }
         match self.revoke(self.members.end(Duration::MAX)).await {
             Ok(()) => Ok(false),

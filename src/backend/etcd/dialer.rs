@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Endpoint, Uri};
 
-use super::errors::{CLOSED, Trouble};
+use super::errors::Trouble;
 use crate::backend::config::BackendConfig;
 use crate::backend::connect::{Dial, Network, Open, Peer};
 use crate::backend::connector::ByteStream;
@@ -90,7 +90,7 @@ impl Dialer {
         self.tls.is_some() || self.server.parse::<std::net::SocketAddr>().is_err()
     }
 
-    async fn stream(&self) -> io::Result<(Box<dyn ByteStream>, Peer)> {
+    pub(super) async fn stream(&self) -> io::Result<(Box<dyn ByteStream>, Peer)> {
         let (host, port) = split(&self.server);
         let (stream, peer) = self.network.tcp(host, port).await?;
         let Some(tls) = &self.tls else { return Ok((Box::new(stream), peer)) };
@@ -103,7 +103,9 @@ impl Dialer {
         let (stream, peer) = self.stream().await?;
         // The channel must not reconnect by itself.
         let mut stream = Some(TokioIo::new(stream));
-        let once = tower::service_fn(move |_: Uri| std::future::ready(stream.take().ok_or(CLOSED)));
+        let once = tower::service_fn(move |_: Uri| {
+            std::future::ready(stream.take().ok_or("the connection has ended"))
+        });
         // With https here, a build of tonic that has TLS would add a second layer.
         let endpoint = Endpoint::from_static("http://etcd").origin(self.address.parse()?);
         let endpoint = endpoint
@@ -114,7 +116,7 @@ impl Dialer {
         let mut options = ConnectOptions::new();
         if let Some(provider) = &self.credentials {
             let credentials =
-                self.network.credentials(&**provider, &self.server).await.map_err(Error::Internal)?;
+                self.network.credentials(provider, &self.server).await.map_err(Error::Internal)?;
             // etcd has no default user, and reports an authentication failure for an empty name.
             let user = credentials.user().or(self.user.as_deref()).unwrap_or_default();
             options = options.with_user(user, credentials.password()).with_auto_token_refresh(true);

@@ -45,9 +45,6 @@ const TLS: [&str; 5] = [
     "TLS",
 ];
 
-/// What a channel says whose connection had ended before the request.
-pub(super) const CLOSED: &str = "the connection had already ended";
-
 impl From<Trouble> for NodeError {
     fn from((Trouble::NotFound(error) | Trouble::Refusal(error) | Trouble::Local(error)): Trouble) -> Self {
         error
@@ -55,10 +52,6 @@ impl From<Trouble> for NodeError {
 }
 
 impl Trouble {
-    pub(super) fn is_unsent(&self) -> bool {
-        matches!(self, Self::Local(error) if error.to_string().contains(CLOSED))
-    }
-
     pub(super) fn of(error: &Error) -> Self {
         match error {
             Error::GRpcStatus(status) => {

@@ -18,7 +18,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use super::dialer::{Connection, Dialer, share_user};
 use super::errors::Trouble;
 use crate::backend::config::BackendConfig;
-use crate::backend::connect::{Executor, Network, Open, Slot};
+use crate::backend::connect::{Connecting, Executor, Network, Open, Slot};
 use crate::backend::queue::endpoint::Form;
 use crate::backend::queue::first_error;
 use crate::lease::clock::Clock;
@@ -96,6 +96,13 @@ impl Members {
         Err(self.report(self.all.iter().enumerate().map(asked).collect(), limit))
     }
 
+    pub(super) fn connect_to(&self, member: usize) -> Option<(&Network, Connecting<'_>)> {
+        let dialer = &self.all.get(member)?.0.dialer;
+        let stream =
+            dialer.stream().map_ok(|(stream, _)| stream).map_err(|error| Trouble::of(&error.into()).into());
+        Some((&dialer.network, Box::pin(stream)))
+    }
+
     pub(super) fn node_timeout(&self) -> Duration {
         self.node_timeout
     }
@@ -113,30 +120,31 @@ impl Members {
         self.ask_until(self.end(Duration::MAX), question).await
     }
 
-    /// The same for a removal. It is not repeated at one member, which would then report that nothing was there.
-    pub(super) async fn remove<T, F>(&self, question: impl Fn(Client) -> F) -> Result<T, Failed>
+    /// The same for a removal, which tells whether anything was there. That is unknown if an unanswered copy may
+    /// have removed it.
+    pub(super) async fn remove<F>(&self, question: impl Fn(Client) -> F) -> Result<bool, Failed>
     where
-        F: Future<Output = Result<T, Error>>,
+        F: Future<Output = Result<bool, Error>>,
     {
-        self.ask_in_turn(self.end(Duration::MAX), None, question).await
+        let copies = AtomicUsize::new(0);
+        let counted = |client| {
+            copies.fetch_add(1, Ordering::Relaxed);
+            question(client)
+        };
+        let was_there =
+            self.ask(counted).await.or_else(|failed| failed.not_found.then_some(false).ok_or(failed))?;
+        if was_there || copies.into_inner() == 1 {
+            return Ok(was_there);
+        }
+        let lost =
+            NodeError::NoAnswer("the entry is gone, but the reply to the first try was lost".to_owned());
+        Err(Failed { report: self.unanimous(lost), not_found: false })
     }
 
     /// Asks until a member has answered. Dropping the future takes back what is under way.
     pub(super) async fn ask_until<T, F>(
         &self,
         end: Timestamp,
-        question: impl Fn(Client) -> F,
-    ) -> Result<T, Failed>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        self.ask_in_turn(end, Some(self.node_timeout / 2), question).await
-    }
-
-    async fn ask_in_turn<T, F>(
-        &self,
-        end: Timestamp,
-        suspicion: Option<Duration>,
         question: impl Fn(Client) -> F,
     ) -> Result<T, Failed>
     where
@@ -152,7 +160,7 @@ impl Members {
         for index in order {
             asked.push(Asked { index, since: self.clock.now(), said: None });
             let question = &question;
-            open.push(async move { (index, self.all[index].ask(suspicion, question).await) });
+            open.push(async move { (index, self.all[index].ask(self.node_timeout / 2, question).await) });
             let until = if asked.len() == self.all.len() { end } else { self.clock.now() + share };
             while let Some((index, answer)) = self.before(until, open.next()).await {
                 let (not_found, refused, error) = match answer {
@@ -229,19 +237,16 @@ impl Member {
         Self(Slot::new(dialer, network, patience))
     }
 
-    /// Without `suspicion`, the question is repeated only if it had no effect.
     async fn ask<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        suspicion: Option<Duration>,
+        suspicion: Duration,
         question: impl Fn(Client) -> F,
     ) -> Result<T, Trouble> {
         // The client renews its token with the password that it was opened with, which may be outdated.
         let is_outdated =
             |trouble: &Trouble| matches!(trouble, Trouble::Refusal(NodeError::Authentication(_)));
         let is_broken = |trouble: &Trouble| match trouble {
-            Trouble::Local(NodeError::NoAnswer(_) | NodeError::Unreachable(_)) => {
-                suspicion.is_some() || trouble.is_unsent()
-            }
+            Trouble::Local(NodeError::NoAnswer(_) | NodeError::Unreachable(_)) => true,
             _ => is_outdated(trouble),
         };
         let send = |open: Arc<Open<Connection>>| {

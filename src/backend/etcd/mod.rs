@@ -18,6 +18,7 @@ use etcd_client::{GetOptions, GetResponse, KeyValue, LeaseTimeToLiveResponse};
 use self::contender::EtcdContender;
 use self::members::Members;
 use super::config::BackendConfig;
+use super::connect::{Connecting, Network};
 use super::queue::{ExtendOutcome, Queue, Service, Settings, names};
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::ConfigError;
@@ -51,6 +52,10 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
+    pub(super) fn connect_to(&self, member: usize) -> Option<(&Network, Connecting<'_>)> {
+        self.members.connect_to(member)
+    }
+
     fn capabilities(drift: Drift) -> Capabilities {
         Capabilities {
             fair: true,
@@ -144,12 +149,8 @@ impl Service for Etcd {
         let lease = key.lease();
         // A lease of ours has one key, so this removes that key and nothing else.
         let revoked =
-            self.members.remove(move |mut etcd| async move { etcd.lease_revoke(lease).await }).await;
-        match revoked {
-            Ok(_) => Ok(true),
-            Err(failed) if failed.is_not_found() => Ok(false),
-            Err(failed) => Err(failed.into_first()),
-        }
+            self.members.remove(move |mut etcd| async move { etcd.lease_revoke(lease).await.map(|_| true) });
+        revoked.await.map_err(members::Failed::into_first)
     }
 
     async fn prolong(&self, queue: &str, owner: Owner, ttl: Duration) -> ExtendOutcome {

@@ -189,7 +189,12 @@ impl<S: Service> Queue<S> {
     pub(crate) async fn attempt(&self, wanted: &Wanted, wait: Wait) -> Result<LeaseHandle, AcquireError> {
         let clock = Arc::clone(&self.settings.clock);
         let start = clock.now();
-        let limit = if let Wait::AtMost(span) = wait { span } else { Duration::MAX };
+        let limit = match wait {
+            Wait::AtMost(span) => span,
+            Wait::No | Wait::ForEver => {
+                wanted.deadline.map_or(Duration::MAX, |deadline| deadline.since(start))
+            }
+        };
         if let Err(report) = self.service.connect(Some(wanted.ttl), limit).await {
             let failed = Failed { reason: AcquireFailure::Unavailable, report };
             return Err(self.error(wanted, failed, clock.now().since(start)));

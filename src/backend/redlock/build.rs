@@ -59,7 +59,7 @@ impl Redlock {
             entropy,
             longest: AtomicU64::new(1),
             highest: AtomicU64::new(0),
-            lives: Default::default(),
+            incarnations: Default::default(),
             #[cfg(feature = "metrics")]
             votes: crate::metrics::Votes::new(quorum),
         });

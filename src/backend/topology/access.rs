@@ -110,7 +110,7 @@ impl Access {
     ) -> Result<RedisConnectionInfo, NodeError> {
         let settings = target.first().redis_settings().clone();
         let Some(provider) = &self.credentials else { return Ok(settings) };
-        let credentials = self.network.credentials(&**provider, &server.to_string()).await;
+        let credentials = self.network.credentials(provider, &server.to_string()).await;
         Ok(credentials.map_err(NodeError::Unreachable)?.apply(settings))
     }
 

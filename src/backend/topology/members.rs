@@ -83,7 +83,7 @@ impl Connections {
                 Ok((member.id.clone(), value))
             };
             // A refusal can be due to the credentials with which the connection was opened.
-            slot.request(Some(self.access.confirmation / 3), |_| true, send).await
+            slot.request(self.access.confirmation / 3, |_| true, send).await
         })
     }
 }

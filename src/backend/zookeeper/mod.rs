@@ -30,6 +30,7 @@ use self::session::Session;
 use self::sessions::Sessions;
 use self::znodes::{Znode, in_order};
 use super::config::BackendConfig;
+use super::connect::{Connecting, Network};
 use super::queue::endpoint::Form;
 use super::queue::{ExtendOutcome, Queue, QueueError, Service, Settings, first_error, names};
 use crate::lease::clock::{Clock, Entropy};
@@ -74,6 +75,10 @@ impl ZooKeeper {
     fn new(connect: &str, node_timeout: Duration, clock: Arc<dyn Clock>) -> Result<Self, ConfigError> {
         let (servers, chroot) = read(connect)?;
         Ok(Self { sessions: Arc::new(Sessions::new(servers, &chroot, node_timeout, clock)) })
+    }
+
+    pub(super) fn connect_to(&self, member: usize) -> Option<(&Network, Connecting<'_>)> {
+        self.sessions.connect_to(member)
     }
 
     fn capabilities(drift: Drift) -> Capabilities {

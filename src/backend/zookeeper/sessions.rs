@@ -13,8 +13,9 @@ use super::lookup::MAX_LOOKUP;
 use super::pool::{Attempt, Pools};
 use super::session::Session;
 use super::timeouts;
-use crate::backend::connect::Network;
+use crate::backend::connect::{Connecting, Network};
 use crate::backend::queue::QueueError;
+use crate::backend::queue::endpoint::split;
 use crate::lease::clock::Clock;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::{NodeId, Timestamp, Ttl};
@@ -55,6 +56,15 @@ impl Sessions {
 
     pub(super) fn servers(&self) -> &[String] {
         &self.servers
+    }
+
+    pub(super) fn connect_to(&self, member: usize) -> Option<(&Network, Connecting<'_>)> {
+        let (host, port) = split(self.servers.get(member)?);
+        let stream = self.network.tcp(host, port).map(|opened| match opened {
+            Ok((stream, _)) => Ok(Box::new(stream) as _),
+            Err(error) => Err(NodeError::Unreachable(error.to_string())),
+        });
+        Some((&self.network, Box::pin(stream)))
     }
 
     pub(super) fn node_timeout(&self) -> Duration {

@@ -261,7 +261,7 @@ impl Link {
             }
             Ok(session)
         };
-        let testing = self.slot.request(Some(patience(self.timeout)), |_| true, test);
+        let testing = self.slot.request(patience(self.timeout), |_| true, test);
         let session = connecting(&self.slot.network, self.timeout, self.is_strict, testing).await;
         session.unwrap_or_else(|_| Err(self.slot.timed_out(self.timeout))).map_err(|fault| match fault {
             Fault::Node(error) => self.refusal(error),

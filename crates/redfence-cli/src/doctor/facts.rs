@@ -134,9 +134,7 @@ pub(super) async fn collect(
             sentinels: locks.admin().sentinels(node, timeout).await,
             round_trips: Vec::new(),
         };
-        if let Ok(Some((mut connection, _driver))) =
-            tokio::time::timeout(timeout * 2, connect(locks, node, timeout)).await
-        {
+        if let Some((mut connection, _driver)) = connect(locks, node, timeout).await {
             if let Some(index) = index {
                 facts.denied = denied(&mut connection, index).await;
                 facts.has_foreign_lock =
@@ -154,7 +152,7 @@ async fn connect(
     node: NodeId,
     timeout: Duration,
 ) -> Option<(MultiplexedConnection, AbortOnDropHandle<()>)> {
-    let stream = locks.admin().connect_to(node).await.ok()?;
+    let stream = locks.admin().connect_timeout(node, timeout * 2).await.ok()?;
     let (logged_in, config) =
         (RedisConnectionInfo::default().set_skip_set_lib_name(), AsyncConnectionConfig::new());
     let opening = MultiplexedConnection::new_with_config(
@@ -162,7 +160,7 @@ async fn connect(
         stream,
         config.set_response_timeout(Some(timeout)),
     );
-    let (connection, driver) = opening.await.ok()?;
+    let (connection, driver) = tokio::time::timeout(timeout, opening).await.ok()?.ok()?;
     Some((connection, AbortOnDropHandle::new(tokio::spawn(driver))))
 }
 

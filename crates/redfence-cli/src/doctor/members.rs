@@ -8,10 +8,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use redfence::DistributedLock;
+use redfence::lock::ByteStream;
 use redfence::lock::clock::{Clock as _, SystemClock};
+use redfence::proto::NodeId;
 
 use super::rules::{Finding, Severity, finding};
-use crate::global::Global;
 use crate::nodes::Service;
 
 /// ZooKeeper throttles its clients at 1000 requests that wait.
@@ -44,7 +46,7 @@ pub(super) struct Said {
 }
 
 /// Asks every member by itself: the lock asks whichever answers.
-pub(super) async fn collect(global: &Global, service: &Service, timeout: Duration) -> Vec<Member> {
+pub(super) async fn collect(locks: &DistributedLock, service: &Service, timeout: Duration) -> Vec<Member> {
     let members: Vec<String> = match service {
         Service::Etcd(urls) => urls.clone(),
         Service::ZooKeeper(connect) => {
@@ -54,12 +56,14 @@ pub(super) async fn collect(global: &Global, service: &Service, timeout: Duratio
         }
     };
     let clock = SystemClock::default();
-    let ask = async |address: String| {
+    let ask = async |(index, address): (usize, String)| {
+        let stream = locks.admin().connect_timeout(NodeId::new(index), timeout).await;
         let begun = clock.now();
         let asking = async {
+            let stream = stream.map_err(|error| error.to_string())?;
             match service {
-                Service::Etcd(_) => etcd::status(global, &address).await,
-                Service::ZooKeeper(_) => zookeeper(&address).await,
+                Service::Etcd(_) => etcd::status(stream, &address).await,
+                Service::ZooKeeper(_) => zookeeper(stream).await,
             }
         };
         let said = tokio::time::timeout(timeout, asking).await;
@@ -67,21 +71,20 @@ pub(super) async fn collect(global: &Global, service: &Service, timeout: Duratio
         let address = address.rsplit(['/', '@']).next().unwrap_or_default().to_owned();
         Member { address, round_trip: clock.now().since(begun), said }
     };
-    join_all(members.into_iter().map(ask)).await
+    join_all(members.into_iter().enumerate().map(ask)).await
 }
 
 #[cfg(not(feature = "etcd"))]
 mod etcd {
-    pub(super) async fn status(_: &super::Global, _: &str) -> Result<super::Said, String> {
+    pub(super) async fn status(_: Box<dyn super::ByteStream>, _: &str) -> Result<super::Said, String> {
         Err("this build has no etcd".to_owned())
     }
 }
 
 /// The one question that every server answers without being set up for it.
-async fn zookeeper(address: &str) -> Result<Said, String> {
+async fn zookeeper(mut server: Box<dyn ByteStream>) -> Result<Said, String> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let asked = async {
-        let mut server = tokio::net::TcpStream::connect(address).await?;
         server.write_all(b"srvr").await?;
         let mut answer = String::new();
         server.read_to_string(&mut answer).await?;

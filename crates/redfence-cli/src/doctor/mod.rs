@@ -152,7 +152,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     let may_upgrade = !global.no_upgrade_nodes || global.mode() == ModeArg::Classic;
     let wanted = Wanted { quorum: locks.quorum(), ttl: args.ttl, may_upgrade };
     let members = match &global.backend {
-        Some(backend) => members::collect(global, &Service::parse(backend)?, timeout).await,
+        Some(backend) => members::collect(&locks, &Service::parse(backend)?, timeout).await,
         None => Vec::new(),
     };
     let mut findings = match members.is_empty() {

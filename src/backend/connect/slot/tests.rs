@@ -63,17 +63,18 @@ async fn a_silent_attempt_does_not_hide_a_server_that_has_returned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_provider_is_called_once_for_all_callers() {
-    let slot = slot(&[5], Some(Step::Credentials));
+async fn a_provider_that_hangs_is_asked_again_at_growing_intervals() {
+    let slot = slot(&[9, 9, 0], Some(Step::Credentials));
     assert!(join_all((0..10).map(|_| slot.connect(SECOND))).await.iter().all(Result::is_ok));
-    assert_eq!(slot.dialer.dials.load(Ordering::Relaxed), 1);
+    let open = slot.current().unwrap();
+    assert_eq!((**open, open.since), (2, Timestamp::ORIGIN + SECOND * 4));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_request_is_repeated_once_and_only_on_a_reused_connection() {
     let slot = slot(&[0, 0], None);
     for last in ["0", "1"] {
-        let broken = slot.request(None, |_| true, |open| async move { Err::<(), _>(open.to_string()) });
+        let broken = slot.request(SECOND, |_| true, |open| async move { Err::<(), _>(open.to_string()) });
         assert_eq!(broken.await.unwrap_err(), last);
     }
 }

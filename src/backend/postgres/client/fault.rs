@@ -29,6 +29,12 @@ impl ConnectError {
     }
 }
 
+impl From<std::io::Error> for ConnectError {
+    fn from(error: std::io::Error) -> Self {
+        Self::transient(error)
+    }
+}
+
 impl From<Error> for ConnectError {
     fn from(error: Error) -> Self {
         let (verdict, text) = (classify(&error).unwrap_or(Verdict::Later), in_full(&error));

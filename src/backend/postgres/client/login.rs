@@ -1,5 +1,6 @@
 //! Opens one connection to one host: the user, the password and TLS.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,7 +46,7 @@ impl Login {
         if let Some(provider) = &self.credentials {
             let credentials = self
                 .network
-                .credentials(&**provider, &address(&config))
+                .credentials(provider, &address(&config))
                 .await
                 .map_err(ConnectError::transient)?;
             config.password(credentials.password());
@@ -84,22 +85,30 @@ impl Login {
         config
     }
 
-    /// Tries the host's addresses in turn, as libpq does.
     async fn connect(&self, config: Config) -> Result<Opened, ConnectError> {
         if is_socket(&config) || !config.get_hostaddrs().is_empty() {
             return Box::pin(self.negotiate(config)).await;
         }
         let (host, port) = host_and_port(&config);
-        let mut addresses = self.network.resolve(&host, port).await.map_err(ConnectError::transient)?;
+        let (opened, peer) = self.network.connect((&host, port), |all| self.try_each(&config, all)).await?;
+        Ok(Opened { peer, ..opened })
+    }
+
+    /// Tries the host's addresses in turn, as libpq does.
+    async fn try_each(
+        &self,
+        config: &Config,
+        mut addresses: Vec<SocketAddr>,
+    ) -> Result<(Opened, SocketAddr), ConnectError> {
         if config.get_load_balance_hosts() == LoadBalanceHosts::Random {
-            addresses.all.sort_by_cached_key(|_| random_bits());
+            addresses.sort_by_cached_key(|_| random_bits());
         }
         let mut failure = ConnectError::transient("this host has no address");
-        for address in &addresses.all {
+        for address in addresses {
             let mut config = config.clone();
             config.hostaddr(address.ip());
             match Box::pin(self.negotiate(config)).await {
-                Ok(opened) => return Ok(Opened { peer: addresses.peer(*address), ..opened }),
+                Ok(opened) => return Ok((opened, address)),
                 Err(error) => failure = error,
             }
         }

@@ -226,7 +226,7 @@ impl Redlock {
         told: ReleaseNotice,
         patience: Patience,
     ) -> (Report, bool) {
-        let begin = |config: &Config, owner, now, out: &mut Vec<Output>| {
+        let begin = move |config: &Config, owner, now, out: &mut Vec<Output>| {
             Session::end(config, owner, ending, now, out)
         };
         let call = self.call((resource, owner, ttl.unwrap_or(Ttl::MIN)), told, patience, begin);

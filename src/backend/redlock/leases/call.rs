@@ -71,40 +71,47 @@ impl Redlock {
         (resource, owner, ttl): (&str, Owner, Ttl),
         told: ReleaseNotice,
         patience: Patience,
-        begin: impl FnOnce(&Config, Owner, Timestamp, &mut Vec<Output>) -> Session,
+        begin: impl FnOnce(&Config, Owner, Timestamp, &mut Vec<Output>) -> Session + Send + 'static,
     ) -> Decision {
         let (cluster, (decided, decision)) = (&self.cluster, oneshot::channel());
-        cluster.connect().await;
         let node_timeout = cluster.settings.node_timeout * RELEASE_PATIENCE;
         let rounds = u8::try_from(ttl.as_duration().as_secs()).unwrap_or(u8::MAX).max(RELEASE_ROUNDS);
         let config = Config { node_timeout, ..self.config(ttl, rounds) };
-        let begin =
-            |config: &Config, out: &mut _| begin(config, stored(cluster, owner), cluster.clock.now(), out);
-        let undecided = || Decision {
-            outcome: None,
-            report: cluster.silence(),
-            signs: Signs::default(),
-            is_final: false,
-        };
-        let call = Call {
+        let undecided =
+            Decision { outcome: None, report: cluster.silence(), signs: Signs::default(), is_final: false };
+        let (keys, joins, known, span) =
+            (cluster.keys(resource), Arc::clone(&self.joins), undecided.clone(), Span::current());
+        let call = move |cluster: &Arc<Cluster>| Call {
             // A request that timed out may be answered later, so none is sent twice under one serial number.
             exchange: Exchange {
                 follows: false,
                 told: Some(told),
-                ..Exchange::new(cluster, cluster.keys(resource), config, begin)
+                ..Exchange::new(cluster, keys, config, |config, out| {
+                    begin(config, stored(cluster, owner), cluster.clock.now(), out)
+                })
             },
-            joins: Arc::clone(&self.joins),
+            joins,
             unconverted: (stored(cluster, owner) != owner).then_some(owner),
             patience,
             waits: vec![None; cluster.nodes.len()],
             round: None,
-            known: undecided(),
+            known,
             decided: Some(decided),
-            span: Span::current(),
+            span,
             tracked: Some(cluster.tasks.token()),
         };
-        let _line = self.drivers.start(Box::new(call), cluster);
-        decision.await.unwrap_or_else(|_| undecided())
+        let _line = match cluster.needs_connections() {
+            false => Some(self.drivers.start(Box::new(call(cluster)), cluster)),
+            true => {
+                let (drivers, own) = (Arc::clone(&self.drivers), Arc::clone(cluster));
+                let starting = cluster.tasks.spawn(async move {
+                    own.connect().await;
+                    drivers.start(Box::new(call(&own)), &own)
+                });
+                starting.await.ok()
+            }
+        };
+        decision.await.unwrap_or(undecided)
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use tokio_util::task::TaskTracker;
 
+use super::incarnations::Incarnations;
 use super::notifications::Notifications;
 use super::numbers::Numbers;
 use crate::backend::BackendConfig;
@@ -12,7 +13,7 @@ use crate::backend::connect::Executor;
 use crate::backend::redlock::transport::Limits;
 use crate::backend::redlock::wire::layout::Layout;
 use crate::lease::clock::{Clock, Entropy};
-use crate::proto::{NodeId, Quorum};
+use crate::proto::Quorum;
 use crate::sync::Mutex;
 
 pub(crate) struct Common {
@@ -31,22 +32,7 @@ pub(crate) struct Common {
     pub(crate) longest: AtomicU64,
     /// The largest token or counter that the nodes have reported.
     pub(crate) highest: AtomicU64,
-    /// The life of each server, and under which address it was seen.
-    pub(crate) lives: Mutex<Vec<(NodeId, String, String)>>,
+    pub(crate) incarnations: Mutex<Incarnations>,
     #[cfg(feature = "metrics")]
     pub(crate) votes: crate::metrics::Votes,
-}
-
-impl Common {
-    /// Another address at which this very server was seen.
-    pub(super) fn seen_elsewhere(&self, node: NodeId, address: &str, life: &str) -> Option<String> {
-        let mut lives = self.lives.lock();
-        lives.retain(|(seen, ..)| *seen != node);
-        let other = lives.iter().find(|(.., other)| other == life).map(|(_, address, _)| address.clone());
-        // One of its addresses can be used, however often it is greeted.
-        if other.is_none() {
-            lives.push((node, address.to_owned(), life.to_owned()));
-        }
-        other
-    }
 }

@@ -4,6 +4,7 @@ mod audit;
 mod cluster;
 mod common;
 mod health;
+mod incarnations;
 mod inspection;
 mod labels;
 pub(crate) mod listing;

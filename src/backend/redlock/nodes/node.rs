@@ -77,6 +77,11 @@ impl Node {
         !self.common.layout.is_fenced || handshakes.is_current(on, now) && objection.is_none()
     }
 
+    /// Whether a handshake on this very connection has shown that its server is no other node's.
+    pub(super) fn is_identified(&self, connection: &Connection) -> bool {
+        !self.common.layout.is_fenced || connection.is_accepted()
+    }
+
     /// Sends a command that has nothing to do with a vote, and that may be done twice.
     pub(crate) async fn query<T: FromRedisValue>(&self, words: impl ToRedisArgs) -> Result<T, NodeError> {
         let words = &words.to_redis_args();
@@ -130,11 +135,8 @@ impl Node {
     /// Performs the handshake, and notes what the node is.
     pub(super) async fn greet(self: &Arc<Self>, connection: &Connection) -> Result<Greeting, Fault> {
         let greeting = handshake::greet(connection, &self.common.layout, &self.address).await?;
-        self.observe(&greeting);
+        self.observe(connection, &greeting)?;
         self.audit_if_due(connection, Some(&greeting));
-        if self.objection().is_some() {
-            connection.supersede();
-        }
         let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());
         let mut known = self.greetings();
         known.handshakes.complete(now, blind);
@@ -147,9 +149,17 @@ impl Node {
     }
 
     /// Notes what the node is, and whether it can be used.
-    pub(super) fn observe(&self, Greeting { probe, life, .. }: &Greeting) {
+    pub(super) fn observe(
+        &self,
+        connection: &Connection,
+        Greeting { probe, life, .. }: &Greeting,
+    ) -> Result<(), NodeError> {
         if !self.common.layout.is_fenced {
-            return;
+            return Ok(());
+        }
+        // The new connection may lead to another server.
+        if connection.has_ended() && self.link.current().is_some() {
+            return Err(NodeError::NoAnswer("the connection was replaced during its handshake".into()));
         }
         let (record, ours) = (probe.record, self.common.quorum.nodes());
         let theirs = record.terms.map_or(ours, |terms| usize::from(terms.nodes));
@@ -164,12 +174,15 @@ impl Node {
                  data{bound}"
             );
         }
-        let elsewhere =
-            life.as_ref().and_then(|life| self.common.seen_elsewhere(self.id, &self.address, life));
+        let elsewhere = life.as_ref().and_then(|life| {
+            let Common { incarnations, clock, settings, .. } = &*self.common;
+            incarnations.lock().claim(&self.address, life, clock.now(), settings.node_timeout)
+        });
         let objection = match elsewhere {
             Some(other) => Some(NodeError::SameServer(Some(other))),
             None => (theirs != ours).then_some(NodeError::OtherSize { theirs, ours }),
         };
+        connection.note_handshake(objection.is_none());
         let before = std::mem::replace(&mut self.greetings().objection, objection.clone());
         if let Some(objection) = objection.as_ref().filter(|_| before != objection) {
             tracing::error!(node = %self.address, %objection, "this node cannot be used");
@@ -178,5 +191,6 @@ impl Node {
             self.greetings().remembered.reported(terms.longest, self.common.settings.mutants);
             self.common.highest.fetch_max(high, Ordering::Relaxed);
         }
+        Ok(())
     }
 }

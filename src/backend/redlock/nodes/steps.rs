@@ -72,11 +72,12 @@ impl Node {
     /// What a probe would return, without writing anything.
     pub(crate) async fn peek(self: &Arc<Self>) -> Result<Greeting, NodeError> {
         let peeking = |connection, _| async move {
-            let greeting = handshake::peek(&connection, &self.common.layout).await;
-            greeting.inspect(|greeting| self.audit_if_due(&connection, Some(greeting)))
+            let greeting = handshake::peek(&connection, &self.common.layout).await?;
+            self.observe(&connection, &greeting)?;
+            self.audit_if_due(&connection, Some(&greeting));
+            Ok::<_, Fault>(greeting)
         };
         let greeting = self.link.repeatable(peeking).await?;
-        self.observe(&greeting);
         self.objection().map_or(Ok(greeting), Err)
     }
 

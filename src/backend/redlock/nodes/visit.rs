@@ -51,6 +51,7 @@ impl Visit {
     pub(crate) fn is_direct(&self, connection: &Connection, generation: u64) -> bool {
         self.admission == Admission::Send
             && self.node.is_greeted(generation, self.began)
+            && self.node.is_identified(connection)
             && connection.replicas().is_none()
             && !connection.is_superseded()
             && !connection.has_ended()
@@ -138,17 +139,25 @@ impl Visit {
             && self.message.first().is_for_a_lock()
     }
 
-    /// A grant counts once the node has named its cluster, in the grant's own epoch.
+    /// A grant or an extension counts once its server is known to be no other node's, and a grant once the node has
+    /// named its cluster in the grant's own epoch.
     async fn confirm_grants(
         &self,
         connection: &Connection,
         mut answers: Vec<Answer>,
     ) -> Result<Vec<Answer>, RedisError> {
         let (node, known) = (&self.node, self.node.epoch().get().unwrap_or(0));
-        // The request may have been sent behind the handshake that raised it.
-        if let Some(objection) = node.objection().filter(|_| self.message.first().is_for_a_lock()) {
-            let grants = answers.iter_mut().filter(|answer| matches!(answer.reply, Reply::Mine(_)));
-            grants.for_each(|grant| *grant = Answer::voided(objection.clone()));
+        if !self.message.first().is_release() && answers.iter().any(counts) {
+            // The request may have been sent behind the handshake, before its result was known.
+            let objection = match node.objection() {
+                None if !node.is_identified(connection) => Box::pin(node.greet(connection))
+                    .await
+                    .err()
+                    .map(NodeError::from)
+                    .or_else(|| node.objection()),
+                objection => objection,
+            };
+            objection.iter().for_each(|objection| void(&mut answers, objection));
         }
         if !answers.iter().any(|answer| self.is_unconfirmed(answer, known)) {
             return Ok(answers);
@@ -173,7 +182,6 @@ impl Visit {
     /// A grant, an extension, a check or a tombstone counts once it survives a failover, or is known to
     /// precede any (`R19`).
     async fn replicated(&self, connection: Connection, mut answers: Vec<Answer>) -> Vec<Answer> {
-        let counts = |answer: &Answer| matches!(answer.reply, Reply::Mine(_) | Reply::Extended);
         let Some(replicas) = connection.replicas().filter(|_| answers.iter().any(counts)) else {
             return answers;
         };
@@ -193,10 +201,7 @@ impl Visit {
             replicas.acknowledge(&mut connection.clone()).await
         };
         if let Err(error) = acknowledged.await {
-            answers
-                .iter_mut()
-                .filter(|answer| counts(answer))
-                .for_each(|answer| *answer = Answer::voided(error.clone()));
+            void(&mut answers, &error);
         }
         answers
     }
@@ -246,6 +251,18 @@ impl Visit {
         }
         metrics::answered("redlock", *id, now.since(self.began));
     }
+}
+
+/// Whether an answer adds to a quorum.
+fn counts(answer: &Answer) -> bool {
+    matches!(answer.reply, Reply::Mine(_) | Reply::Extended)
+}
+
+fn void(answers: &mut [Answer], error: &NodeError) {
+    answers
+        .iter_mut()
+        .filter(|answer| counts(answer))
+        .for_each(|answer| *answer = Answer::voided(error.clone()));
 }
 
 async fn sweep(node: Arc<Node>) {

@@ -29,8 +29,9 @@ struct Shared {
     clock: Arc<dyn Clock>,
     queue: Mutex<Queue>,
     superseded: AtomicBool,
+    accepted: AtomicBool,
     peer: Peer,
-    /// When the server last sent anything, in microseconds.
+    /// When the latest request with a reply was sent, in microseconds.
     heard: AtomicU64,
     sight: Mutex<Sight>,
     /// Only where failovers are expected.
@@ -58,12 +59,13 @@ pub(super) enum Recipient {
 
 impl Connection {
     pub(super) fn new(clock: Arc<dyn Clock>, peer: Peer, replicas: Option<Replicas>) -> Self {
-        let (queue, superseded, sight) = Default::default();
+        let (queue, superseded, accepted, sight) = Default::default();
         Self(Arc::new(Shared {
             heard: clock.now().as_micros().into(),
             clock,
             queue,
             superseded,
+            accepted,
             peer,
             sight,
             replicas,
@@ -74,13 +76,17 @@ impl Connection {
         self.0.queue.lock()
     }
 
-    pub(super) fn note_heard(&self) {
-        self.0.heard.store(self.0.clock.now().as_micros(), Ordering::Relaxed);
+    pub(super) fn note_answer(&self, sent: Timestamp) {
+        self.0.heard.store(sent.as_micros(), Ordering::Relaxed);
     }
 
     /// Whether it may have died without notice.
     pub(super) fn is_idle(&self) -> bool {
-        self.0.clock.now().since(Timestamp::from_micros(self.0.heard.load(Ordering::Relaxed))) >= IDLE
+        self.0.clock.now().since(self.last_answered()) >= IDLE
+    }
+
+    pub(super) fn last_answered(&self) -> Timestamp {
+        Timestamp::from_micros(self.0.heard.load(Ordering::Relaxed))
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -94,9 +100,15 @@ impl Connection {
             || self.replicas().is_some_and(Replicas::has_failed)
     }
 
-    /// Has the connection replaced after a pause, because the address may then lead to another server.
-    pub(crate) fn supersede(&self) {
-        self.0.superseded.store(true, Ordering::Relaxed);
+    /// Notes whether a handshake has found that the server can be this node. If not, the connection is replaced
+    /// after a pause, because the address may then lead to another server.
+    pub(crate) fn note_handshake(&self, is_accepted: bool) {
+        self.0.accepted.store(is_accepted, Ordering::Relaxed);
+        self.0.superseded.fetch_or(!is_accepted, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_accepted(&self) -> bool {
+        self.0.accepted.load(Ordering::Relaxed)
     }
 
     pub(crate) fn sight(&self) -> MutexGuard<'_, Sight> {

@@ -34,7 +34,10 @@ impl Dialer {
     ) -> Result<(Box<dyn ByteStream>, Peer), NodeError> {
         let stream = match &self.connector {
             Some(connector) => {
-                connector.connect(&server.to_string()).await.map(|stream| (stream, Peer::default()))
+                let (connector, address) = (Arc::clone(connector), server.to_string());
+                let stream =
+                    self.access.network.executor.isolate(async move { connector.connect(&address).await });
+                stream.await.map(|stream| (stream, Peer::default()))
             }
             None => self.access.open(&self.target, server).await,
         };

@@ -131,13 +131,14 @@ impl Link {
         &self,
         send: impl Fn(bool) -> F,
     ) -> (Result<T, Fault>, bool) {
-        let reused = self.current();
+        let reused = self.slot.current().map(|open| (open.connection.clone(), open.generation));
         let second = async {
-            reused.into_iter().for_each(|generation| self.close(generation, "unresponsive after a pause"));
+            reused.iter().for_each(|(_, generation)| self.close(*generation, "unresponsive after a pause"));
             send(true).await
         };
-        repeat_once(send(false), reused.map(|_| self.opener().limits.suspicion), Fault::is_broken, second)
-            .await
+        let before = reused.as_ref().map(|(connection, _)| (connection, connection.last_answered()));
+        let is_silent = || before.is_some_and(|(connection, before)| connection.last_answered() == before);
+        repeat_once(send(false), self.opener().limits.suspicion, is_silent, Fault::is_broken, second).await
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -145,6 +146,7 @@ impl Link {
     }
 
     async fn open(&self) -> Result<Arc<Open<Established>>, NodeError> {
+        let is_older = self.slot.is_connecting();
         if let Some(failure) = self.slot.failure().filter(|failure| !self.pause(failure).is_zero()) {
             // A permanent error ends the caller's retries, so it must not be older than the request. That of a
             // slow attempt would then never be seen.
@@ -153,7 +155,14 @@ impl Link {
             }
             tokio::time::sleep(self.pause(&failure)).await;
         }
-        self.slot.attempt().await.map_err(|failure| failure.error)
+        match self.slot.attempt().await {
+            Err(failure) if is_older && failure.error.is_permanent() && !failure.is_slow => {
+                tokio::time::sleep(self.pause(&failure)).await;
+                self.slot.attempt().await
+            }
+            outcome => outcome,
+        }
+        .map_err(|failure| failure.error)
     }
 
     /// What is left of the pause after a failure.

@@ -169,7 +169,6 @@ impl Pump {
                 Poll::Pending => break Ok(()),
             }
         };
-        self.connection.note_heard();
         let mut rest = &self.reading[..];
         loop {
             match resp::parse(&mut rest) {
@@ -205,7 +204,8 @@ fn deliver(connection: &Connection, hear: &(dyn Fn(PushInfo) + Send), mut value:
         Value::ServerError(ref error) => value = connection.note_failover(error).unwrap_or(value),
         _ => {}
     }
-    let (recipient, _) = connection.queue().waiting.pop_front()??;
+    let (recipient, sent) = connection.queue().waiting.pop_front()??;
+    connection.note_answer(sent);
     match recipient {
         Recipient::Host => Some(value),
         Recipient::Caller(told) => {

@@ -1,24 +1,30 @@
 //! Asks one etcd member for its status.
 
-use std::path::Path;
-
-use etcd_client::{Certificate, Client, ConnectOptions, Error, Identity, ResponseHeader, TlsOptions};
+use etcd_client::{Channel, Client, Error, ResponseHeader};
+use hyper_util::rt::TokioIo;
+use redfence::lock::ByteStream;
+use tonic::transport::{Endpoint, Uri};
 
 use super::Said;
-use crate::global::Global;
 
 /// How a member refuses a request without a user, or from a certificate's user who lacks the right.
 const WANTS_USER: [&str; 2] = ["user name is empty", "permission denied"];
 
-/// Uses the lock's certificates, but no password: where a status needs a user, most versions need root.
-pub(super) async fn status(global: &Global, url: &str) -> Result<Said, String> {
+/// Uses no password: where a status needs a user, most versions need root.
+pub(super) async fn status(stream: Box<dyn ByteStream>, url: &str) -> Result<Said, String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let endpoint = format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default());
-    let mut options = ConnectOptions::new();
-    if scheme == "https" {
-        options = options.with_tls(tls(global)?);
-    }
-    let asking = async { Client::connect([endpoint], Some(options)).await?.status().await };
+    let mut stream = Some(TokioIo::new(stream));
+    let once =
+        tower::service_fn(move |_: Uri| std::future::ready(stream.take().ok_or("the connection has ended")));
+    let asking = async {
+        // The stream is already encrypted if the URL asks for that.
+        let channel = Endpoint::from_static("http://etcd")
+            .origin(endpoint.parse()?)
+            .connect_with_connector(once)
+            .await?;
+        Client::from_channel(Channel::Tonic(channel), None).await?.status().await
+    };
     match asking.await {
         Ok(status) => Ok(Said {
             server: format!("etcd {}", status.version()),
@@ -34,17 +40,4 @@ pub(super) async fn status(global: &Global, url: &str) -> Result<Said, String> {
         Err(Error::GRpcStatus(status)) => Err(status.message().to_owned()),
         Err(error) => Err(error.to_string()),
     }
-}
-
-fn tls(global: &Global) -> Result<TlsOptions, String> {
-    let read = |file: &Path| redfence::text::read(file).map_err(|error| error.to_string());
-    let options = match &global.node_ca {
-        Some(file) => TlsOptions::new().ca_certificate(Certificate::from_pem(read(file)?)),
-        None => TlsOptions::new().with_enabled_roots(),
-    };
-    // Invalid options were reported when the lock was built.
-    Ok(match global.node_identity().ok().flatten() {
-        Some((certificate, key)) => options.identity(Identity::from_pem(read(certificate)?, read(key)?)),
-        None => options,
-    })
 }
