@@ -10,9 +10,9 @@ use super::request::{Argument, Encoded, call, flag};
 use super::watches::{EntryId, Interest, Watches};
 use crate::backend::queue::{Contender, QueueError};
 use crate::lease::Label;
-use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
+use crate::lease::report::NodeError;
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
-use crate::proto::{FencingToken, NodeId, Owner, Ttl};
+use crate::proto::{FencingToken, Owner, Ttl};
 
 #[derive(Debug)]
 pub(crate) struct PostgresContender {
@@ -68,8 +68,7 @@ impl PostgresContender {
     }
 
     fn failed(&self, error: NodeError) -> QueueError {
-        let (address, answer) = (self.link.connector().addresses(), NodeAnswer::Failed(error));
-        QueueError::Failed(Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }]))
+        QueueError::Failed(self.link.report(error))
     }
 }
 

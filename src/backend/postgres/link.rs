@@ -16,7 +16,8 @@ use super::client::{Connector, InUse, Pool, checkout, is_rollback, to_the_end};
 use super::request::{Row, rows, transaction};
 use super::{errors, schema};
 use crate::backend::connect::SETUP_TIMEOUT;
-use crate::lease::report::NodeError;
+use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
+use crate::proto::NodeId;
 
 /// The longest wait for a busy connection, before a second one is opened.
 const MAX_SHARING: Duration = Duration::from_millis(500);
@@ -113,6 +114,24 @@ impl Link {
         let request = async move { link.run(&query, terms, Missing::Skip, &AtomicBool::new(false)).await };
         // Otherwise the renewals of a blocked runtime could occupy the whole pool. Entries get only half of it.
         self.within(terms, self.connector().network.executor.run(Box::pin(request))).await
+    }
+
+    /// Opens the pool's first connection within the caller's deadline, which a single attempt does not know.
+    pub(super) async fn open_within(self: &Arc<Self>, limit: Duration) -> Result<(), NodeError> {
+        if limit == Duration::MAX || self.pool.status().size > 0 {
+            return Ok(());
+        }
+        let terms = Terms { limit, ..Terms::FIRST };
+        let opening = async {
+            let (_entrance, permits) = (self.entrances.acquire().await, self.permits(terms).await?);
+            to_the_end(Arc::clone(self).connect(permits, terms, Missing::Create)).await.map(|_| Vec::new())
+        };
+        Box::pin(self.within(terms, opening)).await.map(drop)
+    }
+
+    pub(super) fn report(&self, error: NodeError) -> Report {
+        let (address, answer) = (self.connector().addresses(), NodeAnswer::Failed(error));
+        Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
     }
 
     /// A pooled connection to a primary. The caller bounds the wait.

@@ -32,7 +32,7 @@ use super::config::BackendConfig;
 use super::queue::{ExtendOutcome, Queue, Service, Settings, names};
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::ConfigError;
-use crate::lease::report::NodeError;
+use crate::lease::report::{NodeError, Report};
 use crate::lease::{Capabilities, Inspection, Label};
 use crate::proto::{Owner, Ttl};
 
@@ -129,6 +129,10 @@ impl Service for Postgres {
     /// All hosts count as one, because only the primary serves.
     fn endpoints(&self) -> Vec<String> {
         vec![self.link.connector().addresses()]
+    }
+
+    async fn connect(&self, _: Option<Ttl>, limit: Duration) -> Result<(), Report> {
+        self.link.open_within(limit).await.map_err(|error| self.link.report(error))
     }
 
     async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
