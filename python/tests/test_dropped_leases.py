@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import math
+import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -35,9 +36,19 @@ def dropped_by_a_task(rf: redfence.Client, acquire: Callable[[Any], Any]) -> Ten
     return asyncio.run(start_up())
 
 
+def collect() -> None:
+    """Runs a full collection. `gc.collect` does nothing while the client's own collector is running."""
+    threads = []
+    gc.callbacks.append(note := lambda _, info: info["generation"] == 2 and threads.append(threading.get_ident()))
+    try:
+        eventually(lambda: gc.collect() >= 0 and threading.get_ident() in threads)
+    finally:
+        gc.callbacks.remove(note)
+
+
 def next_heartbeat(rf: redfence.Client, tenure: Tenure) -> str:
     """Returns `extended`, or why the lease has ended."""
-    gc.collect()
+    collect()
     before = tenure.deadline.until
     eventually(lambda: tenure.ended() or tenure.due != math.inf)
     tenure.due = 0
