@@ -45,7 +45,7 @@ pub(super) async fn open(
         biased;
         root = connect(servers.join(",")) => root?,
         Some(root) = second, if servers.len() > 1 => root,
-        () = tokio::time::sleep(node_timeout.max(OPEN_AT_LEAST)) => return Err(Error::Timeout),
+        () = tokio::time::sleep((node_timeout * 2).max(OPEN_AT_LEAST)) => return Err(Error::Timeout),
     };
     tracing::debug!(session = %root.session_id(), timeout = ?root.session_timeout(), "ZooKeeper session");
     Session::new(root, &chroot, class, peers).map(Arc::new)
