@@ -9,7 +9,7 @@ use super::connect::Connecting;
 use super::topology::SentinelReport;
 use crate::lease::Cause;
 use crate::lease::report::NodeError;
-use crate::proto::{NodeId, Owner};
+use crate::proto::{NodeId, NodeSet, Owner};
 
 impl Backend {
     /// Why a lease that was held `window` ago is gone. `None` on Redis, which logs the cause once the nodes answer.
@@ -17,6 +17,12 @@ impl Backend {
         let Some(redlock) = self.as_redlock() else { return Some(Cause::Removed) };
         redlock.cluster.explain_loss(resource, owner, window);
         None
+    }
+
+    pub(crate) async fn connect_all(&self, nodes: NodeSet) {
+        if let Some(redlock) = self.as_redlock() {
+            redlock.cluster.connect_all(nodes).await;
+        }
     }
 
     pub(crate) fn connect_to(&self, node: NodeId) -> Connecting<'_> {

@@ -8,9 +8,15 @@ use crate::backend::ByteStream;
 use crate::backend::postgres;
 use crate::backend::topology::SentinelReport;
 use crate::lease::report::NodeError;
-use crate::proto::NodeId;
+use crate::proto::{NodeId, NodeSet};
 
 impl Admin<'_> {
+    /// Waits for the name lookups, TLS and credentials of these Redis nodes. Other calls wait only for a quorum,
+    /// and report the slower nodes as unreachable.
+    pub async fn connect(self, nodes: NodeSet) {
+        self.locks.inner.backend.connect_all(nodes).await;
+    }
+
     /// Opens a separate connection to the server behind a Redis node, with the lock's credentials and
     /// certificates. It is logged in and speaks RESP3. The caller bounds the time.
     ///

@@ -24,6 +24,33 @@ pub(crate) async fn a_slow_lookup_is_named_and_waited_for(kind: Kind) {
     is_named_and_waited_for(&deployment, Settings::default(), "the name lookup of member-").await;
 }
 
+pub(crate) async fn one_slow_name_does_not_keep_new_nodes_from_starting(kind: Kind) {
+    let deployment = Deployment::start(kind, Shape::ThreeMembers);
+    point_to(&deployment.members[0], SLOW);
+    Client::open(&deployment, Settings::default()).await.expect("a client").take("x").await.expect("free");
+}
+
+pub(crate) async fn a_reconnection_outlasts_an_outage_of_the_name_service(kind: Kind) {
+    let deployment = Deployment::start(kind, Shape::Smallest);
+    let client = Client::warm(&deployment).await;
+    deployment.fail_lookups();
+    deployment.proxies().for_each(Proxy::reset);
+    sleep(IDLE).await;
+    client.take("x").await.expect("free");
+}
+
+pub(crate) async fn a_runtime_that_is_blocked_while_connecting_does_not_stop_another(kind: Kind) {
+    let deployment = Deployment::start(kind, Shape::Smallest);
+    Client::warm(&deployment).await;
+    let client = Client::open(&deployment, Settings::default()).await.expect("a client");
+    deployment.proxies().for_each(Proxy::reset);
+    deployment.proxies().for_each(Proxy::hold_replies);
+    sleep(IDLE).await;
+    tokio::time::timeout(IDLE / 4, client.take("blocked")).await.expect_err("no reply");
+    deployment.proxies().for_each(Proxy::pass);
+    block_for(async move { drop(client.take("healthy").await.expect("free")) });
+}
+
 pub(crate) async fn a_slow_handshake_is_named_and_waited_for(kind: Kind) {
     let deployment = Deployment::start(kind, Shape::Encrypted);
     Client::warm(&deployment).await;
@@ -236,6 +263,11 @@ pub(crate) async fn a_blocked_runtime_does_not_stop_another(kind: Kind) {
             drop(locks.acquire_timeout("blocked", SOON).await.expect("the blocked runtime's lease expires"));
         }
     };
+    block_for(healthy);
+}
+
+/// Blocks the caller's runtime while another one does the work.
+fn block_for(healthy: impl Future<Output = ()> + Send + 'static) {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     std::thread::spawn(move || runtime().block_on(healthy)).join().expect("no panic");
 }

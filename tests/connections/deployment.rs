@@ -149,6 +149,10 @@ impl Deployment {
         self.members.iter().for_each(|proxy| point_to(proxy, delay));
     }
 
+    pub(crate) fn fail_lookups(&self) {
+        self.members.iter().for_each(|proxy| resolver::fail(&name(proxy)));
+    }
+
     pub(crate) fn url(&self) -> String {
         let tls = self.shape == Shape::Encrypted;
         // The certificates are for the address.

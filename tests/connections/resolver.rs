@@ -16,6 +16,13 @@ pub(crate) fn point(name: &str, ip: IpAddr, delay: Duration) {
     NAMES.lock().expect("not poisoned").insert(name.to_owned(), (ip, delay));
 }
 
+/// Lookups of `name` fail from now on, as in an outage of the name service.
+pub(crate) fn fail(name: &str) {
+    point(name, [0; 4].into(), Duration::ZERO);
+}
+
+const EAI_AGAIN: c_int = -3;
+
 type Lookup = unsafe extern "C" fn(*const c_char, *const c_char, *const c_void, *mut c_void) -> c_int;
 
 const RTLD_NEXT: isize = -1;
@@ -34,6 +41,9 @@ unsafe extern "C" fn getaddrinfo(
     // SAFETY: the caller passes null or a C string.
     let name = (!host.is_null()).then(|| unsafe { CStr::from_ptr(host) }.to_string_lossy());
     let entry = name.and_then(|name| NAMES.lock().ok()?.get(&*name).copied());
+    if entry.is_some_and(|(ip, _)| ip.is_unspecified()) {
+        return EAI_AGAIN;
+    }
     let ip = entry.and_then(|(ip, delay)| {
         std::thread::sleep(delay);
         CString::new(ip.to_string()).ok()

@@ -128,6 +128,13 @@ impl Addresses {
     }
 }
 
+/// `EAI_AGAIN` in the words of glibc, the BSDs and musl. The standard library keeps only the text.
+fn is_outage(error: &str) -> bool {
+    ["emporary failure", "could not be resolved at this time", "Try again"]
+        .iter()
+        .any(|words| error.contains(words))
+}
+
 /// A failed lookup says nothing: a connection outlasts an outage of the name service.
 async fn until_moved<F: Future<Output = Answer>>(
     ip: IpAddr,
@@ -183,6 +190,9 @@ impl Name {
                 all => all.map_err(|error| error.to_string()),
             };
             *name.duration.lock() = name.clock.now().since(started);
+            // The last answer stays valid through an outage, but not when the name is gone.
+            let answer = answer
+                .or_else(|error| name.cached(MAX_AGE).filter(|_| is_outage(&error)).unwrap_or(Err(error)));
             *name.latest.lock() = Some((answer.clone(), name.clock.now()));
             *name.running.lock() = None;
             let _ = done.send(answer);

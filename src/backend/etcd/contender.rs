@@ -195,8 +195,16 @@ impl Contender for EtcdContender {
     const LIVENESS: Liveness = Liveness::Lease;
 
     async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
-        let end = self.members.end(limit);
-        let granted = self.grant(end).await.map_err(failed)?;
+        let mut end = self.members.end(limit);
+        let granted = match self.grant(end).await {
+            // A caller with a time limit tries again by itself.
+            Err(_) if limit == Duration::MAX && self.members.reconnect().await => {
+                end = self.members.end(limit);
+                self.grant(end).await
+            }
+            granted => granted,
+        };
+        let granted = granted.map_err(failed)?;
         let look = self.line_up(mode, end).await.map_err(failed)?;
         let Some(mine) = &look.mine else {
             return match mode {

@@ -108,10 +108,7 @@ impl Dialer {
         });
         // With https here, a build of tonic that has TLS would add a second layer.
         let endpoint = Endpoint::from_static("http://etcd").origin(self.address.parse()?);
-        let endpoint = endpoint
-            .http2_keep_alive_interval(PING)
-            .keep_alive_timeout(self.patience)
-            .keep_alive_while_idle(true);
+        let endpoint = endpoint.http2_keep_alive_interval(PING).keep_alive_timeout(self.patience);
         let channel = Channel::Tonic(endpoint.connect_with_connector(once).await?);
         let mut options = ConnectOptions::new();
         if let Some(provider) = &self.credentials {

@@ -112,6 +112,12 @@ impl Members {
         self.clock.now() + limit.min(self.node_timeout)
     }
 
+    /// After a failure, waits for new connections that a slow step delays. Returns whether to ask again.
+    pub(super) async fn reconnect(&self) -> bool {
+        self.all.iter().any(|member| member.0.network.setup.extends())
+            && self.connect(Duration::MAX).await.is_ok()
+    }
+
     /// Asks for at most the node timeout.
     pub(super) async fn ask<T, F>(&self, question: impl Fn(Client) -> F) -> Result<T, Failed>
     where

@@ -68,11 +68,17 @@ impl Etcd {
     }
 
     async fn get(&self, key: &[u8], options: GetOptions) -> Result<GetResponse, NodeError> {
-        let read = self.members.ask(|mut etcd| {
-            let options = options.clone();
-            async move { etcd.get(key, Some(options)).await }
-        });
-        read.await.map_err(members::Failed::into_first)
+        let read = || {
+            self.members.ask(|mut etcd| {
+                let options = options.clone();
+                async move { etcd.get(key, Some(options)).await }
+            })
+        };
+        match read().await {
+            Err(_) if self.members.reconnect().await => read().await,
+            read => read,
+        }
+        .map_err(members::Failed::into_first)
     }
 
     /// The keys under a prefix that ends with a slash, by name. The pages are not one snapshot.

@@ -23,7 +23,7 @@ const GRACE: Duration = Duration::from_millis(50);
 /// A Sentinel group or a cluster.
 pub(crate) struct Group {
     pub(super) target: Target,
-    access: Access,
+    pub(super) access: Access,
     /// On a cluster, the slot of all keys.
     pub(super) slot: usize,
     /// The members that the latest slot map showed, so that the ones in the URL may fail.

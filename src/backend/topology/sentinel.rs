@@ -27,7 +27,8 @@ impl SentinelReport {
     pub(crate) async fn of(group: &Group, timeout: Duration) -> Vec<Self> {
         let down_after = async |sentinel: &ConnectionAddr| {
             let late = |_| NodeError::NoAnswer(format!("timed out after {timeout:?}"));
-            let (_, entry) = tokio::time::timeout(timeout, entry(group, sentinel)).await.map_err(late)??;
+            let (_, entry) =
+                group.access.network.setup.timeout(timeout, entry(group, sentinel)).await.map_err(late)??;
             let millis = entry.get("down-after-milliseconds").and_then(|millis| millis.parse().ok());
             millis.map(Duration::from_millis).ok_or_else(|| NodeError::Other("unexpected reply".to_owned()))
         };

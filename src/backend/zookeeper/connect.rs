@@ -28,11 +28,11 @@ pub(super) async fn open(
     class: Duration,
     node_timeout: Duration,
 ) -> Result<Arc<Session>, Error> {
-    let (servers, peers) = look_up(&network, &servers).await;
+    let (servers, peers, lookup) = look_up(&network, &servers).await;
     let connect = |members: String| async move {
         // If no member is up, report that at once instead of retrying for the session timeout.
         let mut connector = Client::connector().with_session_timeout(class).with_fail_eagerly();
-        if let Some(timeout) = timeouts::connection(class, node_timeout) {
+        if let Some(timeout) = timeouts::connection(class, node_timeout + lookup) {
             connector = connector.with_connection_timeout(timeout);
         }
         connector.connect(&members).await
@@ -45,7 +45,7 @@ pub(super) async fn open(
         biased;
         root = connect(servers.join(",")) => root?,
         Some(root) = second, if servers.len() > 1 => root,
-        () = tokio::time::sleep((node_timeout * 2).max(OPEN_AT_LEAST)) => return Err(Error::Timeout),
+        () = tokio::time::sleep((node_timeout * 2).max(OPEN_AT_LEAST) + lookup * 2) => return Err(Error::Timeout),
     };
     tracing::debug!(session = %root.session_id(), timeout = ?root.session_timeout(), "ZooKeeper session");
     Session::new(root, &chroot, class, peers).map(Arc::new)

@@ -139,6 +139,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
             &Diagnosis { schema: SCHEMA, deployment, nodes, trial_ms, store, notes, findings },
         );
     }
+    locks.admin().connect(locks.quorum().all()).await;
     let seen = locks.inspect(trial::NAME).await?;
     let (outage, availability) = (rules::outage(&seen), seen.availability());
     let are_new = rules::are_new(&seen);

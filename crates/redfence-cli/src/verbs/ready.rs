@@ -50,6 +50,7 @@ pub(crate) async fn run(global: &Global, args: ReadyArgs) -> Result<Exit, Failur
     }
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
     let required = if args.all { locks.quorum().all() } else { nodes::named(&locks, &args.node)? };
+    locks.admin().connect(required).await;
     let seen = locks.readiness().await;
     let peers = |node: &Inspection| {
         seen.count(|peer| peer.as_ref().is_ok_and(|peer| peer.record.epoch == node.record.epoch))

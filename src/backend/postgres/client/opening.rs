@@ -27,7 +27,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) struct Opening {
     network: Arc<Network>,
-    turn: tokio::sync::Mutex<()>,
+    /// The second is for the background thread, which must not wait for a runtime that is blocked.
+    turns: [tokio::sync::Mutex<()>; 2],
     history: Mutex<History>,
 }
 
@@ -55,13 +56,13 @@ pub(super) struct Turn<'a> {
 
 impl Opening {
     pub(super) fn new(network: Arc<Network>) -> Self {
-        Self { network, turn: Default::default(), history: Mutex::default() }
+        Self { network, turns: Default::default(), history: Mutex::default() }
     }
 
     /// Waits for earlier attempts and for the pause. If one of them fails, its error is returned.
     pub(super) async fn turn(&self) -> Result<Turn<'_>, ConnectError> {
         let failures = self.history().failures;
-        let guard = self.turn.lock().await;
+        let guard = self.turns[usize::from(self.network.executor.is_background())].lock().await;
         let not_before = {
             let history = self.history();
             if let Some(outage) = history.outage.as_ref().filter(|_| history.failures != failures) {

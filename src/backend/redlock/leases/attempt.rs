@@ -38,7 +38,8 @@ impl Redlock {
                 () = until(&*self.cluster.clock, wanted.deadline) => return Err(self.error(wanted, self.given_up())),
             }
         }
-        let (first, mut retries) =
+        let mut may_wait = true;
+        let (mut first, mut retries) =
             (self.cluster.clock.now(), Retries::new(self.releases.is_pending(&wanted.resource)));
         loop {
             let (began, owner) = (self.cluster.clock.now(), wanted.owner(&*self.cluster.entropy));
@@ -58,6 +59,18 @@ impl Redlock {
                     .count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Unreachable(_)))),
                 is_listed: matches!(wanted.precedence, Precedence::Listed(_)),
             };
+            // New nodes cannot start without the one that is still being connected.
+            if self.cluster.quorum.is_blocked_by(failure.non_voting)
+                && self.cluster.is_setting_up()
+                && std::mem::take(&mut may_wait)
+            {
+                tokio::select! {
+                    biased;
+                    () = self.cluster.connect_all(self.cluster.quorum.all()) => first = self.cluster.clock.now(),
+                    () = until(&*self.cluster.clock, wanted.deadline) => return Err(self.error(wanted, failed)),
+                }
+                continue;
+            }
             match retries.after(self.cluster.quorum, failure) {
                 Next::Repeat => {
                     self.releases.have_left(&wanted.resource).await;

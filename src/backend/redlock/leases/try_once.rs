@@ -19,6 +19,7 @@ impl Redlock {
     pub(crate) async fn try_once(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
         let (clock, quorum) = (&*self.cluster.clock, self.cluster.quorum);
         let (begun, mut call, mut owners, mut attempts) = (clock.now(), TryOnce::default(), Vec::new(), 0);
+        let was_connected = !self.cluster.needs_connections();
         let was_idle = self.cluster.nodes.iter().any(|node| node.link.is_idle());
         loop {
             attempts += 1;
@@ -30,7 +31,9 @@ impl Redlock {
                 AcquireError::Contended { report, .. } => (report, NodeSet::EMPTY),
                 // Its connections were dead, and the next attempt waits for the new ones.
                 AcquireError::NoQuorum { ref report, .. }
-                    if attempts == 1 && was_idle && self.has_lost_connections(report) =>
+                    if attempts == 1
+                        && (was_idle && has_lost_a_reply(report)
+                            || was_connected && self.cluster.is_setting_up()) =>
                 {
                     continue;
                 }
@@ -74,11 +77,6 @@ impl Redlock {
         }
     }
 
-    fn has_lost_connections(&self, report: &Report) -> bool {
-        report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_)))) > 0
-            || self.cluster.nodes.iter().any(|node| node.link.is_setting_up())
-    }
-
     /// Reads the lock key at every node but the skipped ones. Also returns how long a quorum took.
     fn sight<'a>(
         &'a self,
@@ -111,6 +109,10 @@ impl Redlock {
             (seen, round_trip)
         })
     }
+}
+
+fn has_lost_a_reply(report: &Report) -> bool {
+    report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_)))) > 0
 }
 
 /// The value of a lock key, and whether the node votes.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::Value;
 
@@ -199,10 +199,24 @@ impl Cluster {
         }
         let mut open: FuturesUnordered<_> =
             self.nodes.iter().map(|node| node.link.connect().boxed()).collect();
-        let mut connected = 0;
+        let (mut connected, started) = (0, self.clock.now());
         while !self.quorum.is_reached_by(connected) && self.quorum.is_reached_by(connected + open.len()) {
             connected += usize::from(open.next().await == Some(true));
         }
+        // Nodes that are equally slow should not be reported as unreachable for being the last.
+        if self.clock.now().since(started) > self.limits.connect {
+            let _ = tokio::time::timeout(self.limits.suspicion, open.count()).await;
+        }
+    }
+
+    /// For work that needs more than a quorum: waits for those steps at each of these nodes.
+    pub(crate) fn connect_all(&self, nodes: NodeSet) -> BoxFuture<'_, ()> {
+        let links = self.nodes.iter().filter(|node| nodes.contains(node.id) && node.link.has_slow_steps);
+        join_all(links.map(|node| node.link.connect()).collect::<Vec<_>>()).map(drop).boxed()
+    }
+
+    pub(crate) fn is_setting_up(&self) -> bool {
+        self.nodes.iter().any(|node| node.link.is_setting_up())
     }
 
     /// Says which silent nodes are waiting for such a step.

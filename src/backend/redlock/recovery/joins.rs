@@ -174,6 +174,7 @@ impl Joins {
         step: impl FnMut(JoinStep),
     ) -> (JoinOutcome, Report) {
         let wish = wish.unwrap_or_else(|| self.cluster.wish());
+        self.cluster.connect_all(self.cluster.quorum.all().without(wish.without)).await;
         let (outcome, ran) = Runs::all(&self.cluster, wish, NodeSet::EMPTY, step, |_| {}).await;
         let mut report = self.cluster.silence();
         for (node, error) in ran.refused {
