@@ -24,6 +24,17 @@ pub(crate) async fn a_slow_lookup_is_named_and_waited_for(kind: Kind) {
     is_named_and_waited_for(&deployment, Settings::default(), "the name lookup of member-").await;
 }
 
+pub(crate) async fn a_lookup_that_hangs_is_replaced(kind: Kind) {
+    let deployment = Deployment::start(kind, Shape::Smallest);
+    Client::warm(&deployment).await;
+    deployment.resolve_after(SOON * 2);
+    let client = Client::open(&deployment, Settings::default()).await.expect("a client");
+    let error = client.take("x").await.expect_err("no address");
+    assert!(error.contains("the name lookup of member-"), "{error}");
+    deployment.resolve_after(Duration::ZERO);
+    until(async || client.take("x").await.is_ok()).await;
+}
+
 pub(crate) async fn one_slow_name_does_not_keep_new_nodes_from_starting(kind: Kind) {
     let deployment = Deployment::start(kind, Shape::ThreeMembers);
     point_to(&deployment.members[0], SLOW);

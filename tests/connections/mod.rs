@@ -51,6 +51,7 @@ macro_rules! row {
 pub(crate) fn tests() -> Vec<Live> {
     let rows = [
         row!(a_slow_lookup_is_named_and_waited_for, [Redis, Etcd]),
+        row!(a_lookup_that_hangs_is_replaced, [], RedisStore | PostgresStore => "a store that fails to open keeps no lookup"),
         row!(one_slow_name_does_not_keep_new_nodes_from_starting, []),
         row!(a_reconnection_outlasts_an_outage_of_the_name_service, [Redis], ZooKeeper => "its client library looks names up itself"),
         row!(a_runtime_that_is_blocked_while_connecting_does_not_stop_another, [Postgres]),

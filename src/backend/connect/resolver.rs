@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt, Shared};
+use futures_util::future::{BoxFuture, FutureExt, Shared, select_all};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -27,8 +27,14 @@ const MISSES: u32 = 3;
 const SLOW: Duration = Duration::from_millis(100);
 const MAX_AGE: Duration = Duration::from_secs(30);
 
+/// A lookup that has taken this long may never end, so another one starts, up to this many for a name.
+const HUNG: Duration = Duration::from_secs(3);
+const MAX_LOOKUPS: usize = 8;
+
 /// Never empty. The ports are zero.
 type Answer = Result<Vec<SocketAddr>, String>;
+
+type Lookup = Shared<BoxFuture<'static, Answer>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Resolver(Mutex<HashMap<String, Arc<Name>>>);
@@ -37,8 +43,8 @@ pub(super) struct Resolver(Mutex<HashMap<String, Arc<Name>>>);
 struct Name {
     host: String,
     clock: Arc<dyn Clock>,
-    /// Callers share one lookup, so a resolver that hangs occupies one thread.
-    running: Mutex<Option<Shared<BoxFuture<'static, Answer>>>>,
+    /// Oldest first, with their starts.
+    running: Mutex<Vec<(Timestamp, Lookup)>>,
     latest: Mutex<Option<(Answer, Timestamp)>>,
     /// How long that lookup took.
     duration: Mutex<Duration>,
@@ -176,15 +182,26 @@ impl Name {
         }
     }
 
-    /// On a thread of its own, because Tokio's blocking pool can be full, and delays the runtime's shutdown.
-    fn look_up(self: &Arc<Self>) -> Shared<BoxFuture<'static, Answer>> {
-        let mut running = self.running.lock();
-        if let Some(lookup) = &*running {
-            return lookup.clone();
+    /// The first answer of the running lookups, which callers share.
+    fn look_up(self: &Arc<Self>) -> BoxFuture<'static, Answer> {
+        let (mut running, now) = (self.running.lock(), self.clock.now());
+        if running.len() < MAX_LOOKUPS
+            && running.last().is_none_or(|(started, _)| now.since(*started) >= HUNG)
+        {
+            match self.start(now) {
+                Ok(lookup) => running.push((now, lookup)),
+                Err(error) => {
+                    return std::future::ready(Err(format!("cannot start the name lookup: {error}"))).boxed();
+                }
+            }
         }
+        select_all(running.iter().map(|(_, lookup)| lookup.clone())).map(|(answer, ..)| answer).boxed()
+    }
+
+    /// On a thread of its own, because Tokio's blocking pool can be full, and delays the runtime's shutdown.
+    fn start(self: &Arc<Self>, started: Timestamp) -> io::Result<Lookup> {
         let (name, (done, answer)) = (Arc::clone(self), oneshot::channel());
-        let thread = std::thread::Builder::new().name("redfence-lookup".to_owned()).spawn(move || {
-            let started = name.clock.now();
+        std::thread::Builder::new().name("redfence-lookup".to_owned()).spawn(move || {
             let answer = match (name.host.as_str(), 0).to_socket_addrs().map(Vec::from_iter) {
                 Ok(all) if all.is_empty() => Err("this host has no address".to_owned()),
                 all => all.map_err(|error| error.to_string()),
@@ -194,13 +211,10 @@ impl Name {
             let answer = answer
                 .or_else(|error| name.cached(MAX_AGE).filter(|_| is_outage(&error)).unwrap_or(Err(error)));
             *name.latest.lock() = Some((answer.clone(), name.clock.now()));
-            *name.running.lock() = None;
+            name.running.lock().retain(|(other, _)| *other != started);
             let _ = done.send(answer);
-        });
-        let no_thread = |_| Err("cannot start a thread for the name lookup".to_owned());
-        let lookup = answer.map(move |answer| answer.unwrap_or_else(no_thread)).boxed().shared();
-        *running = thread.is_ok().then(|| lookup.clone());
-        lookup
+        })?;
+        Ok(answer.map(|answer| answer.map_err(|error| error.to_string())?).boxed().shared())
     }
 }
 

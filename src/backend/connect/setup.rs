@@ -139,6 +139,14 @@ impl Setup {
         Some(format!("{} has not finished", describe(task)))
     }
 
+    /// Names the step that is running for this host, however young.
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn pending_for(&self, host: &str) -> Option<String> {
+        let state = self.state.lock();
+        let (task, _) = state.running.iter().find(|((_, subject), _)| subject == host)?;
+        Some(format!("{} has not finished", describe(task)))
+    }
+
     /// Completes the message of a timeout with it.
     pub(crate) fn explain(&self, timeout: String) -> String {
         self.slow_step().map(|step| format!("{timeout}: {step}")).unwrap_or(timeout)

@@ -249,7 +249,8 @@ impl Link {
             self.has_schema.store(true, Ordering::Release);
             Ok(in_use.0.take())
         };
-        let late = |_| NodeError::Unreachable(format!("no connection within {limit:?}"));
+        let late =
+            |_| NodeError::Unreachable(self.connector().explain(format!("no connection within {limit:?}")));
         let session = self.connector().network.setup.timeout(limit, connecting).await.map_err(late)??;
         Ok(session.map(|session| Connection { session, _permits: permits }))
     }

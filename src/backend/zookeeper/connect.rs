@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use zookeeper_client::{Client, Error};
 
 use super::lookup::look_up;
 use super::session::Session;
 use super::timeouts;
 use crate::backend::connect::Network;
+use crate::backend::queue::endpoint::split;
 use crate::lease::report::NodeError;
 
 /// Opening a session is a connection, a vote and perhaps a search for a server that is up.
@@ -39,7 +39,7 @@ pub(super) async fn open(
     };
     let second = async {
         tokio::time::sleep(node_timeout / 8).await;
-        connect(responsive(&servers).await?.join(",")).await.ok()
+        connect(responsive(&network, &servers).await?.join(",")).await.ok()
     };
     let root = tokio::select! {
         biased;
@@ -53,12 +53,12 @@ pub(super) async fn open(
 
 /// The first half of the members to respond, rounded up. Every quorum includes one of them, so a
 /// session that knows only these can still reconnect.
-async fn responsive(servers: &[String]) -> Option<Vec<&str>> {
+async fn responsive<'a>(network: &Network, servers: &'a [String]) -> Option<Vec<&'a str>> {
     let mut probes = FuturesUnordered::new();
     for server in servers {
         probes.push(async move {
             for address in server.split(',') {
-                if probe(address).await.is_none() {
+                if probe(network, address).await.is_none() {
                     return Some(server.as_str());
                 }
             }
@@ -74,9 +74,10 @@ async fn responsive(servers: &[String]) -> Option<Vec<&str>> {
 
 /// What is wrong with a server, if that can be seen from here: asked with a command that every server
 /// answers without a session.
-pub(super) async fn probe(server: &str) -> Option<NodeError> {
-    let mut stream = match TcpStream::connect(server).await {
-        Ok(stream) => stream,
+pub(super) async fn probe(network: &Network, server: &str) -> Option<NodeError> {
+    let (host, port) = split(server);
+    let mut stream = match network.tcp(host, port).await {
+        Ok((stream, _)) => stream,
         Err(error) => return Some(NodeError::Unreachable(error.to_string())),
     };
     let mut answer = String::new();

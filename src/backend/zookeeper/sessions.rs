@@ -198,11 +198,18 @@ impl Sessions {
         if !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_)) {
             return self.of_all(error);
         }
-        if let Some(step) = self.network.setup.slow_step() {
-            return self.of_all(NodeError::Unreachable(step));
-        }
         let limit = end.since(self.clock.now()).min(self.node_timeout / 5);
-        let heard = self.servers.iter().map(|server| tokio::time::timeout(limit, probe(server)));
+        let heard = self.servers.iter().map(|server| async move {
+            let mut probing = Box::pin(probe(&self.network, server));
+            let said = tokio::time::timeout(limit, &mut probing).await;
+            said.or_else(|late| {
+                self.network
+                    .setup
+                    .pending_for(split(server).0)
+                    .map(|step| Some(NodeError::Unreachable(step)))
+                    .ok_or(late)
+            })
+        });
         let said = join_all(heard).await;
         // Whose question was cut short by the end of the caller's time cannot be called mute.
         let mute = match limit < self.node_timeout / 10 {

@@ -240,7 +240,8 @@ impl Layout {
             }
             "vanished" => lost(
                 "the store's record or index is gone (a restart without appendonly, a flush or \
-                 eviction); restore or import the data, and then restart this process"
+                 eviction); restore or import the data, and then restart this process, unless the address \
+                 now leads to the wrong server"
                     .to_owned(),
             ),
             "rollback" => {
