@@ -272,6 +272,7 @@ def test_a_function_can_wait_for_anything_that_another_writer_does_later(rf, fla
 
 
 def test_a_deadlock_that_recurs_ends_the_use_of_turns_and_of_the_lock(rf, key, default_holds, monkeypatch):
+    monkeypatch.setattr(contention, "UNBLOCKING", LIMIT)
     with ThreadPoolExecutor(1) as pool:
 
         def once():
@@ -288,6 +289,21 @@ def test_a_deadlock_that_recurs_ends_the_use_of_turns_and_of_the_lock(rf, key, d
     assert rf.memory.get(key) == 15
     rf.memory.update(key, Overtaken(rf, key, 30, then=lambda: locked.append(len(leases(rf)))))
     assert locked[-1] == 1
+
+
+def test_two_runs_that_continue_long_after_their_holds_are_no_deadlock(rf, key, default_holds, monkeypatch):
+    slow_runs = []
+    monkeypatch.setattr("redfence._sync.updating.now", lambda: 100 * len(slow_runs))
+
+    def slow():
+        [lease] = leases(rf)
+        lease._end("max_hold")
+        rf.transport.call("DELETE", lease._tenure.path)
+        slow_runs.append(lease)
+
+    for _ in range(3):
+        rf.memory.update(key, Overtaken(rf, key, then=slow))
+    assert len(slow_runs) == 3
 
 
 def test_one_blocked_run_does_not_lengthen_the_maximum_hold(rf, key, default_holds, monkeypatch):

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from ._deadline import now
 
-# A key is suspect when two overruns are at most this many runs apart.
-WINDOW = 4
+# What a run adds to its key's score: it ended in time, long after its limit, or just when others could go ahead.
+IN_TIME, LATE, UNBLOCKED = -1, 5, 8
+
+# The score at which a key is suspect. Rare slow runs seldom reach it.
+THRESHOLD = 14
 
 # For how long, in seconds.
 SUSPICION = 600.0
@@ -17,17 +20,17 @@ class Overruns:
     """A race between threads can only miscount."""
 
     def __init__(self) -> None:
-        self._runs_left: dict[str, int] = {}
+        self._scores: dict[str, int] = {}
         self._suspect_until: dict[str, float] = {}
 
-    def note(self, key: str, is_overrun: bool) -> None:
+    def note(self, key: str, points: int) -> None:
         """Records one run."""
-        left = self._runs_left.pop(key, 0)
-        if is_overrun and left:
+        score = min(THRESHOLD, self._scores.pop(key, 0) + points)
+        if score == THRESHOLD:
             self._suspect_until[key] = now() + SUSPICION
-        if is_overrun or left > 1:
-            self._runs_left[key] = WINDOW if is_overrun else left - 1
-        for keys in (self._runs_left, self._suspect_until):
+        if score > 0:
+            self._scores[key] = score
+        for keys in (self._scores, self._suspect_until):
             if len(keys) > MAX_KEYS:
                 keys.clear()
 

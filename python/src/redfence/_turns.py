@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 
 from ._deadline import now
 from ._grant import Grant
-from ._overruns import Overruns
+from ._overruns import IN_TIME, UNBLOCKED, Overruns
 
 # When one turn lasts longer than this, the others go ahead: its function may be waiting for them.
 LONGEST_TURN = 1.0
@@ -84,7 +84,7 @@ class Turns:
             yield turn
         finally:
             if queue.turns[0] is turn:
-                self.overruns.note(name, now() - queue.moved >= LONGEST_TURN)
+                self.overruns.note(name, IN_TIME if now() - queue.moved < LONGEST_TURN else UNBLOCKED)
                 queue.moved = now()
             queue.turns.remove(turn)
             for first in queue.turns[:1]:

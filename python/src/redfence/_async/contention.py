@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, cast
 
 from .._adaptive import PERSIST
 from .._fencing import lock_name
+from .._overruns import IN_TIME, LATE, UNBLOCKED
 from .._patience import Patience
 from .._turns import Turn, is_nested, leases_held_up
 from ..errors import AlreadyHeld, Busy, RedfenceError
@@ -29,6 +30,9 @@ NOTE = "contended update"
 HOLD_FACTOR = 4
 MIN_HOLD = 2.0
 MAX_INHERITED_HOLD = 30.0
+
+# A deadlocked function returns soon after the hold ends: within its typical run and this many seconds.
+UNBLOCKING = 0.5
 
 # The bounds of one wait for the lock, in seconds.
 MIN_WAIT = 1.0
@@ -50,6 +54,7 @@ class AsyncContention:
         self._patience = patience
         self._conflicts = 0
         self._runs: list[float] = []
+        self._unblocked_by = 0.0
         self._calm = True
         self._began_locked = False
         self.turn = turn
@@ -59,10 +64,12 @@ class AsyncContention:
         """Records how long a read and the function took."""
         self._runs = [*self._runs[-2:], seconds]
         if self.lease is not None:
-            self._phases.overruns.note(self._name, self.lease.lost_reason == "max_hold")
             # Any other run may have been deadlocked, by this lease or by another update's.
             if self.lease.held:
                 self._phases.note_run(self._name, seconds)
+                self._phases.overruns.note(self._name, IN_TIME)
+            elif self.lease.lost_reason == "max_hold":
+                self._phases.overruns.note(self._name, UNBLOCKED if seconds <= self._unblocked_by else LATE)
 
     def note_conflict(self) -> None:
         """Records a refused attempt."""
@@ -124,6 +131,7 @@ class AsyncContention:
         """Waits for updates and for a queue that moves, but only briefly for a holder that may never release."""
         span = HOLD_FACTOR * statistics.median_low(self._runs or [0.0])
         hold = max(MIN_HOLD, span, min(MAX_INHERITED_HOLD, HOLD_FACTOR * self._phases.longest_run(self._name)))
+        self._unblocked_by = hold + span / HOLD_FACTOR + UNBLOCKING
         # The first request does not wait, because a wait would also cover an outage of the nodes.
         wait, doubts = 0.0, 0
         since: int | None = None
