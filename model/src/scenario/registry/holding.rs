@@ -221,7 +221,8 @@ fn joins() -> Vec<Scenario> {
             broken(
                 "m-part-of-answers",
                 "a bootstrap proceeds when one reply to its second probe is missing",
-                Settings { fresh: true, ..joined(TWO, wipe) },
+                // The mutant ignores the node with the highest number, so the nodes are not interchangeable.
+                Settings { fresh: true, ..joined(TWO, wipe) }.plain(),
             ),
         )),
     ]
