@@ -59,6 +59,7 @@ mod sqlite;
 mod store;
 #[cfg(feature = "memory")]
 mod tables;
+#[cfg(feature = "memory")]
 mod timeouts;
 #[cfg(feature = "memory")]
 mod upgrade;
