@@ -101,7 +101,7 @@ async def test_a_nested_block_waits_if_another_task_can_release_the_outer_lease(
 
 def test_a_wait_inside_a_set_names_the_callers_lease_when_it_ends(rf, key):
     with rf.lock_in_order([key, key + "2"]), pytest.raises(redfence.AlreadyHeld):
-        rf.acquire(key + "2", wait=0.05)
+        rf.acquire(key + "2", wait=1)
 
 
 def test_a_nested_try_is_still_busy(rf, key):
@@ -115,7 +115,7 @@ def test_a_nested_try_is_still_busy(rf, key):
 def test_a_lease_without_a_block_is_waited_for_and_named_after_the_wait(rf, key):
     lease = rf.acquire(key)
     with pytest.raises(redfence.AlreadyHeld):
-        rf.acquire(key, wait=0.05)
+        rf.acquire(key, wait=1)
     with ThreadPoolExecutor(1) as thread:
         thread.submit(lambda: eventually(lambda: waiters(rf, key)) and lease.release())
         with rf.lock(key) as second:
