@@ -1,5 +1,8 @@
 //! Requests that a client repeats without its caller's knowledge.
 
+use std::sync::Arc;
+
+use redfence::credentials::{Credentials, CredentialsFuture, CredentialsProvider};
 use redfence_proto::waitlist::scripts::LIST_PREFIX;
 
 use crate::stage::{SECOND, Stage};
@@ -30,6 +33,40 @@ fn a_single_attempt_is_repeated_after_its_grant_replies_are_lost() {
     stage.call(&client, async |_| guard.release().await);
     stage.pass(SECOND / 10);
     assert_eq!([0, 1, 2].map(|node| stage.world.key(node, JOB)), [None; 3]);
+    stage.assert_safe();
+}
+
+/// Takes 5 s for the addresses with this prefix.
+#[derive(Debug)]
+struct SlowProvider(String);
+
+impl CredentialsProvider for SlowProvider {
+    fn credentials<'a>(&'a self, address: &'a str) -> CredentialsFuture<'a> {
+        Box::pin(async move {
+            tokio::time::sleep(SECOND * 5 * u32::from(address.starts_with(&self.0))).await;
+            Ok(Credentials::new("secret").with_user("default"))
+        })
+    }
+}
+
+#[test]
+fn a_bootstrap_waits_for_the_one_node_that_connects_slowly() {
+    let mut stage = Stage::new(3, 1);
+    let client =
+        stage.client(|builder| builder.credentials(Arc::new(SlowProvider(Host::Node(0).to_string()))));
+    stage.call(&client, async |caller| caller.locks.try_acquire(JOB).await.map(drop)).expect("free");
+    stage.assert_safe();
+}
+
+#[test]
+fn a_call_that_does_not_wait_outlasts_the_slow_replacement_of_dead_connections() {
+    let mut stage = Stage::new(3, 1);
+    let client = stage.client(|builder| builder.credentials(Arc::new(SlowProvider(String::new()))));
+    for _ in 0..2 {
+        stage.call(&client, async |caller| caller.locks.try_acquire(JOB).await.map(drop)).expect("free");
+        stage.pass(SECOND * 2);
+        assert!((0..3).all(|node| stage.world.forget_connection(client.host, Host::Node(node))));
+    }
     stage.assert_safe();
 }
 

@@ -21,6 +21,8 @@ pub struct Failure {
     pub unreachable: usize,
     /// The attempt used a turn in the wait list.
     pub is_listed: bool,
+    /// A name lookup, TLS or a credentials provider is delaying the connection to some node.
+    pub is_connecting: bool,
 }
 
 /// What follows a failed attempt.
@@ -28,6 +30,8 @@ pub struct Failure {
 pub enum Next {
     /// Another attempt at once, with a new owner value.
     Repeat,
+    /// Another attempt, once every node is connected or has failed. A bootstrap needs all of them.
+    AwaitConnections,
     /// Another attempt, if a rejoin restores the quorum [in time](crate::rejoin::Schedule::patience).
     AwaitRejoin,
     /// Start a rejoin in the background, and report the failure.
@@ -40,18 +44,24 @@ pub enum Next {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Retries {
     has_repeated: bool,
+    has_connected: bool,
     follows_release: bool,
 }
 
 impl Retries {
     /// `follows_release`: this client has dropped a lease on the lock, and no node has confirmed the release.
     pub const fn new(follows_release: bool) -> Self {
-        Self { has_repeated: false, follows_release }
+        Self { has_repeated: false, has_connected: false, follows_release }
     }
 
     /// Decides what follows this failure.
     pub fn after(&mut self, quorum: Quorum, failure: Failure) -> Next {
-        let Failure { reason, signs, lost_a_reply, non_voting, unreachable, is_listed } = failure;
+        let Failure { reason, signs, lost_a_reply, non_voting, unreachable, is_listed, is_connecting } =
+            failure;
+        if is_connecting && quorum.is_blocked_by(non_voting) && !self.has_connected {
+            self.has_connected = true;
+            return Next::AwaitConnections;
+        }
         if core::mem::take(&mut self.follows_release) && reason == AcquireFailure::Contended {
             return Next::Repeat;
         }
@@ -75,7 +85,22 @@ mod tests {
 
     fn failure() -> Failure {
         let (reason, signs) = (AcquireFailure::NoQuorum, Signs::default());
-        Failure { reason, signs, lost_a_reply: false, non_voting: 0, unreachable: 0, is_listed: false }
+        Failure {
+            reason,
+            signs,
+            lost_a_reply: false,
+            non_voting: 0,
+            unreachable: 0,
+            is_listed: false,
+            is_connecting: false,
+        }
+    }
+
+    #[test]
+    fn a_slow_connection_is_awaited_once_and_only_for_a_bootstrap() {
+        let (mut retries, slow) = (Retries::default(), Failure { is_connecting: true, ..failure() });
+        let next = [1, 2, 2].map(|non_voting| retries.after(Quorum::of(3), Failure { non_voting, ..slow }));
+        assert_eq!(next, [Next::Report, Next::AwaitConnections, Next::AwaitRejoin]);
     }
 
     #[test]

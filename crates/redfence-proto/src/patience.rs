@@ -4,8 +4,8 @@ use core::time::Duration;
 
 use crate::Timestamp;
 
-/// A connection that nobody has used for so long may have died without a word.
-const IDLE: Duration = Duration::from_secs(1);
+/// A connection that has been unused for this long may have died without notice.
+pub const IDLE: Duration = Duration::from_secs(1);
 
 /// Messages that wait for a node which has just fallen silent. More are not sent: they could not help,
 /// and each costs memory.

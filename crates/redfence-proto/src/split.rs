@@ -83,6 +83,23 @@ impl Votes {
     }
 }
 
+/// A client's connections at the start of a call.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Connections {
+    /// The first attempt does not wait for connections.
+    pub are_open: bool,
+    /// One has been unused for [`IDLE`](crate::patience::IDLE).
+    pub has_idle: bool,
+}
+
+impl Connections {
+    /// Whether to repeat an attempt without a quorum, because these connections were dead. `broken` counts those that
+    /// failed during the attempt, and `is_connecting` tells whether a slow step is delaying a new one.
+    pub const fn were_dead(self, attempt: u32, broken: usize, is_connecting: bool) -> bool {
+        attempt == 1 && (self.has_idle && broken > 0 || self.are_open && is_connecting)
+    }
+}
+
 /// The state of one try-once call.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct TryOnce {
@@ -187,5 +204,15 @@ mod tests {
     fn a_split_vote_is_retried_once_a_quorum_is_free() {
         assert_eq!(decide(&["!ab", "-ab", "--b"]), (Next::Attempt(Duration::ZERO), 3));
         assert_eq!(decide(&["!a?", "!a?", "!a?", "!a?", "--?"]), (Next::Attempt(Duration::ZERO), 5));
+    }
+
+    #[test]
+    fn only_a_first_attempt_on_reused_connections_is_repeated_for_them() {
+        let new = Connections { are_open: false, has_idle: false };
+        let (busy, idle) =
+            (Connections { are_open: true, ..new }, Connections { are_open: true, has_idle: true });
+        assert_eq!([new, busy, idle].map(|before| before.were_dead(1, 1, false)), [false, false, true]);
+        assert_eq!([new, busy, idle].map(|before| before.were_dead(1, 0, true)), [false, true, true]);
+        assert!(!idle.were_dead(1, 0, false) && !idle.were_dead(2, 1, true));
     }
 }

@@ -38,7 +38,6 @@ impl Redlock {
                 () = until(&*self.cluster.clock, wanted.deadline) => return Err(self.error(wanted, self.given_up())),
             }
         }
-        let mut may_wait = true;
         let (mut first, mut retries) =
             (self.cluster.clock.now(), Retries::new(self.releases.is_pending(&wanted.resource)));
         loop {
@@ -58,24 +57,21 @@ impl Redlock {
                 unreachable: report
                     .count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Unreachable(_)))),
                 is_listed: matches!(wanted.precedence, Precedence::Listed(_)),
+                is_connecting: self.cluster.is_setting_up(),
             };
-            // New nodes cannot start without the one that is still being connected.
-            if self.cluster.quorum.is_blocked_by(failure.non_voting)
-                && self.cluster.is_setting_up()
-                && std::mem::take(&mut may_wait)
-            {
-                tokio::select! {
-                    biased;
-                    () = self.cluster.connect_all(self.cluster.quorum.all()) => first = self.cluster.clock.now(),
-                    () = until(&*self.cluster.clock, wanted.deadline) => return Err(self.error(wanted, failed)),
-                }
-                continue;
-            }
             match retries.after(self.cluster.quorum, failure) {
                 Next::Repeat => {
                     self.releases.have_left(&wanted.resource).await;
                     continue;
                 }
+                Next::AwaitConnections => tokio::select! {
+                    biased;
+                    () = self.cluster.connect_all(self.cluster.quorum.all()) => {
+                        first = self.cluster.clock.now();
+                        continue;
+                    }
+                    () = until(&*self.cluster.clock, wanted.deadline) => {}
+                },
                 Next::AwaitRejoin if self.joins.settled(Goal::Grant, first, began, wanted.deadline).await => {
                     continue;
                 }

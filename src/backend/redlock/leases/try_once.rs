@@ -12,15 +12,17 @@ use crate::backend::redlock::nodes::Node;
 use crate::lease::LeaseHandle;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
-use crate::proto::split::{Next, Shortfall, Sighting, TryOnce, Votes};
+use crate::proto::split::{Connections, Next, Shortfall, Sighting, TryOnce, Votes};
 use crate::proto::{NodeSet, Owner};
 
 impl Redlock {
     pub(crate) async fn try_once(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
         let (clock, quorum) = (&*self.cluster.clock, self.cluster.quorum);
         let (begun, mut call, mut owners, mut attempts) = (clock.now(), TryOnce::default(), Vec::new(), 0);
-        let was_connected = !self.cluster.needs_connections();
-        let was_idle = self.cluster.nodes.iter().any(|node| node.link.is_idle());
+        let connections = Connections {
+            are_open: !self.cluster.needs_connections(),
+            has_idle: self.cluster.nodes.iter().any(|node| node.link.is_idle()),
+        };
         loop {
             attempts += 1;
             let error = match self.attempt_noting(wanted, |owner| owners.push(owner)).await {
@@ -29,11 +31,8 @@ impl Redlock {
             };
             let (report, skipped) = match error {
                 AcquireError::Contended { report, .. } => (report, NodeSet::EMPTY),
-                // Its connections were dead, and the next attempt waits for the new ones.
                 AcquireError::NoQuorum { ref report, .. }
-                    if attempts == 1
-                        && (was_idle && has_lost_a_reply(report)
-                            || was_connected && self.cluster.is_setting_up()) =>
+                    if connections.were_dead(attempts, broken(report), self.cluster.is_setting_up()) =>
                 {
                     continue;
                 }
@@ -111,8 +110,8 @@ impl Redlock {
     }
 }
 
-fn has_lost_a_reply(report: &Report) -> bool {
-    report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_)))) > 0
+fn broken(report: &Report) -> usize {
+    report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_))))
 }
 
 /// The value of a lock key, and whether the node votes.
