@@ -31,7 +31,7 @@ mod queue;
 mod recovery;
 pub(crate) mod redis_error;
 pub(crate) mod redlock;
-#[cfg(any(feature = "tls-no-provider", feature = "etcd", feature = "postgres-no-provider"))]
+#[cfg(any(feature = "tls-no-provider", feature = "postgres-no-provider"))]
 pub(crate) mod tls;
 pub(crate) mod topology;
 pub(crate) mod url;

@@ -1,66 +1,18 @@
 //! The TLS settings of locks and stores. Certificates are read before anything connects, so that a wrong one
 //! is reported early.
 
-#[cfg(any(feature = "tls-no-provider", feature = "postgres-no-provider"))]
 mod client;
 mod identity;
-#[cfg(any(feature = "tls-no-provider", feature = "postgres-no-provider"))]
 mod verifier;
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::sign::CertifiedKey;
 
-#[cfg(any(feature = "tls-no-provider", feature = "postgres-no-provider"))]
 pub(crate) use self::{client::Client, verifier::Verify};
 pub(crate) use super::config::Tls;
-
-/// A client's TLS configuration, rebuilt when its files change.
-pub(crate) struct Reloading<T> {
-    settings: Tls,
-    build: fn(&Tls) -> Result<T, String>,
-    last_valid: Mutex<(Tls, T)>,
-}
-
-impl<T: Clone + Send + 'static> Reloading<T> {
-    pub(super) fn new(settings: &Tls, build: fn(&Tls) -> Result<T, String>) -> Result<Arc<Self>, String> {
-        let loaded = settings.load()?;
-        let built = build(&loaded)?;
-        Ok(Arc::new(Self { settings: settings.clone(), build, last_valid: Mutex::new((loaded, built)) }))
-    }
-
-    /// The configuration for a new connection.
-    pub(super) async fn current(self: &Arc<Self>) -> T {
-        if self.settings.files().next().is_some() {
-            let this = Arc::clone(self);
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.reload()).await {
-                tracing::warn!(%error, "keeping the previous TLS certificates");
-            }
-        }
-        self.last()
-    }
-
-    fn last(&self) -> T {
-        self.last_valid.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
-    }
-
-    fn reload(&self) -> Result<(), String> {
-        // A pipe can be read only once.
-        if self.settings.files().any(|path| path.metadata().is_ok_and(|file| !file.is_file())) {
-            return Ok(());
-        }
-        let last_valid = || self.last_valid.lock().unwrap_or_else(PoisonError::into_inner);
-        let loaded = self.settings.load()?;
-        if last_valid().0 != loaded {
-            let built = (self.build)(&loaded)?;
-            *last_valid() = (loaded, built);
-        }
-        Ok(())
-    }
-}
 
 impl Tls {
     /// A copy with the current contents of the files, validated.

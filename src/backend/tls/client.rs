@@ -1,43 +1,71 @@
-//! The TLS client of every connection to Redis or PostgreSQL, for locks and stores alike.
+//! The TLS client of every connection, for locks and stores alike.
 
 use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
 
+use super::Tls;
 use super::verifier::{Trust, Verifier, Verify};
-use super::{Reloading, Tls};
 use crate::backend::crypto;
+use crate::sync::Mutex;
 
 /// Whom to trust and what to present. Clones share the loaded files.
 #[derive(Clone)]
-pub(crate) struct Client(Arc<Reloading<(ClientConfig, Arc<Trust>)>>);
+pub(crate) struct Client {
+    settings: Arc<Tls>,
+    /// The latest valid contents of the files, and what was built from them.
+    latest: Arc<Mutex<(Tls, Built)>>,
+}
+
+type Built = (ClientConfig, Arc<Trust>);
 
 impl Client {
     /// Reads and validates the files.
     pub(crate) fn new(settings: &Tls) -> Result<Self, String> {
-        Reloading::new(settings, build).map(Self)
+        let loaded = settings.load()?;
+        let built = build(&loaded)?;
+        Ok(Self { settings: Arc::new(settings.clone()), latest: Arc::new(Mutex::new((loaded, built))) })
     }
 
     /// The configuration for one new connection. Files that have changed are read again.
     pub(crate) async fn config(&self, verify: Verify) -> ClientConfig {
-        verifying(self.0.current().await, verify)
+        if self.settings.files().next().is_some() {
+            let this = self.clone();
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.reload()).await {
+                tracing::warn!(%error, "keeping the previous TLS certificates");
+            }
+        }
+        self.last_config(verify)
     }
 
     /// Like [`config`](Self::config), from the files as they were last read.
-    #[allow(dead_code, reason = "not every feature set uses it")]
     pub(crate) fn last_config(&self, verify: Verify) -> ClientConfig {
-        verifying(self.0.last(), verify)
+        verifying(self.latest.lock().1.clone(), verify)
     }
 
     /// Whether no authority was named and the system has none.
     #[allow(dead_code, reason = "not every feature set uses it")]
     pub(crate) fn trusts_nobody(&self) -> bool {
-        self.0.last().1.is_empty()
+        let (_, (_, trust)) = &*self.latest.lock();
+        trust.is_empty()
+    }
+
+    fn reload(&self) -> Result<(), String> {
+        // A pipe can be read only once.
+        if self.settings.files().any(|path| path.metadata().is_ok_and(|file| !file.is_file())) {
+            return Ok(());
+        }
+        let loaded = self.settings.load()?;
+        if self.latest.lock().0 != loaded {
+            let built = build(&loaded)?;
+            *self.latest.lock() = (loaded, built);
+        }
+        Ok(())
     }
 }
 
-fn build(settings: &Tls) -> Result<(ClientConfig, Arc<Trust>), String> {
+fn build(settings: &Tls) -> Result<Built, String> {
     let provider = crypto::provider()?;
     let named = settings.authorities()?;
     let system = match named.is_none() || settings.keeps_system_authorities {
@@ -58,7 +86,7 @@ fn build(settings: &Tls) -> Result<(ClientConfig, Arc<Trust>), String> {
     Ok((config, trust))
 }
 
-fn verifying((mut config, trust): (ClientConfig, Arc<Trust>), verify: Verify) -> ClientConfig {
+fn verifying((mut config, trust): Built, verify: Verify) -> ClientConfig {
     if verify != Verify::Host {
         // A resumed session is not verified again, so it must not pass between different checks.
         config.resumption = rustls::client::Resumption::disabled();
