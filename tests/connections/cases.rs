@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{FutureExt, join_all};
 use redfence::LockGuard;
 use redfence::credentials::{Credentials, CredentialsFuture, CredentialsProvider};
-use redfence_testing::{Flow, Proxy, Stopwatch, eventually};
+use redfence_testing::{Flow, Options, Proxy, Stopwatch, eventually, log};
 use tokio::time::sleep;
 
 use super::client::{Client, NODE_TIMEOUT, Settings};
@@ -172,6 +172,35 @@ pub(crate) async fn a_name_that_led_to_another_node_is_followed(kind: Kind) {
     deployment.resolve_after(Duration::ZERO);
     deployment.members[2].cut();
     until(async || misled.take("x").await.is_ok()).await;
+}
+
+pub(crate) async fn a_name_that_moves_to_a_wrong_server_costs_no_seat(kind: Kind) {
+    let (deployment, empty) = (Deployment::start(kind, Shape::ThreeMembers), Options::new().start());
+    let ((lines, _listening), members) = (log::listen(), &deployment.members);
+    let client = Client::warm(&deployment).await;
+    let guard = client.take("held").await.expect("free");
+    let twins =
+        [members[0].twin(empty.addr()), members[1].twin(members[2].addr()), members[2].twin(empty.addr())];
+    twins[2].cut();
+    twins.iter().for_each(|twin| point_to(twin, Duration::ZERO));
+    let warnings = || {
+        ["an empty server", "another node", "a server that cannot be used"]
+            .map(|server| lines.of(&format!("leads to {server}")))
+    };
+    eventually(SOON, || warnings() == [1; 3]).await;
+    is_kept(&guard).await;
+    assert_eq!((empty.ask::<u64>(&["DBSIZE"]), warnings()), (0, [1; 3]));
+
+    // The move of the first name was intended.
+    members[1..].iter().for_each(|member| point_to(member, Duration::ZERO));
+    let Client::Locks(operator) = Client::warm(&deployment).await else { unreachable!() };
+    operator.join(|_| {}).await.expect("Redis nodes");
+    until(async || {
+        let taken = client.take("followed").await;
+        taken.is_ok() && !empty.ask::<Vec<String>>(&["KEYS", "followed"]).is_empty()
+    })
+    .await;
+    is_kept(&guard).await;
 }
 
 pub(crate) async fn a_connection_that_was_closed_during_a_freeze_costs_no_call(kind: Kind) {

@@ -64,6 +64,8 @@ pub(crate) fn tests() -> Vec<Live> {
         row!(a_name_that_led_to_another_node_is_followed, [],
             Sentinel | Cluster | Etcd | ZooKeeper => "any member answers for all",
             Postgres | RedisStore | PostgresStore => "there is only one primary"),
+        row!(a_name_that_moves_to_a_wrong_server_costs_no_seat, [],
+            Sentinel | Cluster | Postgres | Etcd | ZooKeeper | RedisStore | PostgresStore => "there is no quorum of seats"),
         row!(a_connection_that_was_closed_during_a_freeze_costs_no_call, [Etcd, RedisStore]),
         row!(an_idle_connection_that_is_reset_on_use_costs_no_call, [Postgres, PostgresStore]),
         row!(an_idle_connection_that_is_silent_costs_no_call, [Redis, Sentinel, RedisStore]),

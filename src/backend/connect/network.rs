@@ -10,7 +10,8 @@ use redis::io::tcp::socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use super::executor::Executor;
-use super::resolver::{Addresses, Peer, Resolver};
+use super::peer::Peer;
+use super::resolver::{Addresses, Resolver};
 use super::setup::{Setup, Step};
 use crate::backend::connector::ByteStream;
 use crate::credentials::{Credentials, CredentialsProvider};

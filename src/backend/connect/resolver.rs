@@ -1,27 +1,18 @@
-//! Looks up host names, and notices when one no longer leads to the server of a connection.
+//! Looks up host names, and keeps their latest answers.
 
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, Shared, select_all};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::time::timeout;
 
 use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
 use crate::sync::Mutex;
-
-/// How often the name of an open connection is looked up.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
-
-/// A name has moved when so many answers in a row lack the connection's address. One does not suffice, because
-/// a cache can be stale, and some services return only a part of their addresses.
-const MISSES: u32 = 3;
 
 /// After waiting this long for a lookup, a connection uses the previous answer, if that is at most `MAX_AGE` old.
 const SLOW: Duration = Duration::from_millis(100);
@@ -32,7 +23,7 @@ const HUNG: Duration = Duration::from_secs(3);
 const MAX_LOOKUPS: usize = 8;
 
 /// Never empty. The ports are zero.
-type Answer = Result<Vec<SocketAddr>, String>;
+pub(super) type Answer = Result<Vec<SocketAddr>, String>;
 
 type Lookup = Shared<BoxFuture<'static, Answer>>;
 
@@ -40,8 +31,8 @@ type Lookup = Shared<BoxFuture<'static, Answer>>;
 pub(super) struct Resolver(Mutex<HashMap<String, Arc<Name>>>);
 
 #[derive(Debug)]
-struct Name {
-    host: String,
+pub(super) struct Name {
+    pub(super) host: String,
     clock: Arc<dyn Clock>,
     /// Oldest first, with their starts.
     running: Mutex<Vec<(Timestamp, Lookup)>>,
@@ -56,19 +47,8 @@ pub(crate) struct Addresses {
     /// Never empty.
     pub(crate) all: Vec<SocketAddr>,
     /// `None` for an IP address.
-    name: Option<Arc<Name>>,
-    is_cached: bool,
-}
-
-/// The server of one connection. The default is one that was not found by a name.
-#[derive(Debug, Default)]
-pub(crate) struct Peer(Option<(Arc<AtomicBool>, AbortOnDropHandle<()>)>);
-
-impl Peer {
-    /// Whether its name leads elsewhere now.
-    pub(crate) fn has_moved(&self) -> bool {
-        self.0.as_ref().is_some_and(|(moved, _)| moved.load(Ordering::Relaxed))
-    }
+    pub(super) name: Option<Arc<Name>>,
+    pub(super) is_cached: bool,
 }
 
 impl Resolver {
@@ -113,24 +93,7 @@ impl Addresses {
 
     /// None of them has worked. Returns whether they were cached, so that a lookup may give others.
     pub(crate) fn forget(&self) -> bool {
-        self.name.as_ref().filter(|_| self.is_cached).map(|name| name.latest.lock().take()).is_some()
-    }
-
-    /// Watches the name for a connection to one of the addresses.
-    pub(crate) fn peer(&self, address: SocketAddr) -> Peer {
-        let is_cached = self.is_cached;
-        Peer(self.name.clone().map(|name| {
-            let moved = Arc::new(AtomicBool::new(false));
-            let flag = Arc::clone(&moved);
-            let task = tokio::spawn(async move {
-                until_moved(address.ip(), is_cached, |max_age| name.answer(max_age)).await;
-                tracing::info!(host = name.host, %address, "reconnecting, because the name no longer has this address");
-                // The next connection waits for an answer of its own, or a name that rotates would move again at once.
-                *name.latest.lock() = None;
-                flag.store(true, Ordering::Relaxed);
-            });
-            (moved, AbortOnDropHandle::new(task))
-        }))
+        self.name.as_ref().filter(|_| self.is_cached).map(|name| name.forget()).is_some()
     }
 }
 
@@ -141,32 +104,12 @@ fn is_outage(error: &str) -> bool {
         .any(|words| error.contains(words))
 }
 
-/// A failed lookup says nothing: a connection outlasts an outage of the name service.
-async fn until_moved<F: Future<Output = Answer>>(
-    ip: IpAddr,
-    is_cached: bool,
-    answer: impl Fn(Duration) -> F,
-) {
-    let lacks = |all: Vec<SocketAddr>| all.iter().all(|address| address.ip() != ip);
-    if !is_cached {
-        sleep(CHECK_EVERY).await;
-    } else if answer(Duration::ZERO).await.is_ok_and(lacks) {
-        return;
-    }
-    let mut misses = 0;
-    loop {
-        let next = sleep(CHECK_EVERY);
-        match answer(CHECK_EVERY / 2).await.map(lacks) {
-            Ok(true) if misses + 1 == MISSES => return,
-            Ok(true) => misses += 1,
-            Ok(false) => misses = 0,
-            Err(_) => {}
-        }
-        next.await;
-    }
-}
-
 impl Name {
+    /// Makes the next connection wait for a lookup.
+    pub(super) fn forget(&self) {
+        *self.latest.lock() = None;
+    }
+
     fn cached(&self, max_age: Duration) -> Option<Answer> {
         self.latest
             .lock()
@@ -175,7 +118,7 @@ impl Name {
             .map(|(answer, _)| answer)
     }
 
-    async fn answer(self: &Arc<Self>, max_age: Duration) -> Answer {
+    pub(super) async fn answer(self: &Arc<Self>, max_age: Duration) -> Answer {
         match self.cached(max_age) {
             Some(answer) => answer,
             None => self.look_up().await,
@@ -215,37 +158,5 @@ impl Name {
             let _ = done.send(answer);
         })?;
         Ok(answer.map(|answer| answer.map_err(|error| error.to_string())?).boxed().shared())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::lease::clock::RuntimeClock;
-
-    /// The seconds until a move is seen. Each answer has the address (`+`), lacks it (`-`) or is an error (`!`).
-    async fn moves_after(is_cached: bool, answers: &str) -> Option<u64> {
-        let (answers, clock) = (std::cell::RefCell::new(answers.chars()), RuntimeClock::start());
-        let answer = |_| {
-            std::future::ready(match answers.borrow_mut().next() {
-                Some('!') | None => Err(String::new()),
-                Some(sign) => Ok(vec![([127, 0, 0, u8::from(sign == '+')], 0).into()]),
-            })
-        };
-        let moved = timeout(CHECK_EVERY * 100, until_moved([127, 0, 0, 1].into(), is_cached, answer));
-        moved.await.ok().map(|()| clock.now().since(Timestamp::ORIGIN).as_secs())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_name_has_moved_after_three_answers_without_the_address() {
-        for (answers, seconds) in [("---", Some(15)), ("--+--+", None), ("!!!!", None), ("-!--", Some(20))] {
-            assert_eq!(moves_after(false, answers).await, seconds, "{answers}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_cached_address_is_left_as_soon_as_the_lookup_disagrees() {
-        assert_eq!(moves_after(true, "-").await, Some(0));
-        assert_eq!(moves_after(true, "+-+").await, None);
     }
 }

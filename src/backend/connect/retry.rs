@@ -3,9 +3,6 @@
 use std::pin::pin;
 use std::time::Duration;
 
-/// A connection that has been unused for this long may have died without notice.
-pub(crate) const IDLE: Duration = Duration::from_secs(1);
-
 /// Sends `first`, and then `second` if the connection breaks or `is_silent` after `suspicion`.
 /// Both may take effect. Also returns whether `second` was started.
 pub(crate) async fn repeat_once<T, E>(

@@ -4,7 +4,6 @@
 //! short attempts beside it, because its packets may have been lost for good.
 
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -12,8 +11,9 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
+use super::activity::Activity;
 use super::network::Network;
-use super::retry::{IDLE, repeat_once};
+use super::retry::repeat_once;
 use super::setup::Step;
 use crate::proto::Timestamp;
 use crate::sync::Mutex;
@@ -42,8 +42,7 @@ pub(crate) struct Open<T> {
     /// Greater than that of every earlier connection of the slot.
     pub(crate) generation: u64,
     pub(crate) since: Timestamp,
-    /// When it last answered, in microseconds.
-    answered: AtomicU64,
+    pub(crate) activity: Activity,
 }
 
 impl<T> Deref for Open<T> {
@@ -51,16 +50,6 @@ impl<T> Deref for Open<T> {
 
     fn deref(&self) -> &T {
         &self.connection
-    }
-}
-
-impl<T> Open<T> {
-    pub(crate) fn note_answer(&self, now: Timestamp) {
-        self.answered.store(now.as_micros(), Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_idle(&self, now: Timestamp) -> bool {
-        now.since(Timestamp::from_micros(self.answered.load(Ordering::Relaxed))) >= IDLE
     }
 }
 
@@ -196,7 +185,7 @@ impl<D: Dial> Slot<D> {
         let send = |open: Opened<D>| async move {
             let sent = clock.now();
             let answer = request(Arc::clone(&open)).await?;
-            open.note_answer(clock.now());
+            open.activity.note(clock.now());
             let mut fastest = self.round_trip.lock();
             *fastest = Some(clock.now().since(sent).min(fastest.unwrap_or(Duration::MAX)));
             Ok(answer)
@@ -211,7 +200,7 @@ impl<D: Dial> Slot<D> {
         repeat_once(
             Box::pin(send(Arc::clone(&open))),
             suspicion,
-            || open.is_idle(clock.now()),
+            || open.activity.is_idle(clock.now()),
             is_broken,
             second,
         )
@@ -279,12 +268,8 @@ impl<D: Dial> Task<D> {
         let previous = state.latest.take().and_then(Result::err);
         state.latest = Some(match result.unwrap_or_else(|| Err(slot.timed_out(slot.patience))) {
             Ok(connection) => {
-                let open = Open {
-                    connection,
-                    generation: state.outcomes,
-                    since: now,
-                    answered: now.as_micros().into(),
-                };
+                let open =
+                    Open { connection, generation: state.outcomes, since: now, activity: Activity::new(now) };
                 slot.dialer.opened(&open);
                 (state.awaited, state.slow) = (None, None);
                 Ok(Arc::new(open))

@@ -200,7 +200,7 @@ impl Link {
         tokio::select! {
             biased;
             answer = work(session.server.connection.clone()) => {
-                session.note_answer(self.clock.now());
+                session.activity.note(self.clock.now());
                 answer.map_err(|error| self.failed(session, effect, error))
             }
             why = give_up => {
@@ -247,7 +247,7 @@ impl Link {
     /// A connection that has answered recently. An idle one is tested first, because a write that is lost on it
     /// would have an unknown outcome.
     pub(super) async fn session(&self) -> Result<Arc<Session>, StoreError> {
-        match self.slot.current().filter(|session| !session.is_idle(self.clock.now())) {
+        match self.slot.current().filter(|session| !session.activity.is_idle(self.clock.now())) {
             Some(session) => Ok(session),
             None => Box::pin(self.tested()).await,
         }
@@ -255,7 +255,7 @@ impl Link {
 
     async fn tested(&self) -> Result<Arc<Session>, StoreError> {
         let test = |session: Arc<Session>| async move {
-            if session.is_idle(self.clock.now()) {
+            if session.activity.is_idle(self.clock.now()) {
                 // No ACL can deny this command, and any reply will do.
                 session.server.connection.clone().send_packed_command(redis::cmd("HELLO").arg(3)).await?;
             }

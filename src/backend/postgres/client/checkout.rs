@@ -8,7 +8,6 @@ use tokio::time::timeout;
 
 use super::ConnectError;
 use super::pool::{Connector, NotOpened, Pool};
-use crate::backend::connect::IDLE;
 
 /// An idle connection, or else a new one. With `suspicion`, one that has been unused for a while must first answer
 /// within that time, because a statement that is lost on it would have an unknown outcome. The caller bounds the wait.
@@ -18,8 +17,8 @@ pub(crate) async fn checkout(
 ) -> Result<Object<Connector>, ConnectError> {
     let network = &pool.manager().network;
     loop {
-        let mut session = network.executor.run(Box::pin(get(pool.clone()))).await?;
-        let is_idle = network.clock.now().since(session.used) >= IDLE;
+        let session = network.executor.run(Box::pin(get(pool.clone()))).await?;
+        let is_idle = session.activity.is_idle(network.clock.now());
         if let Some(suspicion) = suspicion.filter(|_| is_idle)
             && !matches!(timeout(suspicion, session.client.check_connection()).await, Ok(Ok(())))
         {
@@ -28,7 +27,7 @@ pub(crate) async fn checkout(
             pool.retain(|_, _| false);
             continue;
         }
-        session.used = network.clock.now();
+        session.activity.note(network.clock.now());
         return Ok(session);
     }
 }

@@ -21,13 +21,12 @@ use super::login::{Login, Opened};
 use super::opening::{Opening, Turn};
 use super::overridden::Overridden;
 use super::{ConnectError, environment, options};
-use crate::backend::connect::{Network, Peer};
+use crate::backend::connect::{Activity, Network, Peer};
 use crate::backend::failover::Primary;
 use crate::backend::fault::in_full;
 use crate::backend::tls::Tls;
 use crate::credentials::CredentialsProvider;
 use crate::lease::clock::SystemClock;
-use crate::proto::Timestamp;
 
 const POOL_SIZE: usize = 10;
 const MAX_POOL_SIZE: usize = 1000;
@@ -147,7 +146,7 @@ pub(crate) struct Session {
     tls: Option<MakeRustlsConnect>,
     peer: Peer,
     /// When it was last taken from the pool.
-    pub(super) used: Timestamp,
+    pub(super) activity: Activity,
     /// Whether the background thread serves it.
     is_shared: bool,
 }
@@ -205,7 +204,8 @@ impl Connector {
         }
         let (primary_id, read_committed, misdirected) = (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
         is_open.store(true, Ordering::Relaxed);
-        let (used, is_shared) = (self.network.clock.now(), self.network.executor.is_background());
+        let (activity, is_shared) =
+            (Activity::new(self.network.clock.now()), self.network.executor.is_background());
         Ok(Session {
             client,
             primary_id,
@@ -214,7 +214,7 @@ impl Connector {
             notifications: None,
             tls,
             peer,
-            used,
+            activity,
             is_shared,
         })
     }

@@ -38,6 +38,13 @@ impl Incarnations {
         self.0.push(Claim { address: address.to_owned(), incarnation: incarnation.to_owned(), until: None });
         None
     }
+
+    /// Whether another address leads to this server.
+    pub(super) fn is_taken(&self, address: &str, incarnation: &str) -> bool {
+        self.0.iter().any(|claim| {
+            claim.incarnation == incarnation && claim.address != address && claim.until.is_none()
+        })
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod inspection;
 mod labels;
 pub(crate) mod listing;
 mod loss;
+mod moves;
 mod node;
 mod notifications;
 mod numbers;

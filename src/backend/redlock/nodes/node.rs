@@ -150,7 +150,7 @@ impl Node {
 
     /// Notes what the node is, and whether it can be used.
     pub(super) fn observe(
-        &self,
+        self: &Arc<Self>,
         connection: &Connection,
         Greeting { probe, life, .. }: &Greeting,
     ) -> Result<(), NodeError> {
@@ -183,6 +183,7 @@ impl Node {
             None => (theirs != ours).then_some(NodeError::OtherSize { theirs, ours }),
         };
         connection.note_handshake(objection.is_none());
+        self.check_moves(connection);
         let before = std::mem::replace(&mut self.greetings().objection, objection.clone());
         if let Some(objection) = objection.as_ref().filter(|_| before != objection) {
             tracing::error!(node = %self.address, %objection, "this node cannot be used");

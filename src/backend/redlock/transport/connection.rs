@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 
@@ -14,7 +14,7 @@ use redis::{Cmd, FromRedisValue, Pipeline, RedisError, RedisFuture, ServerError,
 use tokio::sync::oneshot;
 
 use super::sight::Sight;
-use crate::backend::connect::{IDLE, Peer};
+use crate::backend::connect::{Activity, Peer};
 use crate::backend::topology::Replicas;
 use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
@@ -31,8 +31,8 @@ struct Shared {
     superseded: AtomicBool,
     accepted: AtomicBool,
     peer: Peer,
-    /// When the latest request with a reply was sent, in microseconds.
-    heard: AtomicU64,
+    /// When the latest request with a reply was sent.
+    activity: Activity,
     sight: Mutex<Sight>,
     /// Only where failovers are expected.
     replicas: Option<Replicas>,
@@ -61,7 +61,7 @@ impl Connection {
     pub(super) fn new(clock: Arc<dyn Clock>, peer: Peer, replicas: Option<Replicas>) -> Self {
         let (queue, superseded, accepted, sight) = Default::default();
         Self(Arc::new(Shared {
-            heard: clock.now().as_micros().into(),
+            activity: Activity::new(clock.now()),
             clock,
             queue,
             superseded,
@@ -76,17 +76,12 @@ impl Connection {
         self.0.queue.lock()
     }
 
-    pub(super) fn note_answer(&self, sent: Timestamp) {
-        self.0.heard.store(sent.as_micros(), Ordering::Relaxed);
+    pub(super) fn activity(&self) -> &Activity {
+        &self.0.activity
     }
 
-    /// Whether it may have died without notice.
-    pub(super) fn is_idle(&self) -> bool {
-        self.0.clock.now().since(self.last_answered()) >= IDLE
-    }
-
-    pub(super) fn last_answered(&self) -> Timestamp {
-        Timestamp::from_micros(self.0.heard.load(Ordering::Relaxed))
+    pub(crate) fn peer(&self) -> &Peer {
+        &self.0.peer
     }
 
     pub(crate) fn has_ended(&self) -> bool {

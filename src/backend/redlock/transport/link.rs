@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::connection::Connection;
 use super::dialer::Dialer;
 use super::opener::{Established, Limits, Observer, Opener};
+use super::pump::Pump;
 use crate::backend::connect::{Failure, Open, Slot, repeat_once};
 use crate::backend::redis_error::Fault;
 use crate::backend::topology::{Target, with_tls_hint};
@@ -116,7 +117,23 @@ impl Link {
         Err(fault)
     }
 
-    /// The same for work that may be done twice. It is repeated if an idle connection turns out to be dead.
+    /// Does some work on a separate connection to the server that the address leads to now. `None` if it takes too long
+    /// or cannot connect.
+    pub(crate) async fn with_new_connection<T, F: Future<Output = T>>(
+        &self,
+        work: impl FnOnce(Connection) -> F,
+    ) -> Option<T> {
+        let (Opener { dialer, clock, limits, .. }, setup) = (self.opener(), &self.slot.network.setup);
+        let working = async {
+            let (stream, peer) = dialer.dial(&dialer.locate().await.ok()?.address).await.ok()?;
+            let connection = Connection::new(Arc::clone(clock), peer, None);
+            Some(Pump::new(connection.clone(), stream, limits.stall, drop).drive(work(connection)).await)
+        };
+        setup.timeout(self.patience + limits.stall, working).await.ok()?
+    }
+
+    /// Like [`with_connection`](Self::with_connection), for work that may be done twice. It is repeated if an idle
+    /// connection turns out to be dead.
     pub(crate) async fn repeatable<T, E: Into<Fault>, F: Future<Output = Result<T, E>>>(
         &self,
         work: impl Fn(Connection, u64) -> F,
@@ -136,13 +153,14 @@ impl Link {
             reused.iter().for_each(|(_, generation)| self.close(*generation, "unresponsive after a pause"));
             send(true).await
         };
-        let before = reused.as_ref().map(|(connection, _)| (connection, connection.last_answered()));
-        let is_silent = || before.is_some_and(|(connection, before)| connection.last_answered() == before);
+        let before = reused.as_ref().map(|(connection, _)| (connection, connection.activity().latest()));
+        let is_silent =
+            || before.is_some_and(|(connection, before)| connection.activity().latest() == before);
         repeat_once(send(false), self.opener().limits.suspicion, is_silent, Fault::is_broken, second).await
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.slot.current().is_some_and(|open| open.connection.is_idle())
+        self.slot.current().is_some_and(|open| open.connection.activity().is_idle(self.opener().clock.now()))
     }
 
     async fn open(&self) -> Result<Arc<Open<Established>>, NodeError> {

@@ -85,6 +85,18 @@ impl Pump {
         }
     }
 
+    /// Serves the connection until `work` has finished. The caller bounds the wait.
+    pub(super) async fn drive<T>(mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        std::future::poll_fn(|context| {
+            self.read(context);
+            let output = work.as_mut().poll(context);
+            self.write(context);
+            output
+        })
+        .await
+    }
+
     /// As of the last write, when to call [`expire`](Self::expire).
     pub(crate) const fn deadline(&self) -> Option<Timestamp> {
         self.deadline
@@ -205,7 +217,7 @@ fn deliver(connection: &Connection, hear: &(dyn Fn(PushInfo) + Send), mut value:
         _ => {}
     }
     let (recipient, sent) = connection.queue().waiting.pop_front()??;
-    connection.note_answer(sent);
+    connection.activity().note(sent);
     match recipient {
         Recipient::Host => Some(value),
         Recipient::Caller(told) => {
