@@ -7,7 +7,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use zookeeper_client::{Client, Error};
 
-use super::lookup::look_up;
+use super::lookup::{Members, look_up};
 use super::session::Session;
 use super::timeouts;
 use crate::backend::connect::Network;
@@ -18,9 +18,6 @@ use crate::lease::report::NodeError;
 const OPEN_AT_LEAST: Duration = Duration::from_secs(2);
 
 /// Opens a session whose requested timeout is `class`.
-///
-/// The client tries the members one at a time in random order, so a silent one can take all of the
-/// caller's time. A slow attempt is therefore raced by one among the members that respond.
 pub(super) async fn open(
     network: Arc<Network>,
     servers: Vec<String>,
@@ -28,7 +25,33 @@ pub(super) async fn open(
     class: Duration,
     node_timeout: Duration,
 ) -> Result<Arc<Session>, Error> {
-    let (servers, peers, lookup) = look_up(&network, &servers).await;
+    let mut may_repeat = true;
+    let (root, members) = loop {
+        let (members, forget) = look_up(&network, &servers).await;
+        match connect_to(&network, &members, servers.len(), class, node_timeout).await {
+            Err(_) if std::mem::take(&mut may_repeat) && forget() => {}
+            root => break (root?, members),
+        }
+    };
+    tracing::debug!(session = %root.session_id(), timeout = ?root.session_timeout(), "ZooKeeper session");
+    Session::new(root, &chroot, class, members).map(Arc::new)
+}
+
+/// `size` also counts the members that were left out.
+///
+/// The client tries the members one at a time in random order, so a silent one can take all of the
+/// caller's time. A slow attempt is therefore raced by one among the members that respond.
+async fn connect_to(
+    network: &Network,
+    members: &Members,
+    size: usize,
+    class: Duration,
+    node_timeout: Duration,
+) -> Result<Client, Error> {
+    let (servers, lookup) = (&members.servers, members.repeated_lookup);
+    if servers.is_empty() {
+        return Err(Error::NoHosts);
+    }
     let connect = |members: String| async move {
         // If no member is up, report that at once instead of retrying for the session timeout.
         let mut connector = Client::connector().with_session_timeout(class).with_fail_eagerly();
@@ -39,21 +62,19 @@ pub(super) async fn open(
     };
     let second = async {
         tokio::time::sleep(node_timeout / 8).await;
-        connect(responsive(&network, &servers).await?.join(",")).await.ok()
+        connect(responsive(network, servers, size).await?.join(",")).await.ok()
     };
-    let root = tokio::select! {
+    tokio::select! {
         biased;
-        root = connect(servers.join(",")) => root?,
-        Some(root) = second, if servers.len() > 1 => root,
-        () = tokio::time::sleep((node_timeout * 2).max(OPEN_AT_LEAST) + lookup * 2) => return Err(Error::Timeout),
-    };
-    tracing::debug!(session = %root.session_id(), timeout = ?root.session_timeout(), "ZooKeeper session");
-    Session::new(root, &chroot, class, peers).map(Arc::new)
+        root = connect(servers.join(",")) => root,
+        Some(root) = second, if servers.len() > 1 => Ok(root),
+        () = tokio::time::sleep((node_timeout * 2).max(OPEN_AT_LEAST) + lookup * 2) => Err(Error::Timeout),
+    }
 }
 
-/// The first half of the members to respond, rounded up. Every quorum includes one of them, so a
+/// The first members to respond: half of `size`, rounded up. Every quorum includes one of them, so a
 /// session that knows only these can still reconnect.
-async fn responsive<'a>(network: &Network, servers: &'a [String]) -> Option<Vec<&'a str>> {
+async fn responsive<'a>(network: &Network, servers: &'a [String], size: usize) -> Option<Vec<&'a str>> {
     let mut probes = FuturesUnordered::new();
     for server in servers {
         probes.push(async move {
@@ -66,7 +87,7 @@ async fn responsive<'a>(network: &Network, servers: &'a [String]) -> Option<Vec<
         });
     }
     let mut members = Vec::new();
-    while members.len() < servers.len().div_ceil(2) {
+    while members.len() < size.div_ceil(2) {
         members.extend(probes.next().await?);
     }
     Some(members)

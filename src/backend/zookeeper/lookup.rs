@@ -1,9 +1,12 @@
 //! Chooses the addresses of a new session.
 //!
 //! The client library looks a name up for each connection, within its short connection timeout. That lets a
-//! session follow a member to a new address, so it receives the names unless their lookups are too slow.
+//! session follow a member to a new address, so it receives the names unless their lookups are too slow. A name
+//! whose lookup hangs would cost that timeout and a thread at each attempt, so it is left out.
 
+use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
@@ -13,31 +16,122 @@ use crate::backend::queue::endpoint::split;
 /// The longest lookup that is left to the client library.
 pub(super) const MAX_LOOKUP: Duration = Duration::from_secs(2);
 
-/// How long the remaining lookups may take once half have succeeded.
-const GRACE: Duration = Duration::from_millis(50);
+/// How long the next lookup may take once half have succeeded. The resolver falls back on an earlier answer sooner.
+const GRACE: Duration = Duration::from_millis(150);
 
-/// Returns the addresses of each server, separated by commas, the watches on their names, and the longest
-/// lookup that the client library will repeat.
-pub(super) async fn look_up(network: &Network, servers: &[String]) -> (Vec<String>, Vec<Peer>, Duration) {
-    let mut lookups = FuturesUnordered::new();
-    for (index, server) in servers.iter().enumerate() {
+/// The members that a session can connect to.
+pub(super) struct Members {
+    /// For each, its name or its addresses, separated by commas.
+    pub(super) servers: Vec<String>,
+    /// The longest lookup that the client library will repeat.
+    pub(super) repeated_lookup: Duration,
+    peers: Vec<Peer>,
+    lookup_time: Box<dyn Fn() -> Duration + Send + Sync>,
+}
+
+impl Members {
+    pub(super) fn has_moved(&self) -> bool {
+        self.peers.iter().any(Peer::has_moved)
+    }
+
+    /// The longest of the latest lookups. The peers keep it up to date.
+    pub(super) fn lookup_time(&self) -> Duration {
+        (self.lookup_time)()
+    }
+}
+
+impl fmt::Debug for Members {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.servers.fmt(f)
+    }
+}
+
+/// Also returns a function that discards the cached answers which stand in for names, and tells whether there were any.
+pub(super) async fn look_up(network: &Network, given: &[String]) -> (Members, impl FnOnce() -> bool + use<>) {
+    let resolve = |server| {
         let (host, port) = split(server);
-        lookups.push(async move { network.resolve(host, port).await.map(|addresses| (index, addresses)) });
+        network.resolve(host, port)
+    };
+    let (mut servers, mut peers, mut found, mut fixed) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut repeated_lookup = Duration::ZERO;
+    for (server, addresses) in without_hung(given, resolve).await {
+        let mut server = server.to_owned();
+        if let Some(addresses) = addresses.map(Arc::new) {
+            peers.extend(addresses.all.iter().map(|address| addresses.peer(*address)));
+            if addresses.lookup_time() > MAX_LOOKUP {
+                server = addresses.all.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+                fixed.push(Arc::clone(&addresses));
+            } else {
+                repeated_lookup = repeated_lookup.max(addresses.lookup_time());
+            }
+            found.push(addresses);
+        }
+        servers.push(server);
     }
-    let mut found = Vec::new();
+    let lookup_time = Box::new(move || found.iter().map(|name| name.lookup_time()).max().unwrap_or_default());
+    let forget = move || fixed.iter().filter(|name| name.forget()).count() > 0;
+    (Members { servers, repeated_lookup, peers, lookup_time }, forget)
+}
+
+/// The servers whose lookups do not hang, with their answers. A name that does not exist stays, because its member
+/// may be restarting. An unfinished lookup counts as hung only if a majority has succeeded.
+async fn without_hung<'a, T, F: Future<Output = io::Result<T>>>(
+    servers: &'a [String],
+    resolve: impl Fn(&'a str) -> F,
+) -> Vec<(&'a str, Option<T>)> {
+    let mut unfinished: Vec<_> = servers.iter().map(String::as_str).collect();
+    let mut lookups = FuturesUnordered::new();
+    for &server in &unfinished {
+        let lookup = resolve(server);
+        lookups.push(async move { (server, lookup.await) });
+    }
+    let (mut kept, mut found) = (Vec::new(), 0);
     loop {
-        let limit = if found.len() < servers.len().div_ceil(2) { Duration::MAX } else { GRACE };
-        let Ok(Some(lookup)) = tokio::time::timeout(limit, lookups.next()).await else { break };
-        found.extend(lookup);
-    }
-    let (mut chosen, mut peers, mut longest) = (servers.to_vec(), Vec::new(), Duration::ZERO);
-    for (index, addresses) in found {
-        peers.extend(addresses.all.iter().map(|address| addresses.peer(*address)));
-        if addresses.lookup_time() > MAX_LOOKUP {
-            chosen[index] = addresses.all.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        } else {
-            longest = longest.max(addresses.lookup_time());
+        let limit = if found < servers.len().div_ceil(2) { Duration::MAX } else { GRACE };
+        let Ok(Some((server, answer))) = tokio::time::timeout(limit, lookups.next()).await else { break };
+        unfinished.retain(|other| *other != server);
+        found += usize::from(answer.is_ok());
+        if !answer.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+            kept.push((server, answer.ok()));
         }
     }
-    (chosen, peers, longest)
+    if found <= servers.len() / 2 {
+        kept.extend(unfinished.into_iter().map(|server| (server, None)));
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_whose_lookup_hangs_is_left_out() {
+        let resolve = |server: &str| {
+            let (millis, answer) = match server {
+                "missing" => (0, Err(io::ErrorKind::Other.into())),
+                "cached" => (100, Ok(())),
+                "slow" => (5_000, Ok(())),
+                "hung" => (10_000, Err(io::ErrorKind::TimedOut.into())),
+                _ => (0, Ok(())),
+            };
+            async move {
+                tokio::time::sleep(Duration::from_millis(millis)).await;
+                answer
+            }
+        };
+        for (given, expected) in [
+            ("a,b,hung", "a,b"),
+            ("hung", ""),
+            ("a,hung,slow", "a,slow"),
+            ("a,b,missing", "a,b,missing"),
+            ("a,b,cached", "a,b,cached"),
+            ("a,slow", "a,slow"),
+        ] {
+            let servers: Vec<_> = given.split(',').map(str::to_owned).collect();
+            let mut kept: Vec<_> = without_hung(&servers, resolve).await.iter().map(|kept| kept.0).collect();
+            kept.sort_unstable();
+            assert_eq!(kept.join(","), expected, "{given}");
+        }
+    }
 }

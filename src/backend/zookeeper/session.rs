@@ -7,8 +7,8 @@ use std::time::Duration;
 use zookeeper_client::{Acls, Client, CreateMode, Error, SessionState};
 
 use super::errors::is_connection_loss;
+use super::lookup::Members;
 use super::timeouts::Negotiated;
-use crate::backend::connect::Peer;
 
 /// One session. It is closed when nobody uses it any more, and its znodes go with it.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) struct Session {
     /// The same session outside the chroot.
     root: Client,
     class: Duration,
-    peers: Vec<Peer>,
+    pub(super) members: Members,
     /// Counts the replies to reads, which tells a busy connection from a dead one.
     replies: AtomicUsize,
     /// A request has failed since the last of those replies.
@@ -26,7 +26,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(root: Client, chroot: &str, class: Duration, peers: Vec<Peer>) -> Result<Self, Error> {
+    pub(super) fn new(root: Client, chroot: &str, class: Duration, members: Members) -> Result<Self, Error> {
         let mut client = root.clone();
         if !chroot.is_empty() {
             client = client.chroot(chroot).map_err(|_| Error::NoNode)?;
@@ -35,7 +35,7 @@ impl Session {
             client,
             root,
             class,
-            peers,
+            members,
             replies: AtomicUsize::new(0),
             has_failed: AtomicBool::new(false),
         })
@@ -79,7 +79,7 @@ impl Session {
 
     /// Whether new calls may use it. The client does not tell which member it is connected to, so no name may have moved.
     pub(super) fn is_usable(&self) -> bool {
-        !self.is_over() && !self.peers.iter().any(Peer::has_moved)
+        !self.is_over() && !self.members.has_moved()
     }
 
     pub(super) fn timeout(&self) -> Negotiated {

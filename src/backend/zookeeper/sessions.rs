@@ -20,6 +20,9 @@ use crate::lease::clock::Clock;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::{NodeId, Timestamp, Ttl};
 
+/// Listing a missing znode tests a connection, and needs no permission.
+const NO_ZNODE: &str = "/redfence-connection-test";
+
 #[derive(Debug)]
 pub(super) struct Sessions {
     servers: Vec<String>,
@@ -85,13 +88,28 @@ impl Sessions {
         if self.servers.iter().all(|server| server.parse::<std::net::SocketAddr>().is_ok()) {
             return Ok(());
         }
-        let (class, setup, started) =
-            (timeouts::class(ttl.as_duration()), &self.network.setup, self.clock.now());
-        let opening = self.pools().current().session(class, || self.attempt(class));
-        let opened =
-            tokio::time::timeout(limit, setup.timeout(self.node_timeout + MAX_LOOKUP, opening)).await;
-        let Err(error) = opened.flatten().unwrap_or(Err(Error::Timeout)) else { return Ok(()) };
+        let (class, started) = (timeouts::class(ttl.as_duration()), self.clock.now());
+        let opened = tokio::time::timeout(limit, Box::pin(self.prepare(class))).await;
+        let Err(error) = opened.unwrap_or(Err(Error::Timeout)) else { return Ok(()) };
         Err(self.report(&error, "", self.end(limit.saturating_sub(self.clock.now().since(started)))).await)
+    }
+
+    /// The node timeout of a call leaves no room for a slow lookup, so a session with slow names is tested here,
+    /// and replaced if it is dead.
+    async fn prepare(&self, class: Duration) -> Result<(), Error> {
+        let opening = || self.pools().current().session(class, || self.attempt(class));
+        let session = self.with_lookups(opening()).await?;
+        if session.members.lookup_time() > self.node_timeout / 5 {
+            self.with_lookups(self.read_or_replace(session, NO_ZNODE)).await?;
+            // A session that began with a cached answer is retired as soon as the lookup disagrees.
+            self.with_lookups(opening()).await?;
+        }
+        Ok(())
+    }
+
+    /// Allows the node timeout, and in addition the time for our lookups and those of the client library.
+    async fn with_lookups<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.network.setup.timeout(self.node_timeout + MAX_LOOKUP, work).await.unwrap_or(Err(Error::Timeout))
     }
 
     /// A session that is open, as far as one can know.
@@ -113,29 +131,30 @@ impl Sessions {
         path: &str,
         end: Timestamp,
     ) -> Result<Listed, Error> {
+        self.within(end, self.read_or_replace(session, path)).await
+    }
+
+    async fn read_or_replace(&self, session: Arc<Session>, path: &str) -> Result<Listed, Error> {
         let elsewhere = async {
             session.silent_for(self.node_timeout / 5).await;
             self.read_on_spare(&session, path).await
         };
-        let read = async {
-            let reply = tokio::select! {
-                biased;
-                reply = session.children(path) => reply,
-                Ok(listed) = elsewhere => return Ok(listed),
-            };
-            match reply {
-                Err(error)
-                    if session.is_over()
-                        || is_connection_loss(&error)
-                        || matches!(error, Error::UnexpectedError(_)) =>
-                {
-                    self.retire(&session);
-                    self.read_on_spare(&session, path).await
-                }
-                reply => Ok((Arc::clone(&session), reply?)),
-            }
+        let reply = tokio::select! {
+            biased;
+            reply = session.children(path) => reply,
+            Ok(listed) = elsewhere => return Ok(listed),
         };
-        self.within(end, read).await
+        match reply {
+            Err(error)
+                if session.is_over()
+                    || is_connection_loss(&error)
+                    || matches!(error, Error::UnexpectedError(_)) =>
+            {
+                self.retire(&session);
+                self.read_on_spare(&session, path).await
+            }
+            reply => Ok((Arc::clone(&session), reply?)),
+        }
     }
 
     async fn read_on_spare(&self, old: &Arc<Session>, path: &str) -> Result<Listed, Error> {
