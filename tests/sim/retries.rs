@@ -1,6 +1,6 @@
 //! Requests that a client repeats without its caller's knowledge.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use redfence::credentials::{Credentials, CredentialsFuture, CredentialsProvider};
 use redfence_proto::waitlist::scripts::LIST_PREFIX;
@@ -36,14 +36,15 @@ fn a_single_attempt_is_repeated_after_its_grant_replies_are_lost() {
     stage.assert_safe();
 }
 
-/// Takes 5 s for the addresses with this prefix.
-#[derive(Debug)]
-struct SlowProvider(String);
+/// Takes 5 s for the addresses with this prefix, once it is set.
+#[derive(Debug, Default)]
+struct SlowProvider(OnceLock<String>);
 
 impl CredentialsProvider for SlowProvider {
     fn credentials<'a>(&'a self, address: &'a str) -> CredentialsFuture<'a> {
         Box::pin(async move {
-            tokio::time::sleep(SECOND * 5 * u32::from(address.starts_with(&self.0))).await;
+            let is_slow = self.0.get().is_some_and(|prefix| address.starts_with(prefix));
+            tokio::time::sleep(SECOND * 5 * u32::from(is_slow)).await;
             Ok(Credentials::new("secret").with_user("default"))
         })
     }
@@ -53,7 +54,7 @@ impl CredentialsProvider for SlowProvider {
 fn a_bootstrap_waits_for_the_one_node_that_connects_slowly() {
     let mut stage = Stage::new(3, 1);
     let client =
-        stage.client(|builder| builder.credentials(Arc::new(SlowProvider(Host::Node(0).to_string()))));
+        stage.client(|builder| builder.credentials(Arc::new(SlowProvider(Host::Node(0).to_string().into()))));
     stage.call(&client, async |caller| caller.locks.try_acquire(JOB).await.map(drop)).expect("free");
     stage.assert_safe();
 }
@@ -61,12 +62,14 @@ fn a_bootstrap_waits_for_the_one_node_that_connects_slowly() {
 #[test]
 fn a_call_that_does_not_wait_outlasts_the_slow_replacement_of_dead_connections() {
     let mut stage = Stage::new(3, 1);
-    let client = stage.client(|builder| builder.credentials(Arc::new(SlowProvider(String::new()))));
-    for _ in 0..2 {
-        stage.call(&client, async |caller| caller.locks.try_acquire(JOB).await.map(drop)).expect("free");
-        stage.pass(SECOND * 2);
-        assert!((0..3).all(|node| stage.world.forget_connection(client.host, Host::Node(node))));
-    }
+    let provider = Arc::new(SlowProvider::default());
+    let shared = Arc::clone(&provider);
+    let client = stage.client(|builder| builder.credentials(shared));
+    stage.call(&client, async |caller| caller.locks.try_acquire(JOB).await.map(drop)).expect("free");
+    stage.pass(SECOND * 2);
+    provider.0.set(String::new()).expect("set once");
+    assert!((0..3).all(|node| stage.world.forget_connection(client.host, Host::Node(node))));
+    stage.call(&client, async |caller| caller.locks.try_acquire(JOB).await.map(drop)).expect("free");
     stage.assert_safe();
 }
 
