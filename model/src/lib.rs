@@ -35,6 +35,7 @@
 //! recovery   copied servers, catching up and progress (the shipped sessions and rejoins): a stateright model
 //! rwlock     readers and writers on a gate and two slots (the shipped entry): a stateright model
 //! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model
+//! servers    a round while addresses are rerouted (the shipped rule of one vote): a stateright model
 //! several    clients that each take two of three locks (the shipped chain): a stateright model
 //! two_locks  holders of two locks around one key (the shipped fencing rule): a stateright model
 //! update_queue  tasks that take turns to update one key (the shipped queue): a stateright model
@@ -56,6 +57,7 @@ pub mod report;
 pub mod rwlock;
 pub mod scenario;
 pub mod semaphore;
+pub mod servers;
 pub mod several;
 pub mod tour;
 pub mod trace;

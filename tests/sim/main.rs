@@ -15,6 +15,7 @@ mod election;
 mod judge;
 mod missing_leases;
 mod mutants;
+mod one_vote;
 mod primitives;
 mod progress;
 mod recovery;

@@ -9,6 +9,7 @@
 //! | [`Session`] | One attempt on Redis nodes: acquiring, holding, extending and releasing a lock |
 //! | [`rejoin::Rejoin`] | How a new or restarted node receives the held leases and gets its vote |
 //! | [`attempt::Retries`] | Whether a failed attempt is repeated before its caller learns of it |
+//! | [`servers::Servers`] | For which node a server counts, if several addresses reach it |
 //! | [`queue::Campaign`] | One acquisition on PostgreSQL, etcd or ZooKeeper |
 //! | [`acquisition::Acquisition`] | When a client that waits for a lock makes its next attempt |
 //! | [`several::Chain`] | The acquisition of several locks at once |
@@ -134,6 +135,7 @@ pub mod retry;
 pub mod rwlock;
 pub mod scripts;
 pub mod semaphore;
+pub mod servers;
 pub mod session;
 pub mod several;
 pub mod split;

@@ -296,6 +296,10 @@ mod list {
             TtlForgotten "ttl-forgotten";
             /// A report counts a node that has no vote against an owner.
             NonVoterRefutes "non-voter-refutes";
+            /// A server counts for every node whose address reaches it.
+            ServerCountsTwice "server-counts-twice";
+            /// A server that one node has left counts for another in rounds that began earlier.
+            DepartureIgnored "departure-ignored";
         }
         /// Mutants of queued acquisitions.
         QUEUE {

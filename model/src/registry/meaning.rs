@@ -27,6 +27,7 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
         "true-outcome" => "an update reports truthfully whether it was applied",
         "no-stale-read" => "the function of an update receives a value that was current during its call",
         "lock-released" => "the lock is free once all updates have ended",
+        "one-vote" => "no round counts one server for two nodes",
         "no-deadlock" => "no clients wait for each other in a cycle",
         "all-or-none" => "a caller receives its leases only if all were valid after its last wait",
         "writer-alone" => "no writer has a valid, unbroken lease beside that of another writer or a reader",

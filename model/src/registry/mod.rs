@@ -11,6 +11,7 @@ mod memory;
 mod primitives;
 mod recovery;
 mod search;
+mod servers;
 mod waitlist;
 
 use std::sync::Arc;
@@ -91,7 +92,7 @@ pub struct Finding {
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 14] = [
+    let models: [Vec<Entry>; 15] = [
         main,
         locks::queues(),
         locks::any_client(),
@@ -102,6 +103,7 @@ pub fn everything() -> Vec<Entry> {
         primitives::rwlock(),
         primitives::leadership(),
         failover::entries(),
+        servers::entries(),
         memory::writers(),
         memory::two_locks(),
         memory::updates(),

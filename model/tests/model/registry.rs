@@ -46,6 +46,12 @@ fn failover() {
     stateright_decides("failover", Size::Quick);
 }
 
+/// R29.
+#[test]
+fn servers() {
+    stateright_decides("servers", Size::Quick);
+}
+
 /// R9.
 #[test]
 fn two_locks() {
@@ -55,7 +61,7 @@ fn two_locks() {
 /// The main model and the queue have tests of their own.
 #[test]
 fn every_other_model() {
-    let elsewhere = ["lock", "queue", "recovery", "wait-list", "failover", "two-locks"];
+    let elsewhere = ["lock", "queue", "recovery", "wait-list", "failover", "servers", "two-locks"];
     are_as_expected(Checker::Native, |entry| {
         entry.size == Size::Quick && !elsewhere.contains(&entry.model.name)
     });

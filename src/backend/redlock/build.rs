@@ -10,7 +10,7 @@ use redis::{ConnectionAddr, ConnectionInfo};
 use tokio_util::task::TaskTracker;
 
 use super::leases::{Drivers, Redlock};
-use super::nodes::{Cluster, Common, Node};
+use super::nodes::{Cluster, Common, Identities, Node};
 use super::transport::{Dialer, Limits};
 use super::wire::layout::Layout;
 use crate::backend::config::{BackendConfig, Endpoint, Tls};
@@ -46,6 +46,7 @@ impl Redlock {
         tasks.close();
         #[cfg(feature = "tls-no-provider")]
         let tls = tls_client(&targets, &config.tls)?;
+        let identities = Identities::new(targets.iter().map(Target::address).collect(), config.mutants);
         let common = Arc::new(Common {
             settings: config,
             quorum,
@@ -59,7 +60,7 @@ impl Redlock {
             entropy,
             longest: AtomicU64::new(1),
             highest: AtomicU64::new(0),
-            incarnations: Default::default(),
+            identities,
             #[cfg(feature = "metrics")]
             votes: crate::metrics::Votes::new(quorum),
         });

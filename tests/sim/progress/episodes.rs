@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::fleet::{CLIENTS, Fault, Fleet};
+use super::fleet::{CLIENTS, Fault, Fleet, TTL};
 use super::moves::{self, Access};
 use crate::stage::SECOND;
 use crate::world::Host;
@@ -24,10 +24,12 @@ pub(crate) enum Episode {
     FullRestart,
     /// Clients each lose a different node for good, and a node restarts.
     DifferentNodes,
+    /// For a while, one of a client's addresses leads to another node's server (R29).
+    Misroute,
 }
 
 impl Episode {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::SlowRelease,
         Self::ResentGrant,
         Self::Partition,
@@ -36,10 +38,11 @@ impl Episode {
         Self::RollingRestart,
         Self::FullRestart,
         Self::DifferentNodes,
+        Self::Misroute,
     ];
 
     /// Restarts come late, because they spread a leftover key until it blocks its lock.
-    pub(super) fn draw(dice: &mut fastrand::Rng) -> Vec<Self> {
+    pub(super) fn draw(seed: u64, dice: &mut fastrand::Rng) -> Vec<Self> {
         let early = [Self::SlowRelease, Self::ResentGrant, Self::Partition];
         let count = if dice.u8(..6) == 0 { 2 } else { 1 };
         let mut episodes: Vec<_> = (0..count).filter_map(|_| dice.choice(early)).collect();
@@ -54,6 +57,10 @@ impl Episode {
             _ => None,
         });
         episodes.extend((dice.u8(..5) == 0).then_some(Self::DifferentNodes));
+        // Chosen without a draw, which would change the runs of pinned seeds.
+        if seed % 8 == 4 {
+            episodes.insert(0, Self::Misroute);
+        }
         episodes
     }
 
@@ -77,6 +84,7 @@ impl Episode {
                     fleet.await_vote(client, node);
                 }
             }
+            Self::Misroute => misroute(fleet, &name, client, &nodes),
             Self::FullRestart => full_restart(fleet, &name),
             Self::DifferentNodes => different_nodes(fleet, &name, &nodes),
         }
@@ -127,6 +135,48 @@ fn partition(fleet: &mut Fleet, name: &str) {
     }
     fleet.contend(name);
     fleet.pass_up_to(SECOND * 2);
+    fleet.mend_links();
+}
+
+fn misroute(fleet: &mut Fleet, name: &str, client: usize, nodes: &[usize]) {
+    let (host, address) = (fleet.clients[client].host, fleet.addresses[nodes[0]]);
+    let (own, other) = (fleet.servers[nodes[0]], fleet.servers[nodes[1]]);
+    let mut guard = fleet.acquire(client, name);
+    match fleet.dice.u8(..3) {
+        0 => {
+            // The client is left with the minority that a break has missed.
+            let (operator, name) = ((client + 1) % CLIENTS, name.to_owned());
+            let (minority, rest) = nodes[1..].split_at(fleet.spare());
+            minority.iter().for_each(|node| fleet.inject(operator, *node, Fault::Refused));
+            rest.iter().for_each(|node| fleet.inject(client, *node, Fault::Refused));
+            fleet.stage.call(&fleet.clients[operator], async move |caller| caller.break_lock(&name).await);
+        }
+        1 => {
+            // The address moves at about the time of a join.
+            let node = fleet.any_node();
+            fleet.restart(node);
+            fleet.touch(client);
+        }
+        _ => fleet.contend(name),
+    }
+    fleet.pass_up_to(SECOND / 2);
+    fleet.stage.world.route(host, address, other);
+    fleet.stage.world.reset_connections(own);
+    fleet.touch(client);
+    fleet.pass_up_to(SECOND / 2);
+    if let Some(held) = guard {
+        guard = fleet.stage.call(&fleet.clients[client], async |_| {
+            _ = held.extend(TTL).await;
+            Some(held)
+        });
+    }
+    let delay = fleet.up_to(SECOND);
+    fleet.release(client, guard, delay);
+    fleet.contend(name);
+    fleet.pass_up_to(SECOND * 2);
+    fleet.stage.world.route(host, address, own);
+    fleet.stage.world.reset_connections(other);
+    fleet.stage.pass(SECOND / 10);
     fleet.mend_links();
 }
 

@@ -17,7 +17,7 @@ pub(super) const CLIENTS: usize = 3;
 /// The clients' `max_rejoin_wait`.
 pub(super) const CAP: Duration = Duration::from_secs(2);
 
-const TTL: Duration = Duration::from_secs(3_600);
+pub(super) const TTL: Duration = Duration::from_secs(3_600);
 const TICK: Duration = Duration::from_millis(20);
 
 pub(super) struct Fleet {

@@ -45,7 +45,7 @@ pub(crate) struct Totals {
 pub(crate) fn run(seed: u64, mutants: Mutants) -> Run {
     let mut fleet = Fleet::new(seed, mutants);
     let mut totals = Totals::default();
-    let episodes = Episode::draw(&mut fleet.dice);
+    let episodes = Episode::draw(seed, &mut fleet.dice);
     for episode in &episodes {
         *totals.episodes.entry(*episode).or_default() += 1;
         episode.play(&mut fleet);

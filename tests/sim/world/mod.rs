@@ -376,6 +376,12 @@ impl World {
         self.sim.bounce(host.to_string());
     }
 
+    /// Both at once.
+    pub(crate) fn reset_connections(&mut self, server: u8) {
+        self.disconnect(Host::Node(server));
+        self.reconnect(Host::Node(server));
+    }
+
     /// A node's data are gone. It is a node that is down, or crashes now.
     pub(crate) fn wipe(&mut self, index: u8) {
         self.crash(Host::Node(index));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::try_join3;
+use futures_util::future::{join, try_join3};
 use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Span;
@@ -12,7 +12,7 @@ use super::exchange::Exchange;
 use super::table::{Entry, Outbox, Signal, ask};
 use crate::backend::redlock::nodes::{Cluster, Node, Visit};
 use crate::backend::redlock::recovery::Joins;
-use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::{Answer, Message, Question, ReleaseNotice};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
@@ -258,11 +258,15 @@ pub(super) fn stored(cluster: &Cluster, owner: Owner) -> Owner {
 
 /// The owner of a lock key, and its remaining life in milliseconds.
 pub(super) async fn holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(Owner, u64)>, NodeError> {
-    let keys = &keys;
+    let (node, keys) = (&node, &keys);
     // The second read shows that the TTL was this owner's.
     let reading = |connection: Connection, _| async move {
         let value = || connection.query::<Option<Vec<u8>>>(("GET", &keys.lock));
-        try_join3(value(), connection.query::<i64>(("PTTL", &keys.lock)), value()).await
+        let read = try_join3(value(), connection.query::<i64>(("PTTL", &keys.lock)), value());
+        let (read, checked) = join(read, node.check_server(&connection)).await;
+        let read = read?;
+        checked?;
+        Ok::<_, Fault>(read)
     };
     let (before, life, after) = node.link.repeatable(reading).await?;
     let value = before.filter(|before| after.as_ref() == Some(before));

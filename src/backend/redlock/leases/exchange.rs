@@ -10,6 +10,7 @@ use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::{Answer, Precedence, Question, ReleaseNotice, Tag};
 use crate::lease::report::NodeAnswer;
 use crate::proto::lane::{Lane, Ordered};
+use crate::proto::servers::{Departures, begins_round};
 use crate::proto::session::Config;
 use crate::proto::{NodeId, NodeSet, Output, Request, Round, Session};
 use crate::spans;
@@ -31,6 +32,8 @@ pub(super) struct Exchange {
     pub(super) precedence: Precedence,
     /// What its releases tell the waiters, if that is not what the session has heard.
     pub(super) told: Option<ReleaseNotice>,
+    /// The round that is being counted, and the departures before it (`R29`).
+    pub(super) counting: (Round, Departures),
 }
 
 /// A request to one node.
@@ -79,6 +82,7 @@ impl Exchange {
             follows: true,
             precedence: Precedence::Unordered,
             told: None,
+            counting: (Round::Grant, cluster.identities.departures()),
         }
     }
 
@@ -91,6 +95,9 @@ impl Exchange {
         span: &Span,
         outbox: &mut Outbox,
     ) {
+        if begins_round(self.counting.0, round) {
+            self.counting = (round, self.cluster.identities.departures());
+        }
         let process = || self.cluster.notifications.process(self.session.owner());
         let told =
             self.told.unwrap_or_else(|| ReleaseNotice { best: self.session.best(), process: process() });
@@ -114,6 +121,9 @@ impl Exchange {
         span: &Span,
         outbox: &mut Outbox,
     ) -> (Option<Round>, Option<Box<(Sent, Answer)>>) {
+        if let Err(error) = self.cluster.identities.check_round(node, self.counting.1) {
+            answer.discount(&error);
+        }
         let lane = &mut self.lanes[node.index()];
         let round =
             lane.answer(|sent| sent.question.tag.serial == serial, answer).map(|sent| sent.end(answer));

@@ -147,10 +147,12 @@ impl Cluster {
     where
         F: Future<Output = Result<T, NodeError>> + Send + 'static,
     {
+        let round = self.identities.departures();
         let one = |id: NodeId| {
             let node = &self.nodes[id.index()];
             let asking = ask(Arc::clone(node)).boxed();
-            async move { (id, self.within(node, asking).await.flatten()) }.boxed()
+            let counted = move |answer| self.identities.check_round(id, round).map(|()| answer);
+            async move { (id, self.within(node, asking).await.flatten().and_then(counted)) }.boxed()
         };
         nodes.iter().map(one).collect()
     }

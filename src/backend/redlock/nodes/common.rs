@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use tokio_util::task::TaskTracker;
 
-use super::incarnations::Incarnations;
+use super::identities::Identities;
 use super::notifications::Notifications;
 use super::numbers::Numbers;
 use crate::backend::BackendConfig;
@@ -14,7 +14,6 @@ use crate::backend::redlock::transport::Limits;
 use crate::backend::redlock::wire::layout::Layout;
 use crate::lease::clock::{Clock, Entropy};
 use crate::proto::Quorum;
-use crate::sync::Mutex;
 
 pub(crate) struct Common {
     pub(crate) settings: BackendConfig,
@@ -32,7 +31,7 @@ pub(crate) struct Common {
     pub(crate) longest: AtomicU64,
     /// The largest token or counter that the nodes have reported.
     pub(crate) highest: AtomicU64,
-    pub(crate) incarnations: Mutex<Incarnations>,
+    pub(crate) identities: Identities,
     #[cfg(feature = "metrics")]
     pub(crate) votes: crate::metrics::Votes,
 }

@@ -7,7 +7,7 @@ use futures_util::future::{join, join_all};
 use super::cluster::Cluster;
 use super::node::Node;
 use super::{labels, listing};
-use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::handshake::Greeting;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::reply;
@@ -76,13 +76,14 @@ impl Node {
             (greeting.probe.record, greeting.life.is_some(), greeting.was_old());
         self.link.advance();
         let looking = |connection: Connection, _| async move {
+            self.check_server(&connection).await?;
             let seen = reply::inspect(&connection, keys).await?;
             let current = match connection.replicas() {
                 Some(replicas) => replicas.follow(&mut connection.clone()).await,
                 None => Ok(()),
             };
             let server = Some(self.link.server(&connection));
-            Ok::<_, redis::RedisError>(current.and(seen).map(|seen| Inspection {
+            Ok::<_, Fault>(current.and(seen).map(|seen| Inspection {
                 record,
                 restarts_seen,
                 older_format,

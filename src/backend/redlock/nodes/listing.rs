@@ -4,12 +4,14 @@
 //! asked for in steps, so that no client of the node waits for long, whatever else it keeps.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use redis::{RedisError, Value};
 
 use super::node::Node;
-use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::layout::{Keys, Layout};
 use crate::backend::redlock::wire::reply::{is_marked, text};
 use crate::lease::report::NodeError;
@@ -26,7 +28,7 @@ type Found = BTreeMap<String, Inspection>;
 type Lock = (String, Vec<u8>, i64);
 
 /// The locks behind this prefix, by resource.
-pub(crate) async fn locks(node: &Node, prefix: &str) -> Result<Vec<(String, Inspection)>, NodeError> {
+pub(crate) async fn locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String, Inspection)>, NodeError> {
     // A key may be told twice.
     let (mut found, mut cursor) = (Found::new(), 0_u64);
     let layout = &node.common.layout;
@@ -35,7 +37,14 @@ pub(crate) async fn locks(node: &Node, prefix: &str) -> Result<Vec<(String, Insp
         node.query::<Value>(("PTTL", layout.no_resource().lock)).await?;
     }
     loop {
-        let scanning = |connection, _| async move { scan(&connection, layout, prefix, (cursor, STEP)).await };
+        let scanning = |connection, _| async move {
+            // A server that fails the handshake can still be listed.
+            let check = async { if cursor == 0 { node.check_server(&connection).await } else { Ok(()) } };
+            match join(check, scan(&connection, layout, prefix, (cursor, STEP))).await {
+                (Err(fault @ Fault::Node(NodeError::SameServer(_))), _) => Err(fault),
+                (_, page) => Ok(page?),
+            }
+        };
         let (next, keys) = node.link.repeatable(scanning).await?;
         if !keys.is_empty() {
             look(node, prefix, &keys, &mut found).await?;

@@ -4,7 +4,7 @@ mod audit;
 mod cluster;
 mod common;
 mod health;
-mod incarnations;
+mod identities;
 mod inspection;
 mod labels;
 pub(crate) mod listing;
@@ -22,5 +22,6 @@ mod visit;
 
 pub(crate) use cluster::{Cluster, Wish};
 pub(crate) use common::Common;
+pub(crate) use identities::Identities;
 pub(crate) use node::Node;
 pub(crate) use visit::Visit;

@@ -21,7 +21,8 @@ impl Node {
 
     async fn destination(&self) -> Destination {
         let peek = |connection| async move { handshake::peek(&connection, &self.common.layout).await };
-        let is_taken = |server: &str| self.common.incarnations.lock().is_taken(&self.address, server);
+        let is_taken =
+            |server: &String| self.common.identities.node_of(server).is_some_and(|node| node != self.id);
         match self.link.with_new_connection(peek).await {
             Some(Ok(Greeting { life: Some(server), .. })) if is_taken(&server) => Destination::OtherNode,
             Some(Ok(greeting)) => Destination::Probed(greeting.probe.record),

@@ -77,11 +77,6 @@ impl Node {
         !self.common.layout.is_fenced || handshakes.is_current(on, now) && objection.is_none()
     }
 
-    /// Whether a handshake on this very connection has shown that its server is no other node's.
-    pub(super) fn is_identified(&self, connection: &Connection) -> bool {
-        !self.common.layout.is_fenced || connection.is_accepted()
-    }
-
     /// Sends a command that has nothing to do with a vote, and that may be done twice.
     pub(crate) async fn query<T: FromRedisValue>(&self, words: impl ToRedisArgs) -> Result<T, NodeError> {
         let words = &words.to_redis_args();
@@ -157,10 +152,7 @@ impl Node {
         if !self.common.layout.is_fenced {
             return Ok(());
         }
-        // The new connection may lead to another server.
-        if connection.has_ended() && self.link.current().is_some() {
-            return Err(NodeError::NoAnswer("the connection was replaced during its handshake".into()));
-        }
+        let identity = self.identify(connection, life.clone())?;
         let (record, ours) = (probe.record, self.common.quorum.nodes());
         let theirs = record.terms.map_or(ours, |terms| usize::from(terms.nodes));
         if life.is_none() && !std::mem::replace(&mut self.greetings().unseen, true) {
@@ -174,15 +166,13 @@ impl Node {
                  data{bound}"
             );
         }
-        let elsewhere = life.as_ref().and_then(|life| {
-            let Common { incarnations, clock, settings, .. } = &*self.common;
-            incarnations.lock().claim(&self.address, life, clock.now(), settings.node_timeout)
-        });
-        let objection = match elsewhere {
-            Some(other) => Some(NodeError::SameServer(Some(other))),
-            None => (theirs != ours).then_some(NodeError::OtherSize { theirs, ours }),
+        let objection = match identity.counts() {
+            true => (theirs != ours).then_some(NodeError::OtherSize { theirs, ours }),
+            false => Some(self.common.identities.error(identity)),
         };
-        connection.note_handshake(objection.is_none());
+        if objection.is_some() {
+            connection.supersede();
+        }
         self.check_moves(connection);
         let before = std::mem::replace(&mut self.greetings().objection, objection.clone());
         if let Some(objection) = objection.as_ref().filter(|_| before != objection) {

@@ -13,6 +13,7 @@ use crate::proto::Request;
 use crate::proto::lua::Script;
 use crate::proto::operation::Ending;
 use crate::proto::rejoin::{Command, Entry, History, Kind, Lineage, Page, Response, Seating};
+use crate::proto::servers::{Departures, Identity};
 use crate::spans;
 
 /// Names in one page: a few milliseconds of a node's time.
@@ -23,41 +24,46 @@ type RawPage = (u64, Option<String>, Vec<(String, String, u64)>);
 
 impl Node {
     /// Executes one command of a rejoin. None is sent twice: a late copy could arrive in a later part of the run.
-    /// A raise or an admission records `lineage`, and a probe also returns the node's history.
+    /// A raise or an admission records `lineage`, and a probe also returns the node's history. `round` has the
+    /// departures before the run (`R29`).
     pub(crate) async fn execute(
         self: &Arc<Self>,
         command: Command,
         lineage: Option<Lineage>,
+        round: Departures,
     ) -> Result<(Response, Option<History>), NodeError> {
-        let response = match command {
+        let purpose = (&command, round);
+        let response = match command.clone() {
             Command::Probe => {
-                let Greeting { probe, history, .. } = self.probe().await?;
-                return match self.objection() {
-                    // One server is one voter, and has one seat.
-                    Some(error @ NodeError::SameServer(_)) if probe.record.epoch.is_some() => Err(error),
-                    _ => Ok((Response::Probed(probe), Some(history))),
+                let probing = |connection, _| async move {
+                    let Greeting { probe, history, .. } = self.greet(&connection).await?;
+                    self.check_join(&connection, round, |identity| {
+                        identity.joins(probe.record.epoch.is_some())
+                    })?;
+                    Ok::<_, Fault>((Response::Probed(probe), Some(history)))
                 };
+                return Ok(self.link.with_connection(probing).await?);
             }
             Command::Join { request, seating } => {
                 let (name, mut step) = join_step(request, seating);
                 step.extend(lineage.map(|lineage| lineage.to_string()));
                 let span = spans::request("redis", &self.address, name);
-                let value: Value = self.step(Script::Join, (name, step)).instrument(span).await?;
+                let value: Value = self.step(purpose, Script::Join, (name, step)).instrument(span).await?;
                 Response::Probed(Greeting::read(&value)?.probe)
             }
             Command::Read { epoch, claimed, after } => {
                 let step = (if claimed { "review" } else { "read" }, epoch, PAGE, after.unwrap_or_default());
-                let mut page: Option<RawPage> = self.step(Script::Copy, &step).await?;
+                let mut page: Option<RawPage> = self.step(purpose, Script::Copy, &step).await?;
                 // A node refuses to be read while its index lacks the leases of older clients.
                 if page.is_none() && self.convert().await? {
-                    page = self.step(Script::Copy, &step).await?;
+                    page = self.step(purpose, Script::Copy, &step).await?;
                 }
                 page.map_or(Ok(Response::Failed), |page| self.decode(page).map(Response::Page))?
             }
             Command::Write { epoch, quarantine, entries } => {
                 let entries: Vec<_> = entries.into_iter().map(|entry| self.encode(entry)).collect();
                 let written: Option<u8> =
-                    self.step(Script::Copy, ("write", epoch, quarantine, entries)).await?;
+                    self.step(purpose, Script::Copy, ("write", epoch, quarantine, entries)).await?;
                 written.map_or(Response::Failed, |_| Response::Written)
             }
         };
@@ -113,17 +119,33 @@ impl Node {
     /// Runs a script that begins with the handshake.
     async fn step<T: FromRedisValue>(
         self: &Arc<Self>,
+        (command, round): (&Command, Departures),
         script: Script,
         step: impl ToRedisArgs,
     ) -> Result<T, NodeError> {
         let asking = |connection: Connection, _| async move {
             // Where scripts cannot call INFO, the client must first read the incarnation on this connection.
-            if *connection.sight() != Sight::Scripts {
+            if *connection.sight() != Sight::Scripts || connection.identity() == Identity::Unknown {
                 self.greet(&connection).await?;
             }
+            self.check_join(&connection, round, |identity| identity.permits(command))?;
             Ok::<_, Fault>(handshake::step(&connection, &self.common.layout, script, step).await?)
         };
         Ok(self.link.with_connection(asking).await?)
+    }
+
+    /// Fails unless a join may use the server of this connection.
+    fn check_join(
+        &self,
+        connection: &Connection,
+        round: Departures,
+        is_usable: impl FnOnce(Identity) -> bool,
+    ) -> Result<(), NodeError> {
+        let (identities, identity) = (&self.common.identities, connection.identity());
+        if self.common.layout.is_fenced && !is_usable(identity) {
+            return Err(identities.error(identity));
+        }
+        identities.check_round(self.id, round)
     }
 
     fn decode(&self, (quarantine, next, entries): RawPage) -> Result<Page, NodeError> {

@@ -51,7 +51,7 @@ impl Visit {
     pub(crate) fn is_direct(&self, connection: &Connection, generation: u64) -> bool {
         self.admission == Admission::Send
             && self.node.is_greeted(generation, self.began)
-            && self.node.is_identified(connection)
+            && self.node.counts(connection)
             && connection.replicas().is_none()
             && !connection.is_superseded()
             && !connection.has_ended()
@@ -76,7 +76,7 @@ impl Visit {
             let members = self.message.members(call);
             let answers = async {
                 let answers = self.message.conclude(call, (self.node.id, &connection), reply?, false).await?;
-                self.confirm_grants(&connection, answers).await
+                self.confirm(&connection, answers).await
             };
             let failed = |error| vec![Answer::failed(explain(&error, true)); members.len()];
             self.noted(members, answers.await.unwrap_or_else(failed))
@@ -128,7 +128,7 @@ impl Visit {
                 self.message.conclude(*call, (node.id, &connection), reply, again)
             };
             let answers = try_join_all(replies.map(conclude).collect::<Vec<_>>()).await?.concat();
-            let answers = self.confirm_grants(&connection, answers).await?;
+            let answers = self.confirm(&connection, answers).await?;
             Ok::<_, Fault>(Box::pin(self.replicated(connection, answers)).await)
         };
         node.link.with_connection(asking).await
@@ -139,25 +139,22 @@ impl Visit {
             && self.message.first().is_for_a_lock()
     }
 
-    /// A grant or an extension counts once its server is known to be no other node's, and a grant once the node has
+    /// An answer counts once its server is known to be no other node's (`R29`), and a grant once the node has
     /// named its cluster in the grant's own epoch.
-    async fn confirm_grants(
+    async fn confirm(
         &self,
         connection: &Connection,
         mut answers: Vec<Answer>,
     ) -> Result<Vec<Answer>, RedisError> {
         let (node, known) = (&self.node, self.node.epoch().get().unwrap_or(0));
-        if !self.message.first().is_release() && answers.iter().any(counts) {
-            // The request may have been sent behind the handshake, before its result was known.
-            let objection = match node.objection() {
-                None if !node.is_identified(connection) => Box::pin(node.greet(connection))
-                    .await
-                    .err()
-                    .map(NodeError::from)
-                    .or_else(|| node.objection()),
-                objection => objection,
-            };
-            objection.iter().for_each(|objection| void(&mut answers, objection));
+        // The request may have been sent behind the handshake, before its result was known.
+        if answers.iter().any(Answer::is_counted)
+            && let Err(error) = node.check_server(connection).await.map_err(NodeError::from)
+        {
+            answers.iter_mut().for_each(|answer| answer.discount(&error));
+        }
+        if let Some(objection) = node.objection().filter(|_| !self.message.first().is_release()) {
+            void(&mut answers, &objection);
         }
         if !answers.iter().any(|answer| self.is_unconfirmed(answer, known)) {
             return Ok(answers);

@@ -16,6 +16,7 @@ use crate::proto::join::{JoinOutcome, Step};
 use crate::proto::rejoin::{
     self, Availability, Command, History, Lineage, Rejoin, Response, Seen, Sequel, Series, Survey,
 };
+use crate::proto::servers::Departures;
 use crate::proto::{NodeId, NodeSet, Request};
 use crate::spans;
 
@@ -131,6 +132,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
         let (clock, mut settings) = (&*self.cluster.clock, self.cluster.rejoin(self.wish));
         self.series.begin(&mut settings);
         settings.stragglers = self.stragglers;
+        let round = self.cluster.identities.departures();
         let (mut rejoin, mut step) = Rejoin::new(settings, clock.now());
         loop {
             let next = match step {
@@ -143,7 +145,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
                     clock.sleep(until.since(clock.now())).await;
                     rejoin.wake(clock.now())
                 }
-                Step::Ask(nodes) => self.ask(&mut rejoin, nodes).await,
+                Step::Ask(nodes) => self.ask(&mut rejoin, nodes, round).await,
             };
             // A machine that asks nobody and waits for nothing has no next step.
             step = next.unwrap_or(Step::Done(JoinOutcome::Stopped { at: NodeSet::EMPTY }));
@@ -199,7 +201,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
         }
     }
 
-    async fn ask(&mut self, rejoin: &mut Rejoin, nodes: NodeSet) -> Option<Step> {
+    async fn ask(&mut self, rejoin: &mut Rejoin, nodes: NodeSet, round: Departures) -> Option<Step> {
         let cluster = self.cluster;
         let commands: Vec<_> = nodes.iter().map(|id| (id, rejoin.command(id))).collect();
         let step = commands.iter().find_map(|(_, command)| JoinStep::of(nodes, command));
@@ -217,7 +219,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
             open.push(async move {
                 match response {
                     Some(response) => (id, Ok((response, None))),
-                    None => (id, execute(cluster, id, (command, lineage), reconnects).await),
+                    None => (id, execute(cluster, id, (command, lineage), round, reconnects).await),
                 }
             });
         }
@@ -256,6 +258,7 @@ fn execute(
     cluster: &Cluster,
     id: NodeId,
     (command, lineage): (Command, Option<Lineage>),
+    round: Departures,
     reconnects: bool,
 ) -> BoxFuture<'_, Result<(Response, Option<History>), NodeError>> {
     Box::pin(async move {
@@ -263,10 +266,13 @@ fn execute(
         let response = match command {
             Command::Probe | Command::Join { .. } => {
                 let own = Arc::clone(node);
-                cluster.within(node, async move { own.execute(command, lineage).await }).await.flatten()
+                cluster
+                    .within(node, async move { own.execute(command, lineage, round).await })
+                    .await
+                    .flatten()
             }
             // A page takes longer than a vote, and is bounded by the connection's own limit.
-            Command::Read { .. } | Command::Write { .. } => node.execute(command, None).await,
+            Command::Read { .. } | Command::Write { .. } => node.execute(command, None, round).await,
         };
         if let Some(connection) = node.link.current().filter(|_| reconnects) {
             node.link.close(connection, "its address may lead to another server now");

@@ -18,6 +18,7 @@ use crate::backend::connect::{Activity, Peer};
 use crate::backend::topology::Replicas;
 use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
+use crate::proto::servers::Identity;
 use crate::sync::Mutex;
 
 /// Where requests are queued.
@@ -29,7 +30,9 @@ struct Shared {
     clock: Arc<dyn Clock>,
     queue: Mutex<Queue>,
     superseded: AtomicBool,
-    accepted: AtomicBool,
+    identity: Mutex<Identity>,
+    /// Whether `identity` counts, for reading without its lock.
+    counts: AtomicBool,
     peer: Peer,
     /// When the latest request with a reply was sent.
     activity: Activity,
@@ -59,13 +62,14 @@ pub(super) enum Recipient {
 
 impl Connection {
     pub(super) fn new(clock: Arc<dyn Clock>, peer: Peer, replicas: Option<Replicas>) -> Self {
-        let (queue, superseded, accepted, sight) = Default::default();
+        let (queue, superseded, identity, counts, sight) = Default::default();
         Self(Arc::new(Shared {
             activity: Activity::new(clock.now()),
             clock,
             queue,
             superseded,
-            accepted,
+            identity,
+            counts,
             peer,
             sight,
             replicas,
@@ -95,15 +99,23 @@ impl Connection {
             || self.replicas().is_some_and(Replicas::has_failed)
     }
 
-    /// Notes whether a handshake has found that the server can be this node. If not, the connection is replaced
-    /// after a pause, because the address may then lead to another server.
-    pub(crate) fn note_handshake(&self, is_accepted: bool) {
-        self.0.accepted.store(is_accepted, Ordering::Relaxed);
-        self.0.superseded.fetch_or(!is_accepted, Ordering::Relaxed);
+    /// Has the connection replaced after a pause, because the address may then lead to another server.
+    pub(crate) fn supersede(&self) {
+        self.0.superseded.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_accepted(&self) -> bool {
-        self.0.accepted.load(Ordering::Relaxed)
+    pub(crate) fn set_identity(&self, identity: Identity) {
+        let mut known = self.0.identity.lock();
+        *known = identity;
+        self.0.counts.store(identity.counts(), Ordering::SeqCst);
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        *self.0.identity.lock()
+    }
+
+    pub(crate) fn counts(&self) -> bool {
+        self.0.counts.load(Ordering::SeqCst)
     }
 
     pub(crate) fn sight(&self) -> MutexGuard<'_, Sight> {

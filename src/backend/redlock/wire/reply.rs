@@ -53,6 +53,18 @@ impl Answer {
         Self { reply: Reply::Unknown, answer: NodeAnswer::Failed(error), delivery: Delivery::Voided }
     }
 
+    /// Whether a session may count it, for or against a lease.
+    pub(crate) const fn is_counted(&self) -> bool {
+        !matches!(self.reply, Reply::Empty | Reply::Refused | Reply::Unknown)
+    }
+
+    /// Keeps a session from counting it.
+    pub(crate) fn discount(&mut self, error: &NodeError) {
+        if self.is_counted() {
+            *self = Self { delivery: self.delivery.max(Delivery::Voided), ..Self::voided(error.clone()) };
+        }
+    }
+
     pub(crate) fn of_a_lost_reply() -> Self {
         let error = NodeError::NoAnswer("the reply to the first try was lost".into());
         Self { delivery: Delivery::ReplyLost, ..Self::failed(error) }

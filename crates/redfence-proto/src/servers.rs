@@ -1,0 +1,194 @@
+//! A server has one vote, however many of a client's addresses reach it (`R29`).
+//!
+//! A server counts for the first node whose handshake shows its incarnation, until a handshake of that node shows
+//! another. After this *departure* it may count for another node, but only in rounds that begin later. No time limit
+//! could replace that condition: releases are repeated for long, and a process can pause in any round.
+//!
+//! A host must follow these rules:
+//!
+//! 1. Pass each handshake to [`Servers::identify`], and keep the result with its connection. Discard the handshake
+//!    if the node has a newer open connection.
+//! 2. Read [`Servers::departures`] before the first request of a round. A whole join is one round.
+//! 3. Count a reply only if its connection's identity [counts](Identity::counts), and the round's departures
+//!    [include](Departures::include) those that are then [required](Servers::required) for the node.
+//! 4. Send a command of a join only if the identity [permits](Identity::permits) it, under the same condition.
+//!    Send a release on any connection.
+
+use crate::mutant::{Mutants, mutated};
+use crate::rejoin::Command;
+use crate::{NodeId, Request, Round};
+
+/// Whose server a connection has reached.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub enum Identity {
+    /// No handshake has completed on it.
+    #[default]
+    Unknown,
+    /// That of its own node, or one that hides its incarnation.
+    Own,
+    /// That of this other node. Its own node has never had a server, as when one is listed twice.
+    Alias(NodeId),
+    /// That of this other node, although its own node has had a server.
+    Misrouted(NodeId),
+}
+
+impl Identity {
+    /// Whether replies on this connection may count, for or against a lease.
+    pub const fn counts(self) -> bool {
+        matches!(self, Self::Own)
+    }
+
+    /// The other node for which the server counts.
+    pub const fn other(self) -> Option<NodeId> {
+        match self {
+            Self::Alias(node) | Self::Misrouted(node) => Some(node),
+            Self::Unknown | Self::Own => None,
+        }
+    }
+
+    /// Whether a join may use the server as a voter, or else as a non-voting node. An alias can be the latter, so
+    /// that a list which names a server twice can be bootstrapped.
+    pub const fn joins(self, as_voter: bool) -> bool {
+        self.counts() || matches!(self, Self::Alias(_)) && !as_voter
+    }
+
+    /// Whether a join may send this command.
+    pub const fn permits(self, command: &Command) -> bool {
+        self.joins(matches!(
+            command,
+            Command::Join { request: Request::Raise { .. } | Request::Forget { from: 1.. }, .. }
+                | Command::Read { claimed: false, .. }
+        ))
+    }
+}
+
+/// How often a client's nodes have left a server.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct Departures(pub u64);
+
+impl Departures {
+    /// Whether the `required` departures are among these.
+    pub const fn include(self, required: Self) -> bool {
+        self.0 >= required.0
+    }
+}
+
+/// Whether a session's request begins a round. A confirm continues its grant, and a repeated release the first.
+pub fn begins_round(previous: Round, next: Round) -> bool {
+    next != previous && matches!(next, Round::Extend(_) | Round::Release)
+}
+
+/// The node for which each server counts, in one client. `I` is an incarnation.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Servers<I> {
+    nodes: Vec<Claim<I>>,
+    /// The latest departures, oldest first.
+    recent: Vec<(I, NodeId, Departures)>,
+    capacity: usize,
+    /// The departures before those. Any server may have been among them.
+    forgotten: Departures,
+    mutants: Mutants,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct Claim<I> {
+    server: Option<I>,
+    has_departed: bool,
+    required: Departures,
+}
+
+impl<I: PartialEq> Servers<I> {
+    /// For a list of this many nodes.
+    pub fn new(nodes: usize, mutants: Mutants) -> Self {
+        let claim = |_| Claim { server: None, has_departed: false, required: Departures(0) };
+        let nodes = (0..nodes).map(claim).collect();
+        Self { nodes, recent: Vec::new(), capacity: 64, forgotten: Departures(0), mutants }
+    }
+
+    /// Sets how many departures are remembered. A round that outlasts more of them counts no new server.
+    #[must_use]
+    pub fn remembering(self, capacity: usize) -> Self {
+        Self { capacity, ..self }
+    }
+
+    /// Notes the incarnation that a handshake of `node` has shown, if any.
+    ///
+    /// # Panics
+    /// If the node is not in the list.
+    pub fn identify(&mut self, node: NodeId, incarnation: Option<I>) -> Identity {
+        let is_known = self.nodes[node.index()].server == incarnation;
+        let Some(server) = incarnation.filter(|_| !is_known && !mutated!(self.mutants, ServerCountsTwice))
+        else {
+            return Identity::Own;
+        };
+        self.depart(node);
+        let (other, claim) = (self.node_of(&server), &mut self.nodes[node.index()]);
+        if let Some(other) = other {
+            return if claim.has_departed { Identity::Misrouted(other) } else { Identity::Alias(other) };
+        }
+        if !mutated!(self.mutants, DepartureIgnored) {
+            let latest = self.recent.iter().rfind(|(left, by, _)| *left == server && *by != node);
+            claim.required = claim.required.max(latest.map_or(self.forgotten, |(.., at)| *at));
+        }
+        claim.server = Some(server);
+        Identity::Own
+    }
+
+    fn depart(&mut self, node: NodeId) {
+        let (next, claim) = (Departures(self.departures().0 + 1), &mut self.nodes[node.index()]);
+        let Some(server) = claim.server.take() else { return };
+        claim.has_departed = true;
+        self.recent.push((server, node, next));
+        if self.recent.len() > self.capacity {
+            (_, _, self.forgotten) = self.recent.remove(0);
+        }
+    }
+
+    /// The node for which this server counts now.
+    pub fn node_of(&self, incarnation: &I) -> Option<NodeId> {
+        self.nodes.iter().position(|claim| claim.server.as_ref() == Some(incarnation)).map(NodeId::new)
+    }
+
+    /// The departures so far.
+    pub fn departures(&self) -> Departures {
+        self.recent.last().map_or(self.forgotten, |(.., at)| *at)
+    }
+
+    /// The departures that must precede a round in which this node counts. They never decrease.
+    ///
+    /// # Panics
+    /// If the node is not in the list.
+    pub fn required(&self, node: NodeId) -> Departures {
+        self.nodes[node.index()].required
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_passes_to_another_node_only_for_later_rounds() {
+        for capacity in [0, 8] {
+            let mut servers = Servers::new(2, Mutants::NONE).remembering(capacity);
+            let ([x, y], earlier) = ([0, 1].map(NodeId::new), servers.departures());
+            assert_eq!(servers.identify(x, Some('s')), Identity::Own);
+            assert_eq!(servers.identify(y, Some('s')), Identity::Alias(x));
+            assert_eq!(servers.identify(x, Some('t')), Identity::Own);
+            assert_eq!(earlier.include(servers.required(x)), capacity > 0, "a restart disturbs no round");
+            let later = servers.departures();
+            assert_eq!(servers.identify(y, Some('s')), Identity::Own);
+            assert_eq!([earlier, later].map(|round| round.include(servers.required(y))), [false, true]);
+            assert_eq!(servers.identify(x, Some('s')), Identity::Misrouted(y));
+        }
+    }
+
+    #[test]
+    fn a_join_uses_an_alias_only_as_a_non_voting_node() {
+        let other = NodeId::new(0);
+        let all = [Identity::Own, Identity::Alias(other), Identity::Misrouted(other), Identity::Unknown];
+        let permitted = |request| all.map(|one| one.permits(&Command::Join { request, seating: None }));
+        assert_eq!(permitted(Request::Claim { epoch: 2 }), [true, true, false, false]);
+        assert_eq!(permitted(Request::Raise { from: 1, epoch: 2 }), [true, false, false, false]);
+    }
+}
