@@ -104,3 +104,9 @@ def flaky(proxy):
     """A client behind `proxy`."""
     with redfence.Client(proxy.url) as client:
         yield client
+
+
+@pytest.fixture(params=["blocking", "asynchronous"])
+def either(request, flaky):
+    """Each form of the client behind `proxy`."""
+    return getattr(flaky, request.param)

@@ -12,6 +12,8 @@ class Proxy(ThreadingHTTPServer):
         self.upstream = url.removeprefix("unix:")
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.rules = []
+        self.otherwise = lambda forward: forward()
+        """The action for requests that match no rule."""
         self.choosing = threading.Lock()
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
 
@@ -41,7 +43,7 @@ class _Handler(BaseHTTPRequestHandler):
             rule = next((rule for rule in self.server.rules if rule[0] in self.requestline), None)
             if rule:
                 self.server.rules.remove(rule)
-        self.wfile.write(rule[1](self.forward) if rule else self.forward())
+        self.wfile.write(rule[1](self.forward) if rule else self.server.otherwise(self.forward))
 
     def forward(self):
         with socket.socket(socket.AF_UNIX) as upstream:

@@ -1,7 +1,9 @@
 """Waiting for conditions, and faults that several test files inject."""
 
+import inspect
 import math
 import time
+from contextlib import AsyncExitStack, asynccontextmanager
 from urllib.parse import quote
 
 import redfence
@@ -17,6 +19,18 @@ def eventually(condition):
         assert time.monotonic() < until, "the condition never became true"
         time.sleep(0.02)
     return result
+
+
+async def done(result):
+    """The result of a call of either client."""
+    return await result if inspect.isawaitable(result) else result
+
+
+@asynccontextmanager
+async def entered(scope):
+    """The block of a context manager of either client."""
+    async with AsyncExitStack() as stack:
+        yield stack.enter_context(scope) if hasattr(scope, "__enter__") else await stack.enter_async_context(scope)
 
 
 def waiters(client: redfence.Client | redfence.AsyncClient, resource: str) -> list[str]:

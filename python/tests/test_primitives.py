@@ -210,9 +210,10 @@ async def test_a_standby_outlasts_the_connection_of_its_first_call(proxy, key):
 
 
 def test_an_address_that_never_answers_is_not_waited_for(flaky, proxy, key):
-    proxy.once("HTTP", lambda forward: b"")
-    with pytest.raises(redfence.Unknown):
-        flaky.election(key).lead(print)
+    for scope in (flaky.lock(key, wait=None), flaky.election(key).campaign()):
+        proxy.once("HTTP", lambda forward: b"")
+        with pytest.raises(redfence.Unknown):
+            scope.acquire()
 
 
 def test_busy_names_the_locks_of_the_readers_and_their_limit(rf, key):

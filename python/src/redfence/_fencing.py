@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from ._grant import Grant
-from .errors import LeaseLost
+from .errors import LeaseLost, _is_transient
 
 Leases = Grant | tuple[Grant, ...]
 
@@ -44,6 +44,6 @@ def under(leases: Leases | None, *, writing: bool = False) -> Iterator[dict[str,
         try:
             yield {"redfence-lease": ids} if ids else {}
         except LeaseLost as error:
-            for lease in each(leases):
+            for lease in () if _is_transient(error) else each(leases):
                 lease._refused(error)
             raise

@@ -51,7 +51,13 @@ class Wanted:
         permits: int | None = None,
         mode: str | None = None,
         value: str = "",
+        awaits_server: bool = False,
+        leases: tuple[Grant, ...] = (),
     ) -> None:
+        self.awaits_server = awaits_server
+        """Whether to wait even for a server that has never answered."""
+        self.leases = leases
+        """The leases of the call that needs this lock."""
         several = isinstance(resource, list)
         self.path = "/v1/leases/batch" if several else "/v1/leases"
         self.waits = wait != 0
@@ -108,6 +114,9 @@ class Grant:
 
     _locks = True
     """False for a claim, which excludes only other claims of its task."""
+
+    _optional = False
+    """True for the lock that an update takes unasked. Its end does not end the update."""
 
     _companions: tuple[Tenure, ...] = ()
     """All leases of an open `lock_in_order` block. The loss of one counts for each."""

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import logging
+
 from .._deadline import now
 from .._exchange import TIMEOUT, Response
 from .._grant import Wanted
+from .._losses import combined, first_loss
 from .._nesting import Nesting
-from ..errors import Busy, RedfenceError
+from ..errors import Busy, RedfenceError, _is_transient
 from .queues import acquire_slot
 from .transport import AsyncTransport
 from .waiting import sleep
+
+log = logging.getLogger("redfence")
 
 
 async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting]) -> tuple[float, Response]:
     """Repeats the request until it is granted or the wait is over. Returns when it was sent, and its response."""
     withdraw = transport.heartbeats.get().withdraw
+    warned = False
     while True:
         # A nested call still asks once: the outer lease may have been lost without notice.
         nested = any(name.is_deadlock() for name in names)
@@ -31,13 +37,19 @@ async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting
                     "POST", wanted.path, json=body, headers=wanted.headers, timeout=wait + TIMEOUT, interrupted=withdraw
                 )
         except RedfenceError as error:
-            pause = wanted.pause_after(error, transport.endpoint.last_answer is not None)
+            if _is_transient(error) and (loss := first_loss(wanted.leases)):
+                raise combined(loss, error) from error
+            has_answered = transport.endpoint.last_answer is not None
+            pause = wanted.pause_after(error, has_answered or wanted.awaits_server)
             if isinstance(error, Busy) and (pause is None or nested):
                 for name in names:
                     if (pause is None or name.is_deadlock()) and (own := name.explain(error)):
                         raise own from None
             if pause is None:
                 raise
+            if not has_answered and not warned:
+                warned = True
+                log.warning("waiting for a server to acquire %r: %s", names[0].resource, error)
         await sleep(pause)
 
 

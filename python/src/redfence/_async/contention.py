@@ -102,6 +102,7 @@ class AsyncContention:
             # The key became suspect during the wait.
             await self._release()
             return None
+        self.lease._optional = True
         self.turn.hold(self.lease)
         self._began_locked = True
         return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -26,6 +27,8 @@ T = TypeVar("T")
 # How long one request of an observer waits for a change, and the pause after one that failed.
 WATCH_FOR = 25.0
 WATCH_PAUSE = 0.5
+
+log = logging.getLogger("redfence")
 
 
 class AsyncCampaign(AsyncLock):
@@ -60,18 +63,30 @@ class AsyncElection:
 
         After a loss, this waits for `work` to end, discards its result and campaigns again. A coroutine is cancelled;
         a blocking function must watch `lease.held` or call `lease.check()`. Any other exception resigns and propagates.
+
+        It waits through outages, also for a server that has not started. `Unavailable` or `Unknown` from `work`
+        counts as a loss if the term ends before it can be extended again.
         """
+        campaign = self.campaign(value)
+        campaign._terms["awaits_server"] = True
         while True:
-            term = await self.campaign(value).acquire()
+            term = await campaign.acquire()
             try:
                 async with _Granted(self._client, term):
-                    result = await settled(work(term))
+                    try:
+                        result = await settled(work(term))
+                    except RedfenceError as error:
+                        if _is_transient(error):
+                            log.warning("the leader of %r failed in an outage: %s", self._name, error)
+                            await _extend_or_lose(term)
+                        raise
                     if inspect.iscoroutine(result):
                         result.close()
                         raise TypeError("the returned coroutine would run after the term; use the asynchronous client")
                     return result
-            except LeaseLost:
-                if term.lost_reason in (*VOLUNTARY, "forked"):
+            except RedfenceError as error:
+                is_lost = term.lost_reason not in (*VOLUNTARY, "forked")
+                if not (is_lost and (isinstance(error, LeaseLost) or _is_transient(error))):
                     raise
             # What remains of the term on the nodes would delay the next one.
             await term.release()
@@ -84,9 +99,10 @@ class AsyncElection:
     async def watch(self) -> AsyncIterator[Leader | None]:
         """Yields the current leader and then each change, with `None` while no leader is known, as in an outage.
 
-        It never yields an older term after a newer one, but can skip a short one.
+        It never yields an older term after a newer one, but can skip a short one. If it starts during an outage,
+        the first result comes after the outage.
         """
-        transport, known = self._client.transport, await self.leader()
+        transport, known = self._client.transport, await self._first_reading()
         newest = 0
         while True:
             yield known
@@ -104,6 +120,33 @@ class AsyncElection:
                     leader = None
                     await sleep(WATCH_PAUSE)
             known = leader
+
+    async def _first_reading(self) -> Leader | None:
+        warned = False
+        while True:
+            try:
+                answer = await self._client.transport.call("GET", path("leaders", self._name))
+            except RedfenceError as error:
+                if not _is_transient(error):
+                    raise
+                if not warned:
+                    warned = True
+                    log.warning("waiting to read the leader of %r: %s", self._name, error)
+            else:
+                return _leader(answer.json())
+            await sleep(WATCH_PAUSE)
+
+
+async def _extend_or_lose(term: AsyncLease) -> None:
+    """Waits until it is known whether the term outlasts an outage."""
+    while term.held:
+        try:
+            await term.extend()
+            return
+        except RedfenceError as error:
+            if not _is_transient(error):
+                return
+        await sleep(WATCH_PAUSE)
 
 
 def _leader(answer: dict[str, Any]) -> Leader | None:

@@ -20,7 +20,6 @@ from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_tran
 from .acquiring import request
 from .contention import make_way
 from .queues import turn
-from .transport import RETRY_FOR
 from .waiting import BLOCKING, AsyncBlock, AsyncWaitable, sleep
 
 if TYPE_CHECKING:
@@ -53,10 +52,11 @@ class AsyncLease(AsyncWaitable):
         sent = now()
         try:
             answer = await self._client.transport.call_again(
-                "POST", f"{self._tenure.path}/heartbeat", json=body, retry_for=min(self.remaining, RETRY_FOR)
+                "POST", f"{self._tenure.path}/heartbeat", json=body, leases=self
             )
         except LeaseLost as error:
-            self._end(error.reason)
+            if not _is_transient(error):
+                self._end(error.reason)
             raise
         self._tenure.deadline.extend(sent, answer.json())
         self.check()

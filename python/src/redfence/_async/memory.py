@@ -75,12 +75,14 @@ class AsyncMemory(Generic[T]):
         restarts the TTL of a value that has one.
         """
         with under(lease) as headers:
-            return await self._read(key, headers, refresh_ttl)
+            return await self._read(key, headers, lease, refresh_ttl)
 
-    async def _read(self, key: str, headers: dict[str, str], refresh_ttl: bool = False) -> AsyncItem[T]:
+    async def _read(
+        self, key: str, headers: dict[str, str], leases: Leases | None, refresh_ttl: bool = False
+    ) -> AsyncItem[T]:
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
         try:
-            answer = await self._transport.call_again("GET", target, headers=headers)
+            answer = await self._transport.call_again("GET", target, headers=headers, leases=leases)
         except Rejected as error:
             if error.problem.get("code") != "missing":
                 raise
@@ -156,7 +158,9 @@ class AsyncMemory(Generic[T]):
                 headers["redfence-wait-ms"] = str(math.ceil(wait * 1000))
             if expected is not None:
                 headers["if-match"] = f'"{expected}"'
-            answer = await self._transport.call_again(method, target, mutation=mutation, headers=headers, **body)
+            answer = await self._transport.call_again(
+                method, target, mutation=mutation, leases=lease, headers=headers, **body
+            )
         return int(answer.json()["version"])
 
     async def update(
@@ -249,7 +253,7 @@ class AsyncMemory(Generic[T]):
         items: dict[str, AsyncItem[T]] = {}
         while len(items) < limit:
             body.update(offset=offset, limit=min(limit - len(items), 1000))
-            answer = await self._transport.call_again("POST", path("search"), json=body)
+            answer = await self._transport.call_again("POST", path("search"), json=body, read_only=True)
             page = answer.json()
             items.update((item.key, item) for item in self._items(page))
             offset += len(page["items"])

@@ -14,7 +14,7 @@ from .._deadline import now
 from .._entries import Embedding
 from .._fencing import Leases, each, has_lock, lock_name, under
 from .._patience import DefaultWait, Patience
-from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, Unavailable, Unknown
+from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, Unknown
 from .contention import AsyncContention, contending
 from .settled import settled
 from .transport import path
@@ -81,8 +81,10 @@ class AsyncUpdate(Generic[T]):
                 return await self._attempts()
         self._refuse_own_lock()
         results: list[T] = []
+        scope = client.lock(lock_name(self.key), wait=self.wait)
+        scope._terms["leases"] = each(self.lease)
         try:
-            async with client.lock(lock_name(self.key), wait=self.wait) as lease:
+            async with scope as lease:
                 self.lease = (lease, *each(self.lease))
                 results.append(await self._attempts())
         except LeaseLost:
@@ -99,7 +101,8 @@ class AsyncUpdate(Generic[T]):
             item = await self._read()
             # Checked after the read, so that `change` never sees its own result.
             if self.idempotency_key is not None and await self._is_used(self.idempotency_key):
-                return cast(T, await self.memory.get(self.key))
+                current = await self.memory._read(self.key, {}, self.lease)
+                return cast(T, current.value)
             if self.only_if_missing and item.exists:
                 return cast(T, item.value)
             is_barred = item.version == self._barred and now() - self._barred_at <= REFUSAL_TTL
@@ -124,7 +127,7 @@ class AsyncUpdate(Generic[T]):
                 # A fill writes nothing if the value exists, and so would not end its reservation.
                 if has_lock(leases) and not self.only_if_missing:
                     headers["redfence-reserve"] = "true"
-                return await self.memory._read(self.key, headers)
+                return await self.memory._read(self.key, headers, leases)
         except RedfenceError:
             if not await self._drop_optional_lock():
                 raise
@@ -208,11 +211,11 @@ class AsyncUpdate(Generic[T]):
         """Whether a write of the key was applied under this idempotency key. A refusal does not use it up."""
         headers = {"if-match": f'"{_UNREACHABLE}"', "idempotency-key": _outcomes.checked(idempotency_key)}
         try:
-            await self.memory._transport.call_again("DELETE", path("memory", self.key), headers=headers)
+            await self.memory._transport.call_again(
+                "DELETE", path("memory", self.key), headers=headers, leases=self.lease, read_only=True
+            )
         except Conflict:
             return False
-        except Unknown as error:
-            raise Unavailable(str(error), error.problem) from error
         except Rejected as error:
             if not _outcomes.is_reuse(error):
                 raise

@@ -104,6 +104,7 @@ class Contention:
             # The key became suspect during the wait.
             self._release()
             return None
+        self.lease._optional = True
         self.turn.hold(self.lease)
         self._began_locked = True
         return None

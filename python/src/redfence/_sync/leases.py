@@ -22,7 +22,6 @@ from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_tran
 from .acquiring import request
 from .contention import make_way
 from .queues import turn
-from .transport import RETRY_FOR
 from .waiting import BLOCKING, Block, Waitable, sleep
 
 if TYPE_CHECKING:
@@ -55,10 +54,11 @@ class Lease(Waitable):
         sent = now()
         try:
             answer = self._client.transport.call_again(
-                "POST", f"{self._tenure.path}/heartbeat", json=body, retry_for=min(self.remaining, RETRY_FOR)
+                "POST", f"{self._tenure.path}/heartbeat", json=body, leases=self
             )
         except LeaseLost as error:
-            self._end(error.reason)
+            if not _is_transient(error):
+                self._end(error.reason)
             raise
         self._tenure.deadline.extend(sent, answer.json())
         self.check()

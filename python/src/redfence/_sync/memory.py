@@ -77,12 +77,14 @@ class Memory(Generic[T]):
         restarts the TTL of a value that has one.
         """
         with under(lease) as headers:
-            return self._read(key, headers, refresh_ttl)
+            return self._read(key, headers, lease, refresh_ttl)
 
-    def _read(self, key: str, headers: dict[str, str], refresh_ttl: bool = False) -> Item[T]:
+    def _read(
+        self, key: str, headers: dict[str, str], leases: Leases | None, refresh_ttl: bool = False
+    ) -> Item[T]:
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
         try:
-            answer = self._transport.call_again("GET", target, headers=headers)
+            answer = self._transport.call_again("GET", target, headers=headers, leases=leases)
         except Rejected as error:
             if error.problem.get("code") != "missing":
                 raise
@@ -158,7 +160,9 @@ class Memory(Generic[T]):
                 headers["redfence-wait-ms"] = str(math.ceil(wait * 1000))
             if expected is not None:
                 headers["if-match"] = f'"{expected}"'
-            answer = self._transport.call_again(method, target, mutation=mutation, headers=headers, **body)
+            answer = self._transport.call_again(
+                method, target, mutation=mutation, leases=lease, headers=headers, **body
+            )
         return int(answer.json()["version"])
 
     def update(
@@ -251,7 +255,7 @@ class Memory(Generic[T]):
         items: dict[str, Item[T]] = {}
         while len(items) < limit:
             body.update(offset=offset, limit=min(limit - len(items), 1000))
-            answer = self._transport.call_again("POST", path("search"), json=body)
+            answer = self._transport.call_again("POST", path("search"), json=body, read_only=True)
             page = answer.json()
             items.update((item.key, item) for item in self._items(page))
             offset += len(page["items"])

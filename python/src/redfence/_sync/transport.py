@@ -14,8 +14,10 @@ from .._adaptive import Phases
 from .._deadline import now
 from .._endpoint import Endpoint
 from .._exchange import TIMEOUT, Exchange, Response
+from .._fencing import Leases
 from .._fork import PerProcess
 from .._heartbeats import Heartbeats
+from .._losses import combined, first_loss
 from .._outcomes import Mutation
 from .._turns import Turns
 from ..errors import RedfenceError, Rejected, Unavailable, Unknown, _is_transient
@@ -91,12 +93,14 @@ class Transport:
         path: str,
         *,
         mutation: Mutation | None = None,
-        retry_for: float | None = None,
+        leases: Leases | None = None,
+        read_only: bool = False,
         **request: Any,
     ) -> Response:
         """Resends a request until it is answered. Without `mutation`, repeating it must be harmless.
 
         Once a mutation has gone unanswered, any error that does not prove its outcome becomes `Unknown`.
+        The end of one of `leases` ends the retries, except that such a mutation is resent once to learn its outcome.
         """
         if mutation is not None:
             request["headers"] = {**request.get("headers", {}), "idempotency-key": mutation.key}
@@ -104,22 +108,31 @@ class Transport:
         until: float | None = None
         doubt: Unknown | None = None
         while True:
+            is_last = first_loss(leases) is not None
             try:
                 if doubt and mutation and mutation.needs_receipts:
                     self._require_receipts()
                 return self.call(method, path, **request)
             except RedfenceError as error:
-                if isinstance(error, Unknown):
-                    doubt = doubt or error
-                until = until or now() + (RETRY_FOR if retry_for is None else retry_for)
-                if now() + pause > until or not _is_transient(error):
-                    if doubt and mutation and not mutation.is_final(error, now() - begun):
-                        raise mutation.unknown(doubt, error) from error
-                    if isinstance(error, Unknown) and (method == "GET" or path == "/v1/search"):
-                        raise Unavailable(str(error), error.problem) from error
+                if mutation and not doubt and isinstance(error, Unknown):
+                    doubt, is_last = error, False
+                until = until or now() + RETRY_FOR
+                if _is_transient(error) and not is_last and now() + pause <= until:
+                    sleep(pause)
+                    pause = min(pause * 2, 1.0)
+                    if doubt or not first_loss(leases):
+                        continue
+                failure = error
+                if isinstance(error, Unknown) and (read_only or method == "GET"):
+                    failure = Unavailable(str(error), error.problem)
+                if _is_transient(error) and (loss := first_loss(leases)):
+                    failure = combined(loss, failure)
+                # This is never a `LeaseLost`, whose handlers may assume that nothing was written.
+                if doubt and mutation and not mutation.is_final(error, now() - begun):
+                    raise mutation.unknown(doubt, failure) from failure
+                if failure is error:
                     raise
-            sleep(pause)
-            pause = min(pause * 2, 1.0)
+                raise failure from error
 
     def _require_answer(self, queued: float) -> None:
         """Fails a request that was `queued` behind unanswered ones, so that each does not add a timeout of its own."""

@@ -16,7 +16,7 @@ from .._deadline import now
 from .._entries import Embedding
 from .._fencing import Leases, each, has_lock, lock_name, under
 from .._patience import DefaultWait, Patience
-from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, Unavailable, Unknown
+from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, Unknown
 from .contention import Contention, contending
 from .transport import path
 from .waiting import sleep
@@ -82,8 +82,10 @@ class Update(Generic[T]):
                 return self._attempts()
         self._refuse_own_lock()
         results: list[T] = []
+        scope = client.lock(lock_name(self.key), wait=self.wait)
+        scope._terms["leases"] = each(self.lease)
         try:
-            with client.lock(lock_name(self.key), wait=self.wait) as lease:
+            with scope as lease:
                 self.lease = (lease, *each(self.lease))
                 results.append(self._attempts())
         except LeaseLost:
@@ -100,7 +102,8 @@ class Update(Generic[T]):
             item = self._read()
             # Checked after the read, so that `change` never sees its own result.
             if self.idempotency_key is not None and self._is_used(self.idempotency_key):
-                return cast(T, self.memory.get(self.key))
+                current = self.memory._read(self.key, {}, self.lease)
+                return cast(T, current.value)
             if self.only_if_missing and item.exists:
                 return cast(T, item.value)
             is_barred = item.version == self._barred and now() - self._barred_at <= REFUSAL_TTL
@@ -125,7 +128,7 @@ class Update(Generic[T]):
                 # A fill writes nothing if the value exists, and so would not end its reservation.
                 if has_lock(leases) and not self.only_if_missing:
                     headers["redfence-reserve"] = "true"
-                return self.memory._read(self.key, headers)
+                return self.memory._read(self.key, headers, leases)
         except RedfenceError:
             if not self._drop_optional_lock():
                 raise
@@ -209,11 +212,11 @@ class Update(Generic[T]):
         """Whether a write of the key was applied under this idempotency key. A refusal does not use it up."""
         headers = {"if-match": f'"{_UNREACHABLE}"', "idempotency-key": _outcomes.checked(idempotency_key)}
         try:
-            self.memory._transport.call_again("DELETE", path("memory", self.key), headers=headers)
+            self.memory._transport.call_again(
+                "DELETE", path("memory", self.key), headers=headers, leases=self.lease, read_only=True
+            )
         except Conflict:
             return False
-        except Unknown as error:
-            raise Unavailable(str(error), error.problem) from error
         except Rejected as error:
             if not _outcomes.is_reuse(error):
                 raise
