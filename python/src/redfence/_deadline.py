@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Mapping
 from typing import Any
@@ -23,6 +24,8 @@ class Deadline:
 
     def __init__(self, sent: float, answer: Mapping[str, Any]) -> None:
         self.until = 0.0
+        self.horizon = math.inf
+        """Heartbeats are timed as if at most this many seconds were left."""
         self.is_max_hold = False
         """Whether the lease cannot be extended any further."""
         self.extend(sent, answer)
@@ -40,5 +43,5 @@ class Deadline:
 
     def pause(self, failed: bool) -> float:
         """Seconds until the next heartbeat is due."""
-        left = self.remaining()
+        left = min(self.remaining(), self.horizon)
         return max(0.01, min(left / 12, 1.0) if failed else left / 3)

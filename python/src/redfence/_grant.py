@@ -15,7 +15,7 @@ from ._deadline import now
 from ._fork import this_process
 from ._heartbeats import Heartbeats
 from ._tenure import VOLUNTARY, Tenure
-from .errors import Busy, LeaseLost, NoQuorum, RedfenceError, Rejected, _is_transient
+from .errors import Busy, LeaseLost, NoQuorum, RedfenceError, Rejected, Unsupported, _is_transient
 
 # The server waits for no longer than this in one request.
 LONGEST_WAIT = 60.0
@@ -150,7 +150,9 @@ class Grant:
 
     def _header(self) -> dict[str, str]:
         """The header of a request under this lease. The server cannot tell a child from the holder."""
-        if self._inherited or self._tenure.reason == "detached":
+        # Nor does it know of a release that a minimum hold has deferred.
+        is_deferred = self._tenure.reason == "released" and self._tenure.keep_until
+        if self._inherited or self._tenure.reason == "detached" or is_deferred:
             self.check()
         return {"redfence-lease": self.id}
 
@@ -214,6 +216,8 @@ class Grant:
         A read or write lease, and any lease on ZooKeeper, can be resumed only at the server process that granted it.
         """
         self.check()
+        if self._tenure.is_kept():
+            raise Unsupported("a lease cannot be detached during its min_hold")
         self._end("detached")
         fields = [self.resource, self.id, self.token, self.backend_id]
         return base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()
@@ -240,7 +244,15 @@ class Grant:
         """Releases the lease in the background, for a caller that was interrupted."""
         if self.lost_reason in (None, "released"):
             self._end("released")
-            self._heartbeats.release(self._tenure.path)
+            if self._tenure.is_kept():
+                self._heartbeats.release_after_hold(self._tenure)
+            else:
+                self._heartbeats.release(self._tenure.path)
+
+    def _cancel_min_hold(self) -> None:
+        """Lets another client run a job that was interrupted or never started."""
+        if self.held:
+            self._tenure.keep_until = 0.0
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a lease cannot be copied or pickled; pass lease.detach() to client.resume()")

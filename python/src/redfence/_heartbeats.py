@@ -6,6 +6,7 @@ a finalizer or a signal handler can release a lease at any point in any thread.
 
 from __future__ import annotations
 
+import json
 import logging
 import math
 import socket
@@ -53,6 +54,7 @@ class Heartbeats:
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.tenures: set[Tenure] = set()
+        self._kept: set[Tenure] = set()
         self._endpoint = endpoint
         self._process = this_process()
         self._running = threading.Lock()
@@ -83,6 +85,11 @@ class Heartbeats:
     def release(self, path: str) -> None:
         """Tries once to release a lease in the background."""
         self._submit(_Job(Exchange(self._endpoint, self._endpoint.encode("DELETE", path)), Exchange.close))
+
+    def release_after_hold(self, tenure: Tenure) -> None:
+        """The same at the end of its minimum hold. If the client is closed by then, the lease expires instead."""
+        self._kept.add(tenure)
+        self._wake()
 
     def release_all(self, answer: Mapping[str, Any]) -> None:
         """The same for every lease in the response to an acquire."""
@@ -128,7 +135,7 @@ class Heartbeats:
                 self._running.release()
 
     def _has_work(self) -> bool:
-        return bool(self._used or self.tenures or self._inbox or self._jobs or self._in_flight)
+        return bool(self._used or self.tenures or self._kept or self._inbox or self._jobs or self._in_flight)
 
     def _turn(self, alarm: socket.socket) -> None:
         while self._inbox:
@@ -153,11 +160,19 @@ class Heartbeats:
             self._scan()
 
     def _scan(self) -> None:
-        """Queues the heartbeats that are due, and ends the leases that have expired."""
+        """Queues the heartbeats and releases that are due, and ends the leases that have expired."""
         # A lease that is added during the scan must wake the thread again.
         self._next_scan = math.inf
         time = now()
         earliest = time + TICK
+        for tenure in self._kept.copy():
+            if self._endpoint.closed:
+                self._kept.discard(tenure)
+            elif tenure.is_kept():
+                earliest = min(earliest, tenure.keep_until)
+            else:
+                self._kept.discard(tenure)
+                self.release(tenure.path)
         for tenure in self.tenures.copy():
             if tenure.ended():
                 self.tenures.discard(tenure)
@@ -189,7 +204,9 @@ class Heartbeats:
             collector.get().request()
         # Leave time for another attempt if this connection has silently died.
         timeout = min(TIMEOUT, max(TICK, tenure.deadline.remaining() / 2))
-        request = self._endpoint.encode("POST", f"{tenure.path}/heartbeat")
+        body = json.dumps(tenure.renewal).encode() if tenure.renewal else b""
+        headers = {"content-type": "application/json"} if body else None
+        request = self._endpoint.encode("POST", f"{tenure.path}/heartbeat", headers, body)
         exchange = Exchange(self._endpoint, request, timeout, reserved=True)
         self._in_flight += 1
         self._advance(_Job(exchange, partial(self._record, tenure, now())))

@@ -34,6 +34,10 @@ class Tenure:
         self.renew = True
         self.hold_until = math.inf
         """The end of a maximum hold that the server does not enforce."""
+        self.keep_until = 0.0
+        """The end of the minimum hold."""
+        self.renewal: dict[str, int] | None = None
+        """The body of a heartbeat."""
         self.expire_if_dropped = False
         self.warned = False
         """Whether the log already says that the lease was dropped."""
@@ -51,6 +55,17 @@ class Tenure:
         """One element for each write in flight. Cancelling one would leave its outcome unknown."""
         self.worker = weakref.ref(current_worker())
         self._lease = weakref.ref(lease)
+
+    def keep(self, until: float, ttl_ms: int) -> None:
+        """Starts a minimum hold. Heartbeats ask for `ttl_ms`, since the granted TTL would add the whole hold again."""
+        self.keep_until, self.renewal = until, {"ttl_ms": ttl_ms}
+        self.deadline.horizon = ttl_ms / 1000
+        if self.due != math.inf:
+            self.due = min(self.due, now() + self.deadline.pause(failed=False))
+
+    def is_kept(self) -> bool:
+        """Whether a release must wait for the end of the minimum hold."""
+        return now() < self.keep_until and self.reason in (None, "released")
 
     def ended(self) -> str | None:
         """Why the lease has ended, if it has."""

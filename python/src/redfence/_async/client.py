@@ -70,6 +70,7 @@ class AsyncClient(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
     ) -> AsyncLock:
         """A lock for a `with` block, which extends it and releases it at the end.
@@ -77,8 +78,12 @@ class AsyncClient(Twins):
         Waits for at most `wait` seconds if somebody else holds it, then raises `Busy`; 0 tries once, `None` has no
         limit. If this process dies, others wait for `ttl` seconds. With `renew=False` only `lease.extend` extends it.
         The lock is not reentrant: a caller that waits for its own lease gets `AlreadyHeld`. It can decorate a function.
+
+        `min_hold` keeps the lock for that many seconds from its acquisition, even if the block or the process ends
+        earlier. With `wait=0`, a late client then skips a job that has run. Only `KeyboardInterrupt` or a cancellation
+        in the block ends the hold early. Raises `Unsupported` if the server or its back end cannot store the hold.
         """
-        return AsyncLock(self, resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        return AsyncLock(self, resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold, renew=renew)
 
     def semaphore(
         self,
@@ -89,6 +94,7 @@ class AsyncClient(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
     ) -> AsyncSemaphore:
         """Like `lock`, but admits up to `permits` holders at once, from 1 to 1024. Waiters are served in order.
@@ -97,7 +103,7 @@ class AsyncClient(Twins):
         """
         if isinstance(permits, bool) or not isinstance(permits, int) or permits < 1:
             raise Rejected(f"permits must be a positive whole number, not {permits!r}")
-        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold, "min_hold": min_hold}
         return AsyncSemaphore(self, resource, permits=permits, renew=renew, **terms)
 
     def read_lock(
@@ -108,10 +114,11 @@ class AsyncClient(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
     ) -> AsyncReadWriteLock:
         """Like `lock`, but shared by up to 16 readers. It excludes `write_lock`, and waits behind earlier writers."""
-        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold, "min_hold": min_hold}
         return AsyncReadWriteLock(self, resource, mode="read", renew=renew, **terms)
 
     def write_lock(
@@ -122,10 +129,11 @@ class AsyncClient(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
     ) -> AsyncReadWriteLock:
         """Like `lock`, but also waits until every `read_lock` has ended. A reader that calls it gets `AlreadyHeld`."""
-        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold, "min_hold": min_hold}
         return AsyncReadWriteLock(self, resource, mode="write", renew=renew, **terms)
 
     def election(self, name: str, *, ttl: float = 10) -> AsyncElection:
@@ -133,7 +141,13 @@ class AsyncClient(Twins):
         return AsyncElection(self, name, ttl)
 
     def lock_in_order(
-        self, resources: Iterable[str], *, wait: float | None = 60, ttl: float = 10, note: str | None = None
+        self,
+        resources: Iterable[str],
+        *,
+        wait: float | None = 60,
+        ttl: float = 10,
+        note: str | None = None,
+        min_hold: float = 0,
     ) -> AsyncLocks:
         """Several locks for one `with` block, taken one after the other in the order of their names.
 
@@ -142,7 +156,7 @@ class AsyncClient(Twins):
         another, the rest are released and `LeaseLost` is raised before the block starts. Within the block, the loss
         of one counts for all. A single string counts as its characters, and causes a warning.
         """
-        return AsyncLocks(self, resources, wait=wait, ttl=ttl, note=note)
+        return AsyncLocks(self, resources, wait=wait, ttl=ttl, note=note, min_hold=min_hold)
 
     async def acquire(
         self,
@@ -152,6 +166,7 @@ class AsyncClient(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
         expire_if_dropped: bool = False,
     ) -> AsyncLease:
@@ -160,7 +175,7 @@ class AsyncClient(Twins):
         It stays held after its thread or task has ended, even if nothing refers to it. With `expire_if_dropped`,
         such a lease is left to expire instead.
         """
-        lock = self.lock(resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        lock = self.lock(resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold, renew=renew)
         return await lock.acquire(expire_if_dropped=expire_if_dropped)
 
     async def try_acquire(
@@ -170,11 +185,12 @@ class AsyncClient(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
         expire_if_dropped: bool = False,
     ) -> AsyncLease | None:
         """Like `acquire`, but returns `None` at once if another client holds the lock."""
-        lock = self.lock(resource, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        lock = self.lock(resource, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold, renew=renew)
         return await lock.try_acquire(expire_if_dropped=expire_if_dropped)
 
     async def locked(self, resource: str) -> bool:

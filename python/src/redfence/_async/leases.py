@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import warnings
 from abc import ABC, abstractmethod
+from asyncio import CancelledError
 from collections.abc import Iterable
 from contextlib import AsyncExitStack
 from types import TracebackType
@@ -19,6 +20,7 @@ from .._tenure import VOLUNTARY, Tenure, lease_path
 from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_transient
 from .acquiring import request
 from .contention import make_way
+from .min_hold import AsyncMinHold
 from .queues import turn
 from .waiting import BLOCKING, AsyncBlock, AsyncWaitable, sleep
 
@@ -48,7 +50,7 @@ class AsyncLease(AsyncWaitable):
         This never shortens the lease, and never exceeds `max_hold`. Raises `LeaseLost` if the lease has ended.
         """
         self.check()
-        body = None if ttl is None else {"ttl_ms": milliseconds("ttl", ttl)}
+        body = self._tenure.renewal if ttl is None else {"ttl_ms": milliseconds("ttl", ttl)}
         sent = now()
         try:
             answer = await self._client.transport.call_again(
@@ -63,19 +65,32 @@ class AsyncLease(AsyncWaitable):
         return self.remaining
 
     async def release(self) -> str:
-        """Gives the lock back: `released`; `not_held` if it was lost; `unknown` if it ends with its TTL."""
+        """Gives the lock back: `released`; `not_held` if it was lost; `unknown` if it ends with its TTL.
+
+        During a `min_hold` the result is `kept`: the lease ends now, and the lock stays held until the hold ends.
+        """
         before = self.lost_reason
         if before in ("forked", "detached"):
             return "not_held"
         try:
             self._end("released")
-            outcome = await self._delete()
+            outcome = await self._keep() if self._tenure.is_kept() else await self._delete()
         except BaseException:
             self._abandon()
             raise
         if before is None and outcome == "not_held":
             self._tenure.reason = outcome
         return outcome
+
+    async def _keep(self) -> str:
+        self._heartbeats.release_after_hold(self._tenure)
+        try:
+            # This extends nothing. Like a release, it reveals a loss since the last heartbeat.
+            await self._client.transport.call("POST", f"{self._tenure.path}/heartbeat", json={"ttl_ms": 1})
+        except RedfenceError as error:
+            if isinstance(error, LeaseLost) and self._tenure.is_kept():
+                return "not_held"
+        return "kept"
 
     async def _delete(self) -> str:
         until = min(self._tenure.deadline.until, now() + RELEASE_FOR)
@@ -114,6 +129,7 @@ class AsyncScope(ABC):
             lease._tenure.in_generator = self._blocks.enter((lease, AsyncBlock(lease)))
         except BaseException:
             self._blocks.abort()
+            lease._cancel_min_hold()
             lease._abandon()
             raise
         return lease
@@ -125,6 +141,8 @@ class AsyncScope(ABC):
         try:
             lease, block = entry = self._blocks.exit()
             failed = block.leave(kind)
+            if isinstance(error, (KeyboardInterrupt, CancelledError)):
+                lease._cancel_min_hold()
             # A lock that is lost is left to its TTL: nothing may hold up the news.
             if lease.held:
                 await lease.release()
@@ -171,16 +189,19 @@ class AsyncLock(AsyncScope):
         return locking(function, blocking.lock(self._resource, **terms), asynchronous.lock(self._resource, **terms))
 
     async def _acquire(self, terms: dict[str, Any], expire_if_dropped: bool) -> AsyncLease:
+        terms = dict(terms)
+        hold = AsyncMinHold(terms.pop("min_hold", 0), terms["ttl"], terms["max_hold"])
+        terms["ttl"] = hold.ttl
         wanted = Wanted(self._resource, self._client.name, **terms)
         heartbeats = self._client.transport.heartbeats.get()
         nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"), terms["wait"] is None)
-        [lease] = await _acquired(self._client, wanted, [nesting], terms, self._renew)
+        [lease] = await _acquired(self._client, wanted, [nesting], terms, self._renew, hold)
         lease._tenure.expire_if_dropped = expire_if_dropped
         return lease
 
 
 async def _acquired(
-    client: AsyncClient, wanted: Wanted, names: list[Nesting], terms: dict[str, Any], renew: bool = True
+    client: AsyncClient, wanted: Wanted, names: list[Nesting], terms: dict[str, Any], renew: bool, hold: AsyncMinHold
 ) -> list[AsyncLease]:
     """One lease for each of `names`. If the caller is interrupted, it has none."""
     leases: list[AsyncLease] = []
@@ -191,7 +212,7 @@ async def _acquired(
     for name in names if wait != 0 else ():
         name.warn()
     try:
-        with releasing_if_blocked(wait, BLOCKING):
+        with releasing_if_blocked(wait, BLOCKING), hold.acquiring():
             async with turn(client.transport.endpoint, names[0].resource, wait):
                 sent, answer = await request(client.transport, wanted, names)
                 grants = answer.json()
@@ -199,6 +220,7 @@ async def _acquired(
                     leases.append(lease := AsyncLease(client, grant.get("resource", name.resource), sent, grant))
                     lease._tenure.renew = renew
                     name.record(lease._tenure, bounded=terms.get("max_hold") is not None)
+        await hold.store(leases)
     except BaseException:
         for lease in leases:
             lease._end("released")
@@ -289,7 +311,9 @@ class AsyncLocks:
         terms = dict(self._terms)
         wait = terms.pop("wait")
         until = None if wait is None else now() + wait
-        granted = await self._request()
+        hold = AsyncMinHold(terms.pop("min_hold", 0), terms["ttl"])
+        terms["ttl"] = hold.ttl
+        granted = await self._request({**terms, "wait": wait}, hold)
         try:
             async with AsyncExitStack() as held:
                 leases: dict[str, AsyncLease] = {}
@@ -298,9 +322,12 @@ class AsyncLocks:
                 for resource in () if granted else self._resources:
                     left = None if until is None else max(0.0, until - now())
                     lock = self._client.lock(resource, wait=left, **terms)
-                    leases[resource] = await held.enter_async_context(lock)
+                    with hold.acquiring():
+                        leases[resource] = await held.enter_async_context(lock)
                     for lease in leases.values():
                         lease.check()
+                if not granted:
+                    await hold.store(leases.values())
                 # The link ends first, so that the locks that remain are released.
                 held.callback(_link, list(leases.values()), ())
                 _link(leases.values(), tuple(lease._tenure for lease in leases.values()))
@@ -310,6 +337,7 @@ class AsyncLocks:
         except BaseException:
             for lease in granted:
                 if lease.held:
+                    lease._cancel_min_hold()
                     lease._abandon()
             raise
         return leases
@@ -319,15 +347,15 @@ class AsyncLocks:
     ) -> None:
         await self._blocks.exit().__aexit__(kind, error, trace)
 
-    async def _request(self) -> list[AsyncLease]:
+    async def _request(self, terms: dict[str, Any], hold: AsyncMinHold) -> list[AsyncLease]:
         """All leases; or none, if there is one lock, there are too many, or the server is older than 0.4.0."""
         if not 2 <= len(self._resources) <= MAX_BATCH:
             return []
-        wanted = Wanted(self._resources, self._client.name, max_hold=None, **self._terms)
+        wanted = Wanted(self._resources, self._client.name, max_hold=None, **terms)
         heartbeats = self._client.transport.heartbeats.get()
         try:
             names = [Nesting(heartbeats, resource, endless=self._terms["wait"] is None) for resource in self._resources]
-            return await _acquired(self._client, wanted, names, self._terms)
+            return await _acquired(self._client, wanted, names, terms, True, hold)
         except Rejected as error:
             if error.problem.get("code") != "no_such_call":
                 raise

@@ -72,6 +72,7 @@ class Client(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
     ) -> Lock:
         """A lock for a `with` block, which extends it and releases it at the end.
@@ -79,8 +80,12 @@ class Client(Twins):
         Waits for at most `wait` seconds if somebody else holds it, then raises `Busy`; 0 tries once, `None` has no
         limit. If this process dies, others wait for `ttl` seconds. With `renew=False` only `lease.extend` extends it.
         The lock is not reentrant: a caller that waits for its own lease gets `AlreadyHeld`. It can decorate a function.
+
+        `min_hold` keeps the lock for that many seconds from its acquisition, even if the block or the process ends
+        earlier. With `wait=0`, a late client then skips a job that has run. Only `KeyboardInterrupt` or a cancellation
+        in the block ends the hold early. Raises `Unsupported` if the server or its back end cannot store the hold.
         """
-        return Lock(self, resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        return Lock(self, resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold, renew=renew)
 
     def semaphore(
         self,
@@ -91,6 +96,7 @@ class Client(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
     ) -> Semaphore:
         """Like `lock`, but admits up to `permits` holders at once, from 1 to 1024. Waiters are served in order.
@@ -99,7 +105,7 @@ class Client(Twins):
         """
         if isinstance(permits, bool) or not isinstance(permits, int) or permits < 1:
             raise Rejected(f"permits must be a positive whole number, not {permits!r}")
-        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold, "min_hold": min_hold}
         return Semaphore(self, resource, permits=permits, renew=renew, **terms)
 
     def read_lock(
@@ -110,10 +116,11 @@ class Client(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
     ) -> ReadWriteLock:
         """Like `lock`, but shared by up to 16 readers. It excludes `write_lock`, and waits behind earlier writers."""
-        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold, "min_hold": min_hold}
         return ReadWriteLock(self, resource, mode="read", renew=renew, **terms)
 
     def write_lock(
@@ -124,10 +131,11 @@ class Client(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
     ) -> ReadWriteLock:
         """Like `lock`, but also waits until every `read_lock` has ended. A reader that calls it gets `AlreadyHeld`."""
-        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold}
+        terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold, "min_hold": min_hold}
         return ReadWriteLock(self, resource, mode="write", renew=renew, **terms)
 
     def election(self, name: str, *, ttl: float = 10) -> Election:
@@ -135,7 +143,13 @@ class Client(Twins):
         return Election(self, name, ttl)
 
     def lock_in_order(
-        self, resources: Iterable[str], *, wait: float | None = 60, ttl: float = 10, note: str | None = None
+        self,
+        resources: Iterable[str],
+        *,
+        wait: float | None = 60,
+        ttl: float = 10,
+        note: str | None = None,
+        min_hold: float = 0,
     ) -> Locks:
         """Several locks for one `with` block, taken one after the other in the order of their names.
 
@@ -144,7 +158,7 @@ class Client(Twins):
         another, the rest are released and `LeaseLost` is raised before the block starts. Within the block, the loss
         of one counts for all. A single string counts as its characters, and causes a warning.
         """
-        return Locks(self, resources, wait=wait, ttl=ttl, note=note)
+        return Locks(self, resources, wait=wait, ttl=ttl, note=note, min_hold=min_hold)
 
     def acquire(
         self,
@@ -154,6 +168,7 @@ class Client(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
         expire_if_dropped: bool = False,
     ) -> Lease:
@@ -162,7 +177,7 @@ class Client(Twins):
         It stays held after its thread or task has ended, even if nothing refers to it. With `expire_if_dropped`,
         such a lease is left to expire instead.
         """
-        lock = self.lock(resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        lock = self.lock(resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold, renew=renew)
         return lock.acquire(expire_if_dropped=expire_if_dropped)
 
     def try_acquire(
@@ -172,11 +187,12 @@ class Client(Twins):
         ttl: float = 10,
         note: str | None = None,
         max_hold: float | None = None,
+        min_hold: float = 0,
         renew: bool = True,
         expire_if_dropped: bool = False,
     ) -> Lease | None:
         """Like `acquire`, but returns `None` at once if another client holds the lock."""
-        lock = self.lock(resource, ttl=ttl, note=note, max_hold=max_hold, renew=renew)
+        lock = self.lock(resource, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold, renew=renew)
         return lock.try_acquire(expire_if_dropped=expire_if_dropped)
 
     def locked(self, resource: str) -> bool:

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import warnings
 from abc import ABC, abstractmethod
+from asyncio import CancelledError
 from collections.abc import Iterable
 from contextlib import ExitStack
 from types import TracebackType
@@ -21,6 +22,7 @@ from .._tenure import VOLUNTARY, Tenure, lease_path
 from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_transient
 from .acquiring import request
 from .contention import make_way
+from .min_hold import MinHold
 from .queues import turn
 from .waiting import BLOCKING, Block, Waitable, sleep
 
@@ -50,7 +52,7 @@ class Lease(Waitable):
         This never shortens the lease, and never exceeds `max_hold`. Raises `LeaseLost` if the lease has ended.
         """
         self.check()
-        body = None if ttl is None else {"ttl_ms": milliseconds("ttl", ttl)}
+        body = self._tenure.renewal if ttl is None else {"ttl_ms": milliseconds("ttl", ttl)}
         sent = now()
         try:
             answer = self._client.transport.call_again(
@@ -65,19 +67,32 @@ class Lease(Waitable):
         return self.remaining
 
     def release(self) -> str:
-        """Gives the lock back: `released`; `not_held` if it was lost; `unknown` if it ends with its TTL."""
+        """Gives the lock back: `released`; `not_held` if it was lost; `unknown` if it ends with its TTL.
+
+        During a `min_hold` the result is `kept`: the lease ends now, and the lock stays held until the hold ends.
+        """
         before = self.lost_reason
         if before in ("forked", "detached"):
             return "not_held"
         try:
             self._end("released")
-            outcome = self._delete()
+            outcome = self._keep() if self._tenure.is_kept() else self._delete()
         except BaseException:
             self._abandon()
             raise
         if before is None and outcome == "not_held":
             self._tenure.reason = outcome
         return outcome
+
+    def _keep(self) -> str:
+        self._heartbeats.release_after_hold(self._tenure)
+        try:
+            # This extends nothing. Like a release, it reveals a loss since the last heartbeat.
+            self._client.transport.call("POST", f"{self._tenure.path}/heartbeat", json={"ttl_ms": 1})
+        except RedfenceError as error:
+            if isinstance(error, LeaseLost) and self._tenure.is_kept():
+                return "not_held"
+        return "kept"
 
     def _delete(self) -> str:
         until = min(self._tenure.deadline.until, now() + RELEASE_FOR)
@@ -116,6 +131,7 @@ class Scope(ABC):
             lease._tenure.in_generator = self._blocks.enter((lease, Block(lease)))
         except BaseException:
             self._blocks.abort()
+            lease._cancel_min_hold()
             lease._abandon()
             raise
         return lease
@@ -127,6 +143,8 @@ class Scope(ABC):
         try:
             lease, block = entry = self._blocks.exit()
             failed = block.leave(kind)
+            if isinstance(error, (KeyboardInterrupt, CancelledError)):
+                lease._cancel_min_hold()
             # A lock that is lost is left to its TTL: nothing may hold up the news.
             if lease.held:
                 lease.release()
@@ -173,16 +191,19 @@ class Lock(Scope):
         return locking(function, blocking.lock(self._resource, **terms), asynchronous.lock(self._resource, **terms))
 
     def _acquire(self, terms: dict[str, Any], expire_if_dropped: bool) -> Lease:
+        terms = dict(terms)
+        hold = MinHold(terms.pop("min_hold", 0), terms["ttl"], terms["max_hold"])
+        terms["ttl"] = hold.ttl
         wanted = Wanted(self._resource, self._client.name, **terms)
         heartbeats = self._client.transport.heartbeats.get()
         nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"), terms["wait"] is None)
-        [lease] = _acquired(self._client, wanted, [nesting], terms, self._renew)
+        [lease] = _acquired(self._client, wanted, [nesting], terms, self._renew, hold)
         lease._tenure.expire_if_dropped = expire_if_dropped
         return lease
 
 
 def _acquired(
-    client: Client, wanted: Wanted, names: list[Nesting], terms: dict[str, Any], renew: bool = True
+    client: Client, wanted: Wanted, names: list[Nesting], terms: dict[str, Any], renew: bool, hold: MinHold
 ) -> list[Lease]:
     """One lease for each of `names`. If the caller is interrupted, it has none."""
     leases: list[Lease] = []
@@ -193,7 +214,7 @@ def _acquired(
     for name in names if wait != 0 else ():
         name.warn()
     try:
-        with releasing_if_blocked(wait, BLOCKING):
+        with releasing_if_blocked(wait, BLOCKING), hold.acquiring():
             with turn(client.transport.endpoint, names[0].resource, wait):
                 sent, answer = request(client.transport, wanted, names)
                 grants = answer.json()
@@ -201,6 +222,7 @@ def _acquired(
                     leases.append(lease := Lease(client, grant.get("resource", name.resource), sent, grant))
                     lease._tenure.renew = renew
                     name.record(lease._tenure, bounded=terms.get("max_hold") is not None)
+        hold.store(leases)
     except BaseException:
         for lease in leases:
             lease._end("released")
@@ -291,7 +313,9 @@ class Locks:
         terms = dict(self._terms)
         wait = terms.pop("wait")
         until = None if wait is None else now() + wait
-        granted = self._request()
+        hold = MinHold(terms.pop("min_hold", 0), terms["ttl"])
+        terms["ttl"] = hold.ttl
+        granted = self._request({**terms, "wait": wait}, hold)
         try:
             with ExitStack() as held:
                 leases: dict[str, Lease] = {}
@@ -300,9 +324,12 @@ class Locks:
                 for resource in () if granted else self._resources:
                     left = None if until is None else max(0.0, until - now())
                     lock = self._client.lock(resource, wait=left, **terms)
-                    leases[resource] = held.enter_context(lock)
+                    with hold.acquiring():
+                        leases[resource] = held.enter_context(lock)
                     for lease in leases.values():
                         lease.check()
+                if not granted:
+                    hold.store(leases.values())
                 # The link ends first, so that the locks that remain are released.
                 held.callback(_link, list(leases.values()), ())
                 _link(leases.values(), tuple(lease._tenure for lease in leases.values()))
@@ -312,6 +339,7 @@ class Locks:
         except BaseException:
             for lease in granted:
                 if lease.held:
+                    lease._cancel_min_hold()
                     lease._abandon()
             raise
         return leases
@@ -321,15 +349,15 @@ class Locks:
     ) -> None:
         self._blocks.exit().__exit__(kind, error, trace)
 
-    def _request(self) -> list[Lease]:
+    def _request(self, terms: dict[str, Any], hold: MinHold) -> list[Lease]:
         """All leases; or none, if there is one lock, there are too many, or the server is older than 0.4.0."""
         if not 2 <= len(self._resources) <= MAX_BATCH:
             return []
-        wanted = Wanted(self._resources, self._client.name, max_hold=None, **self._terms)
+        wanted = Wanted(self._resources, self._client.name, max_hold=None, **terms)
         heartbeats = self._client.transport.heartbeats.get()
         try:
             names = [Nesting(heartbeats, resource, endless=self._terms["wait"] is None) for resource in self._resources]
-            return _acquired(self._client, wanted, names, self._terms)
+            return _acquired(self._client, wanted, names, terms, True, hold)
         except Rejected as error:
             if error.problem.get("code") != "no_such_call":
                 raise

@@ -1,0 +1,73 @@
+"""Stores a minimum hold in a lock's TTL, so that it does not depend on this process."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from .._deadline import now
+from .._grant import milliseconds
+from ..errors import RedfenceError, Rejected, Unsupported
+
+if TYPE_CHECKING:
+    from .leases import AsyncLease
+
+# The server and the client each deduct 1% and a few milliseconds from a TTL for clock drift.
+DRIFT_FACTOR = 1.03
+DRIFT_SECONDS = 0.05
+
+
+class AsyncMinHold:
+    """The minimum hold of one acquisition. A hold of 0 changes nothing."""
+
+    def __init__(self, seconds: float, ttl: float, max_hold: float | None = None) -> None:
+        milliseconds("min_hold", seconds)
+        if seconds and max_hold is not None and max_hold <= seconds:
+            raise Rejected(f"min_hold ({seconds} s) must be less than max_hold ({max_hold} s)")
+        self._seconds = seconds
+        self._renewal_ms = milliseconds("ttl", ttl)
+        self.ttl = max(ttl, seconds * DRIFT_FACTOR + DRIFT_SECONDS) if seconds and self._renewal_ms else ttl
+        """The TTL to acquire the lock with. Only Redis can extend a lock beyond it."""
+        self._raises_ttl = self.ttl > ttl
+
+    @contextmanager
+    def acquiring(self) -> Iterator[None]:
+        """Explains the refusal of a TTL that the caller did not choose."""
+        try:
+            yield
+        except Rejected as error:
+            if not (self._raises_ttl and str(error).startswith("ttl_ms")):
+                raise
+            needs = f"min_hold={self._seconds} needs a TTL of {self.ttl:.1f} s"
+            raise Unsupported(f"{needs}; raise the server's --max-ttl ({error})", error.problem) from None
+
+    async def store(self, leases: Collection[AsyncLease]) -> None:
+        """Starts the hold of new leases, or releases them all and raises."""
+        if not self._seconds:
+            return
+        end = now() + self._seconds
+        try:
+            for lease in leases:
+                await self._extend_until(lease, end)
+        except RedfenceError:
+            # The error may end the process before a release in the background is sent.
+            for lease in leases:
+                await lease.release()
+            raise
+        for lease in leases:
+            lease._tenure.keep(end, self._renewal_ms)
+            lease._heartbeats.watch(lease._tenure)
+
+    async def _extend_until(self, lease: AsyncLease, end: float) -> None:
+        if lease.backend_id == "zookeeper":
+            raise Unsupported("ZooKeeper cannot store min_hold, because its locks end with the server's session")
+        deadline = lease._tenure.deadline
+        # A wait or a slow response can use up part of the TTL.
+        if deadline.until < end:
+            await lease.extend()
+        if deadline.until < end:
+            limit = "max_hold or the server's --max-hold" if deadline.is_max_hold else "the back end"
+            raise Unsupported(
+                f"min_hold={self._seconds} cannot be stored: {limit} limits the lease to {lease.remaining:.1f} s"
+            )

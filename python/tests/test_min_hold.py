@@ -1,0 +1,125 @@
+"""`min_hold` keeps a lock after a short job."""
+
+import asyncio
+import json
+import math
+import re
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from proxy import response
+from support import LIMIT, done, entered, eventually, hasten
+
+import redfence
+
+pytestmark = pytest.mark.anyio
+
+HOLD = 280
+
+# A scope, and the suffix of a lock that it holds.
+SCOPES = {
+    "lock": (lambda client, key, **terms: client.lock(key, **terms), ""),
+    "permit": (lambda client, key, **terms: client.semaphore(key, 1, **terms), "/permit-0"),
+    "reader": (lambda client, key, **terms: client.read_lock(key, **terms), ""),
+    "writer": (lambda client, key, **terms: client.write_lock(key, **terms), ""),
+    "set": (lambda client, key, **terms: client.lock_in_order([key, f"{key}/b"], **terms), "/b"),
+    "set-of-one": (lambda client, key, **terms: client.lock_in_order([key], **terms), ""),
+}
+
+
+def changed(**fields):
+    return lambda forward: response(200, json.dumps(json.loads(forward().partition(b"\r\n\r\n")[2]) | fields).encode())
+
+
+@pytest.mark.parametrize("kind", SCOPES)
+async def test_every_kind_of_lock_is_kept(rf, either, key, kind):
+    scope, suffix = SCOPES[kind]
+    async with entered(scope(either, key, min_hold=HOLD)):
+        pass
+    assert rf.write_lock(key + suffix).locked()
+
+
+@pytest.mark.parametrize(
+    ("failure", "kept"),
+    [(ValueError, True), (SystemExit, True), (KeyboardInterrupt, False), (asyncio.CancelledError, False)],
+)
+async def test_only_an_interrupted_job_can_be_repeated(rf, either, key, failure, kept):
+    with suppress(failure):
+        async with entered(either.lock(key, min_hold=HOLD)):
+            raise failure
+    assert eventually(lambda: rf.locked(key) == kept)
+
+
+def test_a_decorated_function_runs_once(rf, key):
+    job = rf.lock(key, wait=0, min_hold=HOLD)(lambda: "ran")
+    assert job() == "ran"
+    with pytest.raises(redfence.Busy):
+        job()
+
+
+@pytest.mark.parametrize("call", ["acquire", "try_acquire"])
+async def test_a_release_ends_the_lease_and_keeps_the_lock(rf, either, key, call):
+    lease = await done(getattr(either, call)(key, min_hold=HOLD))
+    with pytest.raises(redfence.Unsupported, match="min_hold"):
+        lease.detach()
+    assert [await done(lease.release()) for _ in range(2)] == ["kept", "kept"]
+    with pytest.raises(redfence.LeaseLost):
+        rf.memory.write(key, 1, lease=lease)
+    assert rf.locked(key)
+
+
+async def test_the_lock_is_released_when_the_hold_ends(rf, either, key):
+    async with entered(either.lock(key, ttl=300, min_hold=0.2)):
+        pass
+    eventually(lambda: not rf.locked(key))
+
+
+async def test_the_end_of_the_block_reports_a_loss(rf, either, key):
+    with pytest.raises(redfence.LeaseLost):
+        async with entered(either.lock(key, ttl=300, min_hold=HOLD)) as lease:
+            rf.transport.call("DELETE", f"/v1/leases/{lease.id}")
+
+
+def test_heartbeats_do_not_add_the_hold_again(flaky, proxy, key):
+    lease, bodies = flaky.acquire(key, ttl=100, min_hold=HOLD), []
+    proxy.once("/heartbeat", lambda forward: bodies.append(forward.__self__.body) or forward())
+    eventually(lambda: bodies or hasten(lease))
+    assert json.loads(bodies[0]) == {"ttl_ms": 100_000}
+
+
+async def test_a_grant_that_is_too_short_is_extended_first(either, proxy, key):
+    proxy.once("POST /v1/leases ", changed(validity_ms=100_000))
+    lease = await done(either.acquire(key, min_hold=HOLD))
+    assert lease._tenure.deadline.until >= lease._tenure.keep_until > 0
+
+
+@pytest.mark.parametrize(
+    ("terms", "answers", "failure", "text"),
+    [
+        ({"min_hold": -1}, [], redfence.Rejected, "min_hold"),
+        ({"min_hold": math.inf}, [], redfence.Rejected, "min_hold"),
+        ({"min_hold": 20, "max_hold": 10}, [], redfence.Rejected, "less than max_hold"),
+        ({"min_hold": 3600}, [], redfence.Unsupported, "--max-ttl"),
+        ({"min_hold": HOLD, "max_hold": HOLD + 1}, [], redfence.Unsupported, "--max-hold"),
+        ({"min_hold": HOLD}, [changed(backend_id="zookeeper")], redfence.Unsupported, "ZooKeeper"),
+        ({"min_hold": HOLD}, [changed(validity_ms=100_000)] * 2, redfence.Unsupported, "the back end"),
+    ],
+)
+async def test_a_hold_that_cannot_be_stored_is_refused(rf, either, proxy, key, terms, answers, failure, text):
+    for answer in answers:
+        proxy.once("POST /v1/leases", answer)
+    with pytest.raises(failure, match=text):
+        await done(either.acquire(key, **terms))
+    eventually(lambda: not rf.locked(key))
+
+
+def test_the_example_runs_once_although_its_process_exits(rf, key, monkeypatch):
+    readme = (Path(__file__).parents[1] / "README.md").read_text()
+    example = re.search(r"## Running a job once.*?```python\n(.*?)```", readme, re.DOTALL)[1]
+    example = example.replace('"backup"', repr(key)).replace("min_hold=60", f"min_hold={HOLD}, ttl=0.01")
+    monkeypatch.setenv("PYTHONPATH", str(Path(redfence.__file__).parents[1]))
+    command = [sys.executable, "-c", f"import redfence\nrf = redfence.Client({rf.url!r})\n{example}"]
+    assert [bool(subprocess.check_output(command, timeout=LIMIT)) for _ in range(2)] == [True, False]
