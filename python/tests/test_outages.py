@@ -6,7 +6,7 @@ import pickle
 
 import pytest
 from proxy import response
-from support import done, entered
+from support import LIMIT, done, entered
 
 import redfence
 from redfence import ClaimLost, LeaseLost, NoQuorum, Rejected, Unavailable, Unknown
@@ -192,3 +192,11 @@ async def test_a_wait_for_a_server_is_logged_and_can_be_cancelled(tmp_path, capl
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
             await waiting
+
+
+async def test_a_wrong_password_for_the_nodes_ends_a_new_watch(nodes, tmp_path, monkeypatch):
+    monkeypatch.setattr("redfence._async.transport.RETRY_FOR", 0)
+    server = redfence.Server(nodes=nodes.replace("//", "//nobody:wrong@"), store=f"sqlite:{tmp_path}/memory")
+    async with redfence.AsyncClient(server=server) as client:
+        with pytest.raises(NoQuorum):
+            await asyncio.wait_for(watch(client.election("e")), LIMIT)

@@ -129,6 +129,9 @@ class AsyncElection:
             except RedfenceError as error:
                 if not _is_transient(error):
                     raise
+                if _is_refused_by_nodes(error):
+                    # This retries for a limited time, and then raises.
+                    return await self.leader()
                 if not warned:
                     warned = True
                     log.warning("waiting to read the leader of %r: %s", self._name, error)
@@ -147,6 +150,11 @@ async def _extend_or_lose(term: AsyncLease) -> None:
             if not _is_transient(error):
                 return
         await sleep(WATCH_PAUSE)
+
+
+def _is_refused_by_nodes(error: RedfenceError) -> bool:
+    """The server reports a wrong password for its nodes as `no_quorum`. Only the text tells it from an outage."""
+    return str(error).startswith("nodes cannot serve ")
 
 
 def _leader(answer: dict[str, Any]) -> Leader | None:

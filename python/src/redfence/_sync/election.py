@@ -130,6 +130,9 @@ class Election:
             except RedfenceError as error:
                 if not _is_transient(error):
                     raise
+                if _is_refused_by_nodes(error):
+                    # This retries for a limited time, and then raises.
+                    return self.leader()
                 if not warned:
                     warned = True
                     log.warning("waiting to read the leader of %r: %s", self._name, error)
@@ -148,6 +151,11 @@ def _extend_or_lose(term: Lease) -> None:
             if not _is_transient(error):
                 return
         sleep(WATCH_PAUSE)
+
+
+def _is_refused_by_nodes(error: RedfenceError) -> bool:
+    """The server reports a wrong password for its nodes as `no_quorum`. Only the text tells it from an outage."""
+    return str(error).startswith("nodes cannot serve ")
 
 
 def _leader(answer: dict[str, Any]) -> Leader | None:
