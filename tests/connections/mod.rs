@@ -4,6 +4,7 @@ mod cases;
 mod client;
 mod deployment;
 mod resolver;
+mod zookeeper;
 
 use futures_util::future::{FutureExt, LocalBoxFuture};
 use redfence_testing::{Live, require_etcd, require_postgres, require_redis, require_zookeeper};
@@ -82,5 +83,5 @@ pub(crate) fn tests() -> Vec<Live> {
             },
         )
     };
-    rows.into_iter().flat_map(cells).collect()
+    rows.into_iter().flat_map(cells).chain(zookeeper::tests()).collect()
 }

@@ -17,6 +17,8 @@ pub(crate) use activity::Activity;
 pub(crate) use executor::Executor;
 pub(crate) use network::{Connecting, Network};
 pub(crate) use peer::{MovePolicy, Peer};
+#[cfg(feature = "zookeeper")]
+pub(crate) use resolver::Addresses;
 pub(crate) use retry::repeat_once;
 #[cfg(feature = "postgres-no-provider")]
 pub(crate) use setup::{SETUP_TIMEOUT, Step};

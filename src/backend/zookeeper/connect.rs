@@ -7,7 +7,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use zookeeper_client::{Client, Error};
 
-use super::lookup::{Members, look_up};
+use super::lookup::Members;
 use super::session::Session;
 use super::timeouts;
 use crate::backend::connect::Network;
@@ -27,9 +27,9 @@ pub(super) async fn open(
 ) -> Result<Arc<Session>, Error> {
     let mut may_repeat = true;
     let (root, members) = loop {
-        let (members, forget) = look_up(&network, &servers).await;
+        let members = Members::look_up(&network, &servers).await;
         match connect_to(&network, &members, servers.len(), class, node_timeout).await {
-            Err(_) if std::mem::take(&mut may_repeat) && forget() => {}
+            Err(_) if std::mem::take(&mut may_repeat) && members.forget() => {}
             root => break (root?, members),
         }
     };

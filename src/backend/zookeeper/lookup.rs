@@ -4,13 +4,12 @@
 //! session follow a member to a new address, so it receives the names unless their lookups are too slow. A name
 //! whose lookup hangs would cost that timeout and a thread at each attempt, so it is left out.
 
-use std::sync::Arc;
+use std::io;
 use std::time::Duration;
-use std::{fmt, io};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
-use crate::backend::connect::{Network, Peer};
+use crate::backend::connect::{Addresses, Network, Peer};
 use crate::backend::queue::endpoint::split;
 
 /// The longest lookup that is left to the client library.
@@ -20,57 +19,55 @@ pub(super) const MAX_LOOKUP: Duration = Duration::from_secs(2);
 const GRACE: Duration = Duration::from_millis(150);
 
 /// The members that a session can connect to.
+#[derive(Debug, Default)]
 pub(super) struct Members {
     /// For each, its name or its addresses, separated by commas.
     pub(super) servers: Vec<String>,
     /// The longest lookup that the client library will repeat.
     pub(super) repeated_lookup: Duration,
+    found: Vec<Addresses>,
     peers: Vec<Peer>,
-    lookup_time: Box<dyn Fn() -> Duration + Send + Sync>,
 }
 
 impl Members {
+    pub(super) async fn look_up(network: &Network, servers: &[String]) -> Self {
+        let resolve = |server| {
+            let (host, port) = split(server);
+            network.resolve(host, port)
+        };
+        let mut members = Self::default();
+        for (server, addresses) in without_hung(servers, resolve).await {
+            members.add(server.to_owned(), addresses);
+        }
+        members
+    }
+
+    fn add(&mut self, mut server: String, addresses: Option<Addresses>) {
+        if let Some(addresses) = addresses {
+            self.peers.extend(addresses.all.iter().map(|address| addresses.peer(*address)));
+            if addresses.lookup_time() > MAX_LOOKUP {
+                server = addresses.all.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+            } else {
+                self.repeated_lookup = self.repeated_lookup.max(addresses.lookup_time());
+            }
+            self.found.push(addresses);
+        }
+        self.servers.push(server);
+    }
+
     pub(super) fn has_moved(&self) -> bool {
         self.peers.iter().any(Peer::has_moved)
     }
 
     /// The longest of the latest lookups. The peers keep it up to date.
     pub(super) fn lookup_time(&self) -> Duration {
-        (self.lookup_time)()
+        self.found.iter().map(Addresses::lookup_time).max().unwrap_or_default()
     }
-}
 
-impl fmt::Debug for Members {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.servers.fmt(f)
+    /// Discards the cached answers that stand in for names. Returns whether there were any.
+    pub(super) fn forget(&self) -> bool {
+        self.found.iter().filter(|found| found.lookup_time() > MAX_LOOKUP && found.forget()).count() > 0
     }
-}
-
-/// Also returns a function that discards the cached answers which stand in for names, and tells whether there were any.
-pub(super) async fn look_up(network: &Network, given: &[String]) -> (Members, impl FnOnce() -> bool + use<>) {
-    let resolve = |server| {
-        let (host, port) = split(server);
-        network.resolve(host, port)
-    };
-    let (mut servers, mut peers, mut found, mut fixed) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let mut repeated_lookup = Duration::ZERO;
-    for (server, addresses) in without_hung(given, resolve).await {
-        let mut server = server.to_owned();
-        if let Some(addresses) = addresses.map(Arc::new) {
-            peers.extend(addresses.all.iter().map(|address| addresses.peer(*address)));
-            if addresses.lookup_time() > MAX_LOOKUP {
-                server = addresses.all.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-                fixed.push(Arc::clone(&addresses));
-            } else {
-                repeated_lookup = repeated_lookup.max(addresses.lookup_time());
-            }
-            found.push(addresses);
-        }
-        servers.push(server);
-    }
-    let lookup_time = Box::new(move || found.iter().map(|name| name.lookup_time()).max().unwrap_or_default());
-    let forget = move || fixed.iter().filter(|name| name.forget()).count() > 0;
-    (Members { servers, repeated_lookup, peers, lookup_time }, forget)
 }
 
 /// The servers whose lookups do not hang, with their answers. A name that does not exist stays, because its member

@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::sleep;
