@@ -49,5 +49,14 @@ pub(crate) fn tests() -> Vec<support::Live> {
         recorded::tests(),
         reference::tests(),
     ];
-    subjects.into_iter().flatten().collect()
+    subjects.into_iter().flatten().map(|test| if is_long(test.name()) { test.long() } else { test }).collect()
+}
+
+/// These cases start, stop or load several members.
+fn is_long(name: &str) -> bool {
+    let path: Vec<_> = name.split("::").collect();
+    matches!(
+        path[..],
+        ["etcd" | "zookeeper", "connections" | "failover" | "frozen", ..] | ["zookeeper", "exclusion", ..]
+    )
 }

@@ -145,7 +145,7 @@ pub(crate) const FAULTS: [Fault; 34] = [
     fault("workers_killed_and_replaced", 6, Nothing, workers::killed, &[]),
 ];
 
-/// Partitions, pauses and restarts always run 3 x 1000 increments.
+/// Partitions, pauses and restarts always run, with 3 x 1000 increments. The other faults are long tests.
 const FULL_LENGTH: [&str; 5] = [
     "a_minority_cut_off",
     "a_majority_cut_off",
@@ -169,6 +169,7 @@ pub(crate) fn tests() -> Vec<Live> {
 fn test(fault: &'static Fault, strategy: Strategy) -> Live {
     let name = format!("{}::{}", strategy.name(), fault.name);
     let live = Live::sync(&name, move || under(fault, strategy));
+    let live = if FULL_LENGTH.contains(&fault.name) { live } else { live.long() };
     if fault.needs == Clocks { live.needing(require_own_clock) } else { live }
 }
 

@@ -109,6 +109,10 @@ impl Live {
         self
     }
 
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Another time limit.
     pub fn within(mut self, limit: Duration) -> Self {
         self.limit = limit;

@@ -31,7 +31,9 @@ fn main() {
             "served_lessons_keep_the_step_on_the_screen",
             lessons::served_lessons_keep_the_step_on_the_screen,
         ),
-        trial("lesson_files_keep_the_step_on_the_screen", lessons::lesson_files_keep_the_step_on_the_screen),
+        // Left to `scripts/test long lessons`.
+        trial("lesson_files_keep_the_step_on_the_screen", lessons::lesson_files_keep_the_step_on_the_screen)
+            .with_ignored_flag(true),
     ];
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
