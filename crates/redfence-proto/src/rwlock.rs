@@ -15,14 +15,20 @@
 //! needs proof that it still had the gate when it got its slot. An extension of the gate provides it,
 //! because a broken lease cannot be extended. A release does not: nodes without a vote execute it too.
 
+mod patience;
+mod shared;
+
 use core::time::Duration;
+
+pub use patience::{GateHolder, Patience, mark_reader};
+pub use shared::SharedLease;
 
 const READER: &str = "/reader-";
 
 /// The number of slots. It is part of the protocol: a writer that knew fewer would miss a reader.
 pub const MAX_READERS: u32 = 16;
 
-/// How long a reader that does not wait still queues for the gate, which other readers hold briefly.
+/// How long a reader that does not wait queues for the gate before each check of its [`Patience`].
 pub const GRACE: Duration = Duration::from_millis(500);
 
 /// The name of a slot's lock. `index` counts from 0.

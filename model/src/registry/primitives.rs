@@ -10,7 +10,7 @@ use super::{Entry, Model, only, wrong_rule};
 use crate::leadership::{self, LeadershipModel};
 use crate::scenario::Size;
 use crate::world::client;
-use crate::{rwlock, several};
+use crate::{rwlock, several, shared_gate};
 
 const SEVERAL: Model = Model {
     name: "several",
@@ -109,6 +109,15 @@ pub(super) fn rwlock() -> Vec<Entry> {
         let wrong = wrong_rule((host != Host::Shipped).then_some(host));
         Entry::new(RWLOCK, title, assumes("one unnoticed break at a time") + &wrong, system, expect)
     };
+    let sharing = |title, host: shared_gate::Host, violated: &[&'static str]| {
+        let system = adapt(host, |_, action, _| shared_gate_step(*action));
+        let expect = only(violated).unwrap_or_else(|| system.satisfied());
+        let wrong = wrong_rule((host != shared_gate::Host::Shipped).then_some(host));
+        let assumes = format!(
+            "2 readers that have the gate, 1 writer, 2 slots, 3 extensions; each lock is exclusive{wrong}"
+        );
+        Entry::new(RWLOCK, title, assumes, system, expect)
+    };
     let any_breaks =
         adapt(AnyBreaks(Host::Shipped), |before, action, after| rwlock_step(before, *action, after));
     let title =
@@ -145,7 +154,38 @@ pub(super) fn rwlock() -> Vec<Entry> {
             Host::ExtensionUnchecked,
             &[WRITER_ALONE],
         ),
+        sharing(
+            (
+                "rwlock-shared-gate",
+                "readers that share one lease on the gate are not admitted beside a writer",
+            ),
+            shared_gate::Host::Shipped,
+            &[],
+        )
+        .with_states(99_425),
+        sharing(
+            ("rwlock-earlier-extension", "a reader accepts an extension that began before it got its slot"),
+            shared_gate::Host::EarlierExtension,
+            &[WRITER_ALONE],
+        ),
     ]
+}
+
+fn shared_gate_step(action: shared_gate::Action) -> String {
+    use shared_gate::Action;
+    match action {
+        Action::TrySlot(who) => format!("{} asks for a slot", client(who)),
+        Action::Confirm(who) => format!("{} reads the outcome of the extension", client(who)),
+        Action::Leave(who) => format!("{}'s lease on its slot ends", client(who)),
+        Action::Extend => "the readers send an extension of the gate".into(),
+        Action::Execute => "the nodes execute the extension".into(),
+        Action::Answer => "the extension ends".into(),
+        Action::Break => "the gate is broken".into(),
+        Action::Expire => "the readers' lease on the gate ends".into(),
+        Action::Write(entry::Input::Gate(_)) => "the writer acquires the gate".into(),
+        Action::Write(entry::Input::Cleared(slot)) => format!("the writer counts slot {slot} as free"),
+        Action::Write(_) => "the writer is admitted".into(),
+    }
 }
 
 fn rwlock_step(before: &rwlock::State, action: rwlock::Action, after: &rwlock::State) -> String {

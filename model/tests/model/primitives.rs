@@ -1,6 +1,6 @@
 //! Several locks at once and the read-write lock, decided by stateright.
 
-use redfence_model::{rwlock, several};
+use redfence_model::{rwlock, several, shared_gate};
 use redfence_proto::rwlock::Access;
 use stateright::{Checker, HasDiscoveries, Model};
 
@@ -49,4 +49,13 @@ fn the_callers_order_deadlocks_and_an_unchecked_set_is_granted_in_part() {
     for (host, property) in cases {
         host.checker().spawn_bfs().join().assert_any_discovery(property);
     }
+}
+
+#[test]
+fn readers_may_share_only_an_extension_that_began_after_their_slots() {
+    shared_gate::Host::Shipped.checker().spawn_bfs().join().assert_properties();
+    let wrong = shared_gate::Host::EarlierExtension.checker().spawn_bfs().join();
+    assert!(
+        wrong.assert_any_discovery(rwlock::WRITER_ALONE).into_actions().contains(&shared_gate::Action::Break)
+    );
 }

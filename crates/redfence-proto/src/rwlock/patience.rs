@@ -1,0 +1,68 @@
+//! Tells a reader that does not wait whether it is queuing behind a writer or behind other readers.
+//!
+//! The time in the queue does not tell, because it grows with the number of readers. So a reader marks its owner value
+//! at the gate. The mark affects only how long others queue, and never who is admitted.
+
+use crate::Owner;
+
+const FIELD: u128 = 0xffff << 32;
+const READER: u128 = 0x7264 << 32;
+
+/// How many checks may find the gate unchanged. On Redis they outlast the lease of a reader that has died.
+const MAX_UNCHANGED: u32 = 8;
+
+/// The owner value with which a reader acquires the gate.
+pub const fn mark_reader(owner: Owner) -> Owner {
+    Owner::from_bits(owner.to_bits() & !FIELD | READER)
+}
+
+/// Who has the gate.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum GateHolder {
+    /// It is passing to the next waiter.
+    Nobody,
+    /// This owner has it, or may have it.
+    Owner(Owner),
+    /// Too few nodes have answered, or the value is not an owner's.
+    Unknown,
+}
+
+/// The checks of one such reader.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Patience {
+    last: Option<GateHolder>,
+    unchanged: u32,
+}
+
+impl Patience {
+    /// Whether to stay in the queue. A reader of release 0.4.0 has no mark, and counts as a writer.
+    pub fn continues(&mut self, holder: GateHolder) -> bool {
+        self.unchanged = if self.last.replace(holder) == Some(holder) { self.unchanged + 1 } else { 0 };
+        self.unchanged < MAX_UNCHANGED
+            && match holder {
+                GateHolder::Nobody => true,
+                GateHolder::Owner(owner) => mark_reader(owner) == owner,
+                GateHolder::Unknown => false,
+            }
+    }
+
+    /// Whether the gate's holder may be waiting for a slot. The host then gives up if all are taken.
+    pub const fn is_stalled(self) -> bool {
+        self.unchanged > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_queues_only_while_other_readers_pass_the_gate() {
+        let (mut patience, reader) = (Patience::default(), |bits| GateHolder::Owner(mark_reader(Owner::from_bits(bits))));
+        assert!((1..100).all(|bits| patience.continues(reader(bits)) && !patience.is_stalled()));
+        for holder in [reader(0), GateHolder::Nobody] {
+            assert_eq!((0..100).find(|_| !patience.continues(holder)), Some(MAX_UNCHANGED));
+        }
+        assert!(!patience.continues(GateHolder::Owner(Owner::from_bits(1))) && !patience.continues(GateHolder::Unknown));
+    }
+}

@@ -1,0 +1,43 @@
+//! Lets several readers of one client enter under one lease on the gate.
+//!
+//! Each reader runs its own [`Entry`](super::Entry), and needs an extension that began after it got its slot. A lease
+//! has one extension at a time, so the readers share those too. Joining the one under way would be wrong: the nodes may
+//! have executed it before the gate was broken, and the slot may have come after a writer had cleared it.
+
+/// The extensions of a shared lease, and the slots that its readers have chosen.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct SharedLease {
+    begun: u64,
+    /// The number and the outcome of the latest extension that has ended.
+    ended: (u64, bool),
+    chosen: u32,
+}
+
+impl SharedLease {
+    /// The number of the first extension that has not begun.
+    pub const fn next_extension(self) -> u64 {
+        self.begun + 1
+    }
+
+    /// Notes that an extension is about to be sent. An earlier one that has not ended is abandoned.
+    pub const fn begin(&mut self) {
+        self.begun += 1;
+    }
+
+    /// Notes the outcome of the latest extension.
+    pub const fn end(&mut self, is_extended: bool) {
+        self.ended = (self.begun, is_extended);
+    }
+
+    /// The outcome of this extension or a later one, if one has ended.
+    pub fn outcome(self, extension: u64) -> Option<bool> {
+        (self.ended.0 >= extension).then_some(self.ended.1)
+    }
+
+    /// Returns whether the caller is the first to choose this slot. Any other would only be refused.
+    pub const fn choose(&mut self, slot: u32) -> bool {
+        let before = self.chosen;
+        self.chosen |= 1 << (slot % super::MAX_READERS);
+        self.chosen != before
+    }
+}
