@@ -23,7 +23,7 @@
 //! // Wait up to 5 s for the lock, and extend it until it is released.
 //! let key = "invoices/42";
 //! let guard = locks.lock(key).auto_extend(true).timeout(Duration::from_secs(5)).acquire().await?;
-//! let fence = guard.fence().ok_or("classic mode has no tokens")?;
+//! let fence = guard.to_fence();
 //!
 //! // The read records the token, so the store rejects all earlier holders from now on.
 //! let (mut value, version) = match store.read(key, Some(&fence)).await? {

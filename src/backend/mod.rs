@@ -63,6 +63,7 @@ use crate::lease::error::{AcquireError, ConfigError};
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::lease::{Capabilities, Inspection, Label, LeaseHandle};
 use crate::proto::memory::BackendId;
+use crate::proto::rwlock::mark_reader;
 use crate::proto::semaphore::{Size, Survey};
 use crate::proto::session::AutoExtend;
 use crate::proto::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
@@ -85,12 +86,14 @@ pub(crate) struct Wanted {
     pub(crate) precedence: Precedence,
     /// The semaphore that this lock belongs to has this size.
     pub(crate) size: Option<Size>,
+    /// The lock is the gate of a read-write lock, and a reader asks for it.
+    pub(crate) is_reader: bool,
 }
 
 impl Wanted {
     /// A fresh owner value for one attempt.
     pub(crate) fn owner(&self, entropy: &dyn Entropy) -> Owner {
-        let owner = entropy.owner();
+        let owner = if self.is_reader { mark_reader(entropy.owner()) } else { entropy.owner() };
         self.size.map_or(owner, |size| size.record(owner))
     }
 }
@@ -236,6 +239,10 @@ impl Backend {
 
     pub(crate) fn prefix(&self) -> &str {
         on!(self, redlock => &redlock.cluster.settings.prefix, queue => &queue.settings.prefix)
+    }
+
+    pub(crate) fn qualified_name(&self, resource: &str) -> String {
+        on!(self, redlock => redlock.cluster.keys(resource).lock, queue => format!("{}{resource}", queue.settings.prefix))
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {

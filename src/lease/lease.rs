@@ -21,6 +21,8 @@ use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 /// An expiry that is noticed this late shows that the process was not running.
 const PAUSE: Duration = Duration::from_millis(500);
 
+const NO_TOKEN: &str = "a lease in classic mode, or that of a task's claim, has no fencing token";
+
 /// A read-only, cloneable view of a held lock: its token, its deadline and whether it is lost. Keeping it
 /// does not keep the lock.
 ///
@@ -125,6 +127,24 @@ impl Lease {
     /// `None` in classic mode, and for the lease of a task's claim.
     pub fn fence(&self) -> Option<Fence> {
         Some(Fence::new(self.state.backend.get()?.clone(), self.token()?).for_lock(self.resource()))
+    }
+
+    /// The [`token`](Self::token), for programs that use the default mode.
+    ///
+    /// # Panics
+    /// In classic mode, and for the lease of a task's claim.
+    #[track_caller]
+    pub fn fencing_token(&self) -> FencingToken {
+        self.token().expect(NO_TOKEN)
+    }
+
+    /// The [`fence`](Self::fence), for programs that use the default mode.
+    ///
+    /// # Panics
+    /// As [`fencing_token`](Self::fencing_token).
+    #[track_caller]
+    pub fn to_fence(&self) -> Fence {
+        self.fence().expect(NO_TOKEN)
     }
 
     /// The time since the lock was granted. For one of several locks, it includes the wait for later ones.

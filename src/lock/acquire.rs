@@ -1,5 +1,6 @@
 //! One acquisition: attempts, and the pauses between them.
 
+mod gate;
 mod observed;
 mod semaphore;
 
@@ -48,6 +49,8 @@ pub struct LockRequest {
     permits: Option<u32>,
     /// The resource is the queue of a semaphore of this size.
     size: Option<Size>,
+    /// The resource is the gate of a read-write lock, and a reader asks for it.
+    is_reader: bool,
 }
 
 /// The same as [`LockRequest::acquire`].
@@ -76,6 +79,7 @@ impl LockRequest {
             is_term: false,
             permits: None,
             size: None,
+            is_reader: false,
         }
     }
 
@@ -184,7 +188,7 @@ impl LockRequest {
         if let Some(permits) = self.permits {
             return self.permit(permits, true).await;
         }
-        self.wait_at(self.place()).await
+        self.wait_at(self.place().as_mut()).await
     }
 
     /// A request that limits its attempts makes them itself, and does not wait behind other tasks.
@@ -192,7 +196,7 @@ impl LockRequest {
         self.max_attempts.is_none().then(|| self.locks.inner.turns.queue(&self.resource))
     }
 
-    async fn wait_at(&self, mut place: Option<Place<'_>>) -> Result<LockGuard, AcquireError> {
+    async fn wait_at(&self, mut place: Option<&mut Place<'_>>) -> Result<LockGuard, AcquireError> {
         let (backend, clock) = (&self.locks.inner.backend, self.locks.inner.backend.clock());
         let (begun, news) = (clock.now(), place.as_ref().map_or_else(News::new, |place| place.news.clone()));
         let deadline = self.timeout.map(|timeout| begun + timeout);
@@ -266,6 +270,17 @@ impl LockRequest {
         }
         let (label, precedence, size) = (self.label.clone(), Default::default(), self.size);
         let (news, is_term) = (News::default(), self.is_term);
-        Ok(Wanted { resource, ttl, extend, deadline: None, news, label, is_term, precedence, size })
+        Ok(Wanted {
+            resource,
+            ttl,
+            extend,
+            deadline: None,
+            news,
+            label,
+            is_term,
+            precedence,
+            size,
+            is_reader: self.is_reader,
+        })
     }
 }

@@ -26,7 +26,7 @@ use crate::proto::session::Mode;
 ///     .build()?;
 ///
 /// let guard = locks.acquire_timeout("invoices/42", Duration::from_secs(5)).await?;
-/// let token = guard.token();      // pass it to every read and write of what the lock protects
+/// let token = guard.fencing_token(); // pass it to every read and write of what the lock protects
 /// // .. work, while guard.is_held() ..
 /// guard.release().await;
 /// # Ok(()) }
@@ -51,6 +51,12 @@ pub(super) struct Inner {
 }
 
 impl DistributedLock {
+    /// A lock's name with this client's namespace and prefix, as PostgreSQL's `redfence_lock.fence` expects it.
+    /// On Redis it is the lock's key.
+    pub fn qualified_name(&self, resource: &str) -> String {
+        self.inner.backend.qualified_name(resource)
+    }
+
     pub(crate) fn clock(&self) -> &dyn Clock {
         self.inner.backend.clock()
     }

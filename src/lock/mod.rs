@@ -15,6 +15,7 @@ mod parts;
 mod portable;
 mod recovery;
 mod run;
+mod shared_guard;
 mod turns;
 
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub use overview::{Broken, Listing, LockState, Overview};
 pub use portable::PortableLease;
 pub use recovery::{FirstStart, Joined, Nodes};
 pub use run::RunError;
+pub(crate) use shared_guard::SharedGuard;
 
 pub use crate::backend::config::DEFAULT_NODE_TIMEOUT;
 #[cfg(feature = "postgres-no-provider")]

@@ -45,12 +45,25 @@ impl DistributedLock {
     ///
     /// # Errors
     /// The work's error, or a [`RunError`] converted to that type.
+    pub async fn run_fallible<T, E, F>(&self, resource: &str, work: impl FnOnce(Lease) -> F) -> Result<T, E>
+    where
+        E: From<RunError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.lock(resource).run_fallible(work).await
+    }
+
+    /// The former name of [`run_fallible`](Self::run_fallible).
+    ///
+    /// # Errors
+    /// As [`DistributedLock::run_fallible`].
+    #[deprecated(since = "0.5.0", note = "it waits for the lock, unlike `try_acquire`; use `run_fallible`")]
     pub async fn try_run<T, E, F>(&self, resource: &str, work: impl FnOnce(Lease) -> F) -> Result<T, E>
     where
         E: From<RunError>,
         F: Future<Output = Result<T, E>>,
     {
-        self.lock(resource).try_run(work).await
+        self.run_fallible(resource, work).await
     }
 }
 
@@ -67,16 +80,29 @@ impl LockRequest {
         guard.run_under(work).await
     }
 
-    /// Runs work that can fail under the lock; see [`DistributedLock::try_run`].
+    /// Runs work that can fail under the lock; see [`DistributedLock::run_fallible`].
     ///
     /// # Errors
-    /// As [`DistributedLock::try_run`].
-    pub async fn try_run<T, E, F>(self, work: impl FnOnce(Lease) -> F) -> Result<T, E>
+    /// As [`DistributedLock::run_fallible`].
+    pub async fn run_fallible<T, E, F>(self, work: impl FnOnce(Lease) -> F) -> Result<T, E>
     where
         E: From<RunError>,
         F: Future<Output = Result<T, E>>,
     {
         self.run(work).await?
+    }
+
+    /// The former name of [`run_fallible`](Self::run_fallible).
+    ///
+    /// # Errors
+    /// As [`DistributedLock::run_fallible`].
+    #[deprecated(since = "0.5.0", note = "it waits for the lock, unlike `try_acquire`; use `run_fallible`")]
+    pub async fn try_run<T, E, F>(self, work: impl FnOnce(Lease) -> F) -> Result<T, E>
+    where
+        E: From<RunError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.run_fallible(work).await
     }
 }
 

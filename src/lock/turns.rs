@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
+use super::shared_guard::SharedGuard;
 use crate::backend::News;
 use crate::lease::Lease;
 use crate::lease::error::AcquireError;
@@ -14,6 +15,9 @@ use crate::proto::semaphore::Size;
 use crate::sync::Mutex;
 
 const MAX_SPARE: usize = 1024;
+
+/// Gives a waiting reader the gate.
+type Reader = oneshot::Sender<Arc<SharedGuard>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Turns(Mutex<State>);
@@ -33,6 +37,8 @@ struct Line {
     behind: BTreeMap<u64, oneshot::Sender<()>>,
     /// Those that wait for a semaphore of this size.
     offers: BTreeMap<u64, (Size, mpsc::Sender<u32>)>,
+    /// Those that wait as readers of a read-write lock.
+    readers: BTreeMap<u64, Reader>,
     /// The first waiter's latest error, which the others report too.
     news: News,
     /// The lease of the last waiter that acquired the lock.
@@ -92,6 +98,20 @@ impl Place<'_> {
         self.line(|line| line.offers.insert(self.ticket, (size, offers)));
     }
 
+    pub(super) fn accept_gate(&self) -> oneshot::Receiver<Arc<SharedGuard>> {
+        let (reader, offer) = oneshot::channel();
+        self.line(|line| line.readers.insert(self.ticket, reader));
+        offer
+    }
+
+    /// The readers that follow the first waiter, up to the next waiter of another kind.
+    pub(super) fn next_readers(&self, limit: usize) -> Vec<Reader> {
+        let take = |line: &mut Line| {
+            line.behind.keys().map_while(|ticket| line.readers.remove(ticket)).take(limit).collect()
+        };
+        self.line(take).unwrap_or_default()
+    }
+
     pub(super) fn holder(&self) -> Option<Lease> {
         self.line(|line| line.holder.clone()).flatten()
     }
@@ -110,6 +130,7 @@ impl Drop for Place<'_> {
         let State { lines, spare } = &mut *self.turns.0.lock();
         let Some(line) = lines.get_mut(self.resource) else { return };
         line.offers.remove(&self.ticket);
+        line.readers.remove(&self.ticket);
         let had_the_turn = line.behind.remove(&self.ticket).is_none();
         if had_the_turn && line.behind.pop_first().is_none() {
             let ended = lines.remove(self.resource).filter(|_| spare.len() < MAX_SPARE);

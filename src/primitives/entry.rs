@@ -1,15 +1,17 @@
 //! Becomes a reader or a writer (`R24`): hosts an [`Entry`].
 
-use futures_util::future::{BoxFuture, select_all};
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::held::{Held, lost};
-use super::readers::check_name;
+use super::readers::{check_name, until_refused};
 use super::request::{Deadline, Settings};
 use crate::lease::error::AcquireError;
-use crate::lock::LockGuard;
+use crate::lock::{LockGuard, SharedGuard};
 use crate::proto::memory::Fence;
-use crate::proto::rwlock::{Access, Entry, GRACE, Input, MAX_READERS, Step, Valid, reader_name};
+use crate::proto::rwlock::{Access, Entry, Input, MAX_READERS, Step, Valid, reader_name};
 
 /// The caller's lease, and the fence that it had or has at the gate.
 type Entered = Result<(LockGuard, Option<Fence>), AcquireError>;
@@ -64,14 +66,15 @@ impl Host<'_> {
                 Step::AcquireGate => {
                     let settings = if self.access == Access::Read { &self.passing } else { self.settings };
                     let guard = match writer.take() {
-                        Some(guard) => guard,
+                        Some(guard) => SharedGuard::new(guard),
                         None => self.acquire_gate(settings).await?,
                     };
                     let random = guard.owner().to_bits() as u32;
                     fence = guard.fence();
-                    gate.push(guard, settings);
+                    gate.push_shared(guard, settings);
                     Input::Gate(random)
                 }
+                Step::TrySlot(index) if !gate.choose(index) => Input::Refused,
                 Step::TrySlot(index) => match gate.during(self.try_slot(index)).await.transpose() {
                     Ok(guard) => {
                         *slot = guard;
@@ -82,8 +85,8 @@ impl Host<'_> {
                     Err(error) => return Err(error),
                 },
                 Step::AwaitSlot => {
-                    let any = select_all((0..MAX_READERS).map(|index| self.slot(self.settings, index)));
-                    *slot = gate.during(async { any.await.0 }).await.transpose()?;
+                    let any = select_ok((0..MAX_READERS).map(|index| self.slot(self.settings, index)));
+                    *slot = gate.during(async { any.await.map(|(first, _)| first) }).await.transpose()?;
                     Input::Done
                 }
                 Step::ConfirmGate => self.confirm(std::mem::take(gate)).await,
@@ -120,14 +123,13 @@ impl Host<'_> {
         }
     }
 
-    async fn acquire_gate(&self, settings: &Settings) -> Result<LockGuard, AcquireError> {
-        match Box::pin(self.deadline.limit(settings.lock(self.name)).acquire()).await {
-            Err(held @ AcquireError::Contended { .. })
-                if self.access == Access::Read && !self.deadline.waits() =>
-            {
-                Box::pin(settings.lock(self.name).timeout(GRACE).acquire()).await.map_err(|_| held)
+    async fn acquire_gate(&self, settings: &Settings) -> Result<Arc<SharedGuard>, AcquireError> {
+        let request = self.deadline.limit(settings.lock(self.name));
+        match self.access {
+            Access::Read => {
+                Box::pin(request.acquire_as_reader(until_refused(&settings.locks, self.name))).await
             }
-            acquired => acquired,
+            Access::Write => Box::pin(request.acquire()).await.map(SharedGuard::new),
         }
     }
 

@@ -7,8 +7,8 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::request::Settings;
-use crate::lease::error::{AcquireError, ConfigError, ExtendError};
-use crate::lock::{LockGuard, LostReason};
+use crate::lease::error::AcquireError;
+use crate::lock::{LockGuard, LostReason, SharedGuard};
 use crate::proto::several::Renewal;
 
 /// Dropping it releases the locks and ends their renewal.
@@ -17,14 +17,18 @@ pub(super) struct Held {
     /// One for each lease. It renews the lease if necessary, and ends with it.
     keepers: FuturesUnordered<BoxFuture<'static, ()>>,
     /// A lease without a renewal is extended automatically.
-    guards: Vec<(Arc<LockGuard>, Option<Renewal>)>,
+    guards: Vec<(Arc<SharedGuard>, Option<Renewal>)>,
 }
 
 impl Held {
     /// Adds a lock that was acquired with these settings.
     pub(super) fn push(&mut self, guard: LockGuard, settings: &Settings) {
+        self.push_shared(SharedGuard::new(guard), settings);
+    }
+
+    /// The same for a lock that other acquisitions hold too. The last of them releases it.
+    pub(super) fn push_shared(&mut self, guard: Arc<SharedGuard>, settings: &Settings) {
         let renewal = (!settings.auto_extend).then_some(Renewal { ttl: settings.ttl });
-        let guard = Arc::new(guard);
         self.keepers.push(Box::pin(keep(Arc::clone(&guard), renewal, settings.clone())));
         self.guards.push((guard, renewal));
     }
@@ -40,21 +44,32 @@ impl Held {
 
     /// Extends the leases that have aged.
     pub(super) async fn refresh(&mut self) {
-        let aged = self.guards.iter().filter_map(|(guard, renewal)| {
+        let aged = |(guard, renewal): &(Arc<SharedGuard>, Option<Renewal>)| {
             renewal
                 .filter(|renewal| renewal.has_aged(guard.remaining()))
-                .map(|renewal| renew(guard, renewal.ttl))
-        });
-        join_all(aged).await;
+                .map(|renewal| (Arc::clone(guard), renewal.ttl))
+        };
+        self.renew(self.guards.iter().filter_map(aged).collect()).await;
     }
 
     /// Extends every lease. Returns whether that succeeded.
     pub(super) async fn extend(&mut self, ttl: Duration) -> bool {
-        join_all(self.guards.iter().map(|(guard, _)| renew(guard, ttl))).await.into_iter().all(|done| done)
+        self.renew(self.guards.iter().map(|(guard, _)| (Arc::clone(guard), ttl)).collect()).await
+    }
+
+    /// The keepers must run meanwhile, because an extension waits for theirs.
+    async fn renew(&mut self, leases: Vec<(Arc<SharedGuard>, Duration)>) -> bool {
+        let renewing = join_all(leases.iter().map(|(guard, ttl)| guard.renew(*ttl)));
+        self.during(renewing).await.is_some_and(|extended| !extended.contains(&false))
+    }
+
+    /// Returns whether no other reader under this gate has chosen the slot.
+    pub(super) fn choose(&self, slot: u32) -> bool {
+        self.guards.iter().all(|(gate, _)| gate.choose(slot))
     }
 
     pub(super) fn get(&self, position: usize) -> Option<&LockGuard> {
-        self.guards.get(position).map(|(guard, _)| &**guard)
+        self.guards.get(position).map(|(guard, _)| &***guard)
     }
 
     /// Whether each lease is valid now.
@@ -63,9 +78,9 @@ impl Held {
     }
 
     pub(super) fn into_guards(self) -> Vec<LockGuard> {
-        // They have the only other references.
+        // They have references too.
         drop(self.keepers);
-        self.guards.into_iter().filter_map(|(guard, _)| Arc::into_inner(guard)).collect()
+        self.guards.into_iter().filter_map(|(guard, _)| guard.into_guard()).collect()
     }
 
     /// Releases the locks, so that the caller's next attempt does not meet them.
@@ -80,13 +95,13 @@ pub(super) fn lost(resource: &str, guard: Option<&LockGuard>) -> AcquireError {
     AcquireError::LostWhileWaiting { resource: resource.to_owned(), reason }
 }
 
-async fn keep(guard: Arc<LockGuard>, renewal: Option<Renewal>, settings: Settings) {
+async fn keep(guard: Arc<SharedGuard>, renewal: Option<Renewal>, settings: Settings) {
     let Settings { locks, max_hold, .. } = settings;
     let renewing = async {
         let Some(renewal) = renewal else { return std::future::pending().await };
         while guard.is_held() {
             locks.clock().sleep(renewal.pause(guard.remaining())).await;
-            renew(&guard, renewal.ttl).await;
+            guard.renew(renewal.ttl).await;
         }
     };
     let overdue = async {
@@ -95,17 +110,4 @@ async fn keep(guard: Arc<LockGuard>, renewal: Option<Renewal>, settings: Setting
         guard.lose(LostReason::MaxHold);
     };
     let _ = guard.protect(futures_util::future::join(overdue, renewing)).await;
-}
-
-/// Returns whether the lease was extended. After a failure the previous deadline applies.
-async fn renew(guard: &LockGuard, mut ttl: Duration) -> bool {
-    loop {
-        match guard.extend(ttl).await {
-            // ZooKeeper may have granted less than the TTL.
-            Err(ExtendError::Config(ConfigError::TtlFixed { granted, .. })) if granted < ttl => ttl = granted,
-            // An automatic extension has taken its place.
-            Err(ExtendError::Overtaken) => {}
-            extended => return extended.is_ok(),
-        }
-    }
 }

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 
 use crate::lease::error::ConfigError;
 use crate::lock::{DistributedLock, LockState, Overview};
-use crate::proto::rwlock::{MAX_READERS, reader_name};
+use crate::proto::rwlock::{GRACE, GateHolder, MAX_READERS, Patience, reader_name};
 
 /// What [`DistributedLock::readers`] found. It displays as a clause for an error message.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,6 +49,30 @@ impl fmt::Display for Readers {
             }
             locks => write!(f, "its readers hold the locks {locks:?}"),
         }
+    }
+}
+
+/// Returns when a reader that does not wait should leave the gate's queue.
+pub(super) fn until_refused<'a>(locks: &'a DistributedLock, name: &'a str) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let (mut patience, is_full) =
+            (Patience::default(), |all: Readers| all.0.len() == MAX_READERS as usize);
+        loop {
+            locks.clock().sleep(GRACE).await;
+            if !patience.continues(gate_holder(locks, name).await.unwrap_or(GateHolder::Unknown))
+                || patience.is_stalled() && locks.readers(name).await.is_ok_and(is_full)
+            {
+                return;
+            }
+        }
+    })
+}
+
+async fn gate_holder(locks: &DistributedLock, name: &str) -> Option<GateHolder> {
+    let gate = Overview::of(&locks.inspect(name).await.ok()?, locks.quorum());
+    match gate.state {
+        LockState::Free => Some(GateHolder::Nobody),
+        _ => gate.holder?.parse().ok().map(GateHolder::Owner),
     }
 }
 

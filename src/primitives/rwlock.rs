@@ -72,8 +72,8 @@ impl Request<Read> {
         Ok(ReadGuard { guard, barrier })
     }
 
-    /// Fails if a writer holds or awaits the lock, or if it has [`MAX_READERS`] readers. Readers enter one
-    /// at a time, so it queues for up to half a second before it reports a writer.
+    /// Fails if a writer holds or awaits the lock, or if it has [`MAX_READERS`] readers. It queues behind
+    /// readers that are entering, and takes about half a second to report a writer.
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire).

@@ -88,7 +88,8 @@ async fn an_old_snapshot_does_not_hide_a_successor() {
 async fn any_name_can_be_locked_and_fenced() {
     let server = PostgresServer::start();
     let url = url(server.addr());
-    let (locks, session) = (builder(&url).prefix("app:").build().expect("a lock"), Session::open(&url).await);
+    let (locks, session) =
+        (builder(&url).namespace("team:").prefix("app:").build().expect("a lock"), Session::open(&url).await);
     let mut random = fastrand::Rng::with_seed(1);
     let longest: String = (0..MAX_RESOURCE_BYTES / 2).map(|_| random.char('\u{100}'..'\u{7ff}')).collect();
     let ascii: String = (1..128).map(char::from).collect();
@@ -97,7 +98,8 @@ async fn any_name_can_be_locked_and_fenced() {
     for name in [longest, ascii] {
         let guard = locks.try_acquire(&name).await.expect("free");
         let fence = |name: &str| format!("SELECT redfence_lock.fence($q${name}$q$, {})", token(&guard));
-        session.run(&fence(&format!("app:{name}"))).await;
+        assert_eq!(locks.qualified_name(guard.resource()), format!("team:app:{name}"));
+        session.run(&fence(&locks.qualified_name(&name))).await;
         assert_eq!(session.try_run(&fence(&name)).await, Err(REJECTED.to_owned()));
         assert_eq!(locks.list().await.locks.keys().collect::<Vec<_>>(), [&name]);
         release(guard).await;

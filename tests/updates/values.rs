@@ -101,6 +101,7 @@ async fn an_update_keeps_embeddings_and_expiry_unless_it_revises_them() {
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "it calls `run_fallible`, so this tests both")]
 async fn try_run_returns_the_error_of_the_work_or_of_the_lock() {
     let cluster = cluster().await;
     let locks = patient(&cluster).build().unwrap();

@@ -215,6 +215,7 @@ impl Stage {
         let wanted = Wanted {
             precedence: Default::default(),
             size: None,
+            is_reader: false,
             resource: "a".to_owned(),
             ttl,
             extend: extend.then_some(auto),

@@ -20,10 +20,19 @@ struct Observation<'a> {
 
 impl LockRequest {
     /// Acquires, and lets others see it.
-    pub(super) async fn observed(
+    pub(super) fn observed(
         &self,
         acquiring: impl Future<Output = Result<LockGuard, AcquireError>>,
-    ) -> Result<LockGuard, AcquireError> {
+    ) -> impl Future<Output = Result<LockGuard, AcquireError>> {
+        self.observed_as(acquiring, |guard| Some(guard))
+    }
+
+    /// The same for another result. `new_guard` finds its guard, unless an earlier acquisition has counted that.
+    pub(super) async fn observed_as<T>(
+        &self,
+        acquiring: impl Future<Output = Result<T, AcquireError>>,
+        new_guard: fn(&T) -> Option<&LockGuard>,
+    ) -> Result<T, AcquireError> {
         let backend = &self.locks.inner.backend;
         let mut observation = Observation {
             backend,
@@ -34,7 +43,8 @@ impl LockRequest {
         };
         let acquired = acquiring.instrument(observation.span.clone()).await;
         observation.outcome = acquired.as_ref().map_or_else(AcquireError::kind, |_| "acquired");
-        let guard = acquired?;
+        let acquired = acquired?;
+        let Some(guard) = new_guard(&acquired) else { return Ok(acquired) };
         guard.issued_by(self.locks.backend_id());
         if !observation.span.is_disabled() {
             observation.span.record("lock.owner", guard.owner().short());
@@ -44,7 +54,7 @@ impl LockRequest {
         if !self.portable {
             guard.lease().measure(backend.name());
         }
-        Ok(guard)
+        Ok(acquired)
     }
 }
 

@@ -114,7 +114,7 @@ impl Claim<'_> {
         let queue = self.queue(&name);
         let (place, (sender, mut offers)) = (queue.place(), mpsc::channel(1));
         place.iter().for_each(|place| place.accept_offers(self.size, sender.clone()));
-        let mut queuing = std::pin::pin!(queue.wait_at(place));
+        let mut queuing = std::pin::pin!(async { queue.wait_at({ place }.as_mut()).await });
         let first = loop {
             tokio::select! {
                 biased;

@@ -9,6 +9,7 @@ use redfence::{AcquireError, ConfigError};
 
 use super::{MOMENT, TTL, assert_contended, held, stage};
 use crate::stage::{Client, Pending, Stage};
+use crate::world::Host;
 
 const NAME: &str = "doc";
 
@@ -154,7 +155,7 @@ fn readers_fence_out_an_earlier_writer_but_not_each_other() {
     let (mut stage, [client]) = stage();
     stage.call(&client, async |caller| {
         let (locks, store) = (&caller.locks, InProcessStore::default());
-        let late = locks.write(NAME).await.unwrap().fence().unwrap();
+        let late = locks.write(NAME).await.unwrap().to_fence();
         let readers = [locks.read(NAME).await.unwrap(), locks.read(NAME).await.unwrap()];
         for reader in readers.iter().chain(readers.iter().rev()) {
             store.read("key", reader.barrier()).await.unwrap();
@@ -177,6 +178,7 @@ fn a_reader_beyond_the_limit_waits_for_any_other() {
     assert_contended(&stage.call(&last, async |caller| caller.locks.read(NAME).try_acquire().await), NAME);
     let reading = read(&last);
     assert_waits(&mut stage, &reading);
+    assert_contended(&stage.call(&many, async |caller| caller.locks.read(NAME).try_acquire().await), NAME);
     let freed = guards.remove(7).resource().to_owned();
     let guard = stage.finish(&reading);
     assert_eq!(guard.resource(), freed);
@@ -187,12 +189,80 @@ fn a_reader_beyond_the_limit_waits_for_any_other() {
 
 #[test]
 fn readers_that_do_not_wait_do_not_refuse_each_other() {
-    let (mut stage, clients) = stage::<4>();
-    let calls = clients
-        .each_ref()
-        .map(|client| client.start(async |caller| caller.locks.read(NAME).try_acquire().await));
-    let guards = calls.map(|call| stage.finish(&call).unwrap());
-    assert!(guards.iter().all(|guard| guard.is_held()));
+    for processes in [1, 4, 12] {
+        let (mut stage, clients) = stage::<12>();
+        for (client, node) in clients.iter().flat_map(|client| [0, 1, 2].map(|node| (client, node))) {
+            stage.world.slow(client.host, Host::Node(node), TTL / 50);
+        }
+        let try_read = |client: &Client| {
+            client.start(async |caller| caller.locks.read(NAME).ttl(TTL * 30).try_acquire().await)
+        };
+        let calls: Vec<_> = clients[..processes].iter().cycle().take(12).map(try_read).collect();
+        let guards: Vec<_> = calls.iter().map(|call| stage.finish(call).unwrap()).collect();
+        assert!(guards.iter().all(|guard| guard.is_held()));
+        stage.assert_safe();
+    }
+}
+
+#[test]
+fn of_many_readers_that_do_not_wait_only_those_without_a_slot_are_refused() {
+    let (mut stage, [client]) = stage();
+    let results = stage.call(&client, async |caller| {
+        join_all((0..40).map(|_| caller.locks.read(NAME).ttl(TTL * 30).try_acquire())).await
+    });
+    let (admitted, refused) = results.split_at(MAX_READERS as usize);
+    assert!(admitted.iter().all(Result::is_ok), "{admitted:?}");
+    refused.iter().for_each(|result| assert_contended(result, NAME));
+}
+
+#[test]
+fn eight_readers_of_one_client_enter_within_five_round_trips() {
+    let (mut stage, [client]) = stage();
+    stage.call(&client, async |caller| {
+        let (locks, clock) = (&caller.locks, &caller.clock);
+        // The nodes load their scripts on first use.
+        locks.write(NAME).await.unwrap().downgrade().await.unwrap().release().await;
+        let begun = clock.now();
+        let _plain = locks.acquire("plain").await.unwrap();
+        let (round_trip, begun) = (clock.now().since(begun), clock.now());
+        let guards = join_all((0..8).map(async |_| locks.read(NAME).await.unwrap())).await;
+        let round_trips = clock.now().since(begun).div_duration_f64(round_trip);
+        assert!(round_trips <= 5.0, "{round_trips}");
+        assert!(
+            guards.iter().all(|guard| guard.barrier().is_some() && guard.barrier() == guards[0].barrier())
+        );
+    });
+    stage.assert_safe();
+}
+
+#[test]
+fn a_shared_gate_admits_no_reader_ahead_of_a_writer() {
+    let (mut stage, [client]) = stage();
+    let (early, writing, late) = ([read(&client), read(&client)], write(&client), read(&client));
+    let early = early.map(|call| stage.finish(&call));
+    assert_waits(&mut stage, &late);
+    drop(early);
+    let writer = stage.finish(&writing);
+    assert!(late.borrow().is_none());
+    drop(writer);
+    assert!(stage.finish(&late).is_held());
+}
+
+#[test]
+fn cancelling_a_reader_at_any_step_leaves_the_others_their_gate() {
+    let (mut stage, [client]) = stage();
+    for (steps, cancelled) in (1..12).flat_map(|steps| [(steps, 0), (steps, 1)]) {
+        stage.call(&client, async move |caller| {
+            let reader = async |index| {
+                let limit = if index == cancelled { MOMENT / 30 * steps } else { MOMENT * 2 };
+                let read = tokio::time::timeout(limit, caller.locks.read(NAME)).await;
+                assert!(index == cancelled || matches!(read, Ok(Ok(_))), "after {steps} steps: {read:?}");
+            };
+            join_all((0..3).map(reader)).await;
+            assert!(caller.locks.drain(MOMENT).await);
+        });
+        assert_eq!(held(&mut stage, &client), [""; 0], "after {steps} steps");
+    }
 }
 
 #[test]

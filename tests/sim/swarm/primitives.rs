@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join3};
+use futures_util::future::{OptionFuture, join_all, join3};
 use redfence::lock::clock::Clock;
 use redfence::{AcquireError, DistributedLock, Lease};
 use redfence_proto::Owner;
@@ -86,9 +86,14 @@ impl Task<'_> {
                 let guard = locks.lock(&reader_name(NAME, 0)).timeout(wait).acquire().await?;
                 self.hold(Kind::Read, &[guard.lease().clone()], dice).await;
             }
-            0 | 1 => {
-                let guard = locks.read(NAME).timeout(wait).auto_extend(extends).await?;
-                self.hold(Kind::Read, &[guard.lease().clone()], dice).await;
+            choice @ (0 | 1) => {
+                let read = async |mut dice| {
+                    let guard = locks.read(NAME).timeout(wait).auto_extend(extends).await?;
+                    self.hold(Kind::Read, &[guard.lease().clone()], &mut dice).await;
+                    Ok(())
+                };
+                // One reader, or three that share the gate.
+                return join_all((0..=2 * choice).map(|_| read(dice.fork()))).await.into_iter().collect();
             }
             2 => {
                 let guard = locks.write(NAME).timeout(wait).auto_extend(extends).await?;

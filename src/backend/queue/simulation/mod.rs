@@ -199,6 +199,7 @@ async fn try_update<const SESSIONS: bool>(
     let wanted = Wanted {
         precedence: Default::default(),
         size: None,
+        is_reader: false,
         resource: "a".to_owned(),
         ttl: Ttl::from_duration(ttl).expect("a TTL"),
         extend: extends.then_some(AutoExtend { interval: ttl / 3, max_hold: ttl * 3 }),

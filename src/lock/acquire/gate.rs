@@ -1,0 +1,85 @@
+//! A reader's acquisition of the gate of a read-write lock (`R24`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::LockRequest;
+use crate::lease::error::AcquireError;
+use crate::lock::guard::LockGuard;
+use crate::lock::shared_guard::SharedGuard;
+use crate::lock::turns::Place;
+use crate::proto::rwlock::MAX_READERS;
+
+enum Gate {
+    Acquired(LockGuard),
+    Received(Arc<SharedGuard>),
+}
+
+impl Gate {
+    fn acquired(&self) -> Option<&LockGuard> {
+        if let Self::Acquired(guard) = self { Some(guard) } else { None }
+    }
+}
+
+impl LockRequest {
+    /// Acquires the gate, and shares it with the readers that wait next in this client, or receives it from an earlier
+    /// one. With a timeout of zero it still queues, until `refusal` returns.
+    pub(crate) async fn acquire_as_reader(
+        mut self,
+        refusal: impl Future<Output = ()>,
+    ) -> Result<Arc<SharedGuard>, AcquireError> {
+        self.is_reader = true;
+        let waits = self.timeout.take_if(|timeout| *timeout == Duration::ZERO).is_none();
+        let mut place = self.locks.inner.turns.queue(&self.resource);
+        let offer = place.accept_gate();
+        let acquiring = async {
+            let queuing = async {
+                if waits {
+                    self.wait_at(Some(&mut place)).await
+                } else {
+                    self.queue_until(&mut place, refusal).await
+                }
+            };
+            tokio::select! {
+                biased;
+                Ok(gate) = offer => Ok(Gate::Received(gate)),
+                guard = Box::pin(queuing) => guard.map(Gate::Acquired),
+            }
+        };
+        Ok(match self.observed_as(acquiring, Gate::acquired).await? {
+            Gate::Received(gate) => gate,
+            Gate::Acquired(guard) => {
+                let gate = SharedGuard::new(guard);
+                place
+                    .next_readers(MAX_READERS as usize - 1)
+                    .into_iter()
+                    .for_each(|reader| _ = reader.send(Arc::clone(&gate)));
+                gate
+            }
+        })
+    }
+
+    async fn queue_until(
+        &self,
+        place: &mut Place<'_>,
+        refusal: impl Future<Output = ()>,
+    ) -> Result<LockGuard, AcquireError> {
+        let (backend, news) = (&self.locks.inner.backend, place.news.clone());
+        // A wait would also last through an outage, which a single attempt reports at once.
+        if place.turn.is_none() {
+            match self.once().await {
+                Err(held @ AcquireError::Contended { .. }) => news.tell(held),
+                Err(error) => return Err(error),
+                Ok(guard) => {
+                    place.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
+                    return Ok(guard);
+                }
+            }
+        }
+        tokio::select! {
+            biased;
+            guard = self.wait_at(Some(place)) => guard,
+            () = refusal => Err(news.latest().unwrap_or_else(|| backend.unheard(&self.resource))),
+        }
+    }
+}
