@@ -26,7 +26,7 @@ pub enum Identity {
     Unknown,
     /// That of its own node, or one that hides its incarnation.
     Own,
-    /// That of this other node. Its own node has never had a server, as when one is listed twice.
+    /// That of this other node. Its own node has never had a separate server, as when one is listed twice.
     Alias(NodeId),
     /// That of this other node, although its own node has had a server.
     Misrouted(NodeId),
@@ -95,12 +95,22 @@ struct Claim<I> {
     server: Option<I>,
     has_departed: bool,
     required: Departures,
+    /// The node whose server its latest handshake has shown.
+    refused_for: Option<NodeId>,
+    /// A node that is its alias. After a restart, the two can swap roles.
+    alias: Option<NodeId>,
 }
 
 impl<I: PartialEq> Servers<I> {
     /// For a list of this many nodes.
     pub fn new(nodes: usize, mutants: Mutants) -> Self {
-        let claim = |_| Claim { server: None, has_departed: false, required: Departures(0) };
+        let claim = |_| Claim {
+            server: None,
+            has_departed: false,
+            required: Departures(0),
+            refused_for: None,
+            alias: None,
+        };
         let nodes = (0..nodes).map(claim).collect();
         Self { nodes, recent: Vec::new(), capacity: 64, forgotten: Departures(0), mutants }
     }
@@ -116,6 +126,25 @@ impl<I: PartialEq> Servers<I> {
     /// # Panics
     /// If the node is not in the list.
     pub fn identify(&mut self, node: NodeId, incarnation: Option<I>) -> Identity {
+        let (identity, alias) = (self.claim(node, incarnation), self.nodes[node.index()].alias);
+        self.nodes[node.index()].refused_for = identity.other();
+        match identity {
+            Identity::Alias(other) => self.nodes[other.index()].alias = Some(node),
+            Identity::Own => {
+                self.nodes[node.index()].alias =
+                    alias.filter(|alias| self.nodes[alias.index()].server.is_none())
+            }
+            Identity::Misrouted(_) | Identity::Unknown => {}
+        }
+        identity
+    }
+
+    /// Whether another node's address leads to this node's server, which may therefore be that node's.
+    pub fn is_disputed(&self, node: NodeId) -> bool {
+        self.nodes.iter().any(|claim| claim.refused_for == Some(node))
+    }
+
+    fn claim(&mut self, node: NodeId, incarnation: Option<I>) -> Identity {
         let is_known = self.nodes[node.index()].server == incarnation;
         let Some(server) = incarnation.filter(|_| !is_known && !mutated!(self.mutants, ServerCountsTwice))
         else {
@@ -124,7 +153,8 @@ impl<I: PartialEq> Servers<I> {
         self.depart(node);
         let (other, claim) = (self.node_of(&server), &mut self.nodes[node.index()]);
         if let Some(other) = other {
-            return if claim.has_departed { Identity::Misrouted(other) } else { Identity::Alias(other) };
+            let is_alias = !claim.has_departed || claim.alias == Some(other);
+            return if is_alias { Identity::Alias(other) } else { Identity::Misrouted(other) };
         }
         if !mutated!(self.mutants, DepartureIgnored) {
             let latest = self.recent.iter().rfind(|(left, by, _)| *left == server && *by != node);
@@ -179,7 +209,20 @@ mod tests {
             let later = servers.departures();
             assert_eq!(servers.identify(y, Some('s')), Identity::Own);
             assert_eq!([earlier, later].map(|round| round.include(servers.required(y))), [false, true]);
+            assert_eq!(servers.identify(x, Some('t')), Identity::Own);
             assert_eq!(servers.identify(x, Some('s')), Identity::Misrouted(y));
+        }
+    }
+
+    #[test]
+    fn a_server_that_is_listed_twice_has_an_alias_after_each_restart() {
+        let (mut servers, [x, y]) = (Servers::new(2, Mutants::NONE), [0, 1].map(NodeId::new));
+        for (incarnation, order) in [[x, y], [y, x], [y, x], [x, y], [x, y]].into_iter().enumerate() {
+            for _ in 0..2 {
+                let identities = order.map(|node| servers.identify(node, Some(incarnation)));
+                assert_eq!(identities, [Identity::Own, Identity::Alias(order[0])]);
+                assert_eq!(order.map(|node| servers.is_disputed(node)), [true, false]);
+            }
         }
     }
 

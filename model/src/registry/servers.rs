@@ -22,13 +22,13 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     vec![
         entry(("servers", "no round counts one server for two nodes"), Host::Shipped, &[])
-            .with_states(40_766),
+            .with_states(48_050),
         entry(
             ("servers-forgetful", "the same if the client forgets which servers its nodes have left"),
             Host::Forgetful,
             &[],
         )
-        .with_states(35_908),
+        .with_states(42_136),
         entry(
             ("servers-unidentified", "a reply counts before the handshake of its connection"),
             Host::Unidentified,

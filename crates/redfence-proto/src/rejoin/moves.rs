@@ -18,7 +18,8 @@ pub enum Destination {
 }
 
 impl Destination {
-    /// Whether to reconnect. `present` is the record of the connected server, if that still answers.
+    /// Whether to reconnect. `present` is the record of the connected server, if that still answers and is not
+    /// [disputed](crate::servers::Servers::is_disputed).
     pub fn is_followed(self, quorum: Quorum, present: Option<Record>) -> bool {
         // Nothing else would tell a client that its only node has a successor.
         quorum.nodes() == 1

@@ -46,6 +46,10 @@ impl Identities {
         self.servers.lock().node_of(incarnation)
     }
 
+    pub(super) fn is_disputed(&self, node: NodeId) -> bool {
+        self.servers.lock().is_disputed(node)
+    }
+
     /// Why a connection with this identity cannot be used.
     pub(super) fn error(&self, identity: Identity) -> NodeError {
         NodeError::SameServer(identity.other().map(|other| self.addresses[other.index()].clone()))

@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 
 use super::node::Node;
 use crate::backend::connect::MovePolicy;
-use crate::backend::redlock::transport::Connection;
+use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::handshake::{self, Greeting};
 use crate::proto::rejoin::Destination;
 
@@ -43,9 +43,10 @@ impl MovePolicy for Policy {
             let Some(node) = self.node.upgrade() else { return true };
             let (destination, layout) = (node.destination().await, &node.common.layout);
             let peek = |connection, _| async move { handshake::peek(&connection, layout).await };
-            let present = match node.link.current() {
-                Some(_) => node.link.with_connection(peek).await.ok(),
-                None => None,
+            let is_own = node.link.current().is_some() && !node.common.identities.is_disputed(node.id);
+            let present = match OptionFuture::from(is_own.then(|| node.link.with_connection(peek))).await {
+                Some(Err(Fault::Redis(error))) if error.code() == Some("BUSY") => return false,
+                peeked => peeked.and_then(Result::ok),
             };
             let follows = destination.is_followed(node.common.quorum, present.map(|seen| seen.probe.record));
             if !follows && !self.has_warned.swap(true, Ordering::Relaxed) {
