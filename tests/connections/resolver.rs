@@ -40,12 +40,15 @@ unsafe extern "C" fn getaddrinfo(
 ) -> c_int {
     // SAFETY: the caller passes null or a C string.
     let name = (!host.is_null()).then(|| unsafe { CStr::from_ptr(host) }.to_string_lossy());
-    let entry = name.and_then(|name| NAMES.lock().ok()?.get(&*name).copied());
+    let current = || NAMES.lock().ok()?.get(name.as_deref()?).copied();
+    let entry = current();
     if entry.is_some_and(|(ip, _)| ip.is_unspecified()) {
         return EAI_AGAIN;
     }
     let ip = entry.and_then(|(ip, delay)| {
         std::thread::sleep(delay);
+        // As when the first name server is silent, the answer is that of the lookup's end.
+        let ip = current().map(|(new, _)| new).filter(|new| !new.is_unspecified()).unwrap_or(ip);
         CString::new(ip.to_string()).ok()
     });
     // SAFETY: this is the C library's function, and it receives the caller's arguments or another C string.

@@ -28,7 +28,7 @@ pub(crate) struct Network {
     /// That of the whole client.
     pub(crate) executor: Arc<Executor>,
     pub(crate) clock: Arc<dyn Clock>,
-    resolver: Resolver,
+    pub(crate) resolver: Resolver,
 }
 
 impl Network {

@@ -28,7 +28,7 @@ pub(super) type Answer = Result<Vec<SocketAddr>, String>;
 type Lookup = Shared<BoxFuture<'static, Answer>>;
 
 #[derive(Debug, Default)]
-pub(super) struct Resolver(Mutex<HashMap<String, Arc<Name>>>);
+pub(crate) struct Resolver(Mutex<HashMap<String, Arc<Name>>>);
 
 #[derive(Debug)]
 pub(super) struct Name {
@@ -52,6 +52,13 @@ pub(crate) struct Addresses {
 }
 
 impl Resolver {
+    /// For how long the host's oldest unfinished lookup has been running.
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn pending_for(&self, host: &str) -> Option<Duration> {
+        let name = self.0.lock().get(host).cloned()?;
+        name.running.lock().first().map(|(started, _)| name.clock.now().since(*started))
+    }
+
     pub(super) async fn resolve(
         &self,
         host: &str,

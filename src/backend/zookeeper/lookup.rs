@@ -35,8 +35,9 @@ impl Members {
             let (host, port) = split(server);
             network.resolve(host, port)
         };
+        let hangs = |server| network.resolver.pending_for(split(server).0) > Some(MAX_LOOKUP);
         let mut members = Self::default();
-        for (server, addresses) in without_hung(servers, resolve).await {
+        for (server, addresses) in without_hung(servers, resolve, hangs).await {
             members.add(server.to_owned(), addresses);
         }
         members
@@ -71,10 +72,11 @@ impl Members {
 }
 
 /// The servers whose lookups do not hang, with their answers. A name that does not exist stays, because its member
-/// may be restarting. An unfinished lookup counts as hung only if a majority has succeeded.
+/// may be restarting. An unfinished lookup is left out only if it `hangs` and a majority has succeeded.
 async fn without_hung<'a, T, F: Future<Output = io::Result<T>>>(
     servers: &'a [String],
     resolve: impl Fn(&'a str) -> F,
+    hangs: impl Fn(&'a str) -> bool,
 ) -> Vec<(&'a str, Option<T>)> {
     let mut unfinished: Vec<_> = servers.iter().map(String::as_str).collect();
     let mut lookups = FuturesUnordered::new();
@@ -92,9 +94,8 @@ async fn without_hung<'a, T, F: Future<Output = io::Result<T>>>(
             kept.push((server, answer.ok()));
         }
     }
-    if found <= servers.len() / 2 {
-        kept.extend(unfinished.into_iter().map(|server| (server, None)));
-    }
+    unfinished.retain(|server| found <= servers.len() / 2 || !hangs(server));
+    kept.extend(unfinished.into_iter().map(|server| (server, None)));
     kept
 }
 
@@ -123,10 +124,15 @@ mod tests {
             ("a,hung,slow", "a,slow"),
             ("a,b,missing", "a,b,missing"),
             ("a,b,cached", "a,b,cached"),
+            ("a,b,slow", "a,b,slow"),
             ("a,slow", "a,slow"),
         ] {
             let servers: Vec<_> = given.split(',').map(str::to_owned).collect();
-            let mut kept: Vec<_> = without_hung(&servers, resolve).await.iter().map(|kept| kept.0).collect();
+            let mut kept: Vec<_> = without_hung(&servers, resolve, |server| server == "hung")
+                .await
+                .iter()
+                .map(|kept| kept.0)
+                .collect();
             kept.sort_unstable();
             assert_eq!(kept.join(","), expected, "{given}");
         }
