@@ -4,6 +4,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -15,6 +16,9 @@ use crate::proto::semaphore::Size;
 use crate::sync::Mutex;
 
 const MAX_SPARE: usize = 1024;
+
+/// A reader's TTL and maximum hold at the gate. Either can end the lease for all that share it.
+type Limits = (Duration, Option<Duration>);
 
 /// Gives a waiting reader the gate.
 type Reader = oneshot::Sender<Arc<SharedGuard>>;
@@ -38,7 +42,7 @@ struct Line {
     /// Those that wait for a semaphore of this size.
     offers: BTreeMap<u64, (Size, mpsc::Sender<u32>)>,
     /// Those that wait as readers of a read-write lock.
-    readers: BTreeMap<u64, Reader>,
+    readers: BTreeMap<u64, (Limits, Reader)>,
     /// The first waiter's latest error, which the others report too.
     news: News,
     /// The lease of the last waiter that acquired the lock.
@@ -98,18 +102,23 @@ impl Place<'_> {
         self.line(|line| line.offers.insert(self.ticket, (size, offers)));
     }
 
-    pub(super) fn accept_gate(&self) -> oneshot::Receiver<Arc<SharedGuard>> {
+    pub(super) fn accept_gate(&self, limits: Limits) -> oneshot::Receiver<Arc<SharedGuard>> {
         let (reader, offer) = oneshot::channel();
-        self.line(|line| line.readers.insert(self.ticket, reader));
+        self.line(|line| line.readers.insert(self.ticket, (limits, reader)));
         offer
     }
 
-    /// The readers that follow the first waiter, up to the next waiter of another kind.
-    pub(super) fn next_readers(&self, limit: usize) -> Vec<Reader> {
+    /// The readers that follow this one, up to the next waiter of another kind or with other limits.
+    pub(super) fn next_readers(&self, most: usize) -> Vec<Reader> {
         let take = |line: &mut Line| {
-            line.behind.keys().map_while(|ticket| line.readers.remove(ticket)).take(limit).collect()
+            let (own, _) = line.readers.remove(&self.ticket)?;
+            let next = |ticket| {
+                line.readers.get(ticket).filter(|(limits, _)| *limits == own)?;
+                line.readers.remove(ticket).map(|(_, reader)| reader)
+            };
+            Some(line.behind.keys().map_while(next).take(most).collect())
         };
-        self.line(take).unwrap_or_default()
+        self.line(take).flatten().unwrap_or_default()
     }
 
     pub(super) fn holder(&self) -> Option<Lease> {

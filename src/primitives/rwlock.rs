@@ -36,7 +36,8 @@ tokio::task_local! {
 
 impl DistributedLock {
     /// Prepares the acquisition of a read lock. Up to [`MAX_READERS`] readers hold it at once, and no
-    /// [writer](Self::write) beside them. Readers and writers wait in one queue, in order of arrival.
+    /// [writer](Self::write) beside them. Readers and writers wait in one queue, in order of arrival,
+    /// except that consecutive readers of one client enter together.
     ///
     /// Each reader has an ordinary lock of its own, named `NAME/reader-INDEX`. A plain
     /// [`lock`](Self::lock) of the same name does not wait for readers.

@@ -31,7 +31,7 @@ impl LockRequest {
         self.is_reader = true;
         let waits = self.timeout.take_if(|timeout| *timeout == Duration::ZERO).is_none();
         let mut place = self.locks.inner.turns.queue(&self.resource);
-        let offer = place.accept_gate();
+        let offer = place.accept_gate((self.defaults.ttl, self.defaults.max_hold));
         let acquiring = async {
             let queuing = async {
                 if waits {

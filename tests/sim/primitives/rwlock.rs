@@ -236,6 +236,18 @@ fn eight_readers_of_one_client_enter_within_five_round_trips() {
 }
 
 #[test]
+fn readers_with_different_limits_do_not_share_the_gate() {
+    let (mut stage, [client]) = stage();
+    stage.call(&client, async |caller| {
+        let read = || caller.locks.read(NAME);
+        for other in [read().max_hold(TTL), read().ttl(TTL / 2)] {
+            let guards = join_all([read(), other].map(async |request| request.await.unwrap())).await;
+            assert_ne!(guards[0].barrier(), guards[1].barrier());
+        }
+    });
+}
+
+#[test]
 fn a_shared_gate_admits_no_reader_ahead_of_a_writer() {
     let (mut stage, [client]) = stage();
     let (early, writing, late) = ([read(&client), read(&client)], write(&client), read(&client));
