@@ -1,6 +1,9 @@
 //! Reads and watches the leader of an election.
 
+use std::sync::Arc;
 use std::time::SystemTime;
+
+use tokio::sync::Mutex;
 
 use super::Election;
 use crate::lease::error::AcquireError;
@@ -25,6 +28,9 @@ pub struct Leader {
 ///
 /// It polls, so it can miss a term that is shorter than the [interval](Election::poll_interval).
 ///
+/// A watch and its clones share one poll: after its first read, each uses the reads of the others. Await or drop
+/// every call of [`changed`](Self::changed), because a suspended read delays the clones.
+///
 /// ```no_run
 /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::AcquireError> {
 /// let mut watch = locks.election("scheduler").watch();
@@ -36,17 +42,34 @@ pub struct Leader {
 /// }
 /// # }
 /// ```
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[must_use = "nothing happens before changed"]
 pub struct LeaderWatch {
     election: Election,
     machine: Observer,
     next_read: Option<Timestamp>,
+    /// The latest poll of any clone. It is locked during a poll.
+    latest: Arc<Mutex<Option<Poll>>>,
+}
+
+/// One read of the nodes.
+#[derive(Clone, Debug)]
+struct Poll {
+    start: Timestamp,
+    result: Result<Option<(Leader, Timestamp)>, AcquireError>,
+    end: Timestamp,
+}
+
+impl Poll {
+    async fn of(election: &Election) -> Self {
+        let clock = election.locks.clock();
+        Self { start: clock.now(), result: read(election).await, end: clock.now() }
+    }
 }
 
 impl LeaderWatch {
     pub(super) fn new(election: Election) -> Self {
-        Self { election, machine: Observer::default(), next_read: None }
+        Self { election, machine: Observer::default(), next_read: None, latest: Arc::default() }
     }
 
     /// Ignores the terms before the one with this token, to continue an earlier watch.
@@ -66,12 +89,9 @@ impl LeaderWatch {
     pub async fn changed(&mut self) -> Result<Option<Leader>, AcquireError> {
         let clock = self.election.locks.clock();
         loop {
-            if let Some(at) = self.next_read {
-                clock.sleep(at.since(clock.now())).await;
-            }
-            let read = read(&self.election).await;
-            self.next_read = Some(clock.now() + self.election.poll_interval);
-            let (reading, leader) = match read {
+            let poll = self.next_poll().await;
+            self.next_read = Some(poll.end + self.election.poll_interval);
+            let (reading, leader) = match poll.result {
                 Ok(Some((leader, until))) => (Reading::Leader { token: leader.token, until }, Some(leader)),
                 Ok(None) => (Reading::Vacant, None),
                 Err(error) if error.is_retryable() => (Reading::Failed, None),
@@ -83,6 +103,20 @@ impl LeaderWatch {
                 None => {}
             }
         }
+    }
+
+    /// Returns a poll that started after this call, so that it is newer than anything that the caller has seen.
+    async fn next_poll(&self) -> Poll {
+        let Some(due) = self.next_read else { return Poll::of(&self.election).await };
+        let clock = self.election.locks.clock();
+        let called = clock.now();
+        clock.sleep(due.since(called)).await;
+        let mut latest = self.latest.lock().await;
+        if let Some(poll) = latest.as_ref().filter(|poll| poll.start > called) {
+            return poll.clone();
+        }
+        let poll = Poll::of(&self.election).await;
+        latest.insert(poll).clone()
     }
 }
 
