@@ -139,6 +139,7 @@ The command finds these variables in its environment:
   REDFENCE_RESOURCE             name of the lock, or RESOURCE/permit-INDEX, or RESOURCE/reader-INDEX
   REDFENCE_PERMIT               with --permits, the index of the permit, from 0
   REDFENCE_TOKENS               with --also, a JSON object with the token of each lock
+  REDFENCE_BARRIER              with --read, a token of RESOURCE that fences out earlier writers
   REDFENCE_OWNER                owner value
   REDFENCE_BACKEND_ID           what issued the token
   REDFENCE_VALID_UNTIL_UNIX_MS  the lock's deadline when the command started

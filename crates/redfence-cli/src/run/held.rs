@@ -3,13 +3,14 @@
 use std::ops::Deref;
 use std::time::Duration;
 
-use redfence::Lease;
 use redfence::lock::LockGuard;
-use redfence::primitives::{MultiGuard, Term};
+use redfence::primitives::{MultiGuard, ReadGuard, Term};
+use redfence::{FencingToken, Lease};
 
 /// Dereferences to a lease that stands for the whole.
 pub(super) enum Held {
     One(LockGuard),
+    Read(ReadGuard),
     All(MultiGuard, Lease),
     /// Its candidate extends, keeps and releases the lock.
     Term(Term),
@@ -21,10 +22,16 @@ impl Held {
         Self::All(guard, whole)
     }
 
+    /// For a reader, the token that rejects earlier writers.
+    pub(super) fn barrier(&self) -> Option<FencingToken> {
+        let Self::Read(guard) = self else { return None };
+        guard.barrier().map(|barrier| barrier.token)
+    }
+
     /// Never empty.
     pub(super) fn leases(&self) -> &[Lease] {
         match self {
-            Self::One(_) | Self::Term(_) => std::slice::from_ref(&**self),
+            Self::One(_) | Self::Read(_) | Self::Term(_) => std::slice::from_ref(&**self),
             Self::All(guard, _) => guard.leases(),
         }
     }
@@ -38,6 +45,7 @@ impl Held {
     pub(super) async fn extend(&self, ttl: Duration) {
         let _ = match self {
             Self::One(guard) => guard.extend(ttl).await,
+            Self::Read(guard) => guard.extend(ttl).await,
             Self::All(guard, _) => guard.extend(ttl).await,
             Self::Term(_) => return,
         };
@@ -47,6 +55,7 @@ impl Held {
     pub(super) fn keep(self) -> Vec<Lease> {
         match self {
             Self::One(guard) => vec![guard.keep()],
+            Self::Read(guard) => vec![guard.into_inner().keep()],
             Self::All(guard, _) => guard.keep().leases().to_vec(),
             Self::Term(term) => vec![term.lease().clone()],
         }
@@ -55,6 +64,7 @@ impl Held {
     pub(super) async fn release(self) {
         match self {
             Self::One(guard) => drop(guard.release().await),
+            Self::Read(guard) => drop(guard.release().await),
             Self::All(guard, _) => drop(guard.release().await),
             Self::Term(_) => {}
         }
@@ -67,6 +77,7 @@ impl Deref for Held {
     fn deref(&self) -> &Lease {
         match self {
             Self::One(guard) => guard.lease(),
+            Self::Read(guard) => guard.lease(),
             Self::All(_, whole) => whole,
             Self::Term(term) => term.lease(),
         }

@@ -77,9 +77,11 @@ impl<'a> Request<'a> {
                 locks.lock_all(args.also.iter().chain([name])).max_hold(MAX_HOLD)
             )));
         }
+        if args.read {
+            return Ok(Held::Read(acquire!(locks.read(name).max_hold(MAX_HOLD))));
+        }
         Ok(Held::One(match args.permits {
             Some(permits) => acquire!(locks.semaphore(name, permits).max_hold(MAX_HOLD)),
-            None if args.read => acquire!(locks.read(name).max_hold(MAX_HOLD)).into_inner(),
             None if args.write => acquire!(locks.write(name).max_hold(MAX_HOLD)).into_inner(),
             None => acquire!(locks.lock(name).max_hold(MAX_HOLD)),
         }))

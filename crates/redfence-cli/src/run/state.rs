@@ -35,6 +35,9 @@ struct Document<'a> {
     /// Only with `--also`: the token of each lock.
     #[serde(skip_serializing_if = "Option::is_none")]
     tokens: Option<BTreeMap<&'a str, Option<u64>>>,
+    /// Only with `--read`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    barrier: Option<u64>,
     backend_id: &'a str,
     held: bool,
     valid_until_unix_ms: u64,
@@ -48,6 +51,7 @@ pub(super) struct State {
     all: Vec<Lease>,
     whole: Lease,
     several: bool,
+    barrier: Option<FencingToken>,
     backend_id: BackendId,
     clock: Arc<dyn Clock>,
     /// Private to this user: who knows the owner value can release the lock. `None` where no file can
@@ -63,14 +67,24 @@ impl State {
         let folder = folder.map_err(|error| no_file(&error)).ok();
         let (all, several) = (held.leases().to_vec(), matches!(held, Held::All(..)));
         let lease = all.iter().find(|lease| lease.resource() == resource).unwrap_or(held).clone();
-        Self { lease, all, whole: Lease::clone(held), several, backend_id, clock, folder }
+        Self {
+            lease,
+            all,
+            whole: Lease::clone(held),
+            several,
+            barrier: held.barrier(),
+            backend_id,
+            clock,
+            folder,
+        }
     }
 
     /// Sets every variable, or removes it: one that a surrounding `redfence run` has set would speak of
     /// another lock.
     pub(super) fn put_into(&self, command: &mut Command) {
-        let Document { resource, permit, owner, token, tokens, backend_id, valid_until_unix_ms, .. } =
-            self.document();
+        let Document {
+            resource, permit, owner, token, tokens, barrier, backend_id, valid_until_unix_ms, ..
+        } = self.document();
         let outer = std::env::var(ENCLOSING).unwrap_or_default();
         let own = self.all.iter().map(|lease| format!(" {}:{}", own_session(), lease.owner()));
         let enclosing: String = std::iter::once(outer).chain(own).collect();
@@ -81,6 +95,7 @@ impl State {
             ("REDFENCE_OWNER", Some(owner.into())),
             ("REDFENCE_TOKEN", token.map(|token| token.to_string().into())),
             ("REDFENCE_TOKENS", tokens.map(|tokens| serde_json::json!(tokens).to_string().into())),
+            ("REDFENCE_BARRIER", barrier.map(|token| token.to_string().into())),
             ("REDFENCE_BACKEND_ID", Some(backend_id.into())),
             ("REDFENCE_VALID_UNTIL_UNIX_MS", Some(valid_until_unix_ms.to_string().into())),
             ("REDFENCE_STATE_FILE", self.file().map(PathBuf::into_os_string)),
@@ -136,6 +151,7 @@ impl State {
                     .map(|lease| (lease.resource(), lease.token().map(FencingToken::get)))
                     .collect()
             }),
+            barrier: self.barrier.map(FencingToken::get),
             backend_id: self.backend_id.as_str(),
             held: self.whole.is_held(),
             valid_until_unix_ms: u64::try_from(until / 1_000).unwrap_or(u64::MAX),

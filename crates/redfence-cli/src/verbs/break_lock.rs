@@ -7,6 +7,7 @@ use redfence::lock::{LockState, Overview};
 use redfence::{FencingToken, Owner};
 use serde::Serialize;
 
+use super::readers;
 use crate::args::BreakArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -26,6 +27,9 @@ struct BreakReport {
     holder: Holder,
     /// Larger than that of the old holder; `null` if somebody else has the lock already.
     token: Option<u64>,
+    /// The lock of each current reader. They were not broken.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    readers: Vec<String>,
 }
 
 pub(crate) async fn run(global: &Global, args: BreakArgs) -> Result<Exit, Failure> {
@@ -95,9 +99,17 @@ pub(crate) async fn run(global: &Global, args: BreakArgs) -> Result<Exit, Failur
         outcome: if was_held { "broken" } else { "not held" },
         holder: Holder::of(broken.former.label.as_ref()),
         token: broken.token.map(FencingToken::get),
+        readers: readers::of(&locks, resource, &broken.former).await,
     };
     match global.json {
         true => output::json(&report)?,
+        false if !report.readers.is_empty() => {
+            if was_held {
+                print(&report);
+            }
+            output::line(format_args!("{}: still held by readers", output::escaped(resource)));
+            readers::print(&report.readers);
+        }
         false if !was_held => output::line(format_args!("{}: not held", output::escaped(resource))),
         false => print(&report),
     }

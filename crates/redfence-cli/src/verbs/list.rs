@@ -2,6 +2,7 @@
 
 use redfence::lock::{Listing, LockState, Overview};
 use redfence_proto::Quorum;
+use redfence_proto::rwlock::parse_reader;
 use serde::Serialize;
 
 use crate::args::ListArgs;
@@ -23,6 +24,9 @@ struct Line<'a> {
     holder: Holder,
     remaining_ms: Option<u64>,
     held_on: usize,
+    /// For the lock of a reader, the name of the read-write lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reader_of: Option<&'a str>,
 }
 
 #[derive(Debug, Serialize)]
@@ -141,6 +145,7 @@ impl<'a> Line<'a> {
             holder: Holder::of(lock.label.as_ref()),
             remaining_ms: lock.remaining.map(output::millis),
             held_on: lock.held_on,
+            reader_of: parse_reader(resource).map(|(name, _)| name),
         }
     }
 }

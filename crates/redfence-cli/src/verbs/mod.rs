@@ -9,6 +9,7 @@ pub(crate) mod list;
 pub(crate) mod manual;
 pub(crate) mod node;
 mod outcome;
+mod readers;
 pub(crate) mod ready;
 pub(crate) mod release;
 mod semaphore_status;

@@ -7,6 +7,7 @@ use redfence::lock::report::{NodeError, NodeReport};
 use redfence::lock::{Availability, Inspection, LockState, Overview};
 use serde::Serialize;
 
+use super::readers;
 use crate::args::StatusArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -61,6 +62,9 @@ struct Status {
     broken: Option<Holder>,
     /// Who waits on Redis nodes, in order.
     waiters: Vec<Waiter>,
+    /// The lock of each current reader. They do not count for `state`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    readers: Vec<String>,
     nodes: Vec<NodeStatus>,
 }
 
@@ -87,6 +91,7 @@ pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failu
         resource: args.resource.clone(),
         state: lock.state.to_string(),
         waiters: Waiter::all(&lock),
+        readers: readers::of(&locks, &args.resource, &lock).await,
         // Of an attempt that holds nothing, it is of no use.
         owner: lock.holder.filter(|_| lock.held_on > 0),
         holder: Holder::of(lock.label.as_ref()),
@@ -216,6 +221,9 @@ fn print(status: &Status, mode: ModeArg, availability: Option<Availability>) {
         ("held", None) => {
             output::line(format_args!("{resource}: held on {on}, indefinitely: the keys have no TTL"))
         }
+        ("free", _) if !status.readers.is_empty() => {
+            output::line(format_args!("{resource}: held by readers only"))
+        }
         ("free", _) if *held_on > 0 => {
             output::line(format_args!(
                 "{resource}: free; one owner's key on {on}: an attempt in progress, or an interrupted one"
@@ -228,6 +236,7 @@ fn print(status: &Status, mode: ModeArg, availability: Option<Availability>) {
         let (holder, since) = status.holder.words(now);
         output::line(format_args!("holder: {holder}, since {since}"));
     }
+    readers::print(&status.readers);
     print_waiters(&status.waiters, now);
     if let Some((who, since)) = status.broken.as_ref().map(|broken| broken.words(now)) {
         output::line(format_args!("last broken by {who}, {since}"));

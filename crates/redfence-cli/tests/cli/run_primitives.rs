@@ -205,3 +205,29 @@ fn a_leader_ends_at_its_maximum_hold_and_contradictory_options_are_refused() {
         nodes.redfence(&[&["run", "r"], &options[..], &["--", "true"]].concat()).expect(2);
     }
 }
+
+#[test]
+fn a_reader_gets_a_barrier_between_the_tokens_of_writers() {
+    let nodes = Servers::start(3);
+    let print =
+        |side, variable| nodes.redfence(&["run", "r", side, "--", "printenv", variable]).expect(0).stdout;
+    let runs = [("--write", "REDFENCE_TOKEN"), ("--read", "REDFENCE_BARRIER"), ("--write", "REDFENCE_TOKEN")];
+    let [earlier, barrier, later] = runs.map(|(side, variable)| token(&print(side, variable), ""));
+    assert!(earlier < barrier && barrier < later, "{earlier}, {barrier}, {later}");
+    nodes
+        .redfence(&["run", "r", "--read", "--", BINARY, "run", "c", "--", "printenv", "REDFENCE_BARRIER"])
+        .expect(1);
+}
+
+#[test]
+fn status_list_and_break_show_readers() {
+    let jobs = Jobs::new();
+    let _reader = jobs.start("a", &["r", "--read", "--ttl=5m"]);
+    jobs.log(1);
+    let run = |args: &[&str]| jobs.nodes.redfence(args).expect(0);
+    wait_until(SOON, || run(&["status", "r"]).stdout.contains("r: held by readers only"));
+    assert!(run(&["break", "r", "--reason=test", "--yes"]).stdout.contains("r: still held by readers"));
+    let list = run(&["list", "--json"]).json();
+    let slot = list["locks"].as_array().unwrap().iter().find(|lock| lock["reader_of"] == "r").unwrap();
+    assert_eq!(jobs.status("r")["readers"][0], slot["resource"]);
+}
