@@ -156,11 +156,16 @@ impl Session {
     }
 
     async fn status(&self, Status { resource, lock_id }: &Status) -> Result<Value, Refusal> {
-        let seen = self.service.resource(&self.client, resource)?.inspect().await;
+        let lock = self.service.resource(&self.client, resource)?;
+        let seen = lock.inspect().await;
         let (seen, _) = seen.map_err(|error| Refusal::new("rejected", error.to_string()))?;
         self.verify_resource(resource).await;
+        let readers = self.service.readers(resource, &seen).await;
         let holder = seen.label.map(|label| label.text);
         let mut status = json!({ "resource": resource, "state": seen.state.to_string(), "holder": holder });
+        if !readers.is_empty() {
+            status["readers"] = readers.into();
+        }
         let held = self.held();
         status["yours"] = match (lock_id, held.is_own(&self.caller, resource)) {
             (Some(id), _) => held.get(id).is_some_and(|handle| handle.held.lease.resource() == resource),
@@ -211,6 +216,10 @@ impl Session {
             }
             NotAcquired::Stopping => {
                 Refusal::new("unavailable", "The server is shutting down. Try again later.").retry_after(5)
+            }
+            NotAcquired::Unpublished => {
+                Refusal::new("unavailable", "The lock service does not answer. Try again later.")
+                    .retry_after(5)
             }
             NotAcquired::Lock(AcquireError::Contended { .. }) => {
                 let seen = lock.inspect().await.ok().map(|(seen, _)| seen);

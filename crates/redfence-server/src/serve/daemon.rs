@@ -13,6 +13,7 @@ use super::capacity::Capacity;
 use super::claim::ClaimId;
 use super::lease::{ClientLease, Lookup};
 use super::observe::JoinTrace;
+use super::observers::Observers;
 use super::parked::Parked;
 use super::portable::Registry;
 use super::problem::Problem;
@@ -36,6 +37,7 @@ pub(super) struct Limits {
 pub(super) struct Daemon {
     pub(super) service: Arc<Service>,
     pub(super) portable: Arc<Registry>,
+    pub(super) observers: Observers,
     pub(super) parked: Parked,
     pub(super) limits: Limits,
     pub(super) capacity: Capacity,
@@ -56,13 +58,22 @@ pub(super) struct Daemon {
 impl Daemon {
     /// The lease of this number, if it is this client's and still held.
     pub(super) async fn lease(&self, id: &str, client: &Client) -> Result<ClientLease, Problem> {
-        Ok(self.find(id, client, Lookup::Verified).await?)
+        self.find(id, client, Lookup::Verified).await
     }
 
     /// What a store compares, if the client names the lease under which it works.
     pub(super) async fn fence(&self, client: &Client, headers: &HeaderMap) -> Result<Option<Fence>, Problem> {
+        Ok(self.named_lease(client, headers).await?.and_then(|lease| lease.fence()))
+    }
+
+    /// The lease of a lock, if the request names one.
+    pub(super) async fn named_lease(
+        &self,
+        client: &Client,
+        headers: &HeaderMap,
+    ) -> Result<Option<ClientLease>, Problem> {
         let Some(id) = Leases::named(headers)?.lock else { return Ok(None) };
-        Ok(self.lease(id, client).await?.fence())
+        self.lease(id, client).await.map(Some)
     }
 
     /// The memory that checks a claim, if the client names one.

@@ -9,10 +9,12 @@ use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome};
 use super::daemon::Daemon;
 use super::lease_id::LeaseId;
 use super::portable::{Found, Portable, clipped};
+use super::problem::Problem;
+use super::publication;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
-use crate::service::leases::{Held, Terms};
-use crate::service::locks::{NotAcquired, Resource};
+use crate::service::leases::{Held, Origin, Terms};
+use crate::service::locks::{Kind, NotAcquired, Resource};
 
 #[derive(Clone)]
 pub(crate) enum ClientLease {
@@ -44,7 +46,12 @@ impl Daemon {
         }
         let first = Terms { ttl: clipped(terms.ttl, terms.max_hold), ..terms.clone() };
         let mut leases = Vec::new();
-        for granted in resource.acquire_portable(&first, wait).await? {
+        // On Redis nodes, every renewal restores a leader's value.
+        let acquired = match resource.kind == Kind::Leader && self.locks.backend_name() != "redlock" {
+            true => Box::pin(publication::campaign(resource, &first, wait)).await?,
+            false => resource.acquire_portable(&first, wait).await?,
+        };
+        for granted in acquired {
             if granted.0.token().is_none() {
                 granted.0.release().await;
             }
@@ -59,13 +66,19 @@ impl Daemon {
         id: &str,
         client: &Client,
         lookup: Lookup,
-    ) -> Result<ClientLease, ExtendError> {
+    ) -> Result<ClientLease, Problem> {
         let allowed = |resource: &str| client.may(Right::Lock, resource).is_ok();
         if let Some(held) = self.leases.find(id, client).filter(|held| allowed(held.lease.resource())) {
             return match held.lost_reason() {
                 None => Ok(ClientLease::Local(Arc::clone(&self.service), held)),
-                Some(reason) => Err(ExtendError::Lost(reason)),
+                Some(reason) => Err(ExtendError::Lost(reason).into()),
             };
+        }
+        match self.leases.origin(id) {
+            Some(Origin::OtherServer) => return Err(Problem::other_server()),
+            // A server that stops forgets its leases without ending them.
+            Some(Origin::ThisServer) if self.stop.is_cancelled() => return Err(Problem::stopping()),
+            _ => {}
         }
         let id = LeaseId::parse(id).filter(|id| allowed(&id.claims.resource));
         let id = id.ok_or(ExtendError::Lost(LostReason::Released))?;
@@ -118,6 +131,14 @@ impl ClientLease {
         match self {
             Self::Portable(portable) => Some(portable.fence()),
             Self::Local(service, held) => service.fence_of(held),
+        }
+    }
+
+    /// For a reader, the fence that rejects earlier writers.
+    pub(super) fn barrier(&self) -> Option<&Fence> {
+        match self {
+            Self::Portable(_) => None,
+            Self::Local(_, held) => held.barrier.as_ref(),
         }
     }
 

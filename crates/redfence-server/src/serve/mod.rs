@@ -14,13 +14,16 @@ mod claim;
 mod connections;
 mod daemon;
 mod error;
+mod leader_values;
 mod lease;
 mod lease_id;
 mod listen;
 mod observe;
+mod observers;
 mod parked;
 mod portable;
 mod problem;
+mod publication;
 mod reload;
 mod tls;
 mod tokens;
@@ -170,6 +173,7 @@ impl Server {
         let connections = Connections::new(max_connections, Arc::clone(&service.clock));
         let daemon = Arc::new(Daemon {
             portable: portable::Registry::new(Arc::clone(&service)),
+            observers: observers::Observers::default(),
             parked: parked::Parked::default(),
             service: Arc::clone(&service),
             capacity: Capacity::new(max_connections, options.max_buffered),

@@ -20,6 +20,8 @@ const MANUAL: &str = "https://github.com/redfence/redfence/blob/main/docs/serve.
 
 pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 
+const OTHER_SERVER: &str = "other_server";
+
 /// A call that failed.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Problem {
@@ -50,7 +52,8 @@ pub(crate) struct ProblemDocument {
     /// `fenced`: the largest fencing token that the store has seen for this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) seen: Option<u64>,
-    /// `lost`: why the lock or the claim is lost. `fenced`: `tokens_behind` if the lease is still held.
+    /// `lost`: why the lock or the claim is lost. `fenced`: `tokens_behind` or `read_lease` if the lease is
+    /// still held. `unavailable`: `other_server` if only another server knows the lease.
     /// `conflict`: `reserved` if a lock holder is updating the value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
@@ -120,6 +123,22 @@ impl Problem {
         let detail = "this lease has ended: stop the work that it protects";
         let reason = reason.to_string().replace(' ', "_");
         Self::new(StatusCode::GONE, "lost", detail).with(|document| document.reason = Some(reason))
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.status == StatusCode::GONE
+    }
+
+    /// The lease may still be held. The code is one that all released clients retry.
+    pub(super) fn other_server() -> Self {
+        let detail = "only the server that granted this lease knows it; its deadline is unchanged. Send the request \
+                      to that server. If that server has stopped or restarted, the lease ends at its deadline";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
+            .with(|document| document.reason = Some(OTHER_SERVER.to_owned()))
+    }
+
+    pub(super) fn is_other_server(&self) -> bool {
+        self.document.reason.as_deref() == Some(OTHER_SERVER)
     }
 
     pub(super) fn too_large(detail: impl Display) -> Self {

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use redfence::proto::rwlock::parse_reader;
+use redfence::proto::semaphore::{parse_permit, queue_name};
 use serde::Deserialize;
 
 /// What a client may do with the names that begin with its prefix.
@@ -66,6 +68,19 @@ impl Client {
         match name.starts_with(prefix) {
             true => Ok(()),
             false => Err(Forbidden(format!("{} may only use names that begin with {prefix:?}", self.name))),
+        }
+    }
+
+    /// Like [`may`](Self::may). A lock that is part of a read-write lock or a semaphore can block it, and so also
+    /// needs the right for that name.
+    pub(crate) fn may_use_lock(&self, right: Right, name: &str) -> Result<(), Forbidden> {
+        self.may(right, name)?;
+        let whole = parse_reader(name).or(parse_permit(name)).map(|(whole, _)| whole);
+        match whole.or_else(|| name.strip_suffix(&queue_name(""))) {
+            None | Some("") => Ok(()),
+            Some(whole) => self
+                .may(right, whole)
+                .map_err(|why| Forbidden(format!("the lock {name:?} is part of {whole:?}, and {why}"))),
         }
     }
 

@@ -11,11 +11,22 @@ use std::time::Duration;
 
 use redfence::lock::clock::Clock;
 use redfence::lock::error::ExtendError;
+use redfence::memory::{Fence, new_operation};
 use redfence::{Lease, LockGuard, LostReason, ReleaseOutcome, Timestamp};
 use tokio::sync::{OwnedSemaphorePermit, RwLock};
 use tokio_util::sync::CancellationToken;
 
 use super::client::Client;
+
+/// An id has the form `local-SERVER-SECRET`. Load balancers route by its second field.
+const ID_PREFIX: &str = "local-";
+
+/// Which process granted a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Origin {
+    ThisServer,
+    OtherServer,
+}
 
 /// Who extends a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -41,6 +52,8 @@ pub(crate) struct Held {
     pub(crate) id: String,
     client: Client,
     pub(crate) lease: Lease,
+    /// For a reader, the fence that rejects earlier writers.
+    pub(crate) barrier: Option<Fence>,
     pub(crate) terms: Terms,
     /// The end of the longest hold.
     until: Timestamp,
@@ -67,6 +80,8 @@ impl Held {
 
 /// All of them, by the number that their clients know.
 pub(crate) struct Leases {
+    /// A random name for this process.
+    pub(crate) server: String,
     clock: Arc<dyn Clock>,
     held: Mutex<HashMap<String, Arc<Held>>>,
     /// Cancelled when the server shuts down.
@@ -75,7 +90,7 @@ pub(crate) struct Leases {
 
 impl Leases {
     pub(crate) fn new(clock: Arc<dyn Clock>, stop: CancellationToken) -> Self {
-        Self { clock, held: Mutex::default(), stop }
+        Self { server: random_name(), clock, held: Mutex::default(), stop }
     }
 
     fn held(&self) -> MutexGuard<'_, HashMap<String, Arc<Held>>> {
@@ -87,12 +102,14 @@ impl Leases {
     pub(super) fn keep(
         self: &Arc<Self>,
         guard: LockGuard,
+        barrier: Option<Fence>,
         client: Client,
         terms: Terms,
         place: OwnedSemaphorePermit,
     ) -> Arc<Held> {
         let held = Arc::new(Held {
-            id: format!("{:032x}", redfence::memory::new_operation().0),
+            id: format!("{ID_PREFIX}{}-{}", self.server, random_name()),
+            barrier,
             lease: guard.lease().clone(),
             until: self.clock.now() + terms.max_hold.saturating_sub(guard.age()),
             overdue: AtomicBool::new(false),
@@ -131,6 +148,17 @@ impl Leases {
     /// The lease of this number, if it is this client's and has not ended.
     pub(crate) fn find(&self, id: &str, client: &Client) -> Option<Arc<Held>> {
         self.held().get(id).filter(|held| held.client.name == client.name).cloned()
+    }
+
+    /// `None` unless this is the id of a lease that depends on one process.
+    pub(crate) fn origin(&self, id: &str) -> Option<Origin> {
+        match id.strip_prefix(ID_PREFIX).and_then(|rest| rest.split_once('-')) {
+            Some((server, _)) if server == self.server => Some(Origin::ThisServer),
+            Some(_) => Some(Origin::OtherServer),
+            // The ids of release 0.4.0 consist of the secret alone.
+            None => (id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+                .then_some(Origin::OtherServer),
+        }
     }
 
     /// Who holds this resource, if it is one of this server's clients.
@@ -199,4 +227,8 @@ impl Leases {
             }
         }
     }
+}
+
+fn random_name() -> String {
+    format!("{:032x}", new_operation().0)
 }

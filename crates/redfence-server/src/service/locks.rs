@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use redfence::lock::error::{AcquireError, ConfigError, ExtendError};
 use redfence::lock::report::{NodeError, NodeReport};
-use redfence::lock::{Inspection, LockGuard, LockRequest, Overview, PortableLease};
+use redfence::lock::{Inspection, LockGuard, LockRequest, LockState, Overview, PortableLease};
 use redfence::proto::Ttl;
+use redfence::proto::rwlock::parse_reader;
+use redfence::proto::semaphore::parse_permit;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Service;
@@ -75,6 +77,8 @@ pub(crate) enum NotAcquired {
     Stopping,
     /// The description of the holder exceeds [`MAX_NOTE_BYTES`].
     LongNote,
+    /// A leader's value could not be stored.
+    Unpublished,
     Lock(AcquireError),
 }
 
@@ -87,8 +91,18 @@ impl Service {
         client: &'a Client,
         name: &'a str,
     ) -> Result<Resource<'a>, Forbidden> {
-        client.may(Right::Lock, name)?;
+        client.may_use_lock(Right::Lock, name)?;
         Ok(Resource { service: self, client, name, kind: Kind::Lock })
+    }
+
+    /// The locks of the readers of `name`, whose own state is `seen`. The caller checks the client's rights.
+    pub(crate) async fn readers(&self, name: &str, seen: &Overview) -> Vec<String> {
+        // Clients inspect slots and permits in bulk.
+        if seen.state == LockState::Unknown || parse_reader(name).or(parse_permit(name)).is_some() {
+            return Vec::new();
+        }
+        // A name that is too long for a read-write lock has no readers.
+        Box::pin(self.locks.readers(name)).await.map(|readers| readers.locks().to_vec()).unwrap_or_default()
     }
 
     /// Several locks, if the client may acquire each of them.
@@ -97,7 +111,7 @@ impl Service {
         client: &'a Client,
         names: &'a BTreeSet<String>,
     ) -> Result<Resource<'a>, Forbidden> {
-        names.iter().try_for_each(|name| client.may(Right::Lock, name))?;
+        names.iter().try_for_each(|name| client.may_use_lock(Right::Lock, name))?;
         let name = names.first().map_or("", String::as_str);
         Ok(Resource { service: self, client, name, kind: Kind::All(names.clone()) })
     }
@@ -108,10 +122,13 @@ impl Resource<'_> {
     pub(crate) async fn acquire(&self, terms: Terms, wait: Duration) -> Result<Arc<Held>, NotAcquired> {
         let mut place = self.places(&terms.holder)?;
         let locks = &self.service.locks;
+        let mut barrier = None;
         let guard = match self.kind {
             Kind::Read => {
                 let request = on_terms!(locks.read(self.name), terms, wait);
-                self.unless_stopping(Box::pin(request.acquire())).await?.into_inner()
+                let reader = self.unless_stopping(Box::pin(request.acquire())).await?;
+                barrier = reader.barrier().cloned();
+                reader.into_inner()
             }
             Kind::Write => {
                 let request = on_terms!(locks.write(self.name), terms, wait);
@@ -121,7 +138,7 @@ impl Resource<'_> {
         };
         let terms = self.granted(terms, &guard).await;
         let place = place.pop().ok_or(NotAcquired::Full)?;
-        Ok(self.service.leases.keep(guard, self.client.clone(), terms, place))
+        Ok(self.service.leases.keep(guard, barrier, self.client.clone(), terms, place))
     }
 
     /// Like [`acquire`](Self::acquire), with one lease for each lock.
@@ -138,7 +155,7 @@ impl Resource<'_> {
             terms = self.granted(terms, guard).await;
         }
         let keep =
-            |(guard, place)| self.service.leases.keep(guard, self.client.clone(), terms.clone(), place);
+            |(guard, place)| self.service.leases.keep(guard, None, self.client.clone(), terms.clone(), place);
         Ok(guards.into_iter().zip(places).map(keep).collect())
     }
 

@@ -46,6 +46,10 @@ pub(super) async fn acquire(
             let detail = "this server has reached its limit of leases (--max-leases); try again later";
             Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too_many_leases", detail))
         }
+        Err(NotAcquired::Unpublished) => {
+            let detail = "the leader's value could not be stored, so no term was granted; try again";
+            Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", detail))
+        }
         Err(NotAcquired::Stopping) => Err(Problem::stopping()),
         Err(NotAcquired::Lock(error)) => match waiter {
             Some(Err(no_room)) if error.is_retryable() => Err(no_room),

@@ -75,7 +75,8 @@ pub(super) async fn read(
         None => election.leader().await,
         Some(newest) => {
             let _waiter = daemon.capacity.waiter()?;
-            let watch = election.watch().not_before(FencingToken::from_wire(newest));
+            let shared = daemon.observers.join(&daemon.locks, &name);
+            let watch = LeaderWatch::clone(&shared).not_before(FencingToken::from_wire(newest));
             let changed = daemon.stop.run_until_cancelled(changed(&daemon, watch, seen.known, wait));
             changed.await.ok_or_else(Problem::stopping)?
         }
@@ -84,6 +85,9 @@ pub(super) async fn read(
         Ok(leader) => leader,
         Err(error) => return Err(not_acquired(&daemon, &resource, error).await),
     };
+    if let Some(leader) = &leader {
+        daemon.portable.values.remember(&name, leader);
+    }
     let leader = leader.map(|leader| Leader {
         token: leader.token.get(),
         since_unix_ms: leader.since.duration_since(UNIX_EPOCH).ok().map(millis),

@@ -170,8 +170,8 @@ pub(super) struct Heartbeat {
 /// The result of a release.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Released {
-    /// `released`; `not_held` if the lease had already ended; or `unknown` if too few nodes responded.
-    /// After `unknown`, repeat the request or let the lock expire.
+    /// `released`; `not_held` if the lease had already ended; or `unknown` if too few nodes responded, or
+    /// if only another server knows the lease. After `unknown`, repeat the request or let the lock expire.
     outcome: &'static str,
 }
 
@@ -228,7 +228,7 @@ fn kind(asked: &NewLease) -> Result<Kind, Problem> {
     params(("lease_id" = String, Path, description = "From `POST /v1/leases`, or from a claim")), responses(
     (status = 200, description = "The lock is held until the new deadline", body = Deadline),
     (status = 410, description = "`lost`: the lease has ended; stop work", body = ProblemDocument, content_type = "application/problem+json"),
-    (status = 503, description = "`no_quorum`: the deadline is unchanged. If this server knows the lease, `ms_left` is its remaining validity. For a claim, `unavailable` or `unknown`", body = ProblemDocument, content_type = "application/problem+json"),
+    (status = 503, description = "`no_quorum`: the deadline is unchanged. If this server knows the lease, `ms_left` is its remaining validity. `unavailable`: only another server knows the lease. For a claim, `unavailable` or `unknown`", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn heartbeat(
     State(daemon): Shared,
@@ -286,7 +286,7 @@ pub(super) async fn release(State(daemon): Shared, client: Client, Path(id): Pat
                 daemon.reservations.release(lease.fence()).await;
                 outcome
             }
-            Err(ExtendError::Lost(_)) => ReleaseOutcome::NotHeld,
+            Err(problem) if problem.is_lost() => ReleaseOutcome::NotHeld,
             Err(_) => ReleaseOutcome::Unknown,
         }
     };

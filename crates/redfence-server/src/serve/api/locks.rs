@@ -8,6 +8,7 @@ use axum::extract::{Path, Query, State};
 use redfence::FencingToken;
 use redfence::lock::report::{NodeError, NodeReport};
 use redfence::lock::{Inspection, Overview};
+use redfence::proto::rwlock::parse_reader;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -37,7 +38,7 @@ pub(super) struct Locks {
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Lock {
     resource: String,
-    /// `held`, `free`, `not a lock` or `unknown`.
+    /// `held`, `free`, `not a lock` or `unknown`. Readers do not count; see `readers`.
     state: String,
     /// The holder's label, if it set one.
     holder: Option<String>,
@@ -47,6 +48,12 @@ pub(super) struct Lock {
     ms_left: Option<u64>,
     /// Number of nodes that have the holder's key.
     held_on: usize,
+    /// The lock of each current reader. Omitted if there are none, and in lists.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    readers: Vec<String>,
+    /// For the lock of a reader, the name of the read-write lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reader_of: Option<String>,
     /// The state on each node. Omitted in lists.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     nodes: Vec<NodeKnows>,
@@ -95,6 +102,8 @@ impl Lock {
             since_unix_ms: since.map(millis),
             ms_left: seen.remaining.map(millis),
             held_on: seen.held_on,
+            readers: Vec::new(),
+            reader_of: parse_reader(resource).map(|(lock, _)| lock.to_owned()),
             waiters: (!nodes.is_empty()).then(|| seen.waiters.iter().map(Waiter::from).collect()),
             nodes,
         }
@@ -131,7 +140,7 @@ pub(super) async fn list(
     Ok(Json(Locks { locks, silent_nodes: listing.failed.len() }))
 }
 
-/// Returns a lock's holder, its waiters and its state on each node.
+/// Returns a lock's holder, its readers, its waiters and its state on each node.
 #[utoipa::path(get, path = "/v1/locks/{resource}", tag = "locks", operation_id = "read_lock",
     params(("resource" = String, Path, description = "Name of the lock")),
     responses((status = 200, description = "The lock", body = Lock)))]
@@ -141,7 +150,8 @@ pub(super) async fn look(
     Path(resource): Path<String>,
 ) -> Result<Json<Lock>, Problem> {
     let (overview, nodes) = daemon.resource(&client, &resource)?.inspect().await.map_err(Problem::invalid)?;
-    Ok(Json(Lock::of(&resource, &overview, nodes.into_iter().map(NodeKnows::from).collect())))
+    let lock = Lock::of(&resource, &overview, nodes.into_iter().map(NodeKnows::from).collect());
+    Ok(Json(Lock { readers: daemon.readers(&resource, &overview).await, ..lock }))
 }
 
 /// The reason for breaking a lock.
@@ -162,6 +172,9 @@ pub(super) struct Broken {
     /// was not held or no token could be issued, usually because another client has already acquired the
     /// lock.
     token: Option<u64>,
+    /// The lock of each current reader. They were not broken. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    readers: Vec<String>,
 }
 
 /// Frees a lock whose holder is stuck. Requires the `admin` right.
@@ -178,7 +191,7 @@ pub(super) async fn break_lock(
     Path(resource): Path<String>,
     Json(Reason { reason }): Json<Reason>,
 ) -> Result<Json<Broken>, Problem> {
-    client.may(Right::Admin, &resource)?;
+    client.may_use_lock(Right::Admin, &resource)?;
     if reason.trim().is_empty() {
         return Err(Problem::invalid("reason: must not be empty; it is recorded for later diagnosis"));
     }
@@ -188,6 +201,7 @@ pub(super) async fn break_lock(
     let reason = format!("{}: {reason}", client.name);
     let broken = daemon.locks.break_lock(&resource, &reason).await.map_err(Problem::invalid)?;
     Ok(Json(Broken {
+        readers: daemon.readers(&resource, &broken.former).await,
         broken: broken.token.is_some() || broken.next.is_some(),
         holder: broken.former.label.map(|label| label.text),
         token: broken.token.map(FencingToken::get),

@@ -15,7 +15,7 @@ use utoipa::ToSchema;
 
 use super::super::blob::Blob;
 use super::super::daemon::{Daemon, LEASE, Leases};
-use super::super::lease::Lookup;
+use super::super::lease::{ClientLease, Lookup};
 use super::super::problem::{Problem, ProblemDocument};
 use super::conditions::{self, etag, single};
 use super::{Shared, millis};
@@ -41,6 +41,9 @@ const LEASE_POLL: Duration = Duration::from_secs(1);
 /// The `reason` of `lost` for a claim that is no longer the latest of its task.
 pub(super) const STALE: &str = "stale";
 
+const UNPROTECTED: &str = "another holder has written this key since this reader read it: a read lease does not \
+                           protect writes. Release it, then read and write the key under the write lock";
+
 /// The result of a successful write.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Stored {
@@ -52,6 +55,7 @@ pub(super) struct Stored {
 ///
 /// With `Redfence-Lease`, the store records the lease's fencing token and rejects smaller tokens from then
 /// on. Send the header with the first read under a lease: fencing only the writes can lose updates.
+/// After a read under a read lease, the store rejects the late writes of earlier writers to this key.
 #[utoipa::path(get, path = "/v1/memory/{key}", tag = "memory", operation_id = "read_memory",
     params(
         ("key" = String, Path, description = "Name of the value"),
@@ -144,11 +148,17 @@ pub(super) async fn fetch(
     let reader = daemon.reader(client, key)?;
     let claimed = daemon.claimed(client, headers)?;
     conditions::refuse_dates(headers)?;
-    let fence = daemon.fence(client, headers).await?;
+    let reader = reader.under(claimed.as_ref());
+    let lease = daemon.named_lease(client, headers).await?;
+    if let Some(barrier) = lease.as_ref().and_then(ClientLease::barrier) {
+        // If this read is fenced, a later token has already had the same effect.
+        let _ = reader.read(Fetch::default().under(barrier)).await.map_err(|error| failed(&error))?;
+    }
+    let fence = lease.and_then(|lease| lease.fence());
     let mut options = Fetch::default();
     (options.fence, options.embeddings) = (fence.as_ref(), embeddings);
     let read = match single(headers, RESERVE)? {
-        None | Some(b"false") => reader.under(claimed.as_ref()).read(options).await,
+        None | Some(b"false") => reader.read(options).await,
         Some(b"true") if headers.contains_key(LEASE) => {
             let lost = Box::pin(lease_lost(Arc::clone(daemon), client.clone(), headers.clone()));
             daemon.writer(client, key)?.under(claimed.as_ref()).reserve(options, lost).await
@@ -170,7 +180,7 @@ async fn lease_lost(daemon: Arc<Daemon>, client: Client, headers: HeaderMap) {
     loop {
         daemon.clock.sleep(LEASE_POLL).await;
         let fence = daemon.fence(&client, &headers).await;
-        if fence.is_err_and(|why| why.into_response().status() == StatusCode::GONE) {
+        if fence.is_err_and(|why| why.is_lost()) {
             return;
         }
     }
@@ -196,7 +206,7 @@ pub(super) async fn change(
     let name = idempotency_key(headers)?.map_or_else(|| new_name().into_bytes(), <[u8]>::to_vec);
     let mut write = Write::new(&name, single(headers, LEASE)?, conditions::of_write(headers)?, content);
     write.wait = requested_wait(headers)?;
-    let answered = match daemon.fence(client, headers).await.map_err(Problem::into_response) {
+    let answered = match daemon.fence(client, headers).await {
         Ok(fence) => match writer.write(&write, fence.as_ref()).await {
             Ok(Outcome::Fenced { seen }) => {
                 Ok(Box::pin(diagnosed(daemon, client, headers, seen)).await.into_response())
@@ -204,10 +214,17 @@ pub(super) async fn change(
             outcome => outcome.map(answer),
         },
         // An earlier send may have been applied while the lease was held, or may still be in flight.
-        Err(lost) if lost.status() == StatusCode::GONE && headers.contains_key(IDEMPOTENCY_KEY) => {
-            writer.cancel(&write).await.map(|earlier| earlier.map_or(lost, answer))
+        Err(lost) if lost.is_lost() && headers.contains_key(IDEMPOTENCY_KEY) => {
+            writer.cancel(&write).await.map(|earlier| earlier.map_or_else(|| lost.into_response(), answer))
         }
-        Err(refusal) => return Ok(refusal),
+        // The lease may still be held, so an earlier send is only looked up, and not cancelled.
+        Err(refusal) if refusal.is_other_server() && headers.contains_key(IDEMPOTENCY_KEY) => {
+            match writer.recall(&write).await {
+                Ok(Some(earlier)) => Ok(answer(earlier)),
+                _ => return Err(refusal),
+            }
+        }
+        Err(refusal) => return Err(refusal),
     };
     let mut response = answered.or_else(|error| match error {
         // This refusal holds for every send of the request.
@@ -260,12 +277,17 @@ fn fenced(seen: FencingToken) -> Problem {
 async fn diagnosed(daemon: &Daemon, client: &Client, headers: &HeaderMap, seen: FencingToken) -> Problem {
     let behind = async {
         let lease = daemon.find(Leases::named(headers).ok()?.lock?, client, Lookup::Unverified).await.ok()?;
-        daemon.tokens_behind(&lease.fence()?, lease.owner(), seen).await
+        let fence = lease.fence()?;
+        let behind = daemon.tokens_behind(&fence, lease.owner(), seen).await?;
+        // The store reports the next token if the holder of another lock has written since this lease's read.
+        Some(match lease.barrier().is_some() && seen.get() == fence.token.get().saturating_add(1) {
+            true => ("read_lease", UNPROTECTED.to_owned()),
+            false => ("tokens_behind", behind.to_string()),
+        })
     };
-    let Some(cause) = behind.await else { return fenced(seen) };
-    Problem::new(StatusCode::CONFLICT, "fenced", cause).with(|document| {
-        (document.seen, document.reason) = (Some(seen.get()), Some("tokens_behind".to_owned()))
-    })
+    let Some((reason, cause)) = behind.await else { return fenced(seen) };
+    Problem::new(StatusCode::CONFLICT, "fenced", cause)
+        .with(|document| (document.seen, document.reason) = (Some(seen.get()), Some(reason.to_owned())))
 }
 
 /// What a store could not do.

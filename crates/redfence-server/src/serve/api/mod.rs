@@ -25,7 +25,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::get;
@@ -138,8 +138,18 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
         .layer(from_fn(in_time))
         .layer(from_fn(described))
         .layer(from_fn(close_if_unread))
+        .layer(from_fn_with_state(state(), identify))
         .layer(from_fn_with_state(state(), observe))
         .with_state(state())
+}
+
+/// Tells a load balancer which leases to route to this server.
+async fn identify(State(daemon): Shared, request: Request, next: Next) -> Response {
+    let mut response = next.run(request).await;
+    if let Ok(server) = HeaderValue::from_str(&daemon.leases.server) {
+        response.headers_mut().insert("redfence-server", server);
+    }
+    response
 }
 
 /// Enforces [`REQUEST_TIMEOUT`].

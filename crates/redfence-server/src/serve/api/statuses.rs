@@ -10,6 +10,7 @@ pub(super) fn add_common(document: &mut OpenApi) {
         let api = path.starts_with("/v1/");
         let store =
             api && !["/v1/leases", "/v1/locks", "/v1/leaders"].iter().any(|start| path.starts_with(start));
+        let continues = path.contains("{lease_id}/");
         let sheddable = api && (!path.contains("{lease_id}") || path.ends_with("/events"));
         for operation in
             [&mut item.get, &mut item.put, &mut item.post, &mut item.delete].into_iter().flatten()
@@ -29,6 +30,7 @@ pub(super) fn add_common(document: &mut OpenApi) {
                 (store, 502, "store", "the store refused permanently"),
                 (store, 503, "unavailable", "the store is unreachable"),
                 (store, 503, "unknown", "the store did not answer"),
+                (continues, 503, "unavailable", "only another server knows the lease"),
                 (fenced, 503, "no_quorum", "the lease could not be verified"),
                 (sheddable, 503, "overloaded", "nothing was changed; retry later"),
             ] {
