@@ -122,11 +122,28 @@ async def increment(client: Client, ttl: int, meanwhile: Callable[[], Awaitable[
         await asyncio.sleep(0.05)
 
 
+async def check_routing(client: Client, ttl: int) -> None:
+    """Every request under a lease that only one server knows must reach that server, without a retry."""
+    # The id of a claim that does not exist. The server looks at the lock's lease first.
+    claim = "claim.AAAABwAAAAAAAOpgYS9iAGMvZA"
+    for mode in ("read", "write"):
+        asked = {"resource": "catalog", "mode": mode, "ttl_ms": ttl * 1000, "wait_ms": 60_000}
+        lease = (await client.expect(201, "POST /v1/leases", asked, redfence_waiter=mode))["lease_id"]
+        requests = [client.request(f"POST /v1/leases/{lease}/heartbeat")]
+        for leases in (lease, f"{lease}, {claim}", f"{claim}, {lease}"):
+            requests.append(client.request("GET /v1/memory/catalog", redfence_lease=leases))
+        for request in requests * 3:
+            _, answer = await client.once(request)
+            assert json.loads(answer).get("reason") in (None, "stale"), (request, answer)
+        assert (await client.expect(200, f"DELETE /v1/leases/{lease}"))["outcome"] == "released"
+
+
 async def drill(rig: Rig) -> None:
     leases, rounds, ttl = (12, 10, 120) if rig.small else (1000, 1000, 15)
     fleet = Fleet(rig)
     await fleet.start()
     client, holders = fleet.client, Holders(fleet.holder, ttl)
+    await check_routing(client, ttl)
     await holders.acquire(leases)
     await client.expect(200, "PUT /v1/memory/counter", 0)
     faults: list[Callable[[], Awaitable[None]]] = [
