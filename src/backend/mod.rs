@@ -307,6 +307,11 @@ impl Backend {
             queue => queue.survey_permits(semaphore, size).await)
     }
 
+    pub(crate) async fn possibly_held(&self, locks: Vec<String>) -> Vec<String> {
+        let Some(redlock) = self.as_redlock() else { return locks };
+        redlock.cluster.possibly_held(locks).await
+    }
+
     /// The locks that each node knows of.
     pub(crate) fn list(&self) -> BoxFuture<'_, Report<Listed>> {
         Box::pin(

@@ -29,6 +29,11 @@ impl DistributedLock {
         !self.inner.backend.queues_attempts()
     }
 
+    /// Leaves out free locks, where that is cheaper than inspecting each.
+    pub(crate) async fn possibly_held(&self, locks: Vec<String>) -> Vec<String> {
+        self.inner.backend.possibly_held(locks).await
+    }
+
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.inner, &other.inner)
     }

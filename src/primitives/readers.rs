@@ -20,12 +20,13 @@ impl DistributedLock {
     /// If the name is invalid.
     pub async fn readers(&self, name: &str) -> Result<Readers, ConfigError> {
         check_name(self, name)?;
-        let held = |index| async move {
-            let lock = reader_name(name, index);
+        let slots = (0..MAX_READERS).map(|index| reader_name(name, index)).collect();
+        let slots = self.possibly_held(slots).await;
+        let held = |lock: String| async move {
             let state = Overview::of(&self.inspect(&lock).await?, self.quorum()).state;
             Ok::<_, ConfigError>((state == LockState::Held).then_some(lock))
         };
-        Ok(Readers(try_join_all((0..MAX_READERS).map(held)).await?.into_iter().flatten().collect()))
+        Ok(Readers(try_join_all(slots.into_iter().map(held)).await?.into_iter().flatten().collect()))
     }
 }
 

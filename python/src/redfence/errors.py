@@ -70,7 +70,8 @@ class LeaseLost(RedfenceError):
 class Fenced(LeaseLost):
     """A later holder was here before this write or read: the lock had been lost without notice.
 
-    `reason` is `tokens_behind` if the lock service was rebuilt; see `redfence memory reset-tokens`.
+    `reason` is `tokens_behind` if the lock service was rebuilt; see `redfence memory reset-tokens`. It is
+    `read_lease` if another holder wrote the key after this reader had read it.
     """
 
 

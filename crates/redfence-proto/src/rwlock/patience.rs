@@ -58,11 +58,15 @@ mod tests {
 
     #[test]
     fn a_reader_queues_only_while_other_readers_pass_the_gate() {
-        let (mut patience, reader) = (Patience::default(), |bits| GateHolder::Owner(mark_reader(Owner::from_bits(bits))));
+        let (mut patience, reader) =
+            (Patience::default(), |bits| GateHolder::Owner(mark_reader(Owner::from_bits(bits))));
         assert!((1..100).all(|bits| patience.continues(reader(bits)) && !patience.is_stalled()));
         for holder in [reader(0), GateHolder::Nobody] {
             assert_eq!((0..100).find(|_| !patience.continues(holder)), Some(MAX_UNCHANGED));
         }
-        assert!(!patience.continues(GateHolder::Owner(Owner::from_bits(1))) && !patience.continues(GateHolder::Unknown));
+        assert!(
+            !patience.continues(GateHolder::Owner(Owner::from_bits(1)))
+                && !patience.continues(GateHolder::Unknown)
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Reads all locks of a semaphore in one round trip.
+//! Reads all locks of a semaphore, or of a lock's readers, in one round trip.
 
 use futures_util::stream::StreamExt;
 use redis::Value;
@@ -29,6 +29,19 @@ impl Cluster {
             survey.note(sightings);
         }
         survey
+    }
+
+    /// Leaves out the locks that have no key on the first quorum of nodes to answer, and so cannot have one on another.
+    pub(crate) async fn possibly_held(&self, locks: Vec<String>) -> Vec<String> {
+        let mut answers = self.get(self.quorum.all(), locks.iter().map(|lock| self.keys(lock).lock));
+        let mut seen = Vec::new();
+        while !self.quorum.is_reached_by(seen.len())
+            && let Some((_, answer)) = answers.next().await
+        {
+            seen.extend(answer);
+        }
+        let has_key = |index| seen.iter().any(|values| values.get(index) != Some(&Value::Nil));
+        locks.into_iter().enumerate().filter(|(index, _)| has_key(*index)).map(|(_, lock)| lock).collect()
     }
 }
 
