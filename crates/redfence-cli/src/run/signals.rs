@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
-use rustix::process::{Signal, kill_current_process_group};
+use rustix::process::{Signal, WaitOptions, kill_current_process_group, wait};
 use tokio::signal::unix::{self, SignalKind};
 
 use super::terminal::{Terminal, suspend};
@@ -83,6 +83,8 @@ impl Signals {
     /// Waits for a signal that ends this process, while there is no command to pass it on to.
     pub(super) async fn stop(&mut self) -> Signal {
         loop {
+            // As process 1 of a container, it inherits the orphans of health checks.
+            while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
             match self.next().await {
                 signal if ends(signal) => return signal,
                 Signal::TSTP => suspend(),

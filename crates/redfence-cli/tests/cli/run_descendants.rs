@@ -126,6 +126,22 @@ fn a_child_from_before_exec_is_not_part_of_the_job() {
 }
 
 #[test]
+fn a_waiting_run_collects_the_children_that_it_has_inherited() {
+    let nodes = Servers::start(3);
+    let _holder = Job::start(&nodes, &[], "echo ready; exec sleep 600");
+    let mut command = crate::program("sh", &[]);
+    command.args(["-c", r#"sleep 600 & echo $!; exec "$0" run r -- true"#, env!("CARGO_BIN_EXE_redfence")]);
+    command.env("REDFENCE_NODES", nodes.urls());
+    let mut standby = Job::spawn(command);
+    let child = standby.line();
+    wait_until(SOON, || nodes.redfence(&["status", "r", "--json"]).json()["waiters"].get(0).is_some());
+    kill_process(pid(&child), Signal::KILL).unwrap();
+    wait_until(SOON, || !std::path::Path::new("/proc").join(&child).exists());
+    standby.signal(Signal::TERM);
+    assert_eq!(standby.ends(), Some(143));
+}
+
+#[test]
 fn background_work_is_stopped_with_a_warning() {
     let nodes = Servers::start(3);
     let script = "timeout 60 sh -c 'sleep 20; echo alive' & exit 3";
