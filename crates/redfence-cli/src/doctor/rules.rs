@@ -163,7 +163,7 @@ fn refused(what: String) -> Finding {
 fn usable(node: &Facts, _: &Wanted) -> Option<Finding> {
     let error = node.seen.as_ref().err()?;
     if *error == NodeError::Replaced {
-        let why = "this list of nodes is out of date, so this client tolerates fewer failures (R22)";
+        let why = "this list of nodes is out of date or has led to a wrong server, so this client tolerates fewer failures (R22)";
         return Some(finding(Severity::Problem, "replaced", error.to_string(), why, remedy::CURRENT_LIST));
     }
     let why = "it does not vote, so fewer further failures are tolerated";

@@ -252,7 +252,7 @@ fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failu
         JoinOutcome::Replaced { at } => (
             Exit::Configuration,
             format!("too few nodes vote, and {} was replaced; nothing was changed", named(at)),
-            "use the current list of nodes; if this is it, stop the old servers and run redfence init",
+            "use the current list of nodes; if this is it, stop the servers that it no longer leads to and run redfence init",
         ),
         other => (Exit::Configuration, format!("no node joined: {other}"), "use new nodes"),
     };
