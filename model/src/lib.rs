@@ -37,7 +37,6 @@
 //! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model
 //! servers    a round while addresses are rerouted (the shipped rule of one vote): a stateright model
 //! several    clients that each take two of three locks (the shipped chain): a stateright model
-//! shared_gate  readers under one lease on the gate (the shipped entry): a stateright model
 //! two_locks  holders of two locks around one key (the shipped fencing rule): a stateright model
 //! update_queue  tasks that take turns to update one key (the shipped queue): a stateright model
 //! updates    an update of shared memory (the shipped machine) under lost replies: a stateright model
@@ -60,7 +59,6 @@ pub mod scenario;
 pub mod semaphore;
 pub mod servers;
 pub mod several;
-pub mod shared_gate;
 pub mod tour;
 pub mod trace;
 pub mod two_locks;

@@ -8,9 +8,10 @@ use redfence_proto::rwlock::{self as entry, Access};
 use super::search::adapt;
 use super::{Entry, Model, only, wrong_rule};
 use crate::leadership::{self, LeadershipModel};
+use crate::rwlock::shared_gate;
 use crate::scenario::Size;
 use crate::world::client;
-use crate::{rwlock, several, shared_gate};
+use crate::{rwlock, several};
 
 const SEVERAL: Model = Model {
     name: "several",

@@ -93,6 +93,7 @@ fn every_model_is_listed_checked_and_traced() {
         "rwlock-slot-skipped",
         "leadership-trusts-grant",
         "failover-unseen",
+        "servers-unidentified",
         "writers-eviction",
         "two-locks-one-mark",
         "update-trusts-refusal",

@@ -1,6 +1,7 @@
 //! Several locks at once and the read-write lock, decided by stateright.
 
-use redfence_model::{rwlock, several, shared_gate};
+use redfence_model::rwlock::shared_gate;
+use redfence_model::{rwlock, several};
 use redfence_proto::rwlock::Access;
 use stateright::{Checker, HasDiscoveries, Model};
 

@@ -1,11 +1,8 @@
 //! Carries out the decisions of [`Servers`]: a server that two addresses reach has one vote (`R29`).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::node::Node;
-use crate::backend::redlock::transport::{Connection, Fault};
-use crate::backend::redlock::wire::handshake;
+use crate::backend::redlock::transport::{Connection, Link};
 use crate::lease::report::NodeError;
 use crate::proto::NodeId;
 use crate::proto::mutant::Mutants;
@@ -54,41 +51,24 @@ impl Identities {
     pub(super) fn error(&self, identity: Identity) -> NodeError {
         NodeError::SameServer(identity.other().map(|other| self.addresses[other.index()].clone()))
     }
-}
 
-impl Node {
     /// Notes the incarnation that a handshake on this connection has shown.
     pub(super) fn identify(
         &self,
+        (node, link): (NodeId, &Link),
         connection: &Connection,
         incarnation: Option<String>,
     ) -> Result<Identity, NodeError> {
-        let Identities { servers, departures, required, .. } = &self.common.identities;
+        let Self { servers, departures, required, .. } = self;
         // Locked first, so that the handshake of a newer connection cannot overtake this one.
         let mut servers = servers.lock();
-        if connection.has_ended() && self.link.current().is_some() {
+        if connection.has_ended() && link.current().is_some() {
             return Err(NodeError::NoAnswer("the connection was replaced during its handshake".into()));
         }
-        let identity = servers.identify(self.id, incarnation);
-        required[self.id.index()].store(servers.required(self.id).0, Ordering::SeqCst);
+        let identity = servers.identify(node, incarnation);
+        required[node.index()].store(servers.required(node).0, Ordering::SeqCst);
         connection.set_identity(identity);
         departures.store(servers.departures().0, Ordering::SeqCst);
         Ok(identity)
-    }
-
-    /// Whether replies on this connection are known to count. Classic mode has no handshakes.
-    pub(super) fn counts(&self, connection: &Connection) -> bool {
-        !self.common.layout.is_fenced || connection.counts()
-    }
-
-    /// Fails unless they count. If the connection has had no handshake, performs one that writes nothing.
-    pub(crate) async fn check_server(self: &Arc<Self>, connection: &Connection) -> Result<(), Fault> {
-        if !self.counts(connection) && connection.identity() == Identity::Unknown {
-            self.observe(connection, &Box::pin(handshake::peek(connection, &self.common.layout)).await?)?;
-        }
-        match self.counts(connection) {
-            true => Ok(()),
-            false => Err(self.common.identities.error(connection.identity()).into()),
-        }
     }
 }

@@ -13,6 +13,7 @@ use crate::lease::report::NodeError;
 use crate::proto::handshake::{Due, Handshakes};
 use crate::proto::patience::Traffic;
 use crate::proto::rejoin::{KnownEpoch, LongestTtl};
+use crate::proto::servers::Identity;
 use crate::proto::{NodeId, Timestamp};
 use crate::sync::Mutex;
 
@@ -152,7 +153,7 @@ impl Node {
         if !self.common.layout.is_fenced {
             return Ok(());
         }
-        let identity = self.identify(connection, life.clone())?;
+        let identity = self.common.identities.identify((self.id, &self.link), connection, life.clone())?;
         let (record, ours) = (probe.record, self.common.quorum.nodes());
         let theirs = record.terms.map_or(ours, |terms| usize::from(terms.nodes));
         if life.is_none() && !std::mem::replace(&mut self.greetings().unseen, true) {
@@ -183,5 +184,21 @@ impl Node {
             self.common.highest.fetch_max(high, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Whether replies on this connection are known to count. Classic mode has no handshakes.
+    pub(super) fn counts(&self, connection: &Connection) -> bool {
+        !self.common.layout.is_fenced || connection.counts()
+    }
+
+    /// Fails unless they count. If the connection has had no handshake, performs one that writes nothing.
+    pub(crate) async fn check_server(self: &Arc<Self>, connection: &Connection) -> Result<(), Fault> {
+        if !self.counts(connection) && connection.identity() == Identity::Unknown {
+            self.observe(connection, &Box::pin(handshake::peek(connection, &self.common.layout)).await?)?;
+        }
+        match self.counts(connection) {
+            true => Ok(()),
+            false => Err(self.common.identities.error(connection.identity()).into()),
+        }
     }
 }

@@ -4,6 +4,8 @@
 //! which covers pauses, lost replies and lost nodes. A slot can be refused although it is free, and a
 //! client can give up at any step. A break frees a lock at any moment, and its holder learns of that later.
 
+pub mod shared_gate;
+
 use redfence_proto::rwlock::{Access, Entry, Input, Step, Valid};
 use stateright::{Model, Property};
 

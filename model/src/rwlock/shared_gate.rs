@@ -7,7 +7,7 @@
 use redfence_proto::rwlock::{Access, Entry, Input, SharedLease, Step, Valid};
 use stateright::{Model, Property};
 
-use crate::rwlock::WRITER_ALONE;
+use super::WRITER_ALONE;
 
 const SLOTS: u32 = 2;
 const MAX_EXTENSIONS: u64 = 3;
