@@ -63,7 +63,7 @@ use crate::lease::error::{AcquireError, ConfigError};
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::lease::{Capabilities, Inspection, Label, LeaseHandle};
 use crate::proto::memory::BackendId;
-use crate::proto::rwlock::mark_reader;
+use crate::proto::role::Role;
 use crate::proto::semaphore::{Size, Survey};
 use crate::proto::session::AutoExtend;
 use crate::proto::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
@@ -80,20 +80,21 @@ pub(crate) struct Wanted {
     pub(crate) news: News,
     /// Who holds the lock then, for people.
     pub(crate) label: Option<Arc<str>>,
-    /// It is the term of a leader, whose label also has its token.
-    pub(crate) is_term: bool,
+    /// A leader's label also has its token.
+    pub(crate) role: Option<Role>,
     /// Its relation to the wait list of Redis nodes.
     pub(crate) precedence: Precedence,
     /// The semaphore that this lock belongs to has this size.
     pub(crate) size: Option<Size>,
-    /// The lock is the gate of a read-write lock, and a reader asks for it.
-    pub(crate) is_reader: bool,
+    /// On Redis nodes, a shorter TTL that applies until the holder first extends the lease by `ttl`.
+    pub(crate) initial_ttl: Option<Ttl>,
 }
 
 impl Wanted {
     /// A fresh owner value for one attempt.
     pub(crate) fn owner(&self, entropy: &dyn Entropy) -> Owner {
-        let owner = if self.is_reader { mark_reader(entropy.owner()) } else { entropy.owner() };
+        let owner = entropy.owner();
+        let owner = self.role.map_or(owner, |role| role.record(owner));
         self.size.map_or(owner, |size| size.record(owner))
     }
 }

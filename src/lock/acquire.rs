@@ -3,6 +3,7 @@
 mod gate;
 mod observed;
 mod semaphore;
+mod term;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::lease::error::{AcquireError, ConfigError};
 use crate::lease::one_line;
 use crate::proto::Timestamp;
 use crate::proto::retry::Backoff;
+use crate::proto::role::Role;
 use crate::proto::semaphore::Size;
 
 /// The settings of one acquisition. [`DistributedLock::lock`] returns it.
@@ -35,22 +37,21 @@ use crate::proto::semaphore::Size;
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens before await, acquire, try_acquire or run"]
 pub struct LockRequest {
-    locks: DistributedLock,
+    pub(super) locks: DistributedLock,
     resource: Arc<str>,
-    defaults: Defaults,
+    pub(super) defaults: Defaults,
     timeout: Option<Duration>,
     max_attempts: Option<u32>,
     extend: bool,
     /// The hold belongs to a [`PortableLease`], not to the guard.
     portable: bool,
     label: Option<Arc<str>>,
-    is_term: bool,
+    role: Option<Role>,
     /// The resource is a semaphore with this many permits.
     permits: Option<u32>,
     /// The resource is the queue of a semaphore of this size.
     size: Option<Size>,
-    /// The resource is the gate of a read-write lock, and a reader asks for it.
-    is_reader: bool,
+    initial_ttl: Option<Duration>,
 }
 
 /// The same as [`LockRequest::acquire`].
@@ -76,10 +77,10 @@ impl LockRequest {
             extend: false,
             portable: false,
             label,
-            is_term: false,
+            role: None,
             permits: None,
             size: None,
-            is_reader: false,
+            initial_ttl: None,
         }
     }
 
@@ -131,7 +132,13 @@ impl LockRequest {
 
     /// Publishes the token with the label, for an election's observers.
     pub(crate) fn for_term(self) -> Self {
-        Self { is_term: true, ..self }
+        Self { role: Some(Role::Leader), ..self }
+    }
+
+    /// On Redis nodes, the lease has this shorter TTL until it is extended by the requested one. The caller renews
+    /// it until then.
+    pub(crate) fn initial_ttl(self, initial_ttl: Option<Duration>) -> Self {
+        Self { initial_ttl, ..self }
     }
 
     /// Overrides [`LockBuilder::label`](super::LockBuilder::label).
@@ -175,9 +182,13 @@ impl LockRequest {
             return Err(ConfigError::Unsupported { what, backend }.into());
         }
         self.portable = true;
-        let guard = self.observed(self.wait_for_lock()).await?;
+        let is_term = self.role == Some(Role::Leader);
+        let guard = match is_term && self.locks.inner.backend.queues_attempts() {
+            true => self.observed(self.published_term()).await?,
+            false => self.observed(self.wait_for_lock()).await?,
+        };
         let ttl = checked_ttl(self.defaults.ttl, self.locks.inner.backend.drift())?;
-        Ok(PortableLease::new(self.locks, guard, ttl, self.label.as_deref(), self.is_term))
+        Ok(PortableLease::new(self.locks, guard, ttl, self.label.as_deref(), is_term))
     }
 
     async fn wait_for_lock(&self) -> Result<LockGuard, AcquireError> {
@@ -269,18 +280,8 @@ impl LockRequest {
             return Err(ConfigError::NoRuntime);
         }
         let (label, precedence, size) = (self.label.clone(), Default::default(), self.size);
-        let (news, is_term) = (News::default(), self.is_term);
-        Ok(Wanted {
-            resource,
-            ttl,
-            extend,
-            deadline: None,
-            news,
-            label,
-            is_term,
-            precedence,
-            size,
-            is_reader: self.is_reader,
-        })
+        let (news, role) = (News::default(), self.role);
+        let initial_ttl = self.initial_ttl.map(|ttl| checked_ttl(ttl, drift)).transpose()?;
+        Ok(Wanted { resource, ttl, extend, deadline: None, news, label, role, precedence, size, initial_ttl })
     }
 }

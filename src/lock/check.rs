@@ -25,6 +25,9 @@ pub(super) struct Defaults {
 /// The longest node timeout.
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
 
+/// The longest maximum hold.
+pub(super) const YEAR: Duration = Duration::from_hours(24 * 365);
+
 /// A thousand years, which still fits a timestamp.
 const ENDLESS: Duration = Duration::from_hours(24 * 365 * 1000);
 
@@ -42,7 +45,7 @@ impl Defaults {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         in_range("the initial retry delay", self.backoff.initial, HOUR * 24)?;
         in_range("the maximum retry delay", self.backoff.max, HOUR * 24)?;
-        self.max_hold.map_or(Ok(()), |given| in_range("the maximum hold time", given, HOUR * 24 * 365))?;
+        self.max_hold.map_or(Ok(()), |given| in_range("the maximum hold time", given, YEAR))?;
         self.extend_interval.map_or(Ok(()), |given| in_range("the extension interval", given, HOUR * 24))
     }
 }

@@ -10,6 +10,8 @@ mod check;
 mod diagnosis;
 mod guard;
 mod handle;
+mod min_hold;
+mod min_hold_request;
 mod overview;
 mod parts;
 mod portable;
@@ -28,6 +30,9 @@ pub use builder::{DEFAULT_TTL, LockBuilder};
 pub use check::MAX_RESOURCE_BYTES;
 pub use guard::LockGuard;
 pub use handle::DistributedLock;
+#[doc(hidden)]
+pub use min_hold::MinHold;
+pub use min_hold_request::MinHoldRequest;
 pub use overview::{Broken, Listing, LockState, Overview};
 pub use portable::PortableLease;
 pub use recovery::{FirstStart, Joined, Nodes};

@@ -7,7 +7,9 @@ use super::check::checked_ttl;
 use super::guard::LockGuard;
 use super::handle::DistributedLock;
 use super::portable::PortableLease;
-use crate::lease::error::ConfigError;
+use crate::lease::error::{ConfigError, ExtendError};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl DistributedLock {
     pub(crate) fn default_ttl(&self) -> Duration {
@@ -32,6 +34,33 @@ impl DistributedLock {
     /// Leaves out free locks, where that is cheaper than inspecting each.
     pub(crate) async fn possibly_held(&self, locks: Vec<String>) -> Vec<String> {
         self.inner.backend.possibly_held(locks).await
+    }
+
+    /// Checks a name and the longest lock name that is derived from it. An error states the limit for `name`.
+    pub(crate) fn check_derived(&self, name: &str, longest: &str) -> Result<(), ConfigError> {
+        match self.checked(longest) {
+            Err(ConfigError::LongResource { max, .. }) => {
+                Err(ConfigError::LongResource { bytes: name.len(), max: max - (longest.len() - name.len()) })
+            }
+            checked => self.checked(name).and(checked).map(drop),
+        }
+    }
+
+    /// Extends a lease, and tries again after a failure that may pass, until the lease is lost or `is_over`.
+    pub(crate) async fn extend_with_retries(
+        &self,
+        guard: &LockGuard,
+        ttl: Duration,
+        is_over: impl Fn() -> bool,
+    ) -> bool {
+        loop {
+            match guard.extend(ttl).await {
+                Err(ExtendError::NoQuorum { .. } | ExtendError::Overtaken) if !is_over() => {
+                    self.clock().sleep(RETRY_PAUSE).await;
+                }
+                extended => return extended.is_ok(),
+            }
+        }
     }
 
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use tracing::Instrument;
 
@@ -35,7 +35,7 @@ pub struct PortableLease {
     valid_until: AtomicU64,
     /// The latest extension or check reached no quorum.
     unanswered: AtomicBool,
-    /// Known only to the process that acquired the lease, or from [`with_value`](Self::with_value).
+    /// Known only to the process that acquired the lease.
     label: Option<Label>,
     #[cfg(feature = "metrics")]
     hold: Option<crate::metrics::Hold>,
@@ -115,14 +115,6 @@ impl PortableLease {
             )),
             locks,
         }
-    }
-
-    /// For a resumed term of an election: the leader's value and the start of its term, as an observer has read
-    /// them. Each extension then restores them on Redis nodes that have lost them.
-    #[must_use]
-    pub fn with_value(mut self, value: &str, since: SystemTime) -> Self {
-        self.label = Some(Label { since, ..Label::new(value, 0).with_token(self.token) });
-        self
     }
 
     /// The name of the lock. For a semaphore, that of the permit's own lock.

@@ -30,6 +30,14 @@ pub enum RunError {
 }
 
 impl RunError {
+    pub(super) fn lost(lease: &Lease, reason: LostReason) -> Self {
+        Self::Lost {
+            resource: lease.resource().to_owned(),
+            reason,
+            report: lease.refusals().unwrap_or_default(),
+        }
+    }
+
     /// Each node's last reply, if the error has a report.
     pub fn report(&self) -> Option<&Report> {
         match self {
@@ -117,10 +125,7 @@ impl LockGuard {
         F: Future<Output = T>,
     {
         let ended = self.protect(work(self.lease().clone())).await;
-        let done = ended.map_err(|reason| {
-            let (resource, report) = (self.resource().to_owned(), self.refusals().unwrap_or_default());
-            RunError::Lost { resource, reason, report }
-        })?;
+        let done = ended.map_err(|reason| RunError::lost(&self, reason))?;
         self.release().await;
         Ok(done)
     }

@@ -1,6 +1,7 @@
 //! Becomes a reader or a writer (`R24`): hosts an [`Entry`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -64,14 +65,14 @@ impl Host<'_> {
         loop {
             let input = match entry.step() {
                 Step::AcquireGate => {
-                    let settings = if self.access == Access::Read { &self.passing } else { self.settings };
+                    let is_passing = self.access == Access::Read || self.initial_ttl().is_some();
                     let guard = match writer.take() {
                         Some(guard) => SharedGuard::new(guard),
-                        None => self.acquire_gate(settings).await?,
+                        None => self.acquire_gate().await?,
                     };
                     let random = guard.owner().to_bits() as u32;
                     fence = guard.fence();
-                    gate.push_shared(guard, settings);
+                    gate.push_shared(guard, if is_passing { &self.passing } else { self.settings });
                     Input::Gate(random)
                 }
                 Step::TrySlot(index) if !gate.choose(index) => Input::Refused,
@@ -104,6 +105,7 @@ impl Host<'_> {
                         None => Input::Done,
                     }
                 }
+                Step::Refresh if self.initial_ttl().is_some() => self.raise_ttl(gate).await,
                 Step::Refresh => {
                     gate.refresh().await;
                     Input::Done
@@ -123,13 +125,23 @@ impl Host<'_> {
         }
     }
 
-    async fn acquire_gate(&self, settings: &Settings) -> Result<Arc<SharedGuard>, AcquireError> {
-        let request = self.deadline.limit(settings.lock(self.name));
+    /// The TTL of a writer that may wait for readers, if that is less than its own. If it dies before it is
+    /// admitted, it holds back later readers for this long.
+    fn initial_ttl(&self) -> Option<Duration> {
+        let waits = self.access == Access::Write && self.deadline.waits();
+        Some(self.passing.ttl).filter(|ttl| waits && *ttl < self.settings.ttl)
+    }
+
+    async fn acquire_gate(&self) -> Result<Arc<SharedGuard>, AcquireError> {
+        let request = |settings: &Settings| self.deadline.limit(settings.lock(self.name));
         match self.access {
             Access::Read => {
-                Box::pin(request.acquire_as_reader(until_refused(&settings.locks, self.name))).await
+                let refusal = until_refused(&self.settings.locks, self.name);
+                Box::pin(request(&self.passing).acquire_as_reader(refusal)).await
             }
-            Access::Write => Box::pin(request.acquire()).await.map(SharedGuard::new),
+            Access::Write => {
+                request(self.settings).initial_ttl(self.initial_ttl()).await.map(SharedGuard::new)
+            }
         }
     }
 
@@ -142,6 +154,17 @@ impl Host<'_> {
         if is_extended { Input::Done } else { Input::Refused }
     }
 
+    async fn raise_ttl(&self, gate: &mut Held) -> Input {
+        let Settings { locks, ttl, .. } = self.settings;
+        gate.stop_renewing();
+        match gate.get(0) {
+            Some(guard) if locks.extend_with_retries(guard, *ttl, || self.deadline.is_over()).await => {
+                Input::Done
+            }
+            _ => Input::Refused,
+        }
+    }
+
     fn try_slot(&self, index: u32) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
         let request = self.settings.lock(&reader_name(self.name, index)).max_attempts(1);
         Box::pin(self.deadline.limit(request).acquire())
@@ -152,7 +175,11 @@ impl Host<'_> {
     }
 
     async fn clear(&self, index: u32) -> Result<u32, AcquireError> {
-        self.slot(&self.passing, index).await?.release().await;
+        let slot = self.slot(&self.passing, index).await?;
+        // Otherwise the release shares a round trip with the extension that follows it.
+        if self.initial_ttl().is_none() {
+            slot.release().await;
+        }
         Ok(index)
     }
 

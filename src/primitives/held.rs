@@ -57,6 +57,11 @@ impl Held {
         self.renew(self.guards.iter().map(|(guard, _)| (Arc::clone(guard), ttl)).collect()).await
     }
 
+    /// Leaves the extensions to the caller.
+    pub(super) fn stop_renewing(&mut self) {
+        self.keepers.clear();
+    }
+
     /// The keepers must run meanwhile, because an extension waits for theirs.
     async fn renew(&mut self, leases: Vec<(Arc<SharedGuard>, Duration)>) -> bool {
         let renewing = join_all(leases.iter().map(|(guard, ttl)| guard.renew(*ttl)));

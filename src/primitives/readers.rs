@@ -79,11 +79,5 @@ async fn gate_holder(locks: &DistributedLock, name: &str) -> Option<GateHolder> 
 
 /// Checks that the name and those of its readers' locks are valid.
 pub(super) fn check_name(locks: &DistributedLock, name: &str) -> Result<(), ConfigError> {
-    let longest = reader_name(name, MAX_READERS - 1);
-    match locks.checked(&longest) {
-        Err(ConfigError::LongResource { max, .. }) => {
-            Err(ConfigError::LongResource { bytes: name.len(), max: max - (longest.len() - name.len()) })
-        }
-        checked => locks.checked(name).and(checked).map(drop),
-    }
+    locks.check_derived(name, &reader_name(name, MAX_READERS - 1))
 }

@@ -136,6 +136,7 @@ impl fmt::Display for Input {
             Self::Reply { node, .. } if *self == Self::resent(*node) => write!(f, "resent {node}"),
             Self::Reply { node, .. } if *self == Self::voided(*node) => write!(f, "voided {node}"),
             Self::Reply { node, .. } if *self == Self::new_epoch(*node) => write!(f, "new-epoch {node}"),
+            Self::Reply { .. } if *self == Self::raise_ttl() => f.write_str("raise-ttl"),
             Self::Reply { node, round, reply } => write!(f, "reply {node} {round} {reply}"),
             Self::Wake => f.write_str("wake"),
             Self::Extend { ttl } => write!(f, "extend ttl {ttl}"),

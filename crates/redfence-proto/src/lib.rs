@@ -132,6 +132,7 @@ pub mod rejoin;
 pub mod renewal;
 pub mod replication;
 pub mod retry;
+pub mod role;
 pub mod rwlock;
 pub mod scripts;
 pub mod semaphore;

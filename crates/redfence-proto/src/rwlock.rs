@@ -20,7 +20,7 @@ mod shared;
 
 use core::time::Duration;
 
-pub use patience::{GateHolder, Patience, mark_reader};
+pub use patience::{GateHolder, Patience};
 pub use shared::SharedLease;
 
 const READER: &str = "/reader-";
@@ -64,7 +64,7 @@ pub enum Step {
     ConfirmGate,
     /// Acquire and release each of the [`uncleared`](Entry::uncleared) slots.
     ClearSlots,
-    /// Extend the gate's lease if it has aged during the wait.
+    /// Extend the gate's lease if it has aged during the wait, or had a shorter TTL during it.
     Refresh,
     /// Hand the lease to the caller: a reader's slot, or a writer's gate.
     Grant,
@@ -79,7 +79,7 @@ pub enum Input {
     Gate(u32),
     /// The slot was not acquired, or the gate was not extended.
     Refused,
-    /// This slot was acquired and released.
+    /// This slot was acquired, and its release has begun.
     Cleared(u32),
     /// Any other step has finished, or a loss has interrupted the step.
     Done,

@@ -143,7 +143,8 @@ impl Host {
                 actions.push(finish(Input::Refused));
                 actions.extend(state.unbroken(index).gate.then(|| finish(Input::Done)));
             }
-            Step::ConfirmGate | Step::Refresh => actions.push(finish(Input::Done)),
+            Step::ConfirmGate => actions.push(finish(Input::Done)),
+            Step::Refresh => actions.extend([Input::Done, Input::Refused].map(finish)),
             Step::Grant if client.access == Access::Write && ROLES[index].contains(&Access::Read) => {
                 actions.extend((0..SLOTS).map(|random| Action::Downgrade(index, random)));
             }

@@ -55,6 +55,8 @@ pub struct Settings {
     /// The TTL that a holder asks for when it extends by hand, ticks; 0: that of the acquisition.
     /// An agent asks for either.
     pub extended_ttl: u8,
+    /// After an extension by hand, automatic extensions ask for its TTL too.
+    pub raises_ttl: bool,
     /// Automatic extension.
     pub automatic: Option<Automatic>,
     /// What becomes of a node that lost its data.
@@ -349,6 +351,7 @@ impl Settings {
         release_rounds: 1,
         node_timeout: 0,
         extended_ttl: 0,
+        raises_ttl: false,
         automatic: None,
         rejoin: Rejoin::AsItIs,
         owners: Owners::PerAttempt,

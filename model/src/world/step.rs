@@ -69,6 +69,9 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             Action::Extend(client) => {
                 self.spend(Fault::Extend);
                 self.tell(client, Input::Extend { ttl: self.settings.extended_ttl() });
+                if self.settings.raises_ttl {
+                    self.tell(client, Input::raise_ttl());
+                }
             }
             Action::Read(client) => self.read(client),
             Action::Check(client) => self.state.clients[usize::from(client)].app = App::Checked,

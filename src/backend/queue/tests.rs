@@ -215,14 +215,14 @@ impl Stage {
         let wanted = Wanted {
             precedence: Default::default(),
             size: None,
-            is_reader: false,
+            initial_ttl: None,
             resource: "a".to_owned(),
             ttl,
             extend: extend.then_some(auto),
             deadline: None,
             news: News::default(),
             label: None,
-            is_term: false,
+            role: None,
         };
         self.locks.attempt(&wanted, wait).await.map(LockGuard::new)
     }

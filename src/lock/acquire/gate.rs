@@ -8,6 +8,7 @@ use crate::lease::error::AcquireError;
 use crate::lock::guard::LockGuard;
 use crate::lock::shared_guard::SharedGuard;
 use crate::lock::turns::Place;
+use crate::proto::role::Role;
 use crate::proto::rwlock::MAX_READERS;
 
 enum Gate {
@@ -28,7 +29,7 @@ impl LockRequest {
         mut self,
         refusal: impl Future<Output = ()>,
     ) -> Result<Arc<SharedGuard>, AcquireError> {
-        self.is_reader = true;
+        self.role = Some(Role::Reader);
         let waits = self.timeout.take_if(|timeout| *timeout == Duration::ZERO).is_none();
         let mut place = self.locks.inner.turns.queue(&self.resource);
         let offer = place.accept_gate((self.defaults.ttl, self.defaults.max_hold));

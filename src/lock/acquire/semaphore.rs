@@ -66,8 +66,8 @@ impl LockRequest {
             let backend = &self.locks.inner.backend;
             let (begun, waits) = (backend.clock().now(), waits && self.max_attempts != Some(1));
             let deadline = self.timeout.filter(|_| waits).map(|timeout| begun + timeout);
+            self.locks.check_derived(&self.resource, &queue_name(&self.resource))?;
             let wanted = Wanted { deadline, news: News::new(), size: Some(size), ..self.wanted()? };
-            self.locks.checked(&queue_name(&self.resource))?;
             let mut claim = Claim { request: self, backend, size, wanted, begun, reads: 0 };
             let acquired = if waits { claim.wait().await } else { claim.try_once().await };
             acquired.map_err(|error| claim.explain(error))

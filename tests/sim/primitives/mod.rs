@@ -1,7 +1,9 @@
 //! Several locks at once (`R23`) and the read-write lock (`R24`), in virtual time.
 
 mod breaks;
+mod leader_value;
 mod manual;
+mod min_hold;
 mod rwlock;
 mod several;
 
@@ -36,4 +38,11 @@ fn assert_contended<T: std::fmt::Debug>(result: &Result<T, AcquireError>, name: 
         matches!(result, Err(AcquireError::Contended { resource, .. }) if resource == name),
         "{result:?}"
     );
+}
+
+#[test]
+fn a_long_name_is_reported_with_its_own_length_and_limit() {
+    let (mut stage, [client]) = stage();
+    let result = stage.call(&client, async |caller| caller.locks.semaphore(&"s".repeat(1012), 2).await);
+    assert_eq!(result.unwrap_err(), redfence::ConfigError::LongResource { bytes: 1012, max: 1011 }.into());
 }

@@ -57,6 +57,40 @@ fn a_waiting_writer_holds_back_later_readers_until_it_dies() {
 }
 
 #[test]
+fn a_writer_that_dies_while_it_waits_does_not_delay_readers_by_its_ttl() {
+    for extends in [false, true] {
+        let (mut stage, [early, writer, late]) = stage();
+        let _first = stage.finish(&read(&early));
+        let _writing = writer
+            .start(async move |caller| caller.locks.write(NAME).ttl(TTL * 60).auto_extend(extends).await);
+        stage.pass(MOMENT);
+        let reading = read(&late);
+        stage.pass(TTL * 25);
+        assert!(reading.borrow().is_none());
+        stage.world.crash(writer.host);
+        stage.pass(TTL * 4);
+        assert!(reading.borrow().is_some());
+    }
+}
+
+#[test]
+fn an_admitted_writer_has_its_own_ttl_and_extends_by_it() {
+    let (mut stage, [early, writer]) = stage();
+    let first = stage.finish(&read(&early));
+    let writing =
+        writer.start(async |caller| caller.locks.write(NAME).ttl(TTL * 12).auto_extend(true).await.unwrap());
+    assert_waits(&mut stage, &writing);
+    drop(first);
+    let guard = stage.finish(&writing);
+    assert!(guard.remaining() > TTL * 11);
+    for _ in 0..15 {
+        stage.pass(TTL);
+        assert!(guard.remaining() > TTL * 7);
+    }
+    stage.assert_safe();
+}
+
+#[test]
 fn readers_and_writers_are_served_in_order_of_arrival() {
     let (mut stage, clients) = stage::<6>();
     let first = stage.finish(&write(&clients[0]));
@@ -316,11 +350,11 @@ fn an_uncontended_acquisition_takes_three_round_trips() {
         let begun = clock.now();
         let _plain = locks.acquire("plain").await.unwrap();
         let round_trip = clock.now().since(begun);
-        for writes in [true, false, true, false] {
+        for (writes, ttl) in [(true, TTL), (false, TTL), (true, TTL * 60), (false, TTL * 60)] {
             let begun = clock.now();
             let guard = match writes {
-                true => locks.write(NAME).await.unwrap().into_inner(),
-                false => locks.read(NAME).await.unwrap().into_inner(),
+                true => locks.write(NAME).ttl(ttl).await.unwrap().into_inner(),
+                false => locks.read(NAME).ttl(ttl).await.unwrap().into_inner(),
             };
             let taken = clock.now().since(begun);
             assert!(

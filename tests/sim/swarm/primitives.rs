@@ -58,6 +58,12 @@ struct Task<'a> {
     skips_gate: bool,
 }
 
+/// Above 3 s, a writer waits with a shorter TTL, and raises it when it is admitted.
+fn writer_ttl(drawn: &Drawn) -> Duration {
+    let ttl = drawn.shape.lock.ttl;
+    if ttl >= Duration::from_secs(1) { Duration::from_millis(3_500) } else { ttl }
+}
+
 impl Task<'_> {
     async fn work(&self, mut dice: fastrand::Rng) {
         while !self.shared.lock().expect("no panic").is_over {
@@ -96,7 +102,8 @@ impl Task<'_> {
                 return join_all((0..=2 * choice).map(|_| read(dice.fork()))).await.into_iter().collect();
             }
             2 => {
-                let guard = locks.write(NAME).timeout(wait).auto_extend(extends).await?;
+                let guard =
+                    locks.write(NAME).ttl(writer_ttl(self.drawn)).timeout(wait).auto_extend(extends).await?;
                 self.hold(Kind::Write, &[guard.lease().clone()], dice).await;
                 if dice.bool() {
                     let guard = guard.downgrade().await?;
@@ -156,7 +163,7 @@ fn run(drawn: &Drawn, skips_gate: bool, breaks: bool) -> (Vec<Kind>, Vec<String>
         wrong.push("no progress after the faults".to_owned());
     }
     shared.lock().expect("no panic").is_over = true;
-    world.run_until(WAIT + drawn.shape.lock.ttl * 2, |_| false);
+    world.run_until(WAIT + writer_ttl(drawn) * 2, |_| false);
 
     let (entries, excuses) = (world.log.take(), drawn.excuses());
     let findings = judge::judge(&entries, &world);

@@ -31,6 +31,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use redfence::DistributedLock;
+use redfence::lock::MinHold;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::AcquireError;
 use rustix::process::Signal;
@@ -45,7 +46,6 @@ use crate::nodes;
 use crate::output::note;
 use crate::verbs::acquire::outage::OutageWait;
 use held::Held;
-use min_hold::MinHold;
 use request::Request;
 use schedule::Schedule;
 use signals::Signals;
@@ -77,7 +77,7 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
         }
         OutageWait::observe(outage.as_ref(), builder.clock(Arc::clone(&clock)))
     })?;
-    let hold = MinHold::new(&locks, &clock, &args, outage.as_ref().map(OutageWait::deadline));
+    let hold = MinHold::new(&locks, args.min_hold, args.ttl, outage.as_ref().map(OutageWait::deadline));
     waiting::refuse_deadlock(&locks, &args).await?;
     nested_read::resolve(&locks, &mut args).await?;
     // From now on, so that no signal is missed between the lock and the command.

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use redfence::DistributedLock;
+use redfence::lock::MinHold;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::primitives::Candidate;
 
 use super::args::RunArgs;
 use super::held::Held;
-use super::min_hold::MinHold;
 use crate::holder;
 
 /// The library's limit. `--max-hold` has a timer of its own, with a grace period.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::lock::LostReason;
+use redfence::lock::MinHold;
 use redfence::lock::clock::Clock;
 use redfence_proto::Timestamp;
 use rustix::process::Signal;
@@ -14,7 +15,7 @@ use super::args::{Daemons, RunArgs};
 use super::channel::Event;
 use super::held::Held;
 use super::job::Job;
-use super::min_hold::MinHold;
+use super::min_hold;
 use super::schedule::{Schedule, Step};
 use super::signals::{self, Signals};
 use super::state::State;
@@ -83,7 +84,7 @@ impl Supervisor {
     /// Runs the command to its end, and releases the lock.
     pub(super) async fn run(mut self, args: &RunArgs, hold: &MinHold, signals: &mut Signals) -> Ended {
         let end = hold.end();
-        hold.secure(&self.guard, end).await;
+        min_hold::store(hold, &self.guard, end).await;
         let running = match self.wait_for_time(args.ttl).await {
             Ok(()) => self.start(args).await,
             Err(failure) => Err(failure),
@@ -100,7 +101,7 @@ impl Supervisor {
         if !gone {
             self.guard.keep();
         } else if started && !self.interrupted {
-            hold.finish(self.guard, end, self.told_to_end, signals).await;
+            min_hold::finish(hold, self.guard, end, self.told_to_end, signals).await;
         } else {
             self.guard.release().await;
         }

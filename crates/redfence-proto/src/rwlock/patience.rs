@@ -4,17 +4,10 @@
 //! at the gate. The mark affects only how long others queue, and never who is admitted.
 
 use crate::Owner;
-
-const FIELD: u128 = 0xffff << 32;
-const READER: u128 = 0x7264 << 32;
+use crate::role::Role;
 
 /// How many checks may find the gate unchanged. On Redis they outlast the lease of a reader that has died.
 const MAX_UNCHANGED: u32 = 8;
-
-/// The owner value with which a reader acquires the gate.
-pub const fn mark_reader(owner: Owner) -> Owner {
-    Owner::from_bits(owner.to_bits() & !FIELD | READER)
-}
 
 /// Who has the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -41,7 +34,7 @@ impl Patience {
         self.unchanged < MAX_UNCHANGED
             && match holder {
                 GateHolder::Nobody => true,
-                GateHolder::Owner(owner) => mark_reader(owner) == owner,
+                GateHolder::Owner(owner) => Role::Reader.is_recorded_in(owner),
                 GateHolder::Unknown => false,
             }
     }
@@ -59,7 +52,7 @@ mod tests {
     #[test]
     fn a_reader_queues_only_while_other_readers_pass_the_gate() {
         let (mut patience, reader) =
-            (Patience::default(), |bits| GateHolder::Owner(mark_reader(Owner::from_bits(bits))));
+            (Patience::default(), |bits| GateHolder::Owner(Role::Reader.record(Owner::from_bits(bits))));
         assert!((1..100).all(|bits| patience.continues(reader(bits)) && !patience.is_stalled()));
         for holder in [reader(0), GateHolder::Nobody] {
             assert_eq!((0..100).find(|_| !patience.continues(holder)), Some(MAX_UNCHANGED));

@@ -78,6 +78,8 @@ pub(super) struct HeldPhase<const MAX: usize> {
     cap: Option<Timestamp>,
     /// When to begin an extension without being asked.
     next: Option<Timestamp>,
+    /// What such an extension asks for.
+    pub(super) ttl: Ttl,
     repairs: u32,
     /// The latest extension.
     extension: Option<Extension<MAX>>,
@@ -88,8 +90,8 @@ pub(super) struct HeldPhase<const MAX: usize> {
 impl<const MAX: usize> HeldPhase<MAX> {
     pub(super) fn new(facts: &Facts, config: &Config, stand: Stand, until: Timestamp) -> Self {
         let cap = config.extend.map(|auto| facts.start + auto.max_hold);
-        let (mode, next) = (config.mode, config.next_extension(facts.start));
-        Self { stand, mode, valid_until: until, cap, next, repairs: 0, extension: None, open: false }
+        let (mode, ttl, next) = (config.mode, config.ttl, config.next_extension(facts.start));
+        Self { stand, mode, valid_until: until, cap, next, ttl, repairs: 0, extension: None, open: false }
     }
 
     pub(super) fn token(&self) -> Option<FencingToken> {
@@ -195,7 +197,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
             self.give_up(config, now, out);
         }
         if !self.open && self.next_auto().is_some_and(|at| now >= at) {
-            self.extend(facts, config, now, config.ttl, out);
+            self.extend(facts, config, now, self.ttl, out);
         }
         let before = self.repairs;
         while self.next_repair(facts, config).is_some_and(|at| now >= at) {
@@ -220,7 +222,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
 
 impl<const MAX: usize> ByNode for HeldPhase<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        (self.stand, self.valid_until, self.cap, self.next, self.repairs, self.open).hash(state);
+        (self.stand, self.valid_until, self.cap, self.next, self.ttl, self.repairs, self.open).hash(state);
         self.extension.iter().for_each(|extension| extension.hash_shared(state));
     }
 

@@ -174,6 +174,12 @@ impl Input {
     pub const fn new_epoch(node: NodeId) -> Self {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Empty }
     }
+
+    /// From now on, automatic extensions ask for the longest TTL that this lease has asked for so far. It follows
+    /// the [`Extend`](Self::Extend) that raises the TTL of a lease that was granted with a shorter one.
+    pub const fn raise_ttl() -> Self {
+        Self::Reply { node: NodeId::new(0), round: Round::NOTICE, reply: Reply::Extended }
+    }
 }
 
 /// What a session tells its host.
@@ -344,6 +350,11 @@ impl<const MAX: usize> Session<MAX> {
                 if input == Input::resent(node) && !mutated!(config.mutants, ResendIgnored) {
                     self.facts.doubted.insert(node);
                 }
+                if let Phase::Held(held) = &mut self.phase
+                    && input == Input::raise_ttl()
+                {
+                    held.ttl = self.facts.longest;
+                }
                 // Every input reports an expiry (`R7`). Other decisions wait for the reply that follows.
                 if matches!(&self.phase, Phase::Held(held) if now >= held.valid_until()) {
                     self.expire(config, now, out);
@@ -441,6 +452,11 @@ impl<const MAX: usize> Session<MAX> {
             Phase::Held(held) => Some((held.token(), held.valid_until())),
             _ => None,
         }
+    }
+
+    /// The TTL of automatic extensions.
+    pub fn ttl(&self, config: &Config) -> Ttl {
+        if let Phase::Held(held) = &self.phase { held.ttl } else { config.ttl }
     }
 
     /// Whether an extension is waiting for answers, and which.

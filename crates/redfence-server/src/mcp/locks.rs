@@ -217,10 +217,6 @@ impl Session {
             NotAcquired::Stopping => {
                 Refusal::new("unavailable", "The server is shutting down. Try again later.").retry_after(5)
             }
-            NotAcquired::Unpublished => {
-                Refusal::new("unavailable", "The lock service does not answer. Try again later.")
-                    .retry_after(5)
-            }
             NotAcquired::Lock(AcquireError::Contended { .. }) => {
                 let seen = lock.inspect().await.ok().map(|(seen, _)| seen);
                 let left = seen.as_ref().and_then(|seen| seen.remaining).unwrap_or_default().as_secs() + 1;

@@ -10,11 +10,10 @@ use super::daemon::Daemon;
 use super::lease_id::LeaseId;
 use super::portable::{Found, Portable, clipped};
 use super::problem::Problem;
-use super::publication;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
 use crate::service::leases::{Held, Origin, Terms};
-use crate::service::locks::{Kind, NotAcquired, Resource};
+use crate::service::locks::{NotAcquired, Resource};
 
 #[derive(Clone)]
 pub(crate) enum ClientLease {
@@ -46,12 +45,7 @@ impl Daemon {
         }
         let first = Terms { ttl: clipped(terms.ttl, terms.max_hold), ..terms.clone() };
         let mut leases = Vec::new();
-        // On Redis nodes, every renewal restores a leader's value.
-        let acquired = match resource.kind == Kind::Leader && self.locks.backend_name() != "redlock" {
-            true => Box::pin(publication::campaign(resource, &first, wait)).await?,
-            false => resource.acquire_portable(&first, wait).await?,
-        };
-        for granted in acquired {
+        for granted in resource.acquire_portable(&first, wait).await? {
             if granted.0.token().is_none() {
                 granted.0.release().await;
             }

@@ -2,7 +2,7 @@
 //!
 //! The nodes decide whether such a lease is held. The server that granted it also keeps it in its
 //! [`Registry`], to count it against `--max-leases` and to save a round trip per heartbeat. Other servers
-//! keep only the values of leaders.
+//! keep nothing.
 //!
 //! No server releases a lock at the end of its maximum hold, since one with a slower wall clock may have
 //! promised more. Extensions are shortened instead, so that the lock expires then.
@@ -18,7 +18,6 @@ use redfence::memory::Fence;
 use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome, Timestamp};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::leader_values::LeaderValues;
 use super::lease_id::{Claims, LeaseId, Tag, is_secret};
 use crate::service::Service;
 use crate::service::client::Client;
@@ -51,7 +50,6 @@ pub(super) fn clipped(ttl: Duration, hold: Duration) -> Duration {
 pub(super) struct Registry {
     service: Arc<Service>,
     entries: Mutex<Entries>,
-    pub(super) values: Arc<LeaderValues>,
     /// Locked during a sweep.
     next_sweep: tokio::sync::Mutex<Timestamp>,
 }
@@ -90,7 +88,7 @@ pub(super) enum Found {
 impl Registry {
     pub(super) fn new(service: Arc<Service>) -> Arc<Self> {
         let next_sweep = service.clock.now().into();
-        Arc::new(Self { service, entries: Mutex::default(), values: Arc::default(), next_sweep })
+        Arc::new(Self { service, entries: Mutex::default(), next_sweep })
     }
 
     /// At `--max-leases`, looks for leases that have ended on another server.
@@ -155,7 +153,7 @@ impl Registry {
         let is_ours = |owner| is_secret(owner) && id.is_sealed_by(owner, &client.name);
         let resumed = self.service.locks.resume(resource, *ttl, Some(*token), is_ours).await;
         let overdue = (*hold_until <= self.wall_clock()).then_some(LostReason::MaxHold);
-        match resumed.map(|lease| self.values.attach(lease, *token)) {
+        match resumed {
             Ok(lease) => Ok(Found::Resumed(self.portable(id, lease))),
             Err(error @ ExtendError::NoQuorum { .. }) if overdue.is_none() => Err(error),
             Err(_) => Err(ExtendError::Lost(ended.or(overdue).unwrap_or(LostReason::Released))),
@@ -238,10 +236,6 @@ impl Portable {
             self.verify().await?;
         }
         self.check()?;
-        let Self { registry, id, .. } = self;
-        if !registry.entries().held.contains_key(&id.tag) {
-            registry.values.learn(&registry.service.locks, &id.claims.resource, id.claims.token);
-        }
         if self.lease.remaining() >= self.hold_left().min(ttl) {
             return self.verify().await;
         }

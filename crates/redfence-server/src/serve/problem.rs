@@ -55,6 +55,7 @@ pub(crate) struct ProblemDocument {
     /// `lost`: why the lock or the claim is lost. `fenced`: `tokens_behind` or `read_lease` if the lease is
     /// still held. `unavailable`: `other_server` if only another server knows the lease.
     /// `conflict`: `reserved` if a lock holder is updating the value.
+    /// `no_quorum`: `unusable` if waiting will not help, as with a wrong password for the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
     /// `conflict`, `missing`: the current version.

@@ -77,8 +77,6 @@ pub(crate) enum NotAcquired {
     Stopping,
     /// The description of the holder exceeds [`MAX_NOTE_BYTES`].
     LongNote,
-    /// A leader's value could not be stored.
-    Unpublished,
     Lock(AcquireError),
 }
 

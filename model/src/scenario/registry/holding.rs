@@ -105,6 +105,17 @@ fn extensions() -> Vec<Scenario> {
             ),
         ),
         scenario("s17-longer", "an extension with a longer TTL", by_hand(5), 1_035, &locked),
+        scenario(
+            "s17-raised",
+            "a writer raises its TTL when it is admitted, and automatic extensions keep the new TTL",
+            Settings {
+                raises_ttl: true,
+                automatic: Some(Automatic { interval: 2, max_hold: 7 }),
+                ..by_hand(4)
+            },
+            3_191,
+            &[&locked[..], &[holds(HoldBounded), reached(HeldToTheEnd)]].concat(),
+        ),
         long(scenario(
             "s17-fenced",
             "an extension of a fenced lock while the holder accesses the resource",

@@ -154,8 +154,8 @@ def _extend_or_lose(term: Lease) -> None:
 
 
 def _is_refused_by_nodes(error: RedfenceError) -> bool:
-    """The server reports a wrong password for its nodes as `no_quorum`. Only the text tells it from an outage."""
-    return str(error).startswith("nodes cannot serve ")
+    """Tells a wrong password for the server's nodes from an outage. A server of 0.4.0 gives no reason."""
+    return error.problem.get("reason") == "unusable" or str(error).startswith("nodes cannot serve ")
 
 
 def _leader(answer: dict[str, Any]) -> Leader | None:

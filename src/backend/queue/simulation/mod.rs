@@ -199,14 +199,14 @@ async fn try_update<const SESSIONS: bool>(
     let wanted = Wanted {
         precedence: Default::default(),
         size: None,
-        is_reader: false,
+        initial_ttl: None,
         resource: "a".to_owned(),
         ttl: Ttl::from_duration(ttl).expect("a TTL"),
         extend: extends.then_some(AutoExtend { interval: ttl / 3, max_hold: ttl * 3 }),
         deadline: None,
         news: News::default(),
         label: None,
-        is_term: false,
+        role: None,
     };
     let gives_up = process.draw(|rng| (rng.u8(0..10) == 0).then(|| ttl.mul_f64(rng.f64())));
     let acquired = tokio::select! {

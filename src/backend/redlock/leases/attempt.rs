@@ -85,6 +85,7 @@ impl Redlock {
     async fn vote(&self, wanted: &Wanted, owner: Owner) -> Result<Result<LeaseHandle, Failed>, AcquireError> {
         let Wanted { extend, ttl, .. } = wanted;
         let config = Config {
+            ttl: wanted.initial_ttl.unwrap_or(*ttl),
             extend: *extend,
             extend_slack: extend.map_or(Duration::ZERO, |auto| auto.interval / 16),
             // Often enough for the whole life of a key, once a second: a node that is heard again has its
@@ -138,8 +139,9 @@ impl Redlock {
                 AcquireError::NoQuorum { resource, needed, nodes, waited, attempts, report }
             }
             Diagnosis::ValidityExhausted => {
-                let drift = self.cluster.settings.drift.margin(wanted.ttl);
-                let ttl = wanted.ttl.as_duration();
+                let ttl = wanted.initial_ttl.unwrap_or(wanted.ttl);
+                let drift = self.cluster.settings.drift.margin(ttl);
+                let ttl = ttl.as_duration();
                 AcquireError::ValidityExhausted { resource, ttl, elapsed, drift, report }
             }
         }

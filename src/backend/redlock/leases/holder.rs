@@ -23,6 +23,7 @@ use crate::lease::{Attended, Cause, Command, Label, Lease, Leaving, ReleaseRepor
 use crate::proto::join::Signs;
 use crate::proto::lane::Lane;
 use crate::proto::rejoin::Goal;
+use crate::proto::role::Role;
 use crate::proto::session::{AcquireFailure, Config, Event, ExtendFailure, Input, LostReason, Output, Round};
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Reply, Request, Session, Timestamp, Ttl};
 use crate::spans::{self, Work};
@@ -45,6 +46,9 @@ pub(super) struct Holder {
     /// Who holds the lock then, for people.
     label_text: Option<Arc<str>>,
     is_term: bool,
+    /// The requested TTL, and whether the lease still has a shorter initial one.
+    ttl: Ttl,
+    has_initial_ttl: bool,
     exchange: Exchange,
     start: Timestamp,
     /// What each node said last.
@@ -114,7 +118,7 @@ impl Entry for Holder {
                 let is_joining = self.extending.is_some_and(|latest| latest.is_joining);
                 let is_extending = is_joining || self.exchange.session.extending().is_some();
                 if self.watched.is_some() && self.exchange.config.extend.is_some() && !is_extending {
-                    self.input(Input::Extend { ttl: self.exchange.config.ttl });
+                    self.input(Input::Extend { ttl: self.exchange.session.ttl(&self.exchange.config) });
                 }
             }
         }
@@ -135,7 +139,7 @@ impl Entry for Holder {
 impl Holder {
     pub(super) fn new(
         Redlock { cluster, watch, .. }: &Redlock,
-        Wanted { resource, label, is_term, precedence, .. }: &Wanted,
+        Wanted { resource, label, role, precedence, ttl, initial_ttl, .. }: &Wanted,
         config: Config,
         owner: Owner,
         decided: oneshot::Sender<Verdict>,
@@ -156,7 +160,9 @@ impl Holder {
             watch: Arc::clone(watch),
             resource: resource.clone(),
             label_text: label.clone(),
-            is_term: *is_term,
+            is_term: *role == Some(Role::Leader),
+            ttl: *ttl,
+            has_initial_ttl: initial_ttl.is_some(),
             exchange: Exchange { precedence: precedence.clone(), ..exchange },
             start,
             signs: Signs::default(),
@@ -286,6 +292,9 @@ impl Holder {
                 let before = self.exchange.session.extending();
                 self.work.ask(span);
                 self.input(Input::Extend { ttl });
+                if ttl == self.ttl && std::mem::take(&mut self.has_initial_ttl) {
+                    self.input(Input::raise_ttl());
+                }
                 match self.exchange.session.extending() {
                     Some(round) if Some(round) != before => self.extensions.push((round, done)),
                     _ => drop(done.send(Err(self.not_extended(ExtendFailure::Lost)))),
@@ -427,7 +436,7 @@ impl Holder {
         let (resource, owner, cause) = (self.resource.as_str(), session.owner(), cause.map(Cause::as_str));
         tracing::warn!(resource, owner = owner.short(), %reason, cause, nodes = %report, "lost");
         if let (LostReason::QuorumGone, Some(lease)) = (reason, &self.lease) {
-            cluster.explain_loss(resource, owner, lease.age().min(config.ttl.as_duration()));
+            cluster.explain_loss(resource, owner, lease.age().min(self.ttl.as_duration()));
         }
     }
 

@@ -2,8 +2,10 @@
 //!
 //! No decision depends on it. A node that cannot keep it is left out, and nobody waits for long.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::{ToRedisArgs, Value};
 
@@ -12,7 +14,8 @@ use super::node::Node;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::reply::text;
 use crate::lease::{Inspection, Label, Waiter};
-use crate::proto::Owner;
+use crate::proto::role::Role;
+use crate::proto::{NodeId, NodeSet, Owner};
 
 /// How much of a wait list is shown.
 const MAX_WAITERS: usize = 1_000;
@@ -29,15 +32,44 @@ fn of_break(keys: &Keys) -> String {
 
 impl Cluster {
     /// Writes down who holds a lock, for as long as its keys live. Without a label, it prolongs the one
-    /// that another process has written.
+    /// that another process has written, and copies it to the nodes that lack it.
     pub(crate) async fn sign(&self, owner: Owner, label: Option<&Label>, validity: Duration) {
         let key = self.layout.label(owner);
         // The keys live a little longer than the holder may rely on.
         let life = millis(validity + validity / 50 + Duration::from_millis(100));
-        match label {
-            Some(label) => self.tell(("SET", key, label.written(), "PX", life)).await,
-            None => self.tell(("PEXPIRE", key, life)).await,
+        if let Some(label) = label {
+            self.tell(("SET", key, label.written(), "PX", label_life(owner, life))).await;
+            return;
         }
+        let replies = self.tell(("PEXPIRE", &key, label_life(owner, life))).await;
+        let those = |found| {
+            replies.iter().filter(move |(_, reply)| *reply == Value::Int(found)).map(|(node, _)| *node)
+        };
+        self.copy_label(owner, life, those(1).collect(), those(0).collect());
+    }
+
+    /// Copies a label in the background, for a lock that has this many milliseconds left.
+    pub(crate) fn copy_label(&self, owner: Owner, life: u64, sources: NodeSet, targets: NodeSet) {
+        if sources.is_empty() || targets.is_empty() {
+            return;
+        }
+        let nodes =
+            |set: NodeSet| set.iter().map(|id| Arc::clone(&self.nodes[id.index()])).collect::<Vec<_>>();
+        let (key, sources, targets) = (self.layout.label(owner), nodes(sources), nodes(targets));
+        let life = label_life(owner, life);
+        let copying = async move {
+            let mut reads: FuturesUnordered<_> =
+                sources.iter().map(|node| node.query::<Option<String>>(("GET", &key))).collect();
+            while let Some(read) = reads.next().await {
+                let Ok(Some(label)) = read else { continue };
+                join_all(
+                    targets.iter().map(|node| node.query::<Value>(("SET", &key, &label, "NX", "PX", life))),
+                )
+                .await;
+                break;
+            }
+        };
+        self.tasks.spawn(tokio::time::timeout(self.limits.connect.max(PATIENCE) * 2, copying));
     }
 
     /// Writes down why a lock was broken.
@@ -45,18 +77,21 @@ impl Cluster {
         self.tell(("SET", of_break(keys), reason.written(), "PX", millis(REMEMBERED))).await;
     }
 
-    async fn tell(&self, words: impl ToRedisArgs) {
+    /// Returns the replies that arrived in time.
+    async fn tell(&self, words: impl ToRedisArgs) -> Vec<(NodeId, Value)> {
         let (words, limit) = (&words.to_redis_args(), self.limits.connect.max(PATIENCE));
         let mut answers = FuturesUnordered::new();
         for node in &self.nodes {
             answers.push(async move {
-                if let Ok(Err(error)) = tokio::time::timeout(limit, node.query::<Value>(words)).await {
-                    tracing::debug!(node = %node.address, %error, "no label");
-                }
+                let reply = tokio::time::timeout(limit, node.query::<Value>(words)).await.ok()?;
+                let reply =
+                    reply.inspect_err(|error| tracing::debug!(node = %node.address, %error, "no label"));
+                Some((node.id, reply.ok()?))
             });
         }
-        answers.by_ref().take(self.quorum.needed()).count().await;
-        let _ = tokio::time::timeout(PATIENCE, answers.count()).await;
+        let mut replies: Vec<_> = answers.by_ref().take(self.quorum.needed()).collect().await;
+        replies.extend(answers.take_until(tokio::time::sleep(PATIENCE)).collect::<Vec<_>>().await);
+        replies.into_iter().flatten().collect()
     }
 }
 
@@ -80,6 +115,11 @@ pub(crate) async fn waiters(node: &Node, keys: &Keys) -> Vec<Waiter> {
         Some(Waiter { id: format!("{client}-{serial}"), ticket, label: Label::read(label)? })
     };
     listed.into_iter().filter_map(waiter).collect()
+}
+
+/// A process can die between the extension of a term and that of its value, which no other process may know.
+fn label_life(owner: Owner, lock_life: u64) -> u64 {
+    if Role::Leader.is_recorded_in(owner) { lock_life.saturating_mul(3) } else { lock_life }
 }
 
 fn millis(life: Duration) -> u64 {

@@ -14,8 +14,10 @@ use crate::backend::redlock::nodes::{Cluster, Wish};
 use crate::lease::report::NodeError;
 use crate::proto::join::{JoinOutcome, Step};
 use crate::proto::rejoin::{
-    self, Availability, Command, History, Lineage, Rejoin, Response, Seen, Sequel, Series, Survey,
+    self, Availability, Command, Entry, History, Kind, Lineage, Rejoin, Response, Seen, Sequel, Series,
+    Survey,
 };
+use crate::proto::role::Role;
 use crate::proto::servers::Departures;
 use crate::proto::{NodeId, NodeSet, Request};
 use crate::spans;
@@ -263,6 +265,9 @@ fn execute(
 ) -> BoxFuture<'_, Result<(Response, Option<History>), NodeError>> {
     Box::pin(async move {
         let node = &cluster.nodes[id.index()];
+        if let Command::Write { entries, .. } = &command {
+            copy_leader_values(cluster, id, entries);
+        }
         let response = match command {
             Command::Probe | Command::Join { .. } => {
                 let own = Arc::clone(node);
@@ -279,4 +284,14 @@ fn execute(
         }
         response
     })
+}
+
+/// A process that has resumed a term does not know its value, so the value must survive on the nodes.
+fn copy_leader_values(cluster: &Cluster, target: NodeId, entries: &[Entry]) {
+    let target = NodeSet::from_iter([target]);
+    for Entry { kind, owner, life } in entries {
+        if matches!(kind, Kind::Lease(_)) && *life > 0 && Role::Leader.is_recorded_in(*owner) {
+            cluster.copy_label(*owner, *life, cluster.quorum.all().without(target), target);
+        }
+    }
 }

@@ -1,6 +1,8 @@
 //! The programs in `examples/` and the code in the manual and both READMEs.
 
 // Each of these has a test that runs its `main`. As modules, they need no binaries of their own.
+#[path = "../../../../../examples/scheduled_job.rs"]
+mod scheduled_job;
 #[path = "../../../../../examples/shared_document.rs"]
 mod shared_document;
 #[path = "../../../../../examples/single_flight.rs"]

@@ -55,15 +55,10 @@ fn any_server_restores_the_value_of_a_leader() {
     renew(&granting);
     drop(granting);
     let lose = |node: &RedisServer| node.ask::<()>(&["DEL", &labels(node)[0]]);
-    lose(&nodes[0]);
-    renew(&other);
-    // One server knows the value from heartbeats, and the other from an observer.
-    let observing = serve(&["--nodes", &urls]);
-    assert_leads(&observing, &term);
-    for server in [other, observing] {
-        nodes.iter().for_each(lose);
-        renew(&server);
-        assert_leads(&server, &term);
+    for losing in [&nodes[..2], &nodes[1..]] {
+        losing.iter().for_each(lose);
+        renew(&other);
+        assert_leads(&other, &term);
     }
 }
 

@@ -46,10 +46,6 @@ pub(super) async fn acquire(
             let detail = "this server has reached its limit of leases (--max-leases); try again later";
             Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too_many_leases", detail))
         }
-        Err(NotAcquired::Unpublished) => {
-            let detail = "the leader's value could not be stored, so no term was granted; try again";
-            Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", detail))
-        }
         Err(NotAcquired::Stopping) => Err(Problem::stopping()),
         Err(NotAcquired::Lock(error)) => match waiter {
             Some(Err(no_room)) if error.is_retryable() => Err(no_room),
@@ -133,7 +129,8 @@ pub(super) async fn not_acquired(daemon: &Daemon, resource: &Resource<'_>, error
         AcquireError::NotALock { .. } | AcquireError::Config(_) => return Problem::invalid(error),
         _ => return Problem::stopping(),
     };
-    Problem::new(status, code, &error).with(|document| document.nodes = nodes)
+    let reason = matches!(error, AcquireError::Unusable { .. }).then(|| "unusable".to_owned());
+    Problem::new(status, code, &error).with(|document| (document.nodes, document.reason) = (nodes, reason))
 }
 
 /// When a quorum of the nodes is free at the latest, in milliseconds.

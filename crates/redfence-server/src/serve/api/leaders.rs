@@ -85,9 +85,6 @@ pub(super) async fn read(
         Ok(leader) => leader,
         Err(error) => return Err(not_acquired(&daemon, &resource, error).await),
     };
-    if let Some(leader) = &leader {
-        daemon.portable.values.remember(&name, leader);
-    }
     let leader = leader.map(|leader| Leader {
         token: leader.token.get(),
         since_unix_ms: leader.since.duration_since(UNIX_EPOCH).ok().map(millis),

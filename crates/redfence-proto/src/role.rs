@@ -1,0 +1,34 @@
+//! What a lease is for, as its owner value shows to other clients.
+//!
+//! A role never affects who holds a lock. Release 0.4.0 records none, and a random value can have one by chance.
+
+use crate::Owner;
+
+const SHIFT: u32 = 32;
+
+/// The purpose of a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum Role {
+    /// A reader is passing the gate of a read-write lock.
+    Reader,
+    /// The lease is a term, whose label is the leader's value.
+    Leader,
+}
+
+impl Role {
+    /// The owner value with this role.
+    pub const fn record(self, owner: Owner) -> Owner {
+        let (field, value): (u128, u128) = match self {
+            Self::Reader => (0xffff, 0x7264),
+            // A term's owner value authenticates its lease id, and must keep 84 random bits.
+            Self::Leader => (0x3ff, 0x164),
+        };
+        Owner::from_bits(owner.to_bits() & !(field << SHIFT) | value << SHIFT)
+    }
+
+    /// Whether the owner value has this role.
+    pub fn is_recorded_in(self, owner: Owner) -> bool {
+        self.record(owner) == owner
+    }
+}

@@ -1,0 +1,61 @@
+//! Grants a portable term on etcd or PostgreSQL only after its value is stored.
+//!
+//! There the value is part of the lock's own entry, and lasts as long. A process that resumes the term does not
+//! know the value, so it could not repeat a write that has failed.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::LockRequest;
+use crate::lease::error::AcquireError;
+use crate::lock::guard::LockGuard;
+
+/// The longest wait for the value to appear.
+const PATIENCE: Duration = Duration::from_secs(3);
+const FIRST_PAUSE: Duration = Duration::from_millis(5);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+impl LockRequest {
+    /// Campaigns until the timeout, and again after each term whose value was not stored.
+    pub(super) fn published_term(&self) -> BoxFuture<'_, Result<LockGuard, AcquireError>> {
+        Box::pin(async move {
+            let backend = &self.locks.inner.backend;
+            let (begun, mut request, mut terms) = (backend.clock().now(), self.clone(), 0);
+            loop {
+                let term = request.wait_for_lock().await?;
+                if self.publish(&term).await {
+                    return Ok(term);
+                }
+                tracing::warn!(resource = &*self.resource, "the leader's value was not stored; resigning");
+                terms += 1;
+                let waited = backend.clock().now().since(begun);
+                request.timeout = self.timeout.map(|timeout| timeout.saturating_sub(waited));
+                if request.timeout == Some(Duration::ZERO) || self.max_attempts == Some(terms) {
+                    return Err(backend.unheard(&self.resource).after(waited, terms));
+                }
+            }
+        })
+    }
+
+    /// Returns whether observers see the term.
+    async fn publish(&self, term: &LockGuard) -> bool {
+        let (backend, clock) = (&self.locks.inner.backend, self.locks.clock());
+        let (end, mut pause) = (clock.now() + PATIENCE, FIRST_PAUSE);
+        loop {
+            let is_last = clock.now() >= end;
+            let seen = backend.inspect(&self.resource).await;
+            let is_stored = seen.count(|seen| seen.as_ref().is_ok_and(|seen| seen.label.is_some())) > 0;
+            // The extension shows that the entry was this term's. It also makes PostgreSQL's asynchronous commit of
+            // the value durable, and early extensions repeat the write.
+            if term.extend(self.defaults.ttl).await.is_ok() && is_stored {
+                return true;
+            }
+            if is_last || !term.is_held() {
+                return false;
+            }
+            clock.sleep(pause).await;
+            pause = MAX_PAUSE.min(pause * 2);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Stores a minimum hold in a lock's TTL, so that it does not depend on this process.
+
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+use super::handle::DistributedLock;
+use crate::lease::Lease;
+use crate::proto::session::LostReason;
+use crate::proto::{Timestamp, Ttl};
+
+/// The rules that [`LockRequest::min_hold`](super::LockRequest::min_hold) and `redfence run` share.
+#[derive(Clone, Debug)]
+pub struct MinHold {
+    locks: DistributedLock,
+    span: Duration,
+    ttl: Duration,
+    deadline: Option<Timestamp>,
+}
+
+impl MinHold {
+    /// A hold of `span` for a lock with this TTL. If the contenders try through an outage until a `deadline`, the
+    /// hold counts from it.
+    pub fn new(locks: &DistributedLock, span: Duration, ttl: Duration, deadline: Option<Timestamp>) -> Self {
+        Self { locks: locks.clone(), span, ttl, deadline: deadline.filter(|_| !span.is_zero()) }
+    }
+
+    /// When the hold ends if the lock is acquired now.
+    pub fn end(&self) -> Timestamp {
+        let now = self.locks.clock().now();
+        self.deadline.map_or(now, |deadline| deadline.max(now)) + self.span
+    }
+
+    /// The TTL to acquire the lock with now.
+    pub fn ttl(&self) -> Duration {
+        if self.is_in_the_grant() { self.ttl_until(self.end()) } else { self.ttl }
+    }
+
+    /// Whether the grant itself must last for the hold: no extension can exceed it, or an outage could
+    /// prevent the extension.
+    pub fn is_in_the_grant(&self) -> bool {
+        !self.span.is_zero()
+            && self.is_supported()
+            && (self.locks.capabilities().fixed_ttl || self.deadline.is_some())
+    }
+
+    /// The TTL of the extension that stores the hold, if one is needed and possible.
+    pub fn extension(&self, lease: &Lease, end: Timestamp) -> Option<Duration> {
+        (self.is_supported() && lease.valid_until() < end).then(|| self.ttl_until(end))
+    }
+
+    /// Whether the lease lasts until `end` without this process.
+    pub fn is_stored(&self, lease: &Lease, end: Timestamp) -> bool {
+        self.is_supported() && lease.valid_until() >= end
+    }
+
+    /// Whether the lease may be released now.
+    pub fn is_over(&self, lease: &Lease, end: Timestamp) -> bool {
+        self.locks.clock().now() >= end || !lease.is_held()
+    }
+
+    /// Waits for `end` or the loss of a lease.
+    pub async fn wait(&self, leases: &[Lease], end: Timestamp) {
+        let clock = self.locks.clock();
+        let mut losses: FuturesUnordered<_> = leases.iter().map(Lease::lost).collect();
+        tokio::select! {
+            biased;
+            () = clock.sleep(end.since(clock.now())) => {}
+            _ = losses.next() => {}
+        }
+    }
+
+    /// Releases [kept](super::LockGuard::keep) leases at `end`.
+    pub async fn release_at(&self, leases: &[Lease], end: Timestamp) {
+        // Nodes that restart meanwhile need a client to copy the lock to them.
+        let rejoin = async {
+            self.locks.monitor().await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = self.wait(leases, end) => {}
+            () = rejoin => {}
+        }
+        for lease in leases {
+            lease.lose(LostReason::Released);
+            let _ = self.locks.release_owner(lease.resource(), lease.owner()).await;
+        }
+    }
+
+    /// ZooKeeper's locks end with their process, whatever their TTL.
+    pub(super) fn is_supported(&self) -> bool {
+        self.locks.capabilities().extend_by_owner
+    }
+
+    /// A TTL whose validity lasts until `end`. It allows for twice the drift.
+    fn ttl_until(&self, end: Timestamp) -> Duration {
+        let rounded = |span: Duration| {
+            u64::try_from(span.as_millis() + 1).ok().and_then(Ttl::from_millis).unwrap_or(Ttl::MAX)
+        };
+        let left = end.since(self.locks.clock().now());
+        let margin = self.locks.inner.backend.drift().margin(rounded(left));
+        rounded(left + margin * 2).as_duration().max(self.ttl)
+    }
+}
