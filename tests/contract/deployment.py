@@ -1,0 +1,151 @@
+"""The processes that the cells of one case share, and their faults."""
+
+import asyncio
+import json
+import os
+import signal
+import ssl
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from pathlib import Path
+
+from channels import Api, Program
+from rig import Rig
+
+CHECKOUT = Path(__file__).resolve().parents[2]
+BINARY = Path(os.environ.get("REDFENCE_BIN") or CHECKOUT / "target/debug/redfence").resolve()
+PROGRAM = CHECKOUT / "target/debug/redfence-contract"
+
+# Seconds after which a step is considered hung.
+LIMIT = 120
+
+TOKEN = "the-token-of-the-witness"
+
+
+@asynccontextmanager
+async def deploy(backend, route=None):
+    async with AsyncExitStack() as stack:
+        deployment = Deployment(backend, stack)
+        try:
+            await asyncio.wait_for(deployment.start(route), 3 * LIMIT)
+            yield deployment
+        finally:
+            print(deployment.rig.read("log")[-4000:])
+
+
+class Deployment:
+    """The clients under test use `api`. Their rivals and the checks use `witness`, a server that never restarts."""
+
+    def __init__(self, backend, stack):
+        self.backend, self.stack, self.rig = backend, stack, Rig(BINARY, True, stack)
+        self.environment = {"HOME": str(self.rig.folder)}
+        self.tls, self.servers, self.in_outage = None, {}, False
+
+    async def start(self, route):
+        self.nodes = await self.stack.enter_async_context(Program.start(PROGRAM, "backend", self.backend))
+        locks, self.store = await self.nodes.call("connect")
+        self.options = [f"--{'nodes' if self.backend == 'redis' else 'backend'}={locks}", "--node-timeout=10s"]
+        if self.backend == "redis":
+            await self.command("init")
+        rights = ["lock", "read", "write", "admin"]
+        self.rig.write("tokens", json.dumps([{"name": "witness", "token": TOKEN, "rights": rights}]))
+        self.witness = Api(self.rig.port(), headers={"authorization": f"Bearer {TOKEN}"})
+        await self.serve(self.witness, "--tokens=tokens")
+        self.rust = await self.stack.enter_async_context(Program.start(PROGRAM, "client", locks, self.store))
+        # The answer shows that it has opened the store.
+        await self.rust.call("finish", holder=0)
+        await {None: self._direct, "relay": self._relay, "haproxy": self._haproxy}[route]()
+
+    async def command(self, verb):
+        process = self.rig.spawn(BINARY, verb, *self.options, **self.environment)
+        assert await asyncio.to_thread(process.wait) == 0, verb
+
+    async def serve(self, api, *options, binary=BINARY):
+        command = [binary, "serve", f"--listen=127.0.0.1:{api.port}", f"--store={self.store}", "--tools=tasks"]
+        command += ["--tls-certificate=server.pem", "--tls-key=server.key"] if api.tls else []
+        self.servers[api.port] = await self.rig.listening(
+            api.port, *command, *self.options, *options, **self.environment
+        )
+        if not self.in_outage:
+            await _ready(api)
+
+    async def _start_servers(self, count):
+        self.ports = [self.rig.port() for _ in range(count)]
+        for number in range(count):
+            await self.start_server(number)
+
+    async def _direct(self):
+        await self._start_servers(1)
+        self.api = Api(self.ports[0])
+
+    async def _relay(self):
+        async def copy(reader, writer):
+            with closing(writer), suppress(OSError):
+                while data := await reader.read(1 << 16):
+                    writer.write(data)
+
+        async def relay(requests, client):
+            self.relayed.append(client)
+            responses, server = await asyncio.open_connection("127.0.0.1", self.ports[0])
+            with suppress(asyncio.CancelledError):
+                await asyncio.gather(copy(requests, server), copy(responses, client))
+
+        await self._start_servers(2)
+        self.api, self.relayed = Api(self.rig.port()), []
+        self.stack.callback((await asyncio.start_server(relay, "127.0.0.1", self.api.port)).close)
+
+    async def _haproxy(self):
+        rig, issue = self.rig, "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=redfence"
+        await rig.run(f"{issue} -addext subjectAltName=DNS:redfence,IP:127.0.0.1 -keyout server.key -out server.pem")
+        rig.write("proxy.pem", rig.read("server.pem") + rig.read("server.key"))
+        self.tls = ssl.create_default_context(cafile=rig.folder / "server.pem")
+        await self._start_servers(3)
+        self.api = Api(rig.port(), self.tls)
+        variables = {f"SERVER_{number}": f"127.0.0.1:{port}" for number, port in enumerate(self.ports, 1)}
+        variables.update(LISTEN=f"127.0.0.1:{self.api.port}", CERTIFICATE="proxy.pem", CA="server.pem")
+        config = CHECKOUT / "deploy/haproxy/haproxy.cfg"
+        await rig.listening(self.api.port, "haproxy", "-db", "-n", 200, "-f", config, **variables)
+        await _ready(self.api)
+
+    # The faults.
+
+    async def start_outage(self):
+        self.in_outage = True
+        await self.nodes.call("cut")
+
+    async def end_outage(self):
+        self.in_outage = False
+        await self.nodes.call("connect")
+        await _ready(self.witness)
+
+    async def drop_connections(self):
+        await self.nodes.call("reset")
+
+    async def restart_nodes(self):
+        """Redis nodes lose their data, one at a time. The other back ends keep theirs."""
+        for node in range(3 if self.backend == "redis" else 1):
+            await self.nodes.call("restart", node=node)
+            if self.backend == "redis":
+                await self.command("join")
+        await _ready(self.witness)
+
+    async def start_server(self, number=0):
+        await self.serve(Api(self.ports[number], self.tls))
+
+    async def stop_server(self, number=0, how=signal.SIGKILL):
+        server = self.servers[self.ports[number]]
+        server.send_signal(how)
+        await asyncio.to_thread(server.wait)
+
+    async def restart_server(self):
+        await self.stop_server()
+        await self.start_server()
+
+    async def switch_server(self):
+        self.ports.reverse()
+        for client in self.relayed:
+            client.close()
+
+
+async def _ready(api):
+    while (await api.call("GET /readyz")).status != 200:
+        await asyncio.sleep(0.1)

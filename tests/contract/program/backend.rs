@@ -1,0 +1,69 @@
+//! A lock service and a store behind proxies, and their faults.
+
+use redfence_testing::{
+    Cluster, EtcdCluster, PostgresServer, Proxy, RedisServer, Restart, ZooKeeperEnsemble, require_etcd,
+    require_postgres, require_redis, require_zookeeper,
+};
+use serde_json::json;
+
+use crate::Request;
+
+/// Says which server is not installed.
+pub(crate) fn require(kind: &str) -> Result<(), String> {
+    match kind {
+        "postgres" => require_postgres(),
+        "etcd" => require_etcd().and(require_redis()),
+        "zookeeper" => require_zookeeper().and(require_redis()),
+        _ => require_redis(),
+    }
+}
+
+pub(crate) fn serve(kind: &str) {
+    match kind {
+        "redis" => {
+            let nodes = Cluster::start(3);
+            let proxies: Vec<_> = nodes.iter().map(Proxy::unwatched).collect();
+            let locks = proxies.iter().map(Proxy::url).collect::<Vec<_>>().join(",");
+            with_redis_store(&locks, proxies, |node| nodes[node].restart(Restart::Empty));
+        }
+        "postgres" => {
+            let database = PostgresServer::start();
+            let proxy = Proxy::to(database.addr());
+            let url = PostgresServer::url_at(proxy.addr(), "postgres");
+            answer(&url, &url, &[proxy], |_| database.crash_and_restart());
+        }
+        "etcd" => {
+            let cluster = EtcdCluster::start(1);
+            let proxies: Vec<_> = cluster.addresses().map(Proxy::to).collect();
+            with_redis_store(&format!("etcd://{}", proxies[0].addr()), proxies, |node| cluster.restart(node));
+        }
+        "zookeeper" => {
+            let ensemble = ZooKeeperEnsemble::start(1);
+            let proxies: Vec<_> = ensemble.addresses().map(Proxy::to).collect();
+            let locks = format!("zookeeper://{}", proxies[0].addr());
+            with_redis_store(&locks, proxies, |node| ensemble.restart(node));
+        }
+        _ => panic!("unknown back end {kind}"),
+    }
+}
+
+fn with_redis_store(locks: &str, mut proxies: Vec<Proxy>, restart: impl Fn(usize)) {
+    let server = RedisServer::start();
+    let proxy = Proxy::unwatched(&server);
+    let store = proxy.url();
+    proxies.push(proxy);
+    answer(locks, &store, &proxies, restart);
+}
+
+fn answer(locks: &str, store: &str, proxies: &[Proxy], restart: impl Fn(usize)) {
+    for request in Request::all() {
+        match request.text("op") {
+            "connect" => proxies.iter().for_each(Proxy::pass),
+            "cut" => proxies.iter().for_each(Proxy::cut),
+            "reset" => proxies.iter().for_each(Proxy::reset),
+            "restart" => restart(request.number("node") as usize),
+            op => panic!("unknown operation {op}"),
+        }
+        request.answer(json!([locks, store]));
+    }
+}
