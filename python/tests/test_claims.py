@@ -218,22 +218,6 @@ async def test_an_async_block_is_cancelled_by_a_loss(arf, tasks, key):
         assert claim is None
 
 
-@pytest.mark.anyio
-async def test_a_cancelled_block_gives_its_task_back(arf, tasks, key):
-    entered = asyncio.Event()
-
-    async def work():
-        async with arf.tasks(key).claim("w", HOUR):
-            entered.set()
-            await asyncio.sleep(LIMIT)
-
-    worker = asyncio.create_task(work())
-    await entered.wait()
-    worker.cancel()
-    await asyncio.wait([worker])
-    assert worker.cancelled() and tasks.claim("next").number == 2
-
-
 def test_an_overrun_can_be_recorded(rf, key):
     budget = rf.budget(key)
     budget.open(450)

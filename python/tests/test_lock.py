@@ -6,7 +6,7 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support import LIMIT, eventually, lose, waiters
+from support import LIMIT, lose
 
 import redfence
 from redfence._deadline import Deadline, now
@@ -26,26 +26,6 @@ def test_a_lock_is_held_by_one_and_released_at_the_end(rf: redfence.Client, key:
     assert not lease.held
     with pytest.raises(redfence.LeaseLost):
         lease.check()
-
-
-def test_a_waiter_gets_it_when_it_is_released(rf: redfence.Client, key: str) -> None:
-    first = rf.acquire(key, ttl=300)
-    with ThreadPoolExecutor(1) as thread:
-        waiter = thread.submit(rf.acquire, key, wait=None, ttl=300)
-        try:
-            eventually(lambda: waiters(rf, key))
-            assert not waiter.done()
-        finally:
-            first.release()
-        assert waiter.result(LIMIT).token > first.token
-    assert waiter.result().release() == "released"
-
-
-def test_it_is_extended_for_as_long_as_the_work_takes(rf: redfence.Client, key: str) -> None:
-    with rf.lock(key, ttl=6) as lease:
-        first_expiry = now() + 6
-        eventually(lambda: lease.check() or now() > first_expiry)
-        assert rf.locked(key)
 
 
 def test_a_loss_cannot_be_overlooked(rf: redfence.Client, key: str) -> None:

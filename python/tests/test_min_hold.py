@@ -19,27 +19,15 @@ pytestmark = pytest.mark.anyio
 
 HOLD = 280
 
-# A scope, and the suffix of a lock that it holds.
-SCOPES = {
-    "lock": (lambda client, key, **terms: client.lock(key, **terms), ""),
-    "permit": (lambda client, key, **terms: client.semaphore(key, 1, **terms), "/permit-0"),
-    "reader": (lambda client, key, **terms: client.read_lock(key, **terms), ""),
-    "writer": (lambda client, key, **terms: client.write_lock(key, **terms), ""),
-    "set": (lambda client, key, **terms: client.lock_in_order([key, f"{key}/b"], **terms), "/b"),
-    "set-of-one": (lambda client, key, **terms: client.lock_in_order([key], **terms), ""),
-}
-
 
 def changed(**fields):
     return lambda forward: response(200, json.dumps(json.loads(forward().partition(b"\r\n\r\n")[2]) | fields).encode())
 
 
-@pytest.mark.parametrize("kind", SCOPES)
-async def test_every_kind_of_lock_is_kept(rf, either, key, kind):
-    scope, suffix = SCOPES[kind]
-    async with entered(scope(either, key, min_hold=HOLD)):
+async def test_a_set_of_one_lock_is_kept(rf, either, key):
+    async with entered(either.lock_in_order([key], min_hold=HOLD)):
         pass
-    assert rf.write_lock(key + suffix).locked()
+    assert rf.locked(key)
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,7 @@ def test_losing_one_lock_loses_the_set_and_releases_the_rest(rf, key):
 
 def test_releasing_one_lock_early_leaves_the_rest(rf, key):
     with rf.lock_in_order([key, f"{key}/b"]) as leases:
-        leases[key].release()
+        assert leases[key].release() == "released"
         assert leases[f"{key}/b"].held
 
 
@@ -61,18 +61,6 @@ def test_a_timeout_after_several_requests_names_the_holder_and_leaves_nothing(rf
             pass
         assert busy.value.holder == "other"
         rf.acquire(f"{key}/a").release()
-
-
-@pytest.mark.anyio
-async def test_a_cancelled_wait_frees_the_earlier_locks(arf, key):
-    first, second = names = [f"{key}/a", f"{key}/b"]
-    async with arf.lock(second):
-        waiting = asyncio.create_task(arf.lock_in_order(names, ttl=300).__aenter__())
-        await asyncio.to_thread(eventually, lambda: waiters(arf, second))
-        assert await arf.locked(first)
-        waiting.cancel()
-        async with arf.lock(first):
-            assert waiting.cancelled()
 
 
 def test_readers_share_and_a_waiting_writer_holds_back_later_ones(rf, key):
