@@ -1,0 +1,29 @@
+"""The table is well formed, and the manual shows it."""
+
+from deployment import CHECKOUT, Deployment
+from matrix import COLUMNS, matrix
+from steps import Steps
+from table import TABLE, cells
+
+CELLS = [cell for case in TABLE["cases"] for backend in TABLE["backends"] for cell in cells(case, backend)]
+
+
+def test_the_manual_shows_the_table():
+    assert sum(COLUMNS.values(), []) == TABLE["interfaces"]
+    page = (CHECKOUT / "docs/contract.md").read_text()
+    assert f"\n\n{matrix()}\n\n" in page, "paste the output of python3 tests/contract/matrix.py"
+
+
+def test_every_step_and_reason_is_defined_and_used():
+    steps = {"prepare", *(step for cell in CELLS for step in cell.steps)}
+    assert {step for step in steps if step.islower()} == {name for name in vars(Steps) if not name.startswith("_")}
+    assert {step.lower() for step in steps if step.isupper()} <= vars(Deployment).keys()
+    assert {cell.why for cell in CELLS} == {None, *TABLE["reasons"]}
+    assert all(cell.steps or cell.why for cell in CELLS)
+
+
+def test_no_exception_is_misspelled():
+    for owner in [TABLE, *TABLE["cases"].values()]:
+        for exception in owner.get("except", []):
+            for axis in exception.keys() - {"why", "steps"}:
+                assert set(exception[axis]) <= set(TABLE[axis])
