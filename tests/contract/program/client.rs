@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use redfence::memory::recipes::{TaskError, TaskQueue};
 use redfence::memory::{Change, Fence, Read, SharedMemory, Store, StoreError, StoreUrl, Written};
-use redfence::{AcquireError, BackendId, DistributedLock, FencingToken, Lease, RunError};
+use redfence::{AcquireError, BackendId, ConfigError, DistributedLock, FencingToken, Lease, RunError};
 use serde_json::json;
 use tokio::sync::Notify;
 
@@ -70,6 +70,9 @@ impl Holder {
             Ok(outcome) => outcome.into(),
             Err(RunError::Lost { .. }) => "lost".into(),
             Err(RunError::Acquire(AcquireError::Contended { .. })) => "busy".into(),
+            Err(RunError::Acquire(AcquireError::Config(ConfigError::Unsupported { .. }))) => {
+                "unsupported".into()
+            }
             Err(error) => error.to_string(),
         }
     }
@@ -81,7 +84,11 @@ impl Holder {
         match request.text("kind") {
             kind @ ("lock" | "permit") => {
                 let lock = if kind == "lock" { locks.lock(name) } else { locks.semaphore(name, 1) };
-                lock.ttl(ttl).timeout(wait).run(work).await
+                let lock = lock.ttl(ttl).timeout(wait);
+                match request.number("min_hold") {
+                    0 => lock.run(work).await,
+                    hold => lock.min_hold(Duration::from_secs(hold)).run(work).await,
+                }
             }
             "set" => {
                 let all = locks.lock_all([name, request.text("companion")]).ttl(ttl).timeout(wait);
