@@ -34,6 +34,7 @@ use redfence::DistributedLock;
 use redfence::lock::MinHold;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::AcquireError;
+use redfence::primitives::MAX_READERS;
 use rustix::process::Signal;
 
 use args::OnLost;
@@ -214,6 +215,8 @@ async fn not_acquired(locks: &DistributedLock, error: AcquireError, args: &RunAr
 /// `redfence status` and `break` know a reader only by its own lock.
 async fn name_readers(mut failure: Failure, locks: &DistributedLock, args: &RunArgs) -> Failure {
     if let Ok(readers) = locks.readers(&args.resource).await
+        // Below their limit, only a writer refuses a reader.
+        && (args.write || readers.locks().len() == MAX_READERS as usize)
         && let Some(lock) = readers.locks().first()
     {
         let next = format!("wait longer (--timeout 30s); to see who reads, run redfence status {lock:?}");

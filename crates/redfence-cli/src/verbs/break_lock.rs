@@ -5,6 +5,7 @@ use std::io::{BufRead, IsTerminal, stdin};
 use redfence::lock::error::AcquireError;
 use redfence::lock::{LockState, Overview};
 use redfence::{FencingToken, Owner};
+use redfence_proto::rwlock::parse_reader;
 use serde::Serialize;
 
 use super::readers;
@@ -119,9 +120,13 @@ pub(crate) async fn run(global: &Global, args: BreakArgs) -> Result<Exit, Failur
 fn print(report: &BreakReport) {
     let BreakReport { resource, token, .. } = report;
     let resource = output::escaped(resource);
+    let state = if token.is_some() && report.readers.is_empty() { "free" } else { "broken" };
     match token {
+        _ if parse_reader(&report.resource).is_some() => output::line(format_args!(
+            "{resource}: {state}. Until the old reader notices, it may read parts of different writes"
+        )),
         Some(token) => output::line(format_args!(
-            "{resource}: free. The old holder may still write until it notices. A store that has seen token {token} \
+            "{resource}: {state}. The old holder may still write until it notices. A store that has seen token {token} \
              rejects it"
         )),
         None => output::line(format_args!("{resource}: broken, and already acquired by another holder")),

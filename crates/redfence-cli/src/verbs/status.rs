@@ -237,6 +237,11 @@ fn print(status: &Status, mode: ModeArg, availability: Option<Availability>) {
         output::line(format_args!("holder: {holder}, since {since}"));
     }
     readers::print(&status.readers);
+    if status.state == "held" && !status.readers.is_empty() {
+        output::line(format_args!(
+            "a writer holds this lock while it waits for the readers; a plain lock ignores them"
+        ));
+    }
     print_waiters(&status.waiters, now);
     if let Some((who, since)) = status.broken.as_ref().map(|broken| broken.words(now)) {
         output::line(format_args!("last broken by {who}, {since}"));

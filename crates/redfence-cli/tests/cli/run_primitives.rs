@@ -231,3 +231,20 @@ fn status_list_and_break_show_readers() {
     let slot = list["locks"].as_array().unwrap().iter().find(|lock| lock["reader_of"] == "r").unwrap();
     assert_eq!(jobs.status("r")["readers"][0], slot["resource"]);
 }
+
+#[test]
+fn messages_tell_a_waiting_writer_from_the_readers() {
+    let jobs = Jobs::new();
+    let _reader = jobs.start("a", &["r", "--read", "--ttl=5m"]);
+    jobs.log(1);
+    let run = |args: &[&str]| jobs.nodes.redfence(args).expect(0).stdout;
+    wait_until(SOON, || run(&["status", "r"]).contains("r: held by readers only"));
+    let _writer = jobs.start("b", &["r", "--write", "--ttl=5m"]);
+    wait_until(SOON, || run(&["status", "r"]).contains("a writer holds this lock while it waits"));
+    let refusal = jobs.nodes.redfence(&["run", "r", "--read", "--nowait", "--", "true"]).expect(75).stderr;
+    assert!(!refusal.contains("reader-"), "{refusal}");
+    wait_until(SOON, || jobs.status("r")["readers"].as_array().is_some_and(|readers| readers.len() == 1));
+    let slot = jobs.status("r")["readers"][0].take();
+    let broken = run(&["break", slot.as_str().unwrap(), "--reason=test", "--yes"]);
+    assert!(broken.contains("parts of different writes") && !broken.contains("rejects"), "{broken}");
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, Report};
+use redfence::primitives::MAX_READERS;
 
 use super::super::daemon::{Daemon, Limits};
 use super::super::lease::ClientLease;
@@ -104,7 +105,9 @@ pub(super) async fn not_acquired(daemon: &Daemon, resource: &Resource<'_>, error
                 Kind::Read | Kind::Write => Box::pin(daemon.locks.readers(name)).await.ok(),
                 _ => None,
             };
-            let detail = match readers.filter(|readers| !readers.locks().is_empty()) {
+            // Below their limit, only a writer refuses a reader.
+            let blocking = if resource.kind == Kind::Read { MAX_READERS as usize } else { 1 };
+            let detail = match readers.filter(|readers| readers.locks().len() >= blocking) {
                 Some(readers) => format!(
                     "{error}; {readers}. Wait longer, or see a reader's holder with GET /v1/locks/LOCK or \
                      redfence status LOCK"
