@@ -135,8 +135,8 @@ pub(super) fn rwlock() -> Vec<Entry> {
             Host::Shipped,
             &[],
         )
-        .with_states(623_262),
-        Entry { size: Size::Full, ..any_breaks.with_states(1_183_074) },
+        .with_states(677_294),
+        Entry { size: Size::Full, ..any_breaks.with_states(1_290_610) },
         entry(
             (
                 "rwlock-gate-unchecked",

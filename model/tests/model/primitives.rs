@@ -9,7 +9,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 fn no_writer_is_valid_beside_another_lease() {
     let checker = rwlock::Host::Shipped.checker().spawn_bfs().join();
     checker.assert_properties();
-    assert_eq!(checker.unique_state_count(), 623_262);
+    assert_eq!(checker.unique_state_count(), 677_294);
 }
 
 #[test]
@@ -17,7 +17,7 @@ fn no_writer_is_valid_beside_another_lease() {
 fn no_writer_is_valid_beside_another_lease_after_any_number_of_breaks() {
     let checker = rwlock::AnyBreaks(rwlock::Host::Shipped).checker().spawn_bfs().join();
     checker.assert_properties();
-    assert_eq!(checker.unique_state_count(), 1_183_074);
+    assert_eq!(checker.unique_state_count(), 1_290_610);
 }
 
 #[test]
