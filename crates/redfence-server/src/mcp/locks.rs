@@ -161,7 +161,7 @@ impl Session {
         let (seen, _) = seen.map_err(|error| Refusal::new("rejected", error.to_string()))?;
         self.verify_resource(resource).await;
         let readers = self.service.readers(resource, &seen).await;
-        let holder = seen.label.map(|label| label.text);
+        let holder = self.service.leases.label(resource, &seen);
         let mut status = json!({ "resource": resource, "state": seen.state.to_string(), "holder": holder });
         if !readers.is_empty() {
             status["readers"] = readers.into();
@@ -197,7 +197,7 @@ impl Session {
             name.starts_with(prefix) && Some(name) > after.as_ref() && lock.state != LockState::Free
         });
         let page = wanted.by_ref().take(PAGE).map(|(name, lock)| {
-            let (state, holder) = (lock.state.to_string(), lock.label.as_ref().map(|label| &label.text));
+            let (state, holder) = (lock.state.to_string(), self.service.leases.label(name, lock));
             json!({ "resource": name, "state": state, "holder": holder })
         });
         let page: Vec<_> = page.collect();
@@ -220,7 +220,7 @@ impl Session {
             NotAcquired::Lock(AcquireError::Contended { .. }) => {
                 let seen = lock.inspect().await.ok().map(|(seen, _)| seen);
                 let left = seen.as_ref().and_then(|seen| seen.remaining).unwrap_or_default().as_secs() + 1;
-                let holder = seen.and_then(|seen| seen.label).map(|label| label.text);
+                let holder = seen.and_then(|seen| lock.service.leases.label(lock.name, &seen));
                 let hint = "Somebody else works on this. Do something else first and try again, with a longer wait_s. Do \
                             not change it without the lock.";
                 Refusal::new("busy", hint).retry_after(left.min(MAX_WAIT_S)).with(json!({ "holder": holder }))

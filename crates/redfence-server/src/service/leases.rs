@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use redfence::lock::clock::Clock;
 use redfence::lock::error::ExtendError;
+use redfence::lock::{LockState, Overview};
 use redfence::memory::{Fence, new_operation};
 use redfence::{Lease, LockGuard, LostReason, ReleaseOutcome, Timestamp};
 use tokio::sync::{OwnedSemaphorePermit, RwLock};
@@ -166,6 +167,16 @@ impl Leases {
         let held = self.held();
         let held = held.values().find(|held| held.lease.resource() == resource && held.lease.is_held());
         held.map(|held| held.terms.holder.clone())
+    }
+
+    /// The holder's label in `seen`. It reaches the nodes after the grant, so this server's own leases supply it too.
+    pub(crate) fn label(&self, resource: &str, seen: &Overview) -> Option<String> {
+        if let Some(label) = &seen.label {
+            return Some(label.text.clone());
+        }
+        let owner = seen.holder.as_ref().filter(|_| seen.state == LockState::Held)?;
+        let is_seen = |lease: &Lease| lease.resource() == resource && lease.owner().to_string() == *owner;
+        self.held().values().find(|held| is_seen(&held.lease)).map(|held| held.terms.holder.clone())
     }
 
     /// How long this lease may still be relied on.

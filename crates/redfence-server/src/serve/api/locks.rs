@@ -151,7 +151,8 @@ pub(super) async fn look(
 ) -> Result<Json<Lock>, Problem> {
     let (overview, nodes) = daemon.resource(&client, &resource)?.inspect().await.map_err(Problem::invalid)?;
     let lock = Lock::of(&resource, &overview, nodes.into_iter().map(NodeKnows::from).collect());
-    Ok(Json(Lock { readers: daemon.readers(&resource, &overview).await, ..lock }))
+    let holder = daemon.leases.label(&resource, &overview);
+    Ok(Json(Lock { holder, readers: daemon.readers(&resource, &overview).await, ..lock }))
 }
 
 /// The reason for breaking a lock.

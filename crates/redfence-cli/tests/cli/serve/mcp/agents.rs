@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::{Daemon, PLANNER, Session};
+use super::{Daemon, LONG, PLANNER, Session};
+use crate::servers::Servers;
+use crate::support::wait_until;
 
 fn acquire(session: &Session<'_>, purpose: &str, agent: Option<&str>) -> Value {
     session.tool("lock_acquire", &json!({ "resource": "main.py", "purpose": purpose, "agent": agent }))
@@ -94,4 +96,20 @@ fn the_locks_of_all_clients_are_listed_in_pages() {
     assert_eq!((first["locks"].as_array().unwrap().len(), &first["next"]), (100, &json!("src/099")));
     let last = list(json!({ "prefix": "src/", "after": first["next"] }));
     assert_eq!((&last["locks"][0]["resource"], &last["next"]), (&json!("src/100"), &Value::Null));
+}
+
+#[test]
+fn a_holder_is_named_while_the_nodes_lack_its_label() {
+    let nodes = Servers::initialized(3);
+    let daemon = Daemon::start_as(nodes.command(&["serve"]), &[]);
+    let session = Session::open(&daemon, PLANNER);
+    session.acquire("main.py");
+    let owner = (0..3).find_map(|node| nodes.ask::<Option<String>>(node, &["GET", "main.py"])).unwrap();
+    for node in 0..3 {
+        wait_until(LONG, || nodes.ask(node, &["DEL", &format!("redfence:label:{owner}")]));
+    }
+    assert_eq!(session.tool("lock_status", &json!({ "resource": "main.py" }))["holder"], "planning");
+    assert_eq!(session.tool("lock_list", &json!({}))["locks"][0]["holder"], "planning");
+    assert_eq!(acquire(&session, "another purpose", None)["holder"], "planning");
+    assert_eq!(daemon.get("/v1/locks/main.py").expect(200).json()["holder"], "planning");
 }
