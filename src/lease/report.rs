@@ -74,7 +74,7 @@ pub enum NodeError {
     OlderFormat(String),
     /// Another server has taken this node's place in the cluster.
     #[error(
-        "it was replaced by another server; use the current list of nodes, or wait a minute if its address was just corrected"
+        "it was replaced by another server; use the current list of nodes, or run redfence join --timeout 2m if its address was just corrected"
     )]
     Replaced,
     /// The node's token counter has reached its maximum, 2^53 - 1.
@@ -247,7 +247,7 @@ impl<A> Report<A> {
                 }
             }
             Availability::Blocked(JoinOutcome::Replaced { .. }) => {
-                "this list has a node that was replaced: use the current list; if this is it, stop the servers that it no longer leads to and run redfence init".to_owned()
+                "this list has a node that was replaced: use the current list, and start its stopped nodes; if that does not help, stop the servers that it no longer leads to and run redfence init".to_owned()
             }
             Availability::Blocked(_) => "the nodes cannot rejoin: redfence join shows why".to_owned(),
             _ => return None,

@@ -276,7 +276,7 @@ pub(crate) struct BreakArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// Keep trying this long for nodes that do not respond yet.
+    /// Keep trying this long for nodes that do not respond or cannot rejoin yet.
     #[arg(long, value_parser = duration, default_value = "0s", value_name = "DURATION")]
     pub(crate) timeout: Duration,
 }

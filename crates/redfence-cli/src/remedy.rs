@@ -19,7 +19,7 @@ pub(crate) const ONE_NODE: &str = "to use one Redis server, set REDFENCE_ALLOW_W
 
 /// For a list that names a replaced node.
 pub(crate) const CURRENT_LIST: &str = "give this client the current list of nodes, which names the successor of the replaced node; \
-     if the list is current, see \"Names that lead to the wrong server\" in docs/connections.md";
+     if the list is current, check where its names lead, and run redfence join --timeout 2m (see docs/connections.md)";
 
 /// The step for errors that no rejoin removes, if there is one among these.
 pub(crate) fn of_errors<'a>(errors: impl IntoIterator<Item = &'a NodeError>) -> Option<&'static str> {

@@ -36,6 +36,7 @@ pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
     let (addresses, clock) = (locks.addresses(), SystemClock::default());
     let (deadline, mut last) = (clock.now() + args.timeout, None);
+    let mut awaited = Nodes::EMPTY;
     loop {
         let tell = |step| {
             if last.replace(step) != Some(step) {
@@ -44,12 +45,20 @@ pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure
         };
         let joined = locks.join(tell).await?;
         let complete = joined.outcome.is_settled() && failed(&joined.report, |_| true).is_empty();
-        let hopeless =
-            joined.outcome.is_permanent() || !failed(&joined.report, NodeError::is_permanent).is_empty();
+        let replaced = failed(&joined.report, |error| *error == NodeError::Replaced);
+        let hopeless = joined.outcome.is_permanent()
+            || !failed(&joined.report, NodeError::is_permanent).without(replaced).is_empty();
         if complete || hopeless || clock.now() >= deadline {
             finish_conversion(global, &locks).await;
             all_vote(&joined, Nodes::EMPTY, &addresses)?;
             return report(global, &locks, &joined, None);
+        }
+        if !replaced.without(awaited).is_empty() {
+            awaited = awaited.union(replaced);
+            note!(
+                "waiting for {}: a server that was replaced under the same address can rejoin after a minute",
+                named(replaced, &addresses)
+            );
         }
         clock.sleep(RETRY).await;
     }
@@ -252,7 +261,7 @@ fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failu
         JoinOutcome::Replaced { at } => (
             Exit::Configuration,
             format!("too few nodes vote, and {} was replaced; nothing was changed", named(at)),
-            "use the current list of nodes; if this is it, stop the servers that it no longer leads to and run redfence init",
+            "use the current list, and start its stopped nodes; if that does not help, stop the servers that it no longer leads to and run redfence init",
         ),
         other => (Exit::Configuration, format!("no node joined: {other}"), "use new nodes"),
     };

@@ -14,6 +14,7 @@ pub(crate) fn tests() -> Vec<Live> {
     live_tests![
         sync:
             a_quarantine_is_shown_and_outlasts_an_interrupted_join,
+            a_join_with_a_timeout_waits_for_a_replaced_node,
             three_joins_may_run_at_once,
             status_names_nodes_that_do_not_belong_together_and_the_next_step,
             status_says_that_restarts_cannot_be_seen,
@@ -64,6 +65,22 @@ fn a_quarantine_is_shown_and_outlasts_an_interrupted_join() {
     assert!(found["findings"].as_array().unwrap().iter().any(|one| one["check"] == "quarantine"), "{found}");
     redfence(&urls, &["acquire", "another", "--nowait"]).expect(69).reports("quarantine");
     redfence(&urls, &["extend", "r", "--owner", handle["owner"].as_str().unwrap()]).expect(0);
+}
+
+fn a_join_with_a_timeout_waits_for_a_replaced_node() {
+    let nodes = Cluster::with(4, &Options::new());
+    let urls = nodes.urls();
+    redfence(&urls[..3], &["init"]).expect(0);
+    redfence(&[&urls[..2], &urls[3..]].concat(), &["join"]).expect(0);
+
+    let mut join = on(&urls[..3], &["join", "--timeout", "10m"]);
+    let mut join = KillOnDrop::spawn(join.stderr(Stdio::piped()).stdout(Stdio::null())).expect("it starts");
+    let mut said = BufReader::new(join.child().stderr.take().expect("piped")).lines().map_while(Result::ok);
+    assert!(said.any(|line| line.starts_with("waiting for") && line.contains("was replaced")));
+    // An empty server need not wait for the minute.
+    nodes[2].restart(Restart::Empty);
+    wait_until(SOON, || join.has_ended());
+    assert!(join.child().wait().expect("a status").success(), "{:?}", said.collect::<Vec<_>>());
 }
 
 fn three_joins_may_run_at_once() {
