@@ -134,7 +134,8 @@ impl<'r> System<'r> {
         match self.dice.u16(..1_000) {
             0..20 => self.begin_if_one_more_may(),
             20..35 => self.act_by_owner(),
-            35..55 => self.tell_a_client(Input::Wake),
+            35..53 => self.tell_a_client(Input::Wake),
+            53..55 => self.tell_a_client(Input::raise_ttl()),
             55..59 => self.tell_a_client(Input::Release),
             59..75 => {
                 let ttl = self.any_ttl();
