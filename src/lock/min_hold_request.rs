@@ -10,6 +10,7 @@ use super::run::RunError;
 use crate::lease::Lease;
 use crate::lease::error::{AcquireError, ConfigError};
 use crate::proto::Timestamp;
+use crate::proto::session::LostReason;
 
 /// With the allowance for drift, it fits the longest TTL.
 const MAX_SPAN: Duration = Duration::from_hours(24 * 24);
@@ -26,6 +27,9 @@ impl LockRequest {
     /// Keeps the lock for at least this long after its grant, so that a machine that starts late does not repeat
     /// a short job. The hold is stored before the work starts, and continues if the work fails or the process
     /// ends. [`max_hold`](Self::max_hold) then counts from the end of the minimum hold.
+    ///
+    /// Storing the hold is retried for as long as the lease lasts, even after the timeout. Like any long TTL, the
+    /// hold is not protected beyond the quarantine if a quorum of Redis nodes loses its data; see `docs/rejoin.md`.
     ///
     /// ```no_run
     /// # async fn example(locks: redfence::DistributedLock) {
@@ -90,13 +94,13 @@ impl MinHoldRequest {
         let (end, lease) = (hold.end(), guard.lease().clone());
         if let Some(ttl) = hold.extension(&lease, end) {
             // Other machines may have seen the lock held, and skipped the job.
-            locks.extend_with_retries(&guard, ttl, || false).await;
+            let ttl = || hold.extension(&lease, end).unwrap_or(ttl);
+            let extended = locks.extend_with_retries(&guard, ttl, || false).await;
             if !hold.is_stored(&lease, end) {
-                let resource = lease.resource().to_owned();
-                return Err(match lease.lost_reason() {
-                    Some(reason) => AcquireError::LostWhileWaiting { resource, reason },
-                    None => locks.inner.backend.unheard(&resource),
-                });
+                extended?;
+                // Only the maximum hold shortens an extension that succeeds.
+                let reason = lease.lost_reason().unwrap_or(LostReason::MaxHold);
+                return Err(AcquireError::LostWhileWaiting { resource: lease.resource().to_owned(), reason });
             }
         }
         Ok((Holding { guard: Some(guard), hold, end }, lease))

@@ -7,7 +7,7 @@ use super::check::checked_ttl;
 use super::guard::LockGuard;
 use super::handle::DistributedLock;
 use super::portable::PortableLease;
-use crate::lease::error::{ConfigError, ExtendError};
+use crate::lease::error::{AcquireError, ConfigError, ExtendError};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -46,21 +46,33 @@ impl DistributedLock {
         }
     }
 
-    /// Extends a lease, and tries again after a failure that may pass, until the lease is lost or `is_over`.
+    /// Extends a lease during an acquisition. It retries a transient failure until the lease is lost or `is_over`.
     pub(crate) async fn extend_with_retries(
         &self,
         guard: &LockGuard,
-        ttl: Duration,
+        ttl: impl Fn() -> Duration,
         is_over: impl Fn() -> bool,
-    ) -> bool {
-        loop {
-            match guard.extend(ttl).await {
+    ) -> Result<(), AcquireError> {
+        let (resource, begun, mut attempts) = (guard.resource().to_owned(), self.clock().now(), 0);
+        let report = loop {
+            attempts += 1;
+            match guard.extend(ttl()).await {
+                Ok(_) => return Ok(()),
                 Err(ExtendError::NoQuorum { .. } | ExtendError::Overtaken) if !is_over() => {
                     self.clock().sleep(RETRY_PAUSE).await;
                 }
-                extended => return extended.is_ok(),
+                Err(ExtendError::NoQuorum { report, .. }) => break report,
+                Err(ExtendError::Overtaken) => return Err(self.inner.backend.unheard(&resource)),
+                Err(ExtendError::Lost(reason)) => {
+                    return Err(AcquireError::LostWhileWaiting { resource, reason });
+                }
+                Err(ExtendError::Config(error)) => return Err(error.into()),
+                Err(ExtendError::Shutdown) => return Err(AcquireError::Shutdown),
             }
-        }
+        };
+        let (needed, nodes, waited) =
+            (self.quorum().needed(), self.quorum().nodes(), self.clock().now().since(begun));
+        Err(AcquireError::NoQuorum { resource, needed, nodes, waited, attempts, report })
     }
 
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {

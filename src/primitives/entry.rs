@@ -105,7 +105,7 @@ impl Host<'_> {
                         None => Input::Done,
                     }
                 }
-                Step::Refresh if self.initial_ttl().is_some() => self.raise_ttl(gate).await,
+                Step::Refresh if self.initial_ttl().is_some() => self.raise_ttl(gate).await?,
                 Step::Refresh => {
                     gate.refresh().await;
                     Input::Done
@@ -154,14 +154,14 @@ impl Host<'_> {
         if is_extended { Input::Done } else { Input::Refused }
     }
 
-    async fn raise_ttl(&self, gate: &mut Held) -> Input {
+    async fn raise_ttl(&self, gate: &mut Held) -> Result<Input, AcquireError> {
         let Settings { locks, ttl, .. } = self.settings;
         gate.stop_renewing();
-        match gate.get(0) {
-            Some(guard) if locks.extend_with_retries(guard, *ttl, || self.deadline.is_over()).await => {
-                Input::Done
-            }
-            _ => Input::Refused,
+        let Some(guard) = gate.get(0) else { return Ok(Input::Refused) };
+        match locks.extend_with_retries(guard, || *ttl, || self.deadline.is_over()).await {
+            Ok(()) => Ok(Input::Done),
+            Err(outage @ AcquireError::NoQuorum { .. }) => Err(outage),
+            Err(_) => Ok(Input::Refused),
         }
     }
 

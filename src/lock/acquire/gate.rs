@@ -66,6 +66,7 @@ impl LockRequest {
         refusal: impl Future<Output = ()>,
     ) -> Result<LockGuard, AcquireError> {
         let (backend, news) = (&self.locks.inner.backend, place.news.clone());
+        let begun = backend.clock().now();
         // A wait would also last through an outage, which a single attempt reports at once.
         if place.turn.is_none() {
             match self.once().await {
@@ -80,7 +81,10 @@ impl LockRequest {
         tokio::select! {
             biased;
             guard = self.wait_at(Some(place)) => guard,
-            () = refusal => Err(news.latest().unwrap_or_else(|| backend.unheard(&self.resource))),
+            () = refusal => {
+                let error = news.latest().unwrap_or_else(|| backend.unheard(&self.resource));
+                Err(error.after(backend.clock().now().since(begun), 1))
+            }
         }
     }
 }

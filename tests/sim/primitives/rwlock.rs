@@ -74,6 +74,21 @@ fn a_writer_that_dies_while_it_waits_does_not_delay_readers_by_its_ttl() {
 }
 
 #[test]
+fn an_outage_at_any_step_of_a_writer_is_not_reported_as_a_loss() {
+    let is_admitted = |step: u32| {
+        let (mut stage, [writer]) = stage();
+        (0..3).for_each(|node| stage.world.slow(writer.host, Host::Node(node), TTL / 50));
+        let writing = writer.start(async |caller| caller.locks.write(NAME).ttl(TTL * 60).timeout(TTL).await);
+        stage.pass(TTL / 50 * step);
+        (0..2).for_each(|node| stage.world.crash(Host::Node(node)));
+        let result = stage.finish(&writing);
+        assert!(matches!(result, Ok(_) | Err(AcquireError::NoQuorum { .. })), "{step}: {result:?}");
+        result.is_ok()
+    };
+    assert!((0..50).position(is_admitted) > Some(2));
+}
+
+#[test]
 fn an_admitted_writer_has_its_own_ttl_and_extends_by_it() {
     let (mut stage, [early, writer]) = stage();
     let first = stage.finish(&read(&early));
@@ -247,6 +262,15 @@ fn of_many_readers_that_do_not_wait_only_those_without_a_slot_are_refused() {
     let (admitted, refused) = results.split_at(MAX_READERS as usize);
     assert!(admitted.iter().all(Result::is_ok), "{admitted:?}");
     refused.iter().for_each(|result| assert_contended(result, NAME));
+}
+
+#[test]
+fn a_reader_that_does_not_wait_reports_one_attempt() {
+    let (mut stage, [writer, reader]) = stage();
+    let _held = stage.call(&writer, async |caller| caller.locks.write(NAME).ttl(TTL * 30).await.unwrap());
+    let refused =
+        stage.call(&reader, async |caller| caller.locks.read(NAME).try_acquire().await.unwrap_err());
+    assert!(refused.to_string().contains(", 1 attempt)"), "{refused}");
 }
 
 #[test]
