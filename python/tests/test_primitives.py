@@ -144,7 +144,8 @@ async def test_a_lost_term_cancels_its_coroutine_and_other_errors_resign(arf, ke
     assert events == ["start", "end", "start"] and not await arf.locked(key)
 
 
-def test_an_observer_sees_terms_and_vacancies_and_outlasts_an_outage(rf, flaky, proxy, key):
+def test_an_observer_sees_terms_and_vacancies_and_outlasts_an_outage(rf, flaky, proxy, key, monkeypatch):
+    monkeypatch.setattr("redfence._sync.election.WAITING_AFTER", LIMIT)
     election, watch = rf.election(key, ttl=300), flaky.election(key).watch()
     assert next(watch) is None
     with election.campaign("a") as term:
@@ -154,6 +155,25 @@ def test_an_observer_sees_terms_and_vacancies_and_outlasts_an_outage(rf, flaky, 
         proxy.once(f"known=0&not_before={term.token}", lambda forward: forward())
         assert next(watch) == redfence.Leader(term.token, "a")
     assert next(watch) is None
+
+
+@pytest.mark.parametrize(
+    ("answer", "waiting_after"),
+    [(response(503, b'{"code": "stopping", "detail": ""}'), LIMIT), (response(502, b""), 0)],
+    ids=["stopped", "killed"],
+)
+def test_an_observer_asks_again_after_an_interrupted_wait(rf, flaky, proxy, key, monkeypatch, answer, waiting_after):
+    monkeypatch.setattr("redfence._sync.election.WAITING_AFTER", waiting_after)
+    monkeypatch.setattr("redfence._sync.election.RECHECK_TIMEOUT", LIMIT)
+    election, watch = rf.election(key, ttl=300), flaky.election(key).watch()
+    for value in "ab":
+        with election.campaign(value):
+            eventually(election.leader)
+            assert next(watch).value == value
+        proxy.once("GET /v1/leaders", lambda forward: answer)
+    with election.campaign("c"):
+        proxy.once("GET /v1/leaders", lambda forward: answer)
+        assert next(watch) is None
 
 
 @pytest.mark.parametrize("value", ["x" * 201, "two\nlines", "a\tb", " a"])

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from .._deadline import now
 from .._decorator import F, locking
 from .._exchange import TIMEOUT
 from .._leader import Leader
@@ -27,6 +28,9 @@ T = TypeVar("T")
 # How long one request of an observer waits for a change, and the pause after one that failed.
 WATCH_FOR = 25.0
 WATCH_PAUSE = 0.5
+# A request that fails sooner than this was refused, which an observer reports as an outage.
+WAITING_AFTER = 1.0
+RECHECK_TIMEOUT = 3.0
 
 log = logging.getLogger("redfence")
 
@@ -102,7 +106,7 @@ class AsyncElection:
         It never yields an older term after a newer one, but can skip a short one. If it starts during an outage,
         the first result comes after the outage.
         """
-        transport, known = self._client.transport, await self._first_reading()
+        known = await self._first_reading()
         newest = 0
         while True:
             yield known
@@ -111,15 +115,26 @@ class AsyncElection:
             leader = known
             while leader == known:
                 try:
-                    target = path("leaders", self._name)
-                    answer = await transport.call("GET", target, params=params, timeout=WATCH_FOR + TIMEOUT)
-                    leader = _leader(answer.json())
+                    leader = await self._next_reading(params)
                 except RedfenceError as error:
                     if not _is_transient(error):
                         raise
                     leader = None
                     await sleep(WATCH_PAUSE)
             known = leader
+
+    async def _next_reading(self, params: dict[str, int]) -> Leader | None:
+        """Waits for a change. A server that stops interrupts the wait, so it then asks once more, without waiting."""
+        transport, target, sent = self._client.transport, path("leaders", self._name), now()
+        try:
+            answer = await transport.call("GET", target, params=params, timeout=WATCH_FOR + TIMEOUT)
+        except RedfenceError as error:
+            is_interrupted = error.problem.get("code") == "stopping" or now() - sent >= WAITING_AFTER
+            if not (is_interrupted and _is_transient(error)):
+                raise
+            await sleep(WATCH_PAUSE)
+            answer = await transport.call("GET", target, params={**params, "wait_ms": 0}, timeout=RECHECK_TIMEOUT)
+        return _leader(answer.json())
 
     async def _first_reading(self) -> Leader | None:
         warned = False
