@@ -95,7 +95,13 @@ impl<'a> Waiting<'a> {
             self.wait().await;
         }
         let Some(Step::Attempt(rank)) = self.step.take() else {
-            let error = self.terms.news.latest().unwrap_or_else(|| self.backend.unheard(self.terms.resource));
+            let error = self.terms.news.latest().unwrap_or_else(|| {
+                let report = self
+                    .queued
+                    .as_ref()
+                    .map_or_else(|| self.backend.said(NodeAnswer::Silent), |queued| queued.report());
+                self.backend.no_quorum(self.terms.resource, report)
+            });
             return Err(self.dated(error));
         };
         self.attempts = self.attempts.saturating_add(1);
@@ -232,13 +238,18 @@ impl Drop for Waiting<'_> {
 impl Backend {
     /// The error of a waiter that has had no answer yet.
     pub(crate) fn unheard(&self, resource: &str) -> AcquireError {
+        self.no_quorum(resource, self.said(NodeAnswer::Silent))
+    }
+
+    /// The error for these replies, without the time and the attempts.
+    pub(crate) fn no_quorum(&self, resource: &str, report: Report) -> AcquireError {
         AcquireError::NoQuorum {
             resource: resource.to_owned(),
             needed: self.quorum().needed(),
             nodes: self.quorum().nodes(),
             waited: Duration::ZERO,
             attempts: 0,
-            report: self.said(NodeAnswer::Silent),
+            report,
         }
     }
 

@@ -70,9 +70,7 @@ impl DistributedLock {
                 Err(ExtendError::Shutdown) => return Err(AcquireError::Shutdown),
             }
         };
-        let (needed, nodes, waited) =
-            (self.quorum().needed(), self.quorum().nodes(), self.clock().now().since(begun));
-        Err(AcquireError::NoQuorum { resource, needed, nodes, waited, attempts, report })
+        Err(self.inner.backend.no_quorum(&resource, report).after(self.clock().now().since(begun), attempts))
     }
 
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {

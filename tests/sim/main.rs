@@ -19,6 +19,7 @@ mod one_vote;
 mod primitives;
 mod progress;
 mod recovery;
+mod reports;
 mod retries;
 mod round_trips;
 mod scripted;

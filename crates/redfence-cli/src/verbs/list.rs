@@ -103,7 +103,11 @@ pub(crate) async fn run(global: &Global, args: ListArgs) -> Result<Exit, Failure
         return Ok(Exit::Ok);
     }
     let reasons: Vec<_> = list.failed.iter().map(|(node, error)| format!("{node}: {error}")).collect();
-    let what = format!("{failed} nodes could not list their locks [{}]", reasons.join("; "));
+    let what = format!(
+        "{failed} of {} nodes could not list their locks [{}]",
+        locks.quorum().nodes(),
+        reasons.join("; ")
+    );
     match failed > locks.quorum().spare() {
         true => Err(Failure::new(Exit::NoQuorum, what)
             .next("fix what the nodes report, or start those that are down")),

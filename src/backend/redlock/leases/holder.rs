@@ -225,11 +225,21 @@ impl Holder {
         let (resource, owner) = (&self.resource, self.exchange.session.owner());
         match round {
             _ if round == self.round || self.lease.is_none() => return,
-            Round::Extend(_) => self.work.begin(|| spans::extend(resource, owner)),
+            Round::Extend(_) => {
+                self.work.begin(|| spans::extend(resource, owner));
+                self.forget_successes();
+            }
             Round::Release => self.work.begin(|| spans::release(resource, owner)),
             Round::Grant | Round::Confirm | Round::Restore(_) => return,
         }
         self.round = round;
+    }
+
+    /// A report must not show an earlier grant or extension as the reply to a new round.
+    fn forget_successes(&mut self) {
+        let granted =
+            |said: &&mut NodeAnswer| matches!(said, NodeAnswer::Granted { .. } | NodeAnswer::Extended);
+        self.said.iter_mut().filter(granted).for_each(|said| *said = NodeAnswer::Silent);
     }
 
     fn answered(&mut self, node: NodeId, round: Round, answer: Answer) {
@@ -314,10 +324,7 @@ impl Holder {
         if let Some(lease) = &self.lease {
             lease.lose(LostReason::Released);
             self.exchange.cluster.notifications.vacated(&self.exchange.keys.channel);
-            // What a node has granted before is no answer to the release.
-            let granted =
-                |said: &&mut NodeAnswer| matches!(said, NodeAnswer::Granted { .. } | NodeAnswer::Extended);
-            self.said.iter_mut().filter(granted).for_each(|said| *said = NodeAnswer::Silent);
+            self.forget_successes();
         }
         self.input(Input::Release);
     }

@@ -155,8 +155,8 @@ pub(crate) struct Queued {
     /// Replies and notices.
     pub(crate) inputs: UnboundedReceiver<Input>,
     is_subscribed: bool,
-    /// Each node's latest obstacle.
-    obstacles: Vec<Option<Obstacle>>,
+    /// Each node's latest reply.
+    answers: Vec<NodeAnswer>,
 }
 
 impl Queued {
@@ -179,8 +179,8 @@ impl Queued {
         });
         let entry =
             Arc::new(Entry { courier, lanes, entered: Mutex::default(), tasks: cluster.tasks.clone() });
-        let obstacles = vec![None; cluster.nodes.len()];
-        Self { cluster: Arc::clone(cluster), entry, serial, inputs, is_subscribed: false, obstacles }
+        let answers = vec![NodeAnswer::Silent; cluster.nodes.len()];
+        Self { cluster: Arc::clone(cluster), entry, serial, inputs, is_subscribed: false, answers }
     }
 
     pub(crate) fn precedence(&self) -> Precedence {
@@ -206,16 +206,19 @@ impl Queued {
 
     /// Notes a reply. Returns the nodes' latest answers if they leave no quorum for this waiter.
     pub(crate) fn obstruction(&mut self, node: NodeId, reply: Reply) -> Option<Report> {
-        self.obstacles[node.index()] = match reply {
-            Reply::Listed(standing) => standing.obstacle,
-            Reply::Denied | Reply::Failed => None,
+        let taken =
+            |(Obstacle::Held(left) | Obstacle::Turn(left))| NodeAnswer::Taken { remaining: Some(left) };
+        self.answers[node.index()] = match reply {
+            Reply::Listed(standing) => standing.obstacle.map_or(NodeAnswer::Ready, taken),
+            Reply::Denied | Reply::Failed => NodeAnswer::Silent,
         };
-        self.cluster.quorum.is_blocked_by(self.obstacles.iter().flatten().count()).then(|| {
-            let taken =
-                |(Obstacle::Held(left) | Obstacle::Turn(left))| NodeAnswer::Taken { remaining: Some(left) };
-            self.cluster
-                .report(self.obstacles.iter().map(|obstacle| obstacle.map_or(NodeAnswer::Silent, taken)))
-        })
+        let obstacles = self.answers.iter().filter(|answer| matches!(answer, NodeAnswer::Taken { .. }));
+        self.cluster.quorum.is_blocked_by(obstacles.count()).then(|| self.report())
+    }
+
+    /// The nodes' latest replies to this waiter.
+    pub(crate) fn report(&self) -> Report {
+        self.cluster.report(self.answers.iter().cloned())
     }
 }
 
