@@ -31,22 +31,27 @@ struct JoinReport {
 /// The pause before asking again for a node that is not back yet.
 const RETRY: Duration = Duration::from_millis(200);
 
+/// A server that was replaced under its own address can rejoin after a minute. Any other replaced server never can.
+const REPLACED_TIMEOUT: Duration = Duration::from_secs(65);
+
 pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure> {
     // One run at a time: the lock would join nodes in the background as well.
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
     let (addresses, clock) = (locks.addresses(), SystemClock::default());
     let (deadline, mut last) = (clock.now() + args.timeout, None);
-    let mut awaited = Nodes::EMPTY;
+    let (mut awaited, mut awaited_until) = (Nodes::EMPTY, deadline);
     loop {
         let tell = |step| {
             if last.replace(step) != Some(step) {
                 note!("{}", words(step, &addresses));
             }
         };
+        let asked = clock.now();
         let joined = locks.join(tell).await?;
         let complete = joined.outcome.is_settled() && failed(&joined.report, |_| true).is_empty();
         let replaced = failed(&joined.report, |error| *error == NodeError::Replaced);
         let hopeless = joined.outcome.is_permanent()
+            || !replaced.intersection(awaited).is_empty() && asked >= awaited_until
             || !failed(&joined.report, NodeError::is_permanent).without(replaced).is_empty();
         if complete || hopeless || clock.now() >= deadline {
             finish_conversion(global, &locks).await;
@@ -54,7 +59,7 @@ pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure
             return report(global, &locks, &joined, None);
         }
         if !replaced.without(awaited).is_empty() {
-            awaited = awaited.union(replaced);
+            (awaited, awaited_until) = (awaited.union(replaced), clock.now() + REPLACED_TIMEOUT);
             note!(
                 "waiting for {}: a server that was replaced under the same address can rejoin after a minute",
                 named(replaced, &addresses)

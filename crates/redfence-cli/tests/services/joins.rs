@@ -8,10 +8,11 @@ use serde_json::Value;
 use crate::support::{
     Cluster, KillOnDrop, Live, Options, Proxy, RedisServer, Restart, live_tests, wait_until,
 };
-use crate::{CommandOutput, SOON, command, finish};
+use crate::{CommandOutput, LONG_LIMIT, SOON, command, finish};
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
+    let long = live_tests![sync: a_join_with_an_outdated_list_ends_before_its_timeout];
+    let tests = live_tests![
         sync:
             a_quarantine_is_shown_and_outlasts_an_interrupted_join,
             a_join_with_a_timeout_waits_for_a_replaced_node,
@@ -19,7 +20,8 @@ pub(crate) fn tests() -> Vec<Live> {
             status_names_nodes_that_do_not_belong_together_and_the_next_step,
             status_says_that_restarts_cannot_be_seen,
             replicas_and_nodes_that_are_away_are_named_with_the_next_step
-    ]
+    ];
+    tests.into_iter().chain(long.into_iter().map(|test| test.long().within(LONG_LIMIT))).collect()
 }
 
 fn on(urls: &[String], args: &[&str]) -> Command {
@@ -81,6 +83,17 @@ fn a_join_with_a_timeout_waits_for_a_replaced_node() {
     nodes[2].restart(Restart::Empty);
     wait_until(SOON, || join.has_ended());
     assert!(join.child().wait().expect("a status").success(), "{:?}", said.collect::<Vec<_>>());
+}
+
+fn a_join_with_an_outdated_list_ends_before_its_timeout() {
+    let nodes = Cluster::with(4, &Options::new());
+    let urls = nodes.urls();
+    redfence(&urls[..3], &["init"]).expect(0);
+    redfence(&[&urls[..2], &urls[3..]].concat(), &["join"]).expect(0);
+
+    let mut join = KillOnDrop::spawn(&mut on(&urls[..3], &["join", "--timeout", "1h"])).expect("it starts");
+    wait_until(SOON * 10, || join.has_ended());
+    assert_eq!(join.child().wait().expect("a status").code(), Some(69));
 }
 
 fn three_joins_may_run_at_once() {
