@@ -1,0 +1,33 @@
+"""The shipped HAProxy configuration, with a server that fails its health checks."""
+
+import asyncio
+import signal
+
+from channels import Api
+from deployment import deploy
+from rig import until
+from test_contract import require
+
+
+def test_a_slow_server_still_gets_the_heartbeats_of_its_leases():
+    async def run():
+        async with deploy("redis", "haproxy") as deployment:
+            wanted = {"resource": "report", "mode": "read", "ttl_ms": 280_000}
+            first = Api(deployment.ports[0], deployment.tls)
+            response = await first.call("POST /v1/leases", wanted)
+            name = response.headers["redfence-server"]
+            while (await deployment.api.call("GET /healthz")).headers.get("redfence-server") != name:
+                pass
+
+            server = deployment.servers[first.port]
+            server.send_signal(signal.SIGSTOP)
+            await until(lambda: "api/one is DOWN" in deployment.rig.read("log"))
+            request = f"POST /v1/leases/{response.ok()['lease_id']}/heartbeat"
+            heartbeat = asyncio.create_task(deployment.api.call(request, {}))
+            # HAProxy has routed the heartbeat once it answers a later request.
+            await deployment.api.call("GET /healthz")
+            server.send_signal(signal.SIGCONT)
+            assert (await heartbeat).status == 200
+
+    require("redis")
+    asyncio.run(run())
