@@ -8,7 +8,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use redfence::memory::recipes::{TaskError, TaskQueue};
-use redfence::memory::{InProcessStore, SharedMemory};
+use redfence::memory::{InProcessStore, Put, SharedMemory};
 use tokio::task::JoinSet;
 
 const TASKS: usize = 20;
@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut workers = JoinSet::new();
     for worker in 1..=3 {
-        workers.spawn(work(queue.clone(), format!("worker-{worker}")));
+        workers.spawn(work(queue.clone().wait(CLAIM_DURATION), format!("worker-{worker}")));
     }
     let mut done = BTreeMap::new();
     for tasks in workers.join_all().await {
@@ -38,7 +38,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("{} of {TASKS} tasks are done, each once", done.len());
     assert_eq!(done.len(), TASKS);
     println!("{} did the task of the sleeper", done[&sleeper.task]);
-    match queue.complete(&sleeper).await {
+    match queue.complete_with(&sleeper, &[Put::set(&sleeper.task, b"a late summary")]).await {
         Err(TaskError::Stale { task, number }) => {
             println!("the sleeper wakes and completes {task}: rejected, claim {number} has ended")
         }
@@ -53,12 +53,11 @@ async fn work(queue: TaskQueue, name: String) -> Result<Vec<(String, String)>, T
     while queue.open_tasks().await? > 0 {
         let Some(claim) = queue.claim(&name, CLAIM_DURATION).await? else {
             // Other workers have claimed the rest. One of them may be dead, so ask again.
-            tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         };
         tokio::time::sleep(Duration::from_millis(10)).await;
-        // The result counts only if `complete` succeeds.
-        match queue.complete(&claim).await {
+        // The result is written only if the task is completed.
+        match queue.complete_with(&claim, &[Put::set(&claim.task, b"a summary")]).await {
             Ok(()) => done.push((claim.task, name.clone())),
             Err(TaskError::Stale { .. }) => {}
             Err(error) => return Err(error),

@@ -12,7 +12,8 @@
 //! same transaction as its effect. For [10 minutes](super::Idempotency::RETENTION), repeating the
 //! call in any process returns that result.
 //!
-//! Refusals and empty claims are stored too, so that a delayed first attempt
+//! Refusals are stored too, as are empty claims without a [wait](TaskQueue::wait),
+//! so that a delayed first attempt
 //! cannot take effect after its repetition was refused. If a repetition fails because of the
 //! store, the outcome of the first attempt is still unknown.
 //!
@@ -27,17 +28,21 @@ mod tasks;
 mod tests;
 mod transaction;
 
-pub use budget::{Account, Adjustment, Budget, BudgetError, Reservation, Totals};
+pub use budget::{Account, Adjustment, Budget, BudgetError, Reservation, Totals, budget_names};
 pub use fill::get_or_fill;
 pub use json::FormError;
 pub use tasks::{
     Claim, ClaimGuard, DeadTask, DeadTasks, OpenTask, OpenTasks, Purged, TaskCounts, TaskError, TaskQueue,
-    repair_queues,
+    queue_names, repair_queues,
 };
+
+/// How often a call that waits for a task or a budget reads the store.
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// Process-local state, shared by the clones of a `SharedMemory`.
 #[derive(Default)]
 pub(super) struct Local {
     batches: budget::Batches,
     migrations: tasks::Migrations,
+    waiters: tasks::Waiters,
 }

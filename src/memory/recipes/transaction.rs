@@ -24,6 +24,22 @@ pub(super) struct Conflict {
     pub(super) value: Option<Vec<u8>>,
 }
 
+/// Why a transaction with a caller's results was not applied.
+pub(super) enum Rejection {
+    Write(Conflict),
+    /// The key of a result, and the store's answer.
+    Result(String, Committed),
+}
+
+impl Rejection {
+    fn conflict(self) -> Conflict {
+        match self {
+            Self::Write(conflict) => conflict,
+            Self::Result(key, _) => Conflict { key, value: None },
+        }
+    }
+}
+
 impl Write {
     pub(super) fn set(key: String, value: Vec<u8>) -> Self {
         Self { key, value: Some(value), expected: None, is_receipt: false }
@@ -103,12 +119,12 @@ pub(super) async fn commit(memory: &SharedMemory, writes: &[Write]) -> Result<Op
         return Ok(None);
     }
     if has_transactions(memory) {
-        return send(memory, writes).await;
+        return Ok(send(memory, writes, &[]).await?.map(Rejection::conflict));
     }
     let point = writes.iter().position(|write| write.expected.is_some()).unwrap_or(writes.len() - 1);
     let mut conflict = None;
     for write in writes[..=point].chunks(1) {
-        conflict = send(memory, write).await?;
+        conflict = send(memory, write, &[]).await?.map(Rejection::conflict);
     }
     let obsolete = if conflict.is_some() { &writes[..point] } else { &writes[point + 1..] };
     for write in obsolete {
@@ -119,13 +135,25 @@ pub(super) async fn commit(memory: &SharedMemory, writes: &[Write]) -> Result<Op
     Ok(conflict)
 }
 
-async fn send(memory: &SharedMemory, writes: &[Write]) -> Result<Option<Conflict>, UpdateError> {
-    let puts: Vec<_> = writes.iter().map(|write| write.put(has_transactions(memory))).collect();
+/// Commits the writes and the results in one request.
+pub(super) async fn send(
+    memory: &SharedMemory,
+    writes: &[Write],
+    results: &[Put<'_>],
+) -> Result<Option<Rejection>, UpdateError> {
+    let mut puts: Vec<_> = writes.iter().map(|write| write.put(has_transactions(memory))).collect();
+    puts.extend(results);
     let (store, operation) = (memory.store(), memory.new_operation());
     let sent = memory.clock.now();
     let (answer, in_doubt) = resend(memory, true, || store.commit(&puts, operation)).await;
     match answer {
         Ok(Committed::Applied { .. }) => Ok(None),
+        // Had an earlier send been applied, the task's record would have made this one a replay.
+        Ok(
+            answer @ (Committed::Conflict { index, .. }
+            | Committed::Fenced { index, .. }
+            | Committed::Reserved { index }),
+        ) if index >= writes.len() => Ok(Some(Rejection::Result(puts[index].key.to_owned(), answer))),
         Ok(Committed::Conflict { index, version, value }) => {
             // A receipt is written once, so it remembers its operation until it expires. The margin
             // allows for the store's clock.
@@ -141,7 +169,7 @@ async fn send(memory: &SharedMemory, writes: &[Write]) -> Result<Option<Conflict
                 let source = StoreError::Unknown { store: store.name().to_owned(), source };
                 return Err(UpdateError::Unknown { operation, source });
             }
-            Ok(Some(Conflict { key: writes[index].key.clone(), value }))
+            Ok(Some(Rejection::Write(Conflict { key: writes[index].key.clone(), value })))
         }
         Ok(Committed::Fenced { .. } | Committed::Reserved { .. }) => {
             let source = "a write without a token was refused because of a lock".into();

@@ -6,6 +6,7 @@
 
 mod account;
 mod batch;
+mod names;
 
 use std::time::Duration;
 
@@ -14,11 +15,12 @@ use serde::{Deserialize, Serialize};
 
 use super::json::{FormError, written};
 use super::receipt::Receipt;
-use super::transaction;
+use super::{POLL_INTERVAL, transaction};
 use crate::memory::{Edit, SharedMemory, StoreError, Strategy, UpdateError, checked_key, is_reserved};
 pub use account::{Account, Totals};
 use account::{Call, Done, Outcome, Request};
 pub(super) use batch::Batches;
+pub use names::budget_names;
 
 /// A budget of tokens, requests or money in a shared memory. Amounts are whole units of the user's
 /// choice. Concurrent calls through clones of one [`SharedMemory`] share a write.
@@ -174,6 +176,26 @@ impl Budget {
     /// [`BudgetError::Exceeded`] if that much is not available.
     pub async fn reserve(&self, amount: u64) -> Result<Reservation, BudgetError> {
         Ok(Reservation { id: self.call(Request::Reserve(amount)).await?.id, amount })
+    }
+
+    /// Like [`reserve`](Self::reserve), but waits up to `timeout` until `amount` is available. It only reads
+    /// meanwhile. With an idempotency key, a refusal is final even if another spender was merely faster.
+    ///
+    /// # Errors
+    /// [`BudgetError::Exceeded`] if that much is still not available.
+    pub async fn reserve_within(&self, amount: u64, timeout: Duration) -> Result<Reservation, BudgetError> {
+        let (clock, begun) = (&self.memory.clock, self.memory.clock.now());
+        loop {
+            let left = timeout.saturating_sub(clock.now().since(begun));
+            if left.is_zero() || !self.account().await.is_ok_and(|account| account.available() < amount) {
+                match self.reserve(amount).await {
+                    Err(BudgetError::Exceeded { .. })
+                        if !left.is_zero() && self.idempotency_key.is_none() => {}
+                    result => return result,
+                }
+            }
+            clock.sleep(left.min(POLL_INTERVAL)).await;
+        }
     }
 
     /// Records `actual` as spent, and returns the rest of the reservation to the budget. Pass 0 to

@@ -11,12 +11,13 @@ use super::renewal::Renewal;
 use super::{Claim, TaskError, TaskQueue};
 use crate::lease::Lease;
 use crate::memory::store::invalid;
-use crate::memory::{SharedMemory, StoreError};
+use crate::memory::{Put, SharedMemory, StoreError};
 use crate::proto::session::LostReason;
 use crate::proto::{Drift, Timestamp, Ttl};
 
 /// A claim that is renewed until the task is completed or given back. Dropping the guard gives the task
-/// back in the background, unless the claim is lost or a later guard [holds](TaskQueue::hold) it.
+/// back in the background, with a [backoff](TaskQueue::back_off), unless
+/// the claim is lost or a later guard [holds](TaskQueue::hold) it.
 ///
 /// The guard dereferences to a [`Lease`], which reports the loss of the claim. The reason is
 /// [`QuorumGone`](LostReason::QuorumGone) if the store says that the claim is no longer the latest. The lease's
@@ -26,14 +27,15 @@ use crate::proto::{Drift, Timestamp, Ttl};
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 /// use redfence::memory::recipes::TaskQueue;
-/// use redfence::memory::{InProcessStore, SharedMemory};
+/// use redfence::memory::{InProcessStore, Put, SharedMemory};
 ///
 /// let queue = TaskQueue::new(SharedMemory::new(InProcessStore::default()), "ingest");
 /// queue.add("report-7", b"https://example.org/7").await?;
-/// while let Some(guard) = queue.acquire("agent-1", Duration::from_secs(60)).await? {
-///     let ingested = guard.memory().json::<u64>("ingested");
-///     guard.run(ingested.update(|count| count.unwrap_or(0) + 1)).await??;
-///     guard.complete().await?;
+/// let queue = queue.wait(Duration::from_millis(100));
+/// while let Some(mut guard) = queue.acquire("agent-1", Duration::from_secs(60)).await? {
+///     let summary = guard.run(async { "call the model here" }).await?;
+///     let key = format!("summaries/{}", guard.claim().task);
+///     guard.complete_with(&[Put::set(&key, summary.as_bytes())]).await?;
 /// }
 /// # Ok(()) }
 /// ```
@@ -67,11 +69,13 @@ impl TaskQueue {
     /// [`TaskError::Lost`] or [`TaskError::Stale`] if the claim ended before it could be returned.
     pub async fn acquire(&self, holder: &str, ttl: Duration) -> Result<Option<ClaimGuard>, TaskError> {
         let (ttl, asked) = (checked_ttl(ttl)?, self.memory.clock.now());
-        let Some(claim) = self.claim(holder, ttl.as_duration()).await? else { return Ok(None) };
+        let Some((claim, waited)) = self.claim_timed(holder, ttl.as_duration()).await? else {
+            return Ok(None);
+        };
         match self.idempotency_key {
             // The claim may be the recorded result of a much earlier call.
             Some(_) => self.hold(claim, ttl.as_duration()).await.map(Some),
-            None => self.without_key().guard(claim, None, ttl, asked).await.map(Some),
+            None => self.without_key().guard(claim, None, ttl, asked + waited).await.map(Some),
         }
     }
 
@@ -147,6 +151,17 @@ impl ClaimGuard {
     pub async fn complete(mut self) -> Result<(), TaskError> {
         self.stop();
         self.queue.complete(&self.claim).await
+    }
+
+    /// Writes the results and completes the task in one transaction. This also succeeds after a loss, if no other
+    /// worker has claimed the task since.
+    ///
+    /// # Errors
+    /// As [`TaskQueue::complete_with`]. The claim is still renewed, so the call can be repeated.
+    pub async fn complete_with(&mut self, results: &[Put<'_>]) -> Result<(), TaskError> {
+        self.queue.complete_with(&self.claim, results).await?;
+        self.stop();
+        Ok(())
     }
 
     /// Gives the task back at once.

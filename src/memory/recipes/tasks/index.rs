@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! PREFIX task/NAME                          the record: a line of JSON, then the payload
-//! PREFIX INDEX.TIME.HELD.BASE.NONCE/NAME    the entry: an empty value
+//! PREFIX INDEX.TIME.TIMING.BASE.NONCE/NAME  the entry: an empty value
 //! ```
 //!
 //! The record is authoritative. A change writes a new entry, then the record, then deletes the old
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use super::super::json::{FormError, framed, unframed};
 use super::super::transaction::{Write, has_transactions, query, read};
-use super::record::{Index, Record};
+use super::record::{Index, Record, Timing};
 use super::{DeadTask, DeadTasks, TaskCounts, TaskError, TaskQueue};
 use crate::memory::{Change, MAX_VALUE_BYTES, StoreError, checked_key};
 
@@ -25,8 +25,7 @@ pub(super) struct Entry {
     pub(super) id: String,
     pub(super) task: String,
     pub(super) time: u64,
-    /// Whether `time` is the end of a claim or of a delay.
-    pub(super) held: bool,
+    pub(super) timing: Timing,
     /// The version of the record that the entry's writer replaces.
     base: u64,
 }
@@ -35,8 +34,15 @@ impl Entry {
     pub(super) fn parse(key: &str) -> Option<Self> {
         let (id, task) = key.split_once('/')?;
         let mut numbers = id.split('.').skip(1).map(|field| u64::from_str_radix(field, 16).ok());
-        let (time, held, base) = (numbers.next()??, numbers.next()?? == 1, numbers.next()??);
-        Some(Self { id: id.to_owned(), task: task.to_owned(), time, held, base })
+        let (time, timing, base) = (numbers.next()??, numbers.next()??, numbers.next()??);
+        let timing = [Timing::Held, Timing::Backoff].into_iter().find(|known| *known as u64 == timing);
+        Some(Self {
+            id: id.to_owned(),
+            task: task.to_owned(),
+            time,
+            timing: timing.unwrap_or_default(),
+            base,
+        })
     }
 
     pub(super) fn cursor(&self) -> String {
@@ -65,10 +71,10 @@ impl TaskQueue {
     /// The writes that replace version `base` of a record.
     pub(super) fn save(&self, task: &str, record: &mut Record, base: u64) -> Result<Vec<Write>, FormError> {
         let (index, time) = (record.index.prefix(), record.time);
-        let held = u8::from(record.holder.is_some() || record.delayed);
+        let timing = if record.holder.is_some() { Timing::Held } else { record.timing } as u8;
         let nonce = self.memory.new_operation().0 as u64;
         let old =
-            std::mem::replace(&mut record.entry, format!("{index}{time:016x}.{held}.{base:x}.{nonce:x}"));
+            std::mem::replace(&mut record.entry, format!("{index}{time:016x}.{timing}.{base:x}.{nonce:x}"));
         let mut writes = vec![
             Write::set(self.entry_key(&record.entry, task), Vec::new()),
             Write::set(self.record_key(task), framed(record, &record.payload)?).expecting(base),
@@ -134,10 +140,14 @@ impl TaskQueue {
             return self.count_records().await;
         }
         let due = self.count(Index::Due).await?;
-        let future = format!("{}{:016x}", Index::Dead.prefix(), self.now().saturating_add(1));
-        let last_attempts = self.names(Index::Dead, Some(future)).await?.len();
+        let last_attempts = self.names(Index::Dead, Some(self.future(Index::Dead))).await?.len();
         let dead = self.count(Index::Dead).await?.saturating_sub(last_attempts);
         Ok(TaskCounts { open: due + last_attempts, dead })
+    }
+
+    /// The cursor before the first entry whose time has not come.
+    pub(super) fn future(&self, index: Index) -> String {
+        format!("{}{:016x}", index.prefix(), self.now().saturating_add(1))
     }
 
     /// Counts where entries may be obsolete.
@@ -206,6 +216,13 @@ impl TaskQueue {
     fn index_key(&self, index: Index) -> String {
         format!("{}{}", self.prefix, index.prefix())
     }
+}
+
+/// Splits `LENGTH:QUEUE/REST`, which follows the common prefix of all queues.
+pub(super) fn split_queue(key: &str) -> Option<(&str, &str)> {
+    let (length, rest) = key.split_once(':')?;
+    let (name, rest) = rest.split_at_checked(length.parse().ok()?)?;
+    Some((name, rest.strip_prefix('/')?))
 }
 
 pub(super) fn decode(value: &[u8]) -> Result<Record, FormError> {

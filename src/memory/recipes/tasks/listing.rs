@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::super::transaction::query;
 use super::index::{self, decode};
-use super::record::{Index, Record};
+use super::record::{Index, Record, Timing};
 use super::{TaskError, TaskQueue};
 use crate::memory::batch::MAX_TIME;
 use crate::memory::{Entry, Query, StoreError};
@@ -95,14 +95,15 @@ impl TaskQueue {
         }
     }
 
-    fn open_task(&self, task: &str, value: &[u8]) -> Option<OpenTask> {
+    pub(super) fn open_task(&self, task: &str, value: &[u8]) -> Option<OpenTask> {
         let skip = |error: &_| tracing::warn!(queue = self.name, task, ?error, "skipping an unreadable task");
         let (record, now) = (decode(value).inspect_err(skip).ok()?, self.now());
         if record.index == Index::Done || record.is_dead(now) {
             return None;
         }
         let Record { payload, claims, holder, time, entry, .. } = record;
-        let held = index::Entry::parse(&format!("{entry}/")).is_some_and(|entry| entry.held);
+        let held =
+            index::Entry::parse(&format!("{entry}/")).is_some_and(|entry| entry.timing == Timing::Held);
         let until = UNIX_EPOCH + Duration::from_micros(time.min(MAX_TIME.cast_unsigned()));
         Some(OpenTask {
             task: task.to_owned(),

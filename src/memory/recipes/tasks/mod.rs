@@ -6,9 +6,11 @@
 //! older number is rejected, however late it comes. So is a write to the queue's memory through
 //! [`TaskQueue::fenced`].
 
+mod execution;
 mod fenced;
 mod guard;
 mod index;
+mod inspection;
 mod listing;
 mod migration;
 mod old;
@@ -16,24 +18,23 @@ mod plan;
 mod record;
 mod renewal;
 mod repair;
+mod waiting;
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use tracing::Instrument;
-
 use super::json::FormError;
-use super::receipt::Receipt;
-use super::transaction;
-use crate::memory::{RESERVED, SharedMemory, StoreError, UpdateError};
+use crate::memory::{Put, RESERVED, SharedMemory, StoreError, UpdateError};
+use crate::proto::FencingToken;
 use crate::proto::session::LostReason;
 pub use guard::ClaimGuard;
+pub use inspection::queue_names;
 pub use listing::{OpenTask, OpenTasks};
 pub(super) use migration::Migrations;
 use plan::{Outcome, Request};
 use record::{Index, Step};
 pub use repair::repair_queues;
+pub(super) use waiting::Waiters;
 
 /// A queue of tasks in a shared memory. Its keys are separate from values and from other queues.
 /// Tasks are claimed in roughly the order in which they became free. Use [`acquire`](Self::acquire) for
@@ -62,6 +63,7 @@ pub struct TaskQueue {
     max_attempts: Option<NonZeroU32>,
     max_hold: Duration,
     idempotency_key: Option<Vec<u8>>,
+    wait: Option<waiting::Wait>,
 }
 
 /// A worker's right to work on one task, until the claim expires.
@@ -149,6 +151,28 @@ pub enum TaskError {
         /// Why the claim was lost.
         reason: LostReason,
     },
+    /// A result's key has another version than expected. Nothing was written, and the claim continues.
+    #[error("{key:?} now has version {version}, so nothing was written and the task is not completed")]
+    Conflict {
+        /// The key of the result.
+        key: String,
+        /// Its current version.
+        version: u64,
+    },
+    /// A lock holder has reserved the key of a [yielding](Put::yielding) result. Otherwise as `Conflict`.
+    #[error("a lock holder is updating {key:?}, so nothing was written and the task is not completed")]
+    Reserved {
+        /// The key of the result.
+        key: String,
+    },
+    /// A result's key has seen a larger fencing token. Otherwise as `Conflict`.
+    #[error("{key:?} has seen the newer token {seen}, so nothing was written and the task is not completed")]
+    Fenced {
+        /// The key of the result.
+        key: String,
+        /// The largest token seen.
+        seen: FencingToken,
+    },
 }
 
 impl From<UpdateError<Self>> for TaskError {
@@ -178,7 +202,15 @@ impl TaskQueue {
         // With the length in front, no queue's prefix is the beginning of another's.
         let prefix = format!("{RESERVED}tasks/{}:{name}/", name.len());
         let max_hold = Duration::from_hours(24);
-        Self { memory, name: name.to_owned(), prefix, max_attempts: None, max_hold, idempotency_key: None }
+        Self {
+            memory,
+            name: name.to_owned(),
+            prefix,
+            max_attempts: None,
+            max_hold,
+            idempotency_key: None,
+            wait: None,
+        }
     }
 
     /// Limits each task added through this handle to this many claims, at least one. A task is dead
@@ -225,10 +257,7 @@ impl TaskQueue {
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
     pub async fn claim(&self, holder: &str, lease: Duration) -> Result<Option<Claim>, TaskError> {
-        Ok(match self.call(Request::Claim { holder, lease }, &[]).await? {
-            (Outcome::Claimed { task, number }, payload) => Some(Claim { task, payload, number }),
-            _ => None,
-        })
+        Ok(self.claim_timed(holder, lease).await?.map(|(claim, _)| claim))
     }
 
     /// Completes a task. Its payload is deleted; its name is kept until it is purged.
@@ -237,6 +266,24 @@ impl TaskQueue {
     /// [`TaskError::Stale`] if the task has been claimed again. Discard the work in that case.
     pub async fn complete(&self, claim: &Claim) -> Result<(), TaskError> {
         self.under(claim, Step::Complete).await
+    }
+
+    /// Writes a task's results and completes it in one transaction, so that the task has exactly one set of results.
+    ///
+    /// # Errors
+    /// [`TaskError::Stale`] as for [`complete`](Self::complete). After [`TaskError::Conflict`], read that key again and
+    /// repeat the call. The store needs [transactions](crate::memory::Capabilities::transactions).
+    pub async fn complete_with(&self, claim: &Claim, results: &[Put<'_>]) -> Result<(), TaskError> {
+        self.step(claim, Step::Complete, results).await
+    }
+
+    /// Gives back a task whose work has failed. Claims that [wait](Self::wait) pass it over for 1 s after its first
+    /// attempt, and twice as long after each further one, up to a minute. Other claims take it last.
+    ///
+    /// # Errors
+    /// As [`complete`](Self::complete).
+    pub async fn back_off(&self, claim: &Claim) -> Result<(), TaskError> {
+        self.under(claim, Step::BackOff).await
     }
 
     /// Gives a task back. It goes to the end of the queue, or is dead if it has no attempt left.
@@ -322,63 +369,6 @@ impl TaskQueue {
             Outcome::Purged { purged, more } => Purged { purged, more },
             _ => Purged { purged: 0, more: false },
         })
-    }
-
-    async fn under(&self, claim: &Claim, step: Step) -> Result<(), TaskError> {
-        let (task, number) = (&claim.task, claim.number);
-        match self.call(Request::Step { task, number, step }, &[]).await?.0 {
-            Outcome::Done => Ok(()),
-            _ => Err(TaskError::Stale { task: task.clone(), number }),
-        }
-    }
-
-    fn call<'a>(
-        &'a self,
-        request: Request<'a>,
-        payload: &'a [u8],
-    ) -> BoxFuture<'a, Result<(Outcome, Vec<u8>), TaskError>> {
-        Box::pin(async move {
-            let span = crate::spans::update(self.memory.store().name(), &self.name, transaction::STRATEGY);
-            let result = self.execute(&request, payload).instrument(span.clone()).await;
-            match &result {
-                Err(TaskError::Memory(error)) => {
-                    transaction::report(&self.memory, &span, &self.name, Some(error))
-                }
-                Ok((Outcome::Unchanged, _)) | Err(_) => {}
-                Ok(_) => transaction::report(&self.memory, &span, &self.name, None),
-            }
-            result
-        })
-    }
-
-    async fn execute(&self, request: &Request<'_>, payload: &[u8]) -> Result<(Outcome, Vec<u8>), TaskError> {
-        let mut receipt = None;
-        if let Some(key) = &self.idempotency_key {
-            transaction::require_receipts(&self.memory)?;
-            receipt = Some(Receipt::new(["tasks", &self.name], key, request, payload)?);
-        }
-        let ambiguous = self.prepare().await?;
-        if ambiguous && let Some(task) = request.task().filter(|task| task.contains('/')) {
-            Box::pin(self.adopt(task)).await?;
-        }
-        let mut conflicts = 0;
-        loop {
-            let mut plan = self.plan(request, payload, conflicts > 0).await?;
-            let idle = matches!(request, Request::Claim { .. }) && plan.outcome == Outcome::Unchanged;
-            if ambiguous && idle && Box::pin(self.adopt_next()).await? {
-                continue;
-            }
-            if let Some(receipt) = &receipt {
-                plan.writes.insert(0, receipt.record(&plan.outcome, &plan.payload)?);
-            }
-            let conflict =
-                transaction::commit(&self.memory, &plan.writes).await.map_err(TaskError::memory)?;
-            let Some(conflict) = conflict else { return Ok((plan.outcome, plan.payload)) };
-            if let Some(receipt) = receipt.as_ref().filter(|receipt| receipt.key == conflict.key) {
-                return receipt.replay(&conflict.value.unwrap_or_default())?.ok_or(TaskError::KeyReused);
-            }
-            transaction::after_conflict(&self.memory, &mut conflicts).await.map_err(TaskError::memory)?;
-        }
     }
 
     fn now(&self) -> u64 {

@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::super::transaction::{Write, has_transactions};
-use super::record::{Index, Record, Step, micros};
+use super::index::Entry;
+use super::record::{Index, Record, Step, Timing, micros};
 use super::{TaskError, TaskQueue};
 use crate::memory::{MAX_VALUE_BYTES, StoreError};
 
@@ -17,6 +18,9 @@ const MAX_PAYLOAD_BYTES: usize = MAX_VALUE_BYTES - (8 << 10);
 /// Entries listed by a claim, and by one that lost a race and then picks at random.
 const WINDOW: usize = 8;
 const CONTENDED_WINDOW: usize = 128;
+
+/// Entries listed in search of a task that is backing off, which can follow claimed and delayed ones.
+const BACKOFF_WINDOW: usize = 1000;
 
 const MAX_PURGED: usize = 100;
 
@@ -33,6 +37,9 @@ pub(super) enum Request<'a> {
     Claim {
         holder: &'a str,
         lease: Duration,
+        /// Whether another attempt can follow, so that this one respects backoffs.
+        #[serde(skip)]
+        waits: bool,
     },
     Step {
         task: &'a str,
@@ -99,7 +106,7 @@ impl TaskQueue {
             Request::Add { task, max_attempts, delay } => {
                 self.plan_add(task, payload, max_attempts, delay).await
             }
-            Request::Claim { holder, lease } => self.plan_claim(holder, lease, contended).await,
+            Request::Claim { holder, lease, waits } => self.plan_claim(holder, lease, waits, contended).await,
             Request::Step { task, number, step } => {
                 self.plan_change(task, |record| record.step(number, step, self.now())).await
             }
@@ -124,7 +131,7 @@ impl TaskQueue {
             return Ok(Plan::default());
         }
         let mut record = Record::new(payload.to_vec(), max_attempts, self.now());
-        record.delay(delay);
+        record.delay(delay, Timing::Held);
         Ok(Plan::done(self.save(task, &mut record, version)?))
     }
 
@@ -132,15 +139,25 @@ impl TaskQueue {
         &self,
         holder: &str,
         lease: Duration,
+        waits: bool,
         mut contended: bool,
     ) -> Result<Plan, TaskError> {
-        let mut skipped = BTreeSet::new();
+        let (mut skipped, mut least) = (BTreeSet::new(), WINDOW);
         loop {
-            let window = if contended { CONTENDED_WINDOW } else { WINDOW };
+            let window = least.max(if contended { CONTENDED_WINDOW } else { WINDOW });
             let mut free = self.entries(Index::Due, None, window + skipped.len()).await?;
-            let now = self.now();
+            let (now, has_more) = (self.now(), free.len() == window + skipped.len());
+            free.retain(|entry| !skipped.contains(&entry.id));
             // A waiting task is free even if its producer's clock is ahead of this one.
-            free.retain(|entry| (!entry.held || entry.time <= now) && !skipped.contains(&entry.id));
+            let is_free = |entry: &Entry| entry.timing == Timing::Free || entry.time <= now;
+            match waits || free.iter().any(is_free) {
+                true => free.retain(is_free),
+                false => free.retain(|entry| entry.timing == Timing::Backoff),
+            }
+            if free.is_empty() && has_more && !waits && least < BACKOFF_WINDOW {
+                least = BACKOFF_WINDOW;
+                continue;
+            }
             let choice = if contended { (self.memory.chance() * free.len() as f64) as usize } else { 0 };
             let Some(entry) = free.get(choice).or(free.first()) else { return Ok(Plan::default()) };
             if let Some((mut record, version)) = self.resolve(entry).await? {

@@ -10,6 +10,22 @@ use super::super::json::Format;
 /// A holder's name is only informative. It is truncated so that a claim always fits the record.
 const MAX_HOLDER_CHARS: usize = 256;
 
+/// The backoff after a task's first claim. It doubles with each further claim.
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
+/// What the time of an index entry means. Release 0.4.0 reads every number but 1 as `Free`.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Timing {
+    /// When the task became free.
+    #[default]
+    Free = 0,
+    /// The end of a claim or of a delay.
+    Held = 1,
+    /// The end of a backoff, which only a waiting claim respects.
+    Backoff = 2,
+}
+
 /// The three time-ordered indexes of a queue. Each task is in one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -28,13 +44,14 @@ pub(super) enum Step {
     Complete,
     GiveBack,
     GiveBackAfter(Duration),
+    BackOff,
     Extend(Duration),
     /// Extends the claim for a new guard, which takes it over from any earlier one.
     Resume {
         lease: Duration,
         guard: u64,
     },
-    /// Gives the task back unless another guard has taken the claim over.
+    /// Gives the task back with a backoff, unless another guard has taken the claim over.
     Abandon {
         guard: Option<u64>,
     },
@@ -57,14 +74,14 @@ pub(super) struct Record {
     pub(super) entry: String,
     #[serde(skip)]
     pub(super) payload: Vec<u8>,
-    /// Whether this change makes the task wait until `time`. Only its index entry stores that.
+    /// What `time` means if there is no holder. Only the index entry stores it.
     #[serde(skip)]
-    pub(super) delayed: bool,
+    pub(super) timing: Timing,
 }
 
 impl Record {
     pub(super) fn new(payload: Vec<u8>, max_attempts: Option<NonZeroU32>, now: u64) -> Self {
-        let (index, entry, delayed) = (Index::Due, String::new(), false);
+        let (index, entry, timing) = (Index::Due, String::new(), Timing::Free);
         Self {
             format: Format,
             index,
@@ -75,14 +92,14 @@ impl Record {
             resumed_by: None,
             entry,
             payload,
-            delayed,
+            timing,
         }
     }
 
     /// Postpones a task that has just become free. A dead task has nothing to wait for.
-    pub(super) fn delay(&mut self, delay: Duration) {
+    pub(super) fn delay(&mut self, delay: Duration, timing: Timing) {
         if self.index == Index::Due && !delay.is_zero() {
-            (self.time, self.delayed) = (self.time.saturating_add(micros(delay)), true);
+            (self.time, self.timing) = (self.time.saturating_add(micros(delay)), timing);
         }
     }
 
@@ -114,10 +131,14 @@ impl Record {
                 return self.step(number, Step::Extend(lease), now);
             }
             Step::Abandon { guard } if guard != self.resumed_by => return false,
-            Step::GiveBack | Step::Abandon { .. } => self.release(self.index, now),
+            Step::GiveBack => self.release(self.index, now),
+            Step::BackOff | Step::Abandon { .. } => {
+                self.release(self.index, now);
+                self.delay(self.backoff(), Timing::Backoff);
+            }
             Step::GiveBackAfter(delay) => {
                 self.release(self.index, now);
-                self.delay(delay);
+                self.delay(delay, Timing::Held);
             }
             Step::Complete => {
                 self.release(Index::Done, now);
@@ -138,6 +159,12 @@ impl Record {
 
     pub(super) fn is_dead(&self, now: u64) -> bool {
         self.index == Index::Dead && self.time <= now
+    }
+
+    /// It starts again when a dead task is retried.
+    fn backoff(&self) -> Duration {
+        let earlier = self.claims.saturating_sub(1) % self.max_attempts.unwrap_or(NonZeroU32::MAX);
+        FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(earlier)).min(MAX_BACKOFF)
     }
 
     fn release(&mut self, index: Index, now: u64) {

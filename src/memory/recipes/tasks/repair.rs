@@ -1,7 +1,7 @@
 //! Brings the indexes of all queues back in line with their records.
 
 use super::super::transaction::{query, read};
-use super::index::Entry;
+use super::index::{Entry, split_queue};
 use super::{TaskError, TaskQueue};
 use crate::memory::{RESERVED, SharedMemory, StoreError};
 
@@ -45,7 +45,6 @@ pub async fn repair_queues(memory: &SharedMemory) -> Result<Vec<(String, String)
 
 /// Splits `LENGTH:QUEUE/ENTRY`. Returns `None` for keys that are not index entries.
 fn parse(key: &str) -> Option<(&str, Entry)> {
-    let (length, rest) = key.split_once(':')?;
-    let (name, rest) = rest.split_at_checked(length.parse().ok()?)?;
-    Some((name, Entry::parse(rest.strip_prefix('/')?)?))
+    let (name, entry) = split_queue(key)?;
+    Some((name, Entry::parse(entry)?))
 }

@@ -5,6 +5,8 @@ mod listing;
 mod old_tasks;
 mod outcomes;
 mod queues;
+mod results;
+mod waiting;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};

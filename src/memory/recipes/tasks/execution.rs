@@ -1,0 +1,129 @@
+//! Commits the plan of a request, and plans again after a conflict.
+
+use futures_util::future::BoxFuture;
+use tracing::Instrument;
+
+use super::super::json::{FormError, framed};
+use super::super::receipt::Receipt;
+use super::super::transaction::{self, Rejection};
+use super::plan::{Outcome, Request};
+use super::record::Step;
+use super::{Claim, TaskError, TaskQueue};
+use crate::memory::store::unsupported;
+use crate::memory::{Action, Committed, Put, is_reserved};
+
+/// An outcome, with the payload of a claimed task.
+type Executed = Result<(Outcome, Vec<u8>), TaskError>;
+
+impl TaskQueue {
+    pub(super) async fn under(&self, claim: &Claim, step: Step) -> Result<(), TaskError> {
+        self.step(claim, step, &[]).await
+    }
+
+    pub(super) async fn step(&self, claim: &Claim, step: Step, results: &[Put<'_>]) -> Result<(), TaskError> {
+        if !results.is_empty() && !transaction::has_transactions(&self.memory) {
+            return Err(
+                unsupported(self.memory.store().name(), "results need a store with transactions").into()
+            );
+        }
+        let (task, number) = (&claim.task, claim.number);
+        let identity = if self.idempotency_key.is_some() { identity(results)? } else { Vec::new() };
+        match self.traced(Request::Step { task, number, step }, &identity, results).await?.0 {
+            Outcome::Done => Ok(()),
+            _ => Err(TaskError::Stale { task: task.clone(), number }),
+        }
+    }
+
+    pub(super) fn call<'a>(&'a self, request: Request<'a>, payload: &'a [u8]) -> BoxFuture<'a, Executed> {
+        self.traced(request, payload, &[])
+    }
+
+    fn traced<'a>(
+        &'a self,
+        request: Request<'a>,
+        payload: &'a [u8],
+        results: &'a [Put<'a>],
+    ) -> BoxFuture<'a, Executed> {
+        Box::pin(async move {
+            let span = crate::spans::update(self.memory.store().name(), &self.name, transaction::STRATEGY);
+            let result = self.execute(&request, payload, results).instrument(span.clone()).await;
+            match &result {
+                Err(TaskError::Memory(error)) => {
+                    transaction::report(&self.memory, &span, &self.name, Some(error))
+                }
+                Ok((Outcome::Unchanged, _)) | Err(_) => {}
+                Ok(_) => transaction::report(&self.memory, &span, &self.name, None),
+            }
+            if let Request::Add { .. } | Request::Retry { .. } | Request::Step { step: Step::GiveBack, .. } =
+                request
+            {
+                self.memory.recipes.waiters.wake(&self.name);
+            }
+            result
+        })
+    }
+
+    async fn execute(&self, request: &Request<'_>, payload: &[u8], results: &[Put<'_>]) -> Executed {
+        let mut receipt = None;
+        if let Some(key) = &self.idempotency_key {
+            transaction::require_receipts(&self.memory)?;
+            receipt = Some(Receipt::new(["tasks", &self.name], key, request, payload)?);
+        }
+        let ambiguous = self.prepare().await?;
+        if ambiguous && let Some(task) = request.task().filter(|task| task.contains('/')) {
+            Box::pin(self.adopt(task)).await?;
+        }
+        let mut conflicts = 0;
+        loop {
+            let mut plan = self.plan(request, payload, conflicts > 0).await?;
+            let idle = matches!(request, Request::Claim { .. }) && plan.outcome == Outcome::Unchanged;
+            if ambiguous && idle && Box::pin(self.adopt_next()).await? {
+                continue;
+            }
+            match &receipt {
+                Some(receipt) if idle && self.wait.is_some() => {
+                    if let (Some(recorded), _) = transaction::read(&self.memory, &receipt.key).await? {
+                        return receipt.replay(&recorded)?.ok_or(TaskError::KeyReused);
+                    }
+                }
+                Some(receipt) => plan.writes.insert(0, receipt.record(&plan.outcome, &plan.payload)?),
+                None => {}
+            }
+            let rejection = match plan.outcome {
+                Outcome::Done if !results.is_empty() => {
+                    transaction::send(&self.memory, &plan.writes, results).await
+                }
+                _ => {
+                    transaction::commit(&self.memory, &plan.writes).await.map(|own| own.map(Rejection::Write))
+                }
+            };
+            let conflict = match rejection.map_err(TaskError::memory)? {
+                None => return Ok((plan.outcome, plan.payload)),
+                Some(Rejection::Write(conflict)) => conflict,
+                Some(Rejection::Result(key, answer)) => return Err(rejected(key, &answer)),
+            };
+            if let Some(receipt) = receipt.as_ref().filter(|receipt| receipt.key == conflict.key) {
+                return receipt.replay(&conflict.value.unwrap_or_default())?.ok_or(TaskError::KeyReused);
+            }
+            transaction::after_conflict(&self.memory, &mut conflicts).await.map_err(TaskError::memory)?;
+        }
+    }
+}
+
+/// What a repetition must agree on. A server derives embeddings and reserved keys anew each time.
+fn identity(results: &[Put<'_>]) -> Result<Vec<u8>, FormError> {
+    let mut bytes = Vec::new();
+    for put in results.iter().filter(|put| !is_reserved(put.key)) {
+        let value = if let Action::Set(value) = put.action { Some(value) } else { None };
+        bytes.extend(framed(&(put.key, put.expected, value.map(<[u8]>::len)), value.unwrap_or_default())?);
+    }
+    Ok(bytes)
+}
+
+fn rejected(key: String, answer: &Committed) -> TaskError {
+    match *answer {
+        Committed::Conflict { version, .. } => TaskError::Conflict { key, version },
+        Committed::Fenced { seen, .. } => TaskError::Fenced { key, seen },
+        _ => TaskError::Reserved { key },
+    }
+}

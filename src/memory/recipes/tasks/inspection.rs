@@ -1,0 +1,65 @@
+//! Finds queues, claimed tasks and payloads without reading every record.
+
+use super::super::transaction::{query, read};
+use super::index::split_queue;
+use super::record::{Index, Timing};
+use super::{OpenTask, TaskError, TaskQueue};
+use crate::memory::{RESERVED, SharedMemory, StoreError};
+
+/// The names of all queues that have a task, including a completed one. Each costs one request.
+///
+/// # Errors
+/// [`TaskError::Memory`] if the store fails.
+pub async fn queue_names(memory: &SharedMemory) -> Result<Vec<String>, TaskError> {
+    let (prefix, mut after, mut names) = (format!("{RESERVED}tasks/"), None::<String>, Vec::new());
+    while let Some(key) = query(memory, || memory.store().keys(&prefix, after.as_deref(), 1)).await?.pop() {
+        let name = split_queue(&key[prefix.len()..]).map(|(name, _)| name.to_owned());
+        // Within a queue, every key starts with a lowercase letter, which sorts before the tilde.
+        let end = name.as_ref().map(|name| TaskQueue::new(memory.clone(), name).prefix + "~");
+        after = end.max(Some(key));
+        names.extend(name);
+    }
+    names.sort_unstable();
+    Ok(names)
+}
+
+impl TaskQueue {
+    /// Lists the claimed tasks by name, without their payloads. It examines the `limit` claims and delays that end
+    /// first, and as many last attempts.
+    ///
+    /// # Errors
+    /// [`TaskError::Memory`] if the store fails.
+    pub async fn list_claimed(&self, limit: usize) -> Result<Vec<OpenTask>, TaskError> {
+        /// Tasks that are backing off come in between. They cost no further request.
+        const MAX_ENTRIES: usize = 10_000;
+        self.prepare().await?;
+        let mut claimed = Vec::new();
+        for index in [Index::Due, Index::Dead] {
+            let mut entries = self.entries(index, Some(&self.future(index)), limit.max(MAX_ENTRIES)).await?;
+            entries.retain(|entry| entry.timing == Timing::Held);
+            entries.truncate(limit);
+            for entry in entries {
+                let record = match read(&self.memory, &self.record_key(&entry.task)).await {
+                    Err(StoreError::KeyLost { .. }) => None,
+                    other => other?.0,
+                };
+                let task = record.and_then(|record| self.open_task(&entry.task, &record));
+                claimed.extend(
+                    task.filter(|task| task.claimed).map(|task| OpenTask { payload: Vec::new(), ..task }),
+                );
+            }
+        }
+        claimed.sort_unstable_by(|one, other| one.task.cmp(&other.task));
+        claimed.dedup_by(|one, other| one.task == other.task);
+        Ok(claimed)
+    }
+
+    /// The payload of a task, or `None` if the task is unknown or completed.
+    ///
+    /// # Errors
+    /// [`TaskError::Memory`] if the store fails.
+    pub async fn payload(&self, task: &str) -> Result<Option<Vec<u8>>, TaskError> {
+        self.prepare().await?;
+        Ok(self.load(task).await?.0.filter(|record| record.index != Index::Done).map(|record| record.payload))
+    }
+}

@@ -1,0 +1,112 @@
+//! Claims that wait for a task.
+//!
+//! Stores send no notifications, so a waiter polls. Only the first waiter of a queue in each process does, and a
+//! change that this process makes wakes it at once.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::super::POLL_INTERVAL;
+use super::plan::{Outcome, Request};
+use super::{Claim, TaskError, TaskQueue};
+
+/// How the claims of a handle wait.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Wait {
+    timeout: Duration,
+    repeats: bool,
+    cancelled: CancellationToken,
+}
+
+/// The queues that have waiters, by name.
+#[derive(Default)]
+pub(in super::super) struct Waiters(Mutex<HashMap<String, Weak<Poll>>>);
+
+#[derive(Default)]
+struct Poll {
+    first: tokio::sync::Mutex<()>,
+    changed: Notify,
+}
+
+impl Waiters {
+    fn queues(&self) -> MutexGuard<'_, HashMap<String, Weak<Poll>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn join(&self, queue: &str) -> Arc<Poll> {
+        let mut queues = self.queues();
+        queues.get(queue).and_then(Weak::upgrade).unwrap_or_else(|| {
+            queues.retain(|_, poll| poll.strong_count() > 0);
+            let poll = Arc::default();
+            queues.insert(queue.to_owned(), Arc::downgrade(&poll));
+            poll
+        })
+    }
+
+    pub(super) fn wake(&self, queue: &str) {
+        if let Some(poll) = self.queues().get(queue).and_then(Weak::upgrade) {
+            poll.changed.notify_one();
+        }
+    }
+}
+
+impl TaskQueue {
+    /// Makes [`claim`](Self::claim) and [`acquire`](Self::acquire) wait up to `timeout` for a task.
+    ///
+    /// They take a task that is [backing off](Self::back_off) only when `timeout` has passed. If they find no
+    /// task they write nothing, even with an idempotency key, so a repetition can still claim one.
+    pub fn wait(mut self, timeout: Duration) -> Self {
+        self.wait.get_or_insert_default().timeout = timeout;
+        self
+    }
+
+    /// Makes a claim respect backoffs even at the end of its [wait](Self::wait), for a caller that will repeat it.
+    pub fn respect_backoff(mut self) -> Self {
+        self.wait.get_or_insert_default().repeats = true;
+        self
+    }
+
+    /// Ends a [wait](Self::wait) without a task when `token` is cancelled. Unlike dropping the future, this never
+    /// leaves a claim that nobody has received.
+    pub fn stop_waiting_on(mut self, token: CancellationToken) -> Self {
+        self.wait.get_or_insert_default().cancelled = token;
+        self
+    }
+
+    /// Like [`claim`](Self::claim). Also returns how long it waited, after which `lease` began.
+    ///
+    /// # Errors
+    /// [`TaskError::Memory`] if the store fails.
+    pub async fn claim_timed(
+        &self,
+        holder: &str,
+        lease: Duration,
+    ) -> Result<Option<(Claim, Duration)>, TaskError> {
+        let Wait { timeout, repeats, cancelled } = self.wait.clone().unwrap_or_default();
+        let (clock, poll) = (&self.memory.clock, self.memory.recipes.waiters.join(&self.name));
+        let (begun, mut first) = (clock.now(), None);
+        while !cancelled.is_cancelled() {
+            let waited = clock.now().since(begun);
+            let request = Request::Claim { holder, lease, waits: repeats || waited < timeout };
+            if let (Outcome::Claimed { task, number }, payload) = self.call(request, &[]).await? {
+                return Ok(Some((Claim { task, payload, number }, waited)));
+            }
+            if waited >= timeout {
+                break;
+            }
+            let pause = if first.is_some() { POLL_INTERVAL } else { Duration::from_hours(1) };
+            tokio::select! {
+                biased;
+                () = cancelled.cancelled() => {}
+                guard = poll.first.lock(), if first.is_none() => first = Some(guard),
+                () = poll.changed.notified(), if first.is_some() => {}
+                () = clock.sleep(pause.min(timeout.saturating_sub(clock.now().since(begun)))) => {}
+            }
+        }
+        Ok(None)
+    }
+}

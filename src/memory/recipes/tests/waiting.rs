@@ -1,0 +1,85 @@
+//! Waits and backoffs, in virtual time.
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+struct Virtual(Instant);
+
+impl Clock for Virtual {
+    fn now(&self) -> Timestamp {
+        Timestamp::ORIGIN + self.0.elapsed()
+    }
+
+    fn unix_micros(&self) -> u64 {
+        self.now().as_micros()
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "virtual time")]
+fn memory(probe: &Arc<Probe>) -> SharedMemory {
+    probe.memory(true).clock(Arc::new(Virtual(Instant::now())))
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_waiters_share_a_poll_and_write_nothing() {
+    let probe = Probe::new();
+    let queue = TaskQueue::new(memory(&probe), "q").wait(SECOND * 60);
+    let calls: Vec<_> = (0..50_u8).map(|number| queue.idempotent([number])).collect();
+    let claims = join_all(calls.iter().map(|call| call.claim("w", HOUR))).await;
+    assert!(claims.iter().all(|claim| matches!(claim, Ok(None))));
+    assert!(probe.requests.load(Relaxed) < 900, "{:?}", probe.requests);
+    assert_eq!(probe.count(RESERVED).await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_finds_the_task_of_another_process_and_can_be_repeated() {
+    let probe = Probe::new();
+    let (queue, other) =
+        (TaskQueue::new(memory(&probe), "q").wait(Duration::MAX), TaskQueue::new(memory(&probe), "q"));
+    let add = async {
+        sleep(SECOND * 100).await;
+        other.add("t", b"").await.unwrap()
+    };
+    let guard = tokio::join!(queue.acquire("w", SECOND), add).0.unwrap().unwrap();
+    assert!(guard.is_held());
+    guard.give_back().await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(queue.idempotent("call").claim("w", HOUR).await.unwrap().unwrap().number, 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backoff_doubles_and_only_delays_claims_that_wait() {
+    let queue = TaskQueue::new(memory(&Probe::new()), "q");
+    queue.add("t", b"").await.unwrap();
+    let seconds = async |queue: TaskQueue| {
+        let (claim, waited) = queue.claim_timed("w", HOUR).await.unwrap().unwrap();
+        queue.back_off(&claim).await.unwrap();
+        waited.as_secs_f64().round() as u64
+    };
+    for expected in [0, 1, 2, 4, 8, 16, 32, 60, 60] {
+        assert_eq!(seconds(queue.clone().wait(HOUR)).await, expected);
+    }
+    for number in 0..20 {
+        queue.add_after(&number.to_string(), b"", SECOND * 30).await.unwrap();
+    }
+    assert_eq!([seconds(queue.clone().wait(SECOND * 3)).await, seconds(queue.clone()).await], [3, 0]);
+    assert_eq!(queue.respect_backoff().claim("w", HOUR).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_waits_for_the_budget() {
+    let budget = Budget::new(memory(&Probe::new()), "b");
+    budget.open(0).await.unwrap();
+    assert!(matches!(budget.reserve_within(5, SECOND).await, Err(BudgetError::Exceeded { .. })));
+    let raise = async {
+        sleep(SECOND * 5).await;
+        budget.open(5).await.unwrap();
+    };
+    assert_eq!(tokio::join!(budget.reserve_within(5, HOUR), raise).0.unwrap().amount(), 5);
+}
