@@ -43,7 +43,7 @@ impl Log {
     /// Opens the log at `path`, or begins one, and hands every whole command in it to `redo`, which
     /// answers what was wrong with it.
     pub(crate) fn open(path: &Path, redo: impl FnMut(&[Bytes]) -> Result<(), String>) -> io::Result<Self> {
-        let mut file = lock(path)?;
+        let mut file = lock(path, false)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         // A power cut can extend the file without its data. A whole record ends with a line break, so none is cut.
@@ -111,15 +111,16 @@ impl Log {
     fn rewrite(&self, contents: Vec<Effect>) -> io::Result<u64> {
         let (out, temporary) = (encode(contents)?, self.path.with_added_extension("rewrite"));
         let mut current = self.file.write().unwrap_or_else(PoisonError::into_inner);
-        let (mut file, old) = (lock(&temporary)?, current.metadata()?);
+        // Another user may have put a link there.
+        let _ = std::fs::remove_file(&temporary);
+        let (mut file, old) = (lock(&temporary, true)?, current.metadata()?);
         file.set_permissions(old.permissions())?;
         // Root may be writing another user's log. Other users cannot change the owner, and need not.
         #[cfg(unix)]
-        if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) == 1 && !temporary.is_symlink() {
+        {
             use std::os::unix::fs::{MetadataExt, fchown};
             let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
         }
-        file.set_len(0)?;
         // A partial copy would keep a nearly full disk full.
         file.write_all(&out).and_then(|()| file.sync_all()).inspect_err(|_| {
             let _ = std::fs::remove_file(&temporary);
@@ -165,9 +166,13 @@ impl Drop for Log {
 }
 
 /// Opens or creates a file for this node alone.
-fn lock(path: &Path) -> io::Result<File> {
+fn lock(path: &Path, is_new: bool) -> io::Result<File> {
     let busy = || io::Error::new(io::ErrorKind::ResourceBusy, "another node uses this log");
-    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+    let mut options = OpenOptions::new();
+    // The log contains owner values.
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let file = options.read(true).write(true).create(true).truncate(false).create_new(is_new).open(path)?;
     file.try_lock().map_err(|error| match error {
         std::fs::TryLockError::WouldBlock => busy(),
         std::fs::TryLockError::Error(error) => error,
