@@ -23,6 +23,24 @@ pub struct Label {
 }
 
 impl Label {
+    /// The text of a label that names an agent: `[agent NAME] PURPOSE`.
+    pub fn of_agent(agent: &str, purpose: &str) -> String {
+        format!("[agent {}] {purpose}", agent.replace("] ", "]_"))
+    }
+
+    /// The agent that a label's text names, if any, and the rest of the text.
+    pub fn split(text: &str) -> (Option<&str>, &str) {
+        let named = text.strip_prefix("[agent ");
+        // A label is trimmed, so no space precedes an empty purpose.
+        let parts = named.and_then(|rest| rest.split_once("] ").or(rest.strip_suffix(']').zip(Some(""))));
+        parts.map_or((None, text), |(agent, purpose)| (Some(agent), purpose))
+    }
+
+    /// The token of the term, if this is the value of a leader on Redis. Other back ends do not mark leaders.
+    pub const fn term(&self) -> Option<FencingToken> {
+        self.token
+    }
+
     /// `unix_micros`: the wall clock, in microseconds since 1970.
     pub(crate) fn new(text: &str, unix_micros: u64) -> Self {
         // What is kept counts milliseconds.

@@ -118,6 +118,18 @@ pub(super) async fn count<S: Store + ?Sized>(store: &S, prefix: &str) -> Result<
     }
 }
 
+pub(super) async fn count_unembedded<S: Store + ?Sized>(store: &S, prefix: &str) -> Result<u64, StoreError> {
+    let (mut count, mut listing) = (0, Query::prefix(prefix).limit(KEYS_PER_REQUEST).with_embeddings());
+    loop {
+        let Page { mut entries, more } = store.search(&listing).await?;
+        count += entries.iter().filter(|entry| entry.embeddings.is_empty()).count() as u64;
+        listing.after = entries.pop().map(|entry| entry.key);
+        if !more {
+            return Ok(count);
+        }
+    }
+}
+
 fn map<A, B>(read: Read<A>, convert: impl FnOnce(A, u64) -> B) -> Read<B> {
     match read {
         Read::Value { value, version } => Read::Value { value: convert(value, version), version },

@@ -167,6 +167,17 @@ impl<'a> Put<'a> {
         Self { embeddings: Embeddings::Keep, expiry: Expiry::Keep, ..self }
     }
 
+    /// For a store that forwards puts to another process: the version and times that an import carries over.
+    #[doc(hidden)]
+    pub const fn origin(&self) -> (u64, [Option<i64>; 3]) {
+        (self.origin.version, [self.origin.created, self.origin.updated, self.origin.expires])
+    }
+
+    #[doc(hidden)]
+    pub const fn with_origin(self, (version, [created, updated, expires]): (u64, [Option<i64>; 3])) -> Self {
+        Self { origin: Origin { version, created, updated, expires }, ..self }
+    }
+
     /// Sets the receipt.
     pub const fn receipt(self, receipt: &'a [u8]) -> Self {
         Self { receipt, ..self }

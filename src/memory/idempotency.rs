@@ -81,13 +81,25 @@ impl Idempotency {
     /// # Errors
     /// After [`StoreError::Unknown`], call it again with the same arguments.
     pub async fn commit(&self, store: &dyn Store, put: Put<'_>) -> Result<KeyedWrite, StoreError> {
+        self.commit_with(store, put, None).await
+    }
+
+    /// For the servers. A store with transactions also applies `metadata`, which must have no condition.
+    #[doc(hidden)]
+    pub async fn commit_with(
+        &self,
+        store: &dyn Store,
+        put: Put<'_>,
+        metadata: Option<Put<'_>>,
+    ) -> Result<KeyedWrite, StoreError> {
         if !store.capabilities().transactions {
             return Ok(self.interpret(store.commit(&[put], self.operation()).await?));
         }
         let digest = self.request.as_bytes();
         let (row, mut expected) = (self.receipt_key(put.key), 0);
         loop {
-            let puts = [retained(&row, &[], expected), put].map(|put| put.receipt(digest).stamped());
+            let puts = [Some(retained(&row, &[], expected)), metadata, Some(put)];
+            let puts: Vec<_> = puts.into_iter().flatten().map(|put| put.receipt(digest).stamped()).collect();
             match store.commit(&puts, self.operation()).await? {
                 Committed::Conflict { index: 0, value: Some(list), .. } if self.is_among(&list) => {
                     return Ok(KeyedWrite::Cancelled);

@@ -170,6 +170,14 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         adapters::count(self, prefix).await
     }
 
+    /// Counts the values below `prefix` that have no embedding. The default reads them all.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
+        adapters::count_unembedded(self, prefix).await
+    }
+
     /// Restarts the TTL of each of these values that has one and has not expired. Versions and
     /// modification times do not change.
     ///

@@ -129,6 +129,7 @@ pub(super) async fn vector_search(store: &dyn Store) -> Outcome {
     expect!(store.commit(&puts, new_operation()).await => Err(StoreError::Dimension { stored: 2, given: 3 }));
     put(store, Put::set("v/expired", b"").embeddings(&east).expiry(Expiry::At(UNIX_EPOCH))).await?;
 
+    expect!(store.count_unembedded("v/").await?, 1);
     let near = || Query::prefix("v/").near(vec![2.0, 0.0]);
     let entries = store.search(&near().including_unembedded()).await?.entries;
     let scores: Vec<_> = entries.iter().map(|entry| entry.score.map(|score| (score * 1e4).round())).collect();

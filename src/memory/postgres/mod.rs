@@ -202,6 +202,13 @@ impl PostgresStore {
         findings.extend(self.vectors.as_ref().err().map(|why| Finding::info("store-no-vectors", why)));
         Ok(findings)
     }
+
+    async fn count_where(&self, prefix: &str, condition: &str) -> Result<u64, StoreError> {
+        let KeyRange { from, to } = self.link.keys.range(KeyRange::new(prefix, None, None));
+        let statement = format!("SELECT count(*) FROM {LIVE} {condition}");
+        let row = self.row(Effect::None, &[], &statement, &[(&from, Type::TEXT), (&to, Type::TEXT)]).await?;
+        get(&row, "count").map(i64::cast_unsigned).ok_or_else(|| self.link.strange(Effect::None))
+    }
 }
 
 #[async_trait]
@@ -270,10 +277,11 @@ impl Store for PostgresStore {
     }
 
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
-        let KeyRange { from, to } = self.link.keys.range(KeyRange::new(prefix, None, None));
-        let statement = format!("SELECT count(*) FROM {LIVE}");
-        let row = self.row(Effect::None, &[], &statement, &[(&from, Type::TEXT), (&to, Type::TEXT)]).await?;
-        get(&row, "count").map(i64::cast_unsigned).ok_or_else(|| self.link.strange(Effect::None))
+        self.count_where(prefix, "").await
+    }
+
+    async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
+        self.count_where(prefix, "AND floats = 0").await
     }
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -42,6 +42,30 @@ pub struct Filter {
 pub(in crate::memory) enum Test {
     Among { values: Vec<Value>, negated: bool },
     Compare { bound: Value, side: Ordering, inclusive: bool },
+}
+
+/// A list of the arguments of [`Filter::and`].
+impl Serialize for Filter {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.conditions.iter().map(|(path, test)| match test.clone() {
+            Test::Among { values, negated } => (path, if negated { "$nin" } else { "$in" }, values.into()),
+            Test::Compare { bound, side, inclusive: true } => {
+                (path, if side.is_gt() { "$gte" } else { "$lte" }, bound)
+            }
+            Test::Compare { bound, side, .. } => (path, if side.is_gt() { "$gt" } else { "$lt" }, bound),
+        }))
+    }
+}
+
+impl<'de> Deserialize<'de> for Filter {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut filter = Self::default();
+        for (path, operator, operand) in Vec::<(Vec<String>, String, Value)>::deserialize(deserializer)? {
+            let path: Vec<_> = path.iter().map(String::as_str).collect();
+            filter = filter.and(&path, &operator, operand).map_err(serde::de::Error::custom)?;
+        }
+        Ok(filter)
+    }
 }
 
 impl Filter {

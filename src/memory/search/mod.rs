@@ -17,7 +17,7 @@ const MAX_WORDS: usize = 256;
 ///
 /// Results are ordered by score if `near` is set, otherwise by time if `newest_first` is set, and
 /// then by the bytes of their keys.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 #[must_use]
 pub struct Query {

@@ -181,9 +181,16 @@ impl Store for SqliteStore {
         self.reads.run(move |connection| search::keys(&Rows(connection), &range, limit)).await
     }
 
+    async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
+        let range = KeyRange::new(prefix, None, None);
+        self.searches
+            .run(move |connection| search::count(&Rows(connection), &range, search::UNEMBEDDED))
+            .await
+    }
+
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
         let range = KeyRange::new(prefix, None, None);
-        self.searches.run(move |connection| search::count(&Rows(connection), &range)).await
+        self.searches.run(move |connection| search::count(&Rows(connection), &range, "")).await
     }
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {

@@ -18,6 +18,8 @@ use crate::memory::{Entry, Page, Query, Read};
 const LIVE: &str = "entry e INDEXED BY entry_live
     WHERE key >= ?1 AND key < ?2 AND value IS NOT NULL AND (expires IS NULL OR expires > ?3)";
 
+pub(super) const UNEMBEDDED: &str = "AND NOT EXISTS (SELECT 1 FROM vector v WHERE v.id = e.id * 256)";
+
 struct Candidate {
     id: i64,
     /// Its position by key or time.
@@ -31,8 +33,8 @@ pub(super) fn keys(rows: &Rows<'_>, range: &KeyRange, limit: usize) -> Result<Ve
     rows.all(&sql, params![range.from, range.to, now(), integer(limit)], |row| row.get(0))
 }
 
-pub(super) fn count(rows: &Rows<'_>, range: &KeyRange) -> Result<u64, Fault> {
-    let sql = format!("SELECT count(*) FROM {LIVE}");
+pub(super) fn count(rows: &Rows<'_>, range: &KeyRange, condition: &str) -> Result<u64, Fault> {
+    let sql = format!("SELECT count(*) FROM {LIVE} {condition}");
     Ok(rows.first(&sql, params![range.from, range.to, now()], |row| unsigned(row, 0))?.unwrap_or(0))
 }
 

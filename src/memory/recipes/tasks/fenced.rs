@@ -154,6 +154,10 @@ impl Store for Fenced {
         self.store.search(query).await
     }
 
+    async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
+        self.store.count_unembedded(prefix).await
+    }
+
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
         self.store.count(prefix).await
     }
