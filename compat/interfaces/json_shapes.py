@@ -37,8 +37,7 @@ def of_request(path: str, schema: Any, root: Any) -> Iterator[str]:
     forms = _alternatives(schema, root)
     for form in forms:
         yield from (f"{path} accepts {type_}" for type_ in _types(form))
-        if "default" in form:
-            yield f"{path} default {json.dumps(form['default'])}"
+        yield from (f"{path} default {json.dumps(form[key])}" for key in ("default", "x-default") if key in form)
     yield from (f"{path} accepts value {value}" for value in _values(forms))
     rules = [f"{key}={json.dumps(form[key])}" for form in forms for key in CONSTRAINTS if key in form]
     rules += [f".{key}" for form in forms for key in form.get("required", [])]

@@ -3,6 +3,8 @@
 #[cfg(feature = "mcp")]
 pub mod mcp;
 #[cfg(feature = "serve")]
+pub mod overview;
+#[cfg(feature = "serve")]
 pub mod serve;
 #[cfg(any(feature = "serve", feature = "mcp"))]
 #[cfg_attr(
@@ -13,3 +15,9 @@ mod service;
 
 #[cfg(any(feature = "serve", feature = "mcp"))]
 pub use service::embedder::{Embedder, EmbedderError};
+#[cfg(any(feature = "serve", feature = "mcp"))]
+#[doc(hidden)]
+pub use service::{
+    embedder::{Delegate, EmbedFuture, Embedded},
+    embeddings::{Computed, Embeddings},
+};

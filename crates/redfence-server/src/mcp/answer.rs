@@ -27,6 +27,14 @@ impl Refusal {
         Self { code, hint: hint.into(), retry_after_s: None, more: json!({}) }
     }
 
+    pub(super) fn cancelled() -> Self {
+        Self::new("cancelled", "You cancelled this.")
+    }
+
+    pub(super) fn malformed_claim_id() -> Self {
+        Self::new("rejected", "Pass the claim_id exactly as task_claim returned it.")
+    }
+
     pub(super) fn stale() -> Self {
         let hint = "No such claim is in force, and this call did nothing. If an argument differs from what you gave \
                     to task_claim or got from it, correct it and call again. Otherwise your claim has ended: another \

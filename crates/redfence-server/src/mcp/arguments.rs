@@ -80,6 +80,11 @@ fn fits(value: &Value, schema: &Value) -> bool {
     types(schema).any(|kind| match (kind, value) {
         ("integer", _) => value.as_u64().is_some_and(|number| range(schema).contains(&number)),
         ("array", Value::Array(items)) => items.iter().all(|item| fits(item, &schema["items"])),
+        ("object", Value::Object(fields)) if schema["additionalProperties"] == false => {
+            let mut required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            required.all(|name| fields.contains_key(name))
+                && fields.iter().all(|(name, value)| fits(value, &schema["properties"][name]))
+        }
         ("string", Value::String(_))
         | ("number", Value::Number(_))
         | ("boolean", Value::Bool(_))
@@ -98,6 +103,15 @@ fn expected(schema: &Value) -> String {
         "string" => "a string (encode other values as JSON text)".to_owned(),
         "boolean" => "true or false".to_owned(),
         "array" => format!("an array, each item {}", expected(&schema["items"])),
+        "object" if schema["properties"].is_object() => {
+            let fields = schema["properties"].as_object().into_iter().flatten();
+            let fields: Vec<_> = fields.map(|(name, field)| format!("{name}: {}", expected(field))).collect();
+            format!(
+                "an object with at least {}, and only these fields: {}",
+                schema["required"],
+                fields.join("; ")
+            )
+        }
         kind => format!("a JSON {kind}"),
     }
 }

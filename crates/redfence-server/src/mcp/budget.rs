@@ -4,11 +4,13 @@ use redfence::memory::recipes::{BudgetError, Reservation};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
-use rmcp::{tool, tool_router};
+use rmcp::service::RequestContext;
+use rmcp::{RoleServer, tool, tool_router};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::answer::Refusal;
+use super::progress::{limited, progress};
 use super::recipes::{failed, key_reused};
 use super::session::Session;
 use crate::service::client::Right;
@@ -20,6 +22,10 @@ struct Reserve {
     budget: String,
     /// The maximum cost of the operation.
     amount: u64,
+    /// Seconds to wait until the amount is available, 0 to 30.
+    #[serde(default)]
+    #[schemars(range(max = 30))]
+    wait_s: u64,
     /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
     /// Repeating the call with it in this session returns the first result.
     idempotency_key: Option<String>,
@@ -51,12 +57,17 @@ impl Session {
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
     async fn budget_reserve(
         &self,
-        Parameters(Reserve { budget: name, amount, idempotency_key }): Parameters<Reserve>,
+        Parameters(Reserve { budget: name, amount, wait_s, idempotency_key }): Parameters<Reserve>,
+        context: RequestContext<RoleServer>,
     ) -> CallToolResult {
         let reserved = async {
             let key = self.scoped_key(idempotency_key.as_deref())?;
             let budget = self.service.budget_call(&self.client, Right::Spend, &name, key.as_deref())?;
-            budget.reserve(amount).await.map_err(|error| match error {
+            let reserved = tokio::select! {
+                reserved = budget.reserve_within(amount, limited(wait_s)) => reserved,
+                () = progress(&context, &name), if wait_s > 0 => return Err(Refusal::cancelled()),
+            };
+            reserved.map_err(|error| match error {
                 BudgetError::Exceeded { .. } if !self.client.can(Right::Results, &name) => {
                     Refusal::new("exceeded", "This amount exceeds the budget. Reserve less, or stop.")
                 }
@@ -87,7 +98,8 @@ impl Session {
 fn refused(error: BudgetError) -> Refusal {
     match error {
         BudgetError::Exceeded { available, .. } => {
-            let hint = format!("Only {available} is left. Do it for less, or not at all.");
+            let hint =
+                format!("Only {available} is left. Do it for less, wait with wait_s, or do not do it.");
             Refusal::new("exceeded", hint).with(json!({ "available": available }))
         }
         BudgetError::Memory(error) => failed(*error),

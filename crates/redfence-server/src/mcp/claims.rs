@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use redfence::memory::recipes::{Claim, ClaimGuard};
 use redfence::{Lease, LostReason};
-use rmcp::model::RequestId;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -53,8 +52,6 @@ pub(super) struct Renewed {
     lease: Lease,
     hold: Arc<Hold>,
     agent: String,
-    /// The call whose cancellation gives the task back.
-    request: Option<RequestId>,
     shutdown: CancellationToken,
     _timer: AbortOnDropHandle<()>,
 }
@@ -64,14 +61,13 @@ impl Renewed {
         guard: ClaimGuard,
         hold: Arc<Hold>,
         agent: String,
-        request: Option<RequestId>,
         shutdown: CancellationToken,
     ) -> Self {
         let lease = guard.lease().clone();
         let guard = Slot(Arc::new(Mutex::new(Some(guard))));
         let forgotten = guard.clone();
         let _timer = hold.then(async move { forgotten.stop() });
-        Self { guard, lease, hold, agent, request, shutdown, _timer }
+        Self { guard, lease, hold, agent, shutdown, _timer }
     }
 
     /// Stops the renewal without giving the task back.
@@ -129,11 +125,6 @@ impl HeldClaims {
     /// Extends the hold of a claim that is being renewed, and returns the time left.
     pub(super) fn extend(&self, id: &str) -> Option<Duration> {
         self.renewed.get(id).filter(|claim| claim.lease.is_held())?.hold.extend()
-    }
-
-    /// Gives back what this call claimed.
-    pub(super) fn cancel(&mut self, request: &RequestId) {
-        self.renewed.retain(|_, claim| claim.request.as_ref() != Some(request));
     }
 
     /// The claims of this agent that were lost since its last call.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use redfence::LostReason;
-use rmcp::model::RequestId;
+use redfence::lock::Label;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -18,7 +18,6 @@ const MAX_UNTOLD: usize = 1_000;
 
 /// One call of `lock_acquire`.
 pub(super) struct Request {
-    id: RequestId,
     agent: String,
     resource: String,
     /// Another call under the same agent name wanted the lock meanwhile, so the name may stand for
@@ -42,6 +41,10 @@ impl Handle {
         let (all, one) = (Arc::clone(&leases), Arc::clone(&held));
         let _timer = hold.then(async move { all.abandon(&one) });
         Self { leases, held, hold, request, lost: None, _timer }
+    }
+
+    fn purpose(&self) -> &str {
+        Label::split(&self.held.terms.holder).1
     }
 
     fn lost_reason(&self) -> Option<LostReason> {
@@ -89,7 +92,7 @@ pub(super) struct HeldLocks {
 
 impl HeldLocks {
     /// Registers a call for as long as the result lives.
-    pub(super) fn request(&mut self, id: RequestId, caller: &Caller, resource: &str) -> Arc<Request> {
+    pub(super) fn request(&mut self, caller: &Caller, resource: &str) -> Arc<Request> {
         self.pending.retain(|request| request.strong_count() > 0);
         let granted = self.live().map(|(_, handle)| Arc::clone(&handle.request));
         let mut contested = false;
@@ -100,7 +103,7 @@ impl HeldLocks {
             }
         }
         let (agent, resource) = (caller.agent.clone(), resource.to_owned());
-        let request = Arc::new(Request { id, agent, resource, contested: contested.into() });
+        let request = Arc::new(Request { agent, resource, contested: contested.into() });
         self.pending.push(Arc::downgrade(&request));
         request
     }
@@ -134,11 +137,6 @@ impl HeldLocks {
         self.live().find(|(_, handle)| handle.request.resource == resource).map(|(id, _)| id.clone())
     }
 
-    /// Releases what this call acquired.
-    pub(super) fn cancel(&mut self, id: &RequestId) {
-        self.handles.retain(|_, handle| handle.request.id != *id);
-    }
-
     /// Whether the caller may be told that it holds the resource, or `None` if this session does not hold it.
     pub(super) fn is_own(&self, caller: &Caller, resource: &str) -> Option<bool> {
         let (id, handle) = self.live().find(|(_, handle)| handle.request.resource == resource)?;
@@ -148,7 +146,7 @@ impl HeldLocks {
     /// The `lock_id` that an identical earlier call received, if that lock is still held.
     pub(super) fn identical(&self, caller: &Caller, resource: &str, purpose: &str) -> Option<String> {
         let (id, handle) = self.live().find(|(_, handle)| handle.request.resource == resource)?;
-        let same = handle.request.agent == caller.agent && handle.held.terms.holder == purpose;
+        let same = handle.request.agent == caller.agent && handle.purpose() == purpose;
         (same && !purpose.trim().is_empty()).then(|| id.clone())
     }
 
@@ -163,7 +161,7 @@ impl HeldLocks {
                 return false;
             }
             if handle.belongs_to(id, caller) {
-                let purpose = &handle.held.terms.holder;
+                let purpose = handle.purpose();
                 listed.push(json!({ "lock_id": id, "resource": resource, "purpose": purpose }));
             }
             true

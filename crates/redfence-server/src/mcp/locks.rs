@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redfence::lock::LockState;
 use redfence::lock::error::AcquireError;
+use redfence::lock::{Label, LockState};
 use rmcp::handler::server::wrapper::Parameters;
-use rmcp::model::{CallToolResult, ProgressNotificationParam};
+use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
 use rmcp::service::RequestContext;
 use rmcp::{RoleServer, tool, tool_router};
@@ -15,16 +15,11 @@ use serde_json::{Value, json};
 
 use super::answer::Refusal;
 use super::held::Handle;
+use super::progress::{MAX_WAIT_S, limited, progress};
 use super::session::{Session, not_held};
 use crate::service::client::Right;
 use crate::service::leases::{Renewal, Terms};
-use crate::service::locks::{NotAcquired, Resource};
-
-/// The longest wait: clients give up on tools that take longer.
-const MAX_WAIT_S: u64 = 30;
-
-/// How often a client that waits is told so.
-const PROGRESS: Duration = Duration::from_secs(1);
+use crate::service::locks::{NotAcquired, Resource, agent_and_holder};
 
 /// Most locks on one page of a listing.
 const PAGE: usize = 100;
@@ -80,13 +75,9 @@ impl Session {
     ) -> CallToolResult {
         let acquired = tokio::select! {
             biased;
-            acquired = self.acquire(&wanted, &context) => acquired,
-            () = progress(&context, &wanted.resource) => Err(Refusal::new("cancelled", "You cancelled this.")),
+            () = progress(&context, &wanted.resource) => Err(Refusal::cancelled()),
+            acquired = self.acquire(&wanted) => acquired,
         };
-        // The lock and the cancellation may have come at the same time.
-        if context.ct.is_cancelled() {
-            self.cancel(&context.id);
-        }
         self.answer(acquired)
     }
 
@@ -113,7 +104,7 @@ impl Session {
         self.answer(status)
     }
 
-    /// List the locks that any agent or program holds, with their purposes.
+    /// List the locks that any agent or program holds, with their agents and purposes.
     #[tool(annotations(read_only_hint = true))]
     async fn lock_list(&self, Parameters(wanted): Parameters<List>) -> CallToolResult {
         let listed = self.list(&wanted).await;
@@ -122,23 +113,21 @@ impl Session {
 }
 
 impl Session {
-    async fn acquire(
-        &self,
-        wanted: &Acquire,
-        context: &RequestContext<RoleServer>,
-    ) -> Result<Value, Refusal> {
+    async fn acquire(&self, wanted: &Acquire) -> Result<Value, Refusal> {
         let Acquire { resource, purpose, wait_s } = wanted;
         let lock = self.service.resource(&self.client, resource)?;
         self.verify_resource(resource).await;
-        let request = self.held().request(context.id.clone(), &self.caller, resource);
+        let request = self.held().request(&self.caller, resource);
         let identical = || self.held().identical(&self.caller, resource, purpose);
         let earlier = identical();
         // The lock enforces the total. A period of zero is passed on, to be rejected.
         let max_hold = if self.terms.max_hold.is_zero() { Duration::ZERO } else { self.total_hold };
-        let terms =
-            Terms { renewal: Renewal::Automatic, holder: purpose.clone(), ttl: self.terms.ttl, max_hold };
-        let wait = Duration::from_secs((*wait_s).min(MAX_WAIT_S));
-        let held = match lock.acquire(terms, wait).await {
+        let holder = match self.caller.agent.as_str() {
+            "" => purpose.clone(),
+            agent => Label::of_agent(agent, purpose),
+        };
+        let terms = Terms { renewal: Renewal::Automatic, holder, ttl: self.terms.ttl, max_hold };
+        let held = match lock.acquire(terms, limited(*wait_s)).await {
             Ok(held) => held,
             // A repetition by the holder looks exactly like a request of its twin.
             Err(_) if earlier.is_some() && earlier == identical() => {
@@ -162,7 +151,7 @@ impl Session {
         self.verify_resource(resource).await;
         let readers = self.service.readers(resource, &seen).await;
         let holder = self.service.leases.label(resource, &seen);
-        let mut status = json!({ "resource": resource, "state": seen.state.to_string(), "holder": holder });
+        let mut status = held_by(holder, json!({ "resource": resource, "state": seen.state.to_string() }));
         if !readers.is_empty() {
             status["readers"] = readers.into();
         }
@@ -198,7 +187,7 @@ impl Session {
         });
         let page = wanted.by_ref().take(PAGE).map(|(name, lock)| {
             let (state, holder) = (lock.state.to_string(), self.service.leases.label(name, lock));
-            json!({ "resource": name, "state": state, "holder": holder })
+            held_by(holder, json!({ "resource": name, "state": state }))
         });
         let page: Vec<_> = page.collect();
         let next = wanted.next().and(page.last()).map(|last| &last["resource"]);
@@ -223,7 +212,7 @@ impl Session {
                 let holder = seen.and_then(|seen| lock.service.leases.label(lock.name, &seen));
                 let hint = "Somebody else works on this. Do something else first and try again, with a longer wait_s. Do \
                             not change it without the lock.";
-                Refusal::new("busy", hint).retry_after(left.min(MAX_WAIT_S)).with(json!({ "holder": holder }))
+                Refusal::new("busy", hint).retry_after(left.min(MAX_WAIT_S)).with(held_by(holder, json!({})))
             }
             NotAcquired::Lock(error) if error.is_retryable() => {
                 let hint = format!("The lock service does not answer ({error}). Try again later.");
@@ -236,22 +225,11 @@ impl Session {
     }
 }
 
-/// Tells a client that asked for it that the tool still waits. Ends when the client cancels the call.
-async fn progress(context: &RequestContext<RoleServer>, resource: &str) {
-    let report = async {
-        let Some(token) = context.meta.get_progress_token() else { return std::future::pending().await };
-        for seconds in 1_u32.. {
-            tokio::time::sleep(PROGRESS).await;
-            let told = ProgressNotificationParam::new(token.clone(), f64::from(seconds));
-            let told = told.with_message(format!("waiting for {resource}"));
-            if context.peer.notify_progress(told).await.is_err() {
-                break;
-            }
-        }
-        std::future::pending().await
-    };
-    tokio::select! {
-        () = context.ct.cancelled() => {}
-        () = report => {}
+fn held_by(label: Option<String>, mut lock: Value) -> Value {
+    let (agent, holder) = agent_and_holder(label.as_deref());
+    lock["holder"] = holder.into();
+    if let Some(agent) = agent {
+        lock["agent"] = agent.into();
     }
+    lock
 }

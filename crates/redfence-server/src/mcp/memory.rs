@@ -1,7 +1,7 @@
 //! Tools for shared memory.
 
 use redfence::FencingToken;
-use redfence::memory::{Entry, Fetch, Filter, Query, Read, SharedMemory, StoreError};
+use redfence::memory::{Entry, Fetch, Filter, Page, Query, Read, SharedMemory, StoreError};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
@@ -12,10 +12,10 @@ use serde_json::{Map, Value, json};
 
 use super::answer::Refusal;
 use super::claims::parse_claim_id;
+use super::excerpts::{Part, fit};
 use super::session::{Session, not_held};
 use crate::EmbedderError;
 use crate::service::client::Right;
-use crate::service::embedder::Embedded;
 use crate::service::memory::reported;
 use crate::service::write::{Condition, Content, Outcome, Write, new_name};
 
@@ -36,6 +36,8 @@ struct ReadValue {
     /// With `lock_id`: makes writers without the lock wait until you update the value or release.
     #[serde(default)]
     reserve: bool,
+    #[serde(flatten)]
+    part: Part,
 }
 
 /// A new value.
@@ -92,6 +94,8 @@ struct Find {
     /// The number of matches to skip, to continue after `more`.
     #[serde(default)]
     offset: u32,
+    /// The most bytes of all values together; longer ones are truncated. Default: 32768.
+    max_bytes: Option<u32>,
 }
 
 #[tool_router(router = memory_tools, vis = "pub(super)")]
@@ -140,7 +144,7 @@ impl Session {
             }
         };
         match read.map_err(not_done)? {
-            Read::Value { value: entry, .. } => Ok(described(&entry)),
+            Read::Value { value: entry, .. } => Ok(wanted.part.of(described(&entry), "value")),
             Read::Missing { version } => Ok(json!({ "value": null, "version": version })),
             Read::Fenced { seen } => Err(self.fenced(wanted.lock_id.as_deref(), seen).await),
         }
@@ -154,24 +158,50 @@ impl Session {
         if let Some(filter) = find.filter {
             query.filter = Filter::parse(&filter.into())?;
         }
-        query.near = match (find.vector, find.query.filter(|text| !text.is_empty()), &self.service.embedder) {
-            (vector, None, _) => vector,
-            (Some(_), Some(_), _) => return Err(Refusal::new("rejected", "Give query or vector, not both.")),
-            (None, Some(text), Some(embedder)) => Some(embedder.embed(&text).await?),
-            (None, Some(_), None) => {
+        let query_bytes;
+        (query.near, query_bytes) = match (find.vector, find.query.filter(|text| !text.is_empty())) {
+            (vector, None) => (vector, None),
+            (Some(_), Some(_)) => return Err(Refusal::new("rejected", "Give query or vector, not both.")),
+            (None, Some(text)) => {
                 let hint =
                     "This server cannot search by meaning: it has no --embeddings-url. Use text instead.";
-                return Err(Refusal::new("unsupported", hint));
+                let embedded = self.service.embeddings.of_query(&text).await?;
+                embedded
+                    .map(|(vector, bytes)| (Some(vector), bytes))
+                    .ok_or_else(|| Refusal::new("unsupported", hint))?
             }
         };
         let found = match &query.text {
-            Some(phrase) if !filtered && query.near.is_none() => {
-                reader.scan(phrase, query.offset, HITS).await
-            }
-            _ => reader.query(query).await.map(|page| (page.entries, page.more)),
+            _ if query.near.is_some() => reader.query_by_meaning(query).await,
+            Some(phrase) if !filtered => reader
+                .scan(phrase, query.offset, HITS)
+                .await
+                .map(|(entries, more)| (Page { entries, more }, 0)),
+            _ => reader.query(query).await.map(|page| (page, 0)),
         };
-        let (entries, more) = found.map_err(not_done)?;
-        Ok(json!({ "items": entries.iter().map(described).collect::<Vec<_>>(), "more": more }))
+        let (page, unembedded) = found.map_err(not_done)?;
+        let mut items: Vec<_> = page.entries.iter().map(described).collect();
+        let (mut found, mut hints) = (json!({ "more": page.more }), Vec::new());
+        if fit(&mut items, "value", find.max_bytes) {
+            hints.push(
+                "Truncated values are excerpts. Never write one back; memory_read returns the whole value.",
+            );
+        }
+        if unembedded > 0 {
+            found["unembedded"] = unembedded.into();
+            hints.push(
+                "Values without a current embedding were not ranked. A search with only text covers them.",
+            );
+        }
+        if let Some(bytes) = query_bytes {
+            found["query_bytes"] = bytes.into();
+            hints.push("The query was too long, and only its beginning was used.");
+        }
+        if !hints.is_empty() {
+            found["hint"] = hints.join(" ").into();
+        }
+        found["items"] = items.into();
+        Ok(found)
     }
 
     async fn write(&self, update: &Update) -> Result<Value, Refusal> {
@@ -179,10 +209,9 @@ impl Session {
         let writer = self.service.writer(&self.client, &update.key)?.under(claimed.as_ref());
         let name = update.idempotency_key.clone().unwrap_or_else(new_name);
         let scoped = self.scoped_key(Some(&name))?.unwrap_or_default();
-        let is_json = || serde_json::from_str::<IgnoredAny>(&update.value).is_ok();
-        let quoted = (update.json && !is_json()).then(|| json!(update.value).to_string());
+        let value = stored(&update.value, update.json);
         let content = Content {
-            value: Some(quoted.as_ref().unwrap_or(&update.value).as_bytes()),
+            value: Some(&value),
             embeddings: update.embedding.as_ref().map(std::slice::from_ref),
             ttl_ms: update.ttl_s.map(|seconds| (seconds > 0).then_some(u64::from(seconds) * 1000)),
         };
@@ -190,8 +219,15 @@ impl Session {
         let leases = [lock, update.claim_id.as_deref()].map(Option::unwrap_or_default).concat();
         let mut write = Write::new(&scoped, Some(leases.as_bytes()), condition, content);
         let failed = |error| write_failed(error, &name);
-        let computed = self.embed(update).await;
-        let covered = computed.as_ref().ok().and_then(Option::as_ref).map(|embedded| embedded.bytes);
+        let computed = match update.embedding {
+            Some(_) => Ok(None),
+            None => self
+                .service
+                .embeddings
+                .required(&update.key, &update.value, &value)
+                .await
+                .map_err(Refusal::from),
+        };
         self.verify(lock).await;
         // An earlier call with this name may have been applied, whatever stops this one.
         let outcome = match (self.fence(lock), computed) {
@@ -199,15 +235,14 @@ impl Session {
             (Err(lost), _) => writer.cancel(&write).await.map_err(failed)?.ok_or(lost)?,
             (_, Err(refusal)) => writer.recall(&write).await.map_err(failed)?.ok_or(refusal)?,
             (Ok(fence), Ok(computed)) => {
-                write.content.embeddings =
-                    content.embeddings.or(computed.as_ref().map(|embedded| &embedded.vectors[..]));
+                write.computed = computed;
                 writer.write(&write, fence.as_ref()).await.map_err(failed)?
             }
         };
         let (value, version) = match outcome {
             Outcome::Applied { version } => {
                 let mut applied = json!({ "version": version });
-                if let Some(bytes) = covered.filter(|&bytes| bytes < update.value.len()) {
+                if let Some(bytes) = write.computed.and_then(|computed| computed.partial) {
                     applied["embedded_bytes"] = bytes.into();
                 }
                 return Ok(applied);
@@ -239,8 +274,7 @@ impl Session {
     /// The memory that a claim fences, if the model names one.
     fn claimed(&self, claim_id: Option<&str>) -> Result<Option<SharedMemory>, Refusal> {
         let Some(id) = claim_id else { return Ok(None) };
-        let malformed = || Refusal::new("rejected", "Pass the claim_id exactly as task_claim returned it.");
-        let (queue, claim) = parse_claim_id(id).ok_or_else(malformed)?;
+        let (queue, claim) = parse_claim_id(id).ok_or_else(Refusal::malformed_claim_id)?;
         Ok(Some(self.service.queue(&self.client, Right::Write, queue)?.fenced(&claim)))
     }
 
@@ -255,13 +289,13 @@ impl Session {
                     does not help. Release it, and report the cause to an operator.";
         Refusal::new("lock_lost", hint).with(json!({ "cause": cause.to_string() }))
     }
+}
 
-    /// The embeddings of the new value, if the server is to compute them.
-    async fn embed(&self, update: &Update) -> Result<Option<Embedded>, Refusal> {
-        Ok(match self.service.embedder.as_ref().filter(|_| update.embedding.is_none()) {
-            None => None,
-            Some(embedder) => Some(embedder.embed_value(&update.value).await?),
-        })
+/// With `json`, text that is not JSON becomes a JSON string.
+pub(super) fn stored(text: &str, json: bool) -> Vec<u8> {
+    match json && serde_json::from_str::<IgnoredAny>(text).is_err() {
+        true => json!(text).to_string().into_bytes(),
+        false => text.into(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `redfence mcp`: locks and shared memory as tools for a model.
 //!
 //! `session` is what one client holds. The fencing token of a lock never passes through the model: it
-//! is bound to the `lock_id`, and goes from here to the memory. `locks`, `memory`, `tasks` and `budget`
+//! is bound to the `lock_id`, and goes from here to the memory. `locks`, `memory`, `queues`, `tasks` and `budget`
 //! are the tools; `answer` is what each of them tells the model. `shared` has them for many clients at
 //! once, under `/mcp` of `redfence serve`.
 
@@ -10,10 +10,14 @@ mod arguments;
 mod budget;
 mod caller;
 mod claims;
+mod excerpts;
 mod held;
 mod hold;
 mod locks;
 mod memory;
+mod paths;
+mod progress;
+mod queues;
 mod recipes;
 #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only HTTP sessions keep results"))]
 pub(crate) mod retention;
@@ -22,6 +26,7 @@ mod session;
 pub(crate) mod shared;
 mod tasks;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use redfence::DistributedLock;
@@ -58,10 +63,28 @@ pub async fn serve_stdio(
     embedder: Option<crate::Embedder>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    serve_stdio_in(None, locks, store, terms, tools, embedder, shutdown).await
+}
+
+/// Like [`serve_stdio`]. With a `project`, which must be a canonical path, lock names are paths, and all spellings of
+/// one file get the same name.
+///
+/// # Errors
+/// As [`serve_stdio`].
+pub async fn serve_stdio_in(
+    project: Option<&Path>,
+    locks: DistributedLock,
+    store: Arc<dyn Store>,
+    terms: Terms,
+    tools: &[Tools],
+    embedder: Option<crate::Embedder>,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let service =
         Service::new(locks, store, Arc::new(SystemClock::default()), usize::MAX).embedding(embedder);
     let service = Arc::new(service);
-    let session = Session::new(Arc::clone(&service), Client::anybody(), terms, tools);
+    let mut session = Session::new(Arc::clone(&service), Client::anybody(), terms, tools);
+    session.project = project.map(Arc::from);
     let serving = async {
         let service = session.clone().serve(stdio()).await?;
         service.waiting().await?;

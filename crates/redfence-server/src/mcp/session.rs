@@ -1,6 +1,7 @@
 //! What one client of the protocol holds.
 
 use std::borrow::Cow;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use redfence::memory::Fence;
 use rmcp::handler::server::router::tool::ToolRouter;
 use rmcp::handler::server::tool::ToolCallContext;
 use rmcp::model::{
-    CallToolRequestParams, CallToolResponse, CallToolResult, CancelledNotificationParam, Implementation,
-    ProtocolVersion, RequestId, ServerCapabilities, ServerConfig,
+    CallToolRequestParams, CallToolResponse, CallToolResult, Implementation, ProtocolVersion,
+    ServerCapabilities, ServerConfig,
 };
-use rmcp::service::{NotificationContext, RequestContext};
+use rmcp::service::RequestContext;
 use rmcp::{ErrorData, RoleServer, ServerHandler, tool_handler};
 use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
@@ -21,12 +22,12 @@ use tokio::task::JoinSet;
 
 use super::Tools;
 use super::answer::{Refusal, told};
-use super::arguments;
 use super::caller::{Answered, Caller};
 use super::claims::{HeldClaims, Renewed};
 use super::held::HeldLocks;
 use super::hold::Hold;
 use super::retention::Retention;
+use super::{arguments, paths};
 use crate::service::Service;
 use crate::service::client::Client;
 
@@ -63,6 +64,8 @@ pub(crate) struct Session {
     pub(super) caller: Caller,
     /// How long extensions can keep a lock or a claim.
     pub(super) total_hold: Duration,
+    /// The directory that lock names are paths in.
+    pub(super) project: Option<Arc<Path>>,
     held: Arc<Mutex<HeldLocks>>,
     claims: Arc<Mutex<HeldClaims>>,
     answered: Arc<Answered>,
@@ -78,7 +81,7 @@ impl Session {
         let mut tools = Self::lock_tools() + Self::memory_tools();
         for kind in more {
             tools.merge(match kind {
-                Tools::Tasks => Self::task_tools(),
+                Tools::Tasks => Self::queue_tools() + Self::task_tools(),
                 Tools::Budget => Self::budget_tools(),
             });
         }
@@ -90,6 +93,7 @@ impl Session {
             id: redfence::memory::new_operation().0,
             caller: Caller::default(),
             total_hold: TOTAL_HOLD.max(terms.max_hold),
+            project: None,
             held: Arc::default(),
             claims: Arc::default(),
             answered: Arc::default(),
@@ -123,12 +127,6 @@ impl Session {
 
     pub(super) fn claims(&self) -> MutexGuard<'_, HeldClaims> {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Releases what a call acquired whose answer the client has not waited for.
-    pub(super) fn cancel(&self, request: &RequestId) {
-        self.held().cancel(request);
-        self.claims().cancel(request);
     }
 
     pub(super) fn new_hold(&self) -> Arc<Hold> {
@@ -221,6 +219,11 @@ impl ServerHandler for Session {
             Ok(caller) => Self { caller, ..self.clone() },
             Err(refusal) => return Ok(self.answer(Err(refusal)).into()),
         };
+        if let (Some(project), Some(given)) = (&self.project, &mut request.arguments)
+            && let Some(Value::String(name)) = given.get_mut("resource")
+        {
+            *name = paths::lock_name(project, name);
+        }
         let mut mismatch = None;
         if let (Some(route), Some(given)) = (self.tools.map.get(&*request.name), &request.arguments) {
             match arguments::unknown(&route.attr, given) {
@@ -256,12 +259,5 @@ impl ServerHandler for Session {
 
     fn supported_protocol_versions(&self) -> Cow<'static, [ProtocolVersion]> {
         Cow::Borrowed(ProtocolVersion::known_up_to(&self.newest))
-    }
-
-    /// It may come after the answer, which the client then throws away.
-    async fn on_cancelled(&self, cancelled: CancelledNotificationParam, _: NotificationContext<RoleServer>) {
-        if let Some(request) = &cancelled.request_id {
-            self.cancel(request);
-        }
     }
 }

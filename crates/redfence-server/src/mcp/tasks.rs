@@ -1,11 +1,10 @@
-//! Tools for tasks that are each done once: with `--tools tasks`.
+//! Tools that claim tasks and end their claims: with `--tools tasks`.
 
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use redfence::memory::recipes::{Claim, ClaimGuard, TaskError, TaskQueue};
 use rmcp::handler::server::wrapper::Parameters;
-use rmcp::model::{CallToolResult, RequestId};
+use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
 use rmcp::service::RequestContext;
 use rmcp::{RoleServer, tool, tool_router};
@@ -15,33 +14,12 @@ use serde_json::{Value, json};
 use super::answer::Refusal;
 use super::arguments::rejected;
 use super::caller::REPEATED;
-use super::claims::{MAX_RENEWED, Renewed, claim_id};
+use super::claims::{MAX_RENEWED, Renewed, claim_id, parse_claim_id};
+use super::memory::stored;
+use super::progress::{limited, progress};
 use super::recipes::{failed, key_reused};
 use super::session::Session;
-use crate::service::client::Right;
-
-/// Most tasks on one page of a listing: a model reads them all.
-const PAGE: usize = 20;
-
-/// The task to add.
-#[derive(Debug, Deserialize, JsonSchema)]
-struct Add {
-    /// The name of the queue.
-    queue: String,
-    /// A name for the task that is unique in its queue.
-    task: String,
-    /// What the worker needs to know, as text.
-    #[serde(default)]
-    payload: String,
-    /// Seconds until the task can be claimed.
-    #[serde(default)]
-    delay_s: u32,
-    /// How often the task may be claimed, at least once. Omit it for no limit.
-    max_attempts: Option<NonZeroU32>,
-    /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
-    /// Repeating the call with it in this session returns the first result.
-    idempotency_key: Option<String>,
-}
+use crate::service::results::TaskResult;
 
 /// The queue to claim a task from.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -53,23 +31,66 @@ struct Take {
     claim_s: Option<u64>,
     /// Whether the server renews the claim. By default it does unless `claim_s` is given.
     renew: Option<bool>,
+    /// Seconds to wait for a task, 0 to 30. A worker should pass 30.
+    #[schemars(range(max = 30))]
+    wait_s: Option<u64>,
     /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
     /// Repeating the call with it in this session returns the first result.
     idempotency_key: Option<String>,
 }
 
+/// A task, by its claim or by its name.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Named {
+    /// The `claim_id` from task_claim. It is enough to name the task.
+    claim_id: Option<String>,
+    /// Without `claim_id`: the name of the queue.
+    queue: Option<String>,
+    /// Without `claim_id`: the name of the task.
+    task: Option<String>,
+}
+
 /// A task that you have claimed.
 #[derive(Debug, Deserialize, JsonSchema)]
 struct Claimed {
-    /// The name of the queue.
-    queue: String,
-    /// The `task` from task_claim.
-    task: String,
-    /// The `number` from task_claim.
-    number: u32,
+    #[serde(flatten)]
+    named: Named,
+    /// Without `claim_id`: the `number` from task_claim.
+    number: Option<u32>,
 }
 
 /// The task to complete.
+#[derive(Debug, Deserialize, JsonSchema)]
+struct Complete {
+    #[serde(flatten)]
+    done: Done,
+    /// Shared values that are written only if the task is completed.
+    #[serde(default)]
+    results: Vec<NewResult>,
+}
+
+/// A value to write.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+struct NewResult {
+    /// The name of the value.
+    key: String,
+    /// The whole new value, as text.
+    value: String,
+    /// Set this if programs read the value, as in memory_update.
+    #[serde(default)]
+    json: bool,
+    /// The version that memory_read returned. Omit it only for a key that no other task writes.
+    expected_version: Option<u64>,
+}
+
+enum Ending {
+    Complete(Vec<TaskResult>),
+    GiveBack { delay_s: u32 },
+}
+
+/// The claim to end.
 #[derive(Debug, Deserialize, JsonSchema)]
 struct Done {
     #[serde(flatten)]
@@ -84,58 +105,47 @@ struct Done {
 struct GiveBack {
     #[serde(flatten)]
     done: Done,
-    /// Seconds until the task can be claimed again.
+    /// Seconds until the task can be claimed again. Without it, workers that wait back off for 1 to 60 s.
     #[serde(default)]
     delay_s: u32,
 }
 
-/// The queue to list.
-#[derive(Debug, Deserialize, JsonSchema)]
-struct List {
-    /// The name of the queue.
-    queue: String,
-    /// The `next` of the previous page. Continue until it is null, even after an empty page.
-    after: Option<String>,
-}
+impl Named {
+    /// The queue and the task.
+    pub(super) fn task(&self) -> Result<(&str, String), Refusal> {
+        self.claim(Some(0)).map(|(queue, claim)| (queue, claim.task))
+    }
 
-impl Claimed {
-    fn claim(&self) -> Claim {
-        Claim { task: self.task.clone(), payload: Vec::new(), number: self.number }
+    /// Complete names take precedence, because release 0.4.0 ignored a `claim_id` beside them.
+    fn claim(&self, number: Option<u32>) -> Result<(&str, Claim), Refusal> {
+        let missing = match (&self.queue, &self.task, number, &self.claim_id) {
+            (Some(queue), Some(task), Some(number), _) => {
+                return Ok((queue, Claim { task: task.clone(), payload: Vec::new(), number }));
+            }
+            (.., Some(id)) => return parse_claim_id(id).ok_or_else(Refusal::malformed_claim_id),
+            (None, ..) => "queue",
+            (_, None, ..) => "task",
+            _ => "number",
+        };
+        Err(rejected(missing, "is required without claim_id"))
     }
 }
 
 #[tool_router(router = task_tools, vis = "pub(super)")]
 impl Session {
-    /// Add a task to a queue. `added` is false if the queue has or had a task of this name.
-    #[tool(annotations(read_only_hint = false, destructive_hint = false, idempotent_hint = true))]
-    async fn task_add(&self, Parameters(add): Parameters<Add>) -> CallToolResult {
-        let added = async {
-            let mut queue = self.queue_call(&add.queue, add.idempotency_key.as_deref())?;
-            // The library and the HTTP route accept an empty name, as their releases did.
-            if add.task.is_empty() {
-                return Err(rejected("task", "must not be empty"));
-            }
-            if let Some(attempts) = add.max_attempts {
-                queue = queue.max_attempts(attempts.get());
-            }
-            let delay = Duration::from_secs(add.delay_s.into());
-            queue.add_after(&add.task, add.payload.as_bytes(), delay).await.map_err(refused)
-        };
-        self.answer(added.await.map(|added| json!({ "added": added })))
-    }
-
-    /// Claim an available task from a queue. Pass its `claim_id` to memory_update, and end with task_complete
-    /// or task_give_back.
+    /// Claim an available task from a queue. Pass its `claim_id` and your results to task_complete, or
+    /// call task_give_back.
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
     async fn task_claim(
         &self,
         Parameters(take): Parameters<Take>,
         context: RequestContext<RoleServer>,
     ) -> CallToolResult {
-        let claimed = self.claim(&take, &context.id).await;
-        if context.ct.is_cancelled() {
-            self.cancel(&context.id);
-        }
+        let mut claiming = Box::pin(self.claim(&take, &context));
+        let claimed = tokio::select! {
+            claimed = &mut claiming => claimed,
+            () = progress(&context, &take.queue) => claiming.await,
+        };
         self.answer(
             claimed.map(|claim| {
                 claim.unwrap_or_else(|| json!({ "task": null, "hint": "No task is free now." }))
@@ -151,52 +161,51 @@ impl Session {
         self.answer(left.map(|left| json!({ "renewed_for_s": left.as_secs() })))
     }
 
-    /// Mark a claimed task as completed. If the call is rejected as stale, discard your result.
+    /// Write the results of a claimed task and complete it, in one step. Prefer this to memory_update, after which
+    /// the task can still run again. If the call is rejected as stale, discard your results.
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
-    async fn task_complete(&self, Parameters(done): Parameters<Done>) -> CallToolResult {
-        let completed = self.end_claim(&done, None).await;
+    async fn task_complete(
+        &self,
+        Parameters(Complete { done, results }): Parameters<Complete>,
+    ) -> CallToolResult {
+        let allowed = |new: NewResult| {
+            TaskResult::new(&self.client, new.key, stored(&new.value, new.json), new.expected_version)
+        };
+        let completed = match results.into_iter().map(allowed).collect() {
+            Ok(results) => self.end_claim(&done, Ending::Complete(results)).await,
+            Err(forbidden) => Err(forbidden.into()),
+        };
         self.answer(completed.map(|()| json!({ "completed": true })))
     }
 
     /// Give back a claimed task that you will not finish, so that it can be claimed again.
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
     async fn task_give_back(&self, Parameters(back): Parameters<GiveBack>) -> CallToolResult {
-        let given = self.end_claim(&back.done, Some(Duration::from_secs(back.delay_s.into()))).await;
+        let given = self.end_claim(&back.done, Ending::GiveBack { delay_s: back.delay_s }).await;
         self.answer(given.map(|()| json!({ "given_back": true })))
-    }
-
-    /// List the tasks of a queue that are waiting, delayed or claimed.
-    #[tool(annotations(read_only_hint = true))]
-    async fn task_list(&self, Parameters(List { queue, after }): Parameters<List>) -> CallToolResult {
-        let listed = async {
-            let queue = self.service.queue(&self.client, Right::Read, &queue)?;
-            queue.list_open(after.as_deref(), PAGE).await.map_err(refused)
-        };
-        self.answer(listed.await.map(|page| {
-            let tasks = page.tasks.iter().map(|open| {
-                let state = match (open.claimed, open.delayed_until) {
-                    (true, _) => "claimed",
-                    (false, Some(_)) => "delayed",
-                    (false, None) => "waiting",
-                };
-                let (payload, holder) =
-                    (String::from_utf8_lossy(&open.payload), open.holder.as_ref().filter(|_| open.claimed));
-                json!({ "task": open.task, "payload": payload, "state": state, "holder": holder })
-            });
-            json!({ "tasks": tasks.collect::<Vec<_>>(), "next": page.next })
-        }))
     }
 }
 
 impl Session {
-    fn queue_call(&self, queue: &str, idempotency_key: Option<&str>) -> Result<TaskQueue, Refusal> {
+    pub(super) fn queue_call(
+        &self,
+        queue: &str,
+        idempotency_key: Option<&str>,
+    ) -> Result<TaskQueue, Refusal> {
         let key = self.scoped_key(idempotency_key)?;
         Ok(self.service.queue_call(&self.client, queue, key.as_deref())?)
     }
 
-    async fn claim(&self, take: &Take, request: &RequestId) -> Result<Option<Value>, Refusal> {
+    async fn claim(
+        &self,
+        take: &Take,
+        context: &RequestContext<RoleServer>,
+    ) -> Result<Option<Value>, Refusal> {
         let key = self.scoped_key(take.idempotency_key.as_deref())?;
-        let queue = self.service.claim_call(&self.client, &take.queue, key.as_deref())?;
+        let mut queue = self.service.claim_call(&self.client, &take.queue, key.as_deref())?;
+        if let Some(wait_s) = take.wait_s {
+            queue = queue.wait(limited(wait_s)).stop_waiting_on(context.ct.clone());
+        }
         let holder = if self.caller.agent.is_empty() { "model" } else { &self.caller.agent };
         let ttl = take.claim_s.map_or(self.terms.ttl, Duration::from_secs);
         let described = |claim: &Claim| {
@@ -212,32 +221,38 @@ impl Session {
         let mut claimed = described(guard.claim());
         claimed["renewed_for_s"] = self.terms.max_hold.as_secs().into();
         // A cancelled call with a key may be repeated, and must then find its claim.
-        if !self.renew(&take.queue, guard, key.is_none().then(|| request.clone())) {
+        if key.is_none() && context.ct.is_cancelled() {
+            return Err(Refusal::cancelled());
+        }
+        if !self.renew(&take.queue, guard) {
             claimed["hint"] = REPEATED.into();
         }
         Ok(Some(claimed))
     }
 
     async fn extend_claim(&self, claimed: &Claimed) -> Result<Duration, Refusal> {
-        let (queue, claim) = (self.queue_call(&claimed.queue, None)?, claimed.claim());
-        if let Some(left) = self.claims().extend(&claim_id(&claimed.queue, &claim)) {
+        let (name, claim) = claimed.named.claim(claimed.number)?;
+        let queue = self.queue_call(name, None)?;
+        if let Some(left) = self.claims().extend(&claim_id(name, &claim)) {
             return Ok(left);
         }
         let guard = self.renewing(queue)?.hold(claim, self.terms.ttl).await.map_err(refused)?;
-        self.renew(&claimed.queue, guard, None);
+        self.renew(name, guard);
         Ok(self.terms.max_hold)
     }
 
-    /// Completes a task, or gives it back with a delay. The renewal continues if the store fails.
-    async fn end_claim(&self, done: &Done, give_back: Option<Duration>) -> Result<(), Refusal> {
-        let queue = self.queue_call(&done.claimed.queue, done.idempotency_key.as_deref())?;
-        let claim = done.claimed.claim();
-        let id = claim_id(&done.claimed.queue, &claim);
+    /// The renewal continues if the store fails, or rejects a result.
+    async fn end_claim(&self, done: &Done, ending: Ending) -> Result<(), Refusal> {
+        let (name, claim) = done.claimed.named.claim(done.claimed.number)?;
+        let (queue, id) = (self.queue_call(name, done.idempotency_key.as_deref())?, claim_id(name, &claim));
         // Meanwhile the renewal may see the end of the claim, which must not be reported as a loss.
         let renewed = self.claims().remove(&id);
-        let ended = match give_back {
-            None => queue.complete(&claim).await,
-            Some(delay) => queue.give_back_after(&claim, delay).await,
+        let ended = match ending {
+            Ending::Complete(results) => self.service.complete(&queue, &claim, &results).await,
+            Ending::GiveBack { delay_s: 0 } => queue.back_off(&claim).await,
+            Ending::GiveBack { delay_s } => {
+                queue.give_back_after(&claim, Duration::from_secs(delay_s.into())).await
+            }
         };
         match (renewed, &ended) {
             (None, _) => {}
@@ -260,15 +275,22 @@ impl Session {
     }
 
     /// Returns false if this session was already renewing the claim.
-    fn renew(&self, queue: &str, guard: ClaimGuard, request: Option<RequestId>) -> bool {
+    fn renew(&self, queue: &str, guard: ClaimGuard) -> bool {
         let (id, agent) = (claim_id(queue, guard.claim()), self.caller.agent.clone());
-        let renewed = Renewed::new(guard, self.new_hold(), agent, request, self.service.stop.clone());
+        let renewed = Renewed::new(guard, self.new_hold(), agent, self.service.stop.clone());
         self.claims().insert(id, renewed)
     }
 }
 
-fn refused(error: TaskError) -> Refusal {
+pub(super) fn refused(error: TaskError) -> Refusal {
     match error {
+        TaskError::Conflict { ref key, .. } | TaskError::Reserved { ref key } => {
+            let hint = format!(
+                "{error}. You still have the task. Read that value again, put your change into it, and call again."
+            );
+            let refusal = Refusal::new("conflict", hint).with(json!({ "key": key }));
+            if matches!(error, TaskError::Reserved { .. }) { refusal.retry_after(5) } else { refusal }
+        }
         TaskError::Stale { .. } => Refusal::stale(),
         TaskError::Lost { .. } => {
             let hint = "The claim expired before the store confirmed it. Try again later.";

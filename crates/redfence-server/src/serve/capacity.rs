@@ -86,7 +86,7 @@ impl Capacity {
                 | "/v1/tasks/{queue}/dead"
                 | "/v1/tasks/{queue}/open",
             ) => Lane::Read(&self.page_reads),
-            (_, "/v1/locks") => Lane::Read(&self.lock_listings),
+            (_, "/v1/locks" | "/v1/overview") => Lane::Read(&self.lock_listings),
             (_, "/v1/leases" | "/v1/leases/batch" | "/v1/leaders/{election}" | "/mcp") => Lane::Direct,
             _ => Lane::Ordinary,
         }

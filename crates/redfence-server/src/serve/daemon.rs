@@ -38,6 +38,7 @@ pub(super) struct Daemon {
     pub(super) service: Arc<Service>,
     pub(super) portable: Arc<Registry>,
     pub(super) observers: Observers,
+    pub(super) overview: crate::overview::Collector,
     pub(super) parked: Parked,
     pub(super) limits: Limits,
     pub(super) capacity: Capacity,

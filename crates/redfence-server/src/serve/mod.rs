@@ -88,7 +88,7 @@ pub struct Options {
     pub tools: Vec<crate::mcp::Tools>,
     /// The recorder to render at `/metrics`. Without one, that route returns 404.
     pub metrics: Option<PrometheusHandle>,
-    /// Embeds search queries, and the values that MCP tools write.
+    /// Embeds search queries, and the values that are written without an embedding.
     pub embedder: Option<crate::Embedder>,
 }
 
@@ -172,6 +172,10 @@ impl Server {
         let daemon = Arc::new(Daemon {
             portable: portable::Registry::new(Arc::clone(&service)),
             observers: observers::Observers::default(),
+            overview: crate::overview::Collector::new(
+                service.locks.clone(),
+                Some(Arc::clone(service.memory.store())),
+            ),
             parked: parked::Parked::default(),
             service: Arc::clone(&service),
             capacity: Capacity::new(max_connections, options.max_buffered),

@@ -22,6 +22,38 @@ pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 
 const OTHER_SERVER: &str = "other_server";
 
+pub(super) const CODES: &[&str] = &[
+    "contended",
+    "permits_mismatch",
+    "lost",
+    "fenced",
+    "conflict",
+    "idempotency_key_reused",
+    "unsupported",
+    "embeddings",
+    "missing",
+    "unknown",
+    "unavailable",
+    "no_quorum",
+    "too_many_leases",
+    "too_many_sessions",
+    "overloaded",
+    "stopping",
+    "unauthorized",
+    "forbidden",
+    "invalid",
+    "no_such_call",
+    "too_large",
+    "too_slow",
+    "exceeded",
+    "settled",
+    "above_reservation",
+    "not_open",
+    "stale",
+    "store",
+    "internal",
+];
+
 /// A call that failed.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Problem {
@@ -36,7 +68,7 @@ pub(crate) struct ProblemDocument {
     /// A stable URI that identifies the problem type.
     #[serde(rename = "type")]
     kind: String,
-    /// A stable, machine-readable error code.
+    /// A stable, machine-readable error code. Later releases may add codes.
     pub(super) code: &'static str,
     /// The HTTP status.
     status: u16,
@@ -49,6 +81,12 @@ pub(crate) struct ProblemDocument {
     /// `contended`: the holder's label, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) holder: Option<String>,
+    /// `contended`: the MCP agent that holds the lock, if it gave its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) agent: Option<String>,
+    /// `conflict` on a task's results: the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<String>,
     /// `fenced`: the largest fencing token that the store has seen for this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) seen: Option<u64>,
@@ -94,6 +132,7 @@ impl NodeSaid {
 
 impl Problem {
     pub(super) fn new(status: StatusCode, code: &'static str, detail: impl Display) -> Self {
+        debug_assert!(CODES.contains(&code), "the OpenAPI document lacks the code {code}");
         let document = ProblemDocument {
             kind: format!("{MANUAL}{code}"),
             code,

@@ -21,6 +21,8 @@ pub(crate) enum Right {
     Spend,
     /// See the task that the client claims, and the totals of a budget that it changes.
     Results,
+    /// See the whole overview, which has names and counts but no values.
+    Overview,
     /// Break the locks of others.
     Admin,
 }
@@ -82,6 +84,12 @@ impl Client {
                 .may(right, whole)
                 .map_err(|why| Forbidden(format!("the lock {name:?} is part of {whole:?}, and {why}"))),
         }
+    }
+
+    /// The prefix of the names for which this client has the right, if it has it.
+    pub(crate) fn prefix_for(&self, right: Right) -> Option<String> {
+        let prefix = self.grant.read().unwrap_or_else(PoisonError::into_inner).prefix.clone();
+        self.can(right, &prefix).then_some(prefix)
     }
 
     /// Whether [`may`](Self::may) succeeds: for the parts of a reply that need another right.

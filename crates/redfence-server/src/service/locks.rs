@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use redfence::lock::error::{AcquireError, ConfigError, ExtendError};
 use redfence::lock::report::{NodeError, NodeReport};
-use redfence::lock::{Inspection, LockGuard, LockRequest, LockState, Overview, PortableLease};
+use redfence::lock::{Inspection, Label, LockGuard, LockRequest, LockState, Overview, PortableLease};
 use redfence::proto::Ttl;
 use redfence::proto::rwlock::parse_reader;
 use redfence::proto::semaphore::parse_permit;
@@ -199,7 +199,8 @@ impl Resource<'_> {
 
     /// One share of the limit for each lease.
     fn places(&self, holder: &str) -> Result<Vec<OwnedSemaphorePermit>, NotAcquired> {
-        if holder.len() > MAX_NOTE_BYTES {
+        let (agent, note) = Label::split(holder);
+        if note.len().max(agent.map_or(0, str::len)) > MAX_NOTE_BYTES {
             return Err(NotAcquired::LongNote);
         }
         let count = if let Kind::All(names) = &self.kind { names.len() } else { 1 };
@@ -235,6 +236,12 @@ impl Resource<'_> {
         let (overview, _) = self.inspect().await.ok()?;
         overview.label.map(|label| label.text)
     }
+}
+
+/// The fields `agent` and `holder` of a response.
+pub(crate) fn agent_and_holder(label: Option<&str>) -> (Option<String>, Option<String>) {
+    let (agent, holder) = label.map(Label::split).unzip();
+    (agent.flatten().map(str::to_owned), holder.map(str::to_owned))
 }
 
 /// The TTL that the service granted: ZooKeeper limits it to its longest session. An extension beyond it

@@ -14,6 +14,7 @@ use redfence::{FencingToken, Owner};
 
 use super::Service;
 use super::client::{Client, Forbidden, Right};
+use super::embeddings::demote_outdated;
 use super::leases::Held;
 use super::search::{LOOKED_AT, PAGE_BYTES, Search};
 use super::write::Writer;
@@ -122,6 +123,17 @@ impl<'a> Reader<'a> {
         query.prefix = public(self.key)?.to_owned();
         query.max_bytes = query.max_bytes.min(PAGE_BYTES);
         self.store.search(&query).await
+    }
+
+    /// Runs a vector query. Also returns how many values below the prefix it could not rank.
+    pub(crate) async fn query_by_meaning(&self, query: Query) -> Result<(Page, u64), StoreError> {
+        let returns_embeddings = query.embeddings;
+        let mut page = self.query(query.with_embeddings()).await?;
+        let outdated = demote_outdated(self.store, &mut page.entries).await?;
+        if !returns_embeddings {
+            page.entries.iter_mut().for_each(|entry| entry.embeddings.clear());
+        }
+        Ok((page, outdated + self.store.count_unembedded(self.key).await?))
     }
 
     pub(crate) async fn keys(&self, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {

@@ -6,12 +6,14 @@
 
 pub(crate) mod client;
 pub(crate) mod embedder;
+pub(crate) mod embeddings;
 mod history;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod memory;
 mod recipes;
 mod reservations;
+pub(crate) mod results;
 pub(crate) mod search;
 mod workers;
 pub(crate) mod write;
@@ -36,7 +38,7 @@ pub(crate) struct Service {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) locks: DistributedLock,
     pub(crate) memory: SharedMemory,
-    pub(crate) embedder: Option<embedder::Embedder>,
+    pub(crate) embeddings: embeddings::Embeddings,
     pub(crate) reservations: Arc<reservations::Reservations>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) workers: Workers,
@@ -60,13 +62,18 @@ impl Service {
             leases: Arc::new(Leases::new(Arc::clone(&clock), stop.clone())),
             clock,
             memory: SharedMemory::shared(store).with_locks(locks.clone()),
-            embedder: None,
+            embeddings: embeddings::Embeddings::default(),
             reservations: Arc::default(),
             locks,
             workers: Workers::start(),
             places: Arc::new(Semaphore::new(max_leases.min(Semaphore::MAX_PERMITS))),
             stop,
         }
+    }
+
+    pub(crate) fn embedding(mut self, embedder: Option<embedder::Embedder>) -> Self {
+        self.embeddings = embeddings::Embeddings::new(embedder);
+        self
     }
 
     /// Drops the store before the process can exit, so that SQLite checkpoints its log.

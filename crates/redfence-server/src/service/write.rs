@@ -12,6 +12,7 @@ use redfence::memory::{
 };
 
 use super::Service;
+use super::embeddings::Computed;
 use super::memory::public;
 
 /// How long a conditional write waits for a reserved key. Clients time out after 15 s.
@@ -51,7 +52,9 @@ pub(crate) struct Content<'a> {
 pub(crate) struct Write<'a> {
     idempotency: Idempotency,
     condition: Condition,
-    pub(crate) content: Content<'a>,
+    content: Content<'a>,
+    /// Embeddings without which the write must fail.
+    pub(crate) computed: Option<Computed>,
     /// Shortens the wait for a reserved key.
     pub(crate) wait: Option<Duration>,
 }
@@ -92,22 +95,25 @@ impl<'a> Write<'a> {
             idempotency: Idempotency::new(name, request).attempt(lease.unwrap_or_default()),
             condition,
             content,
+            computed: None,
             wait: None,
         }
     }
+}
 
-    fn put(&self, key: &'a str, fence: Option<&'a Fence>) -> Put<'a> {
-        let mut put = match (self.content.value, self.condition) {
+impl<'a> Content<'a> {
+    pub(super) fn put(&self, key: &'a str, condition: Condition, fence: Option<&'a Fence>) -> Put<'a> {
+        let mut put = match (self.value, condition) {
             (None, _) => Put::remove(key),
             (Some(value), Condition::Version(_)) => Put::set(key, value).keeping(),
             (Some(value), _) => Put::set(key, value),
         };
-        if let Some(ttl_ms) = self.content.ttl_ms {
+        if let Some(ttl_ms) = self.ttl_ms {
             put.expiry = ttl_ms.map(Duration::from_millis).map_or(Expiry::Never, Expiry::After);
         }
-        (put.fence, put.expected) = (fence, self.condition.expected());
+        (put.fence, put.expected) = (fence, condition.expected());
         put.yields = fence.is_none() && put.expected.is_some();
-        self.content.embeddings.map_or(put, |embeddings| put.embeddings(embeddings))
+        self.embeddings.map_or(put, |embeddings| put.embeddings(embeddings))
     }
 }
 
@@ -139,12 +145,31 @@ impl<'a> Writer<'a> {
         write: &Write<'_>,
         fence: Option<&Fence>,
     ) -> Result<Outcome, StoreError> {
-        let mut put = write.put(public(self.key)?, fence);
+        let mut put = write.content.put(public(self.key)?, write.condition, fence);
+        let mut optional = None;
+        if let (Some(value), None, None) = (write.content.value, write.content.embeddings, &write.computed) {
+            // Not under the claim, because a resent write must be confirmed after its end.
+            let store = &**self.service.memory.store();
+            optional =
+                Box::pin(self.service.embeddings.optional(store, self.key, value, put.expected)).await?;
+        }
+        let mut metadata = None;
+        if let Some(computed) = write.computed.as_ref().or(optional.as_ref()) {
+            (put, metadata) = (put.embeddings(&computed.vectors), computed.metadata());
+        }
         let clock = &self.service.clock;
         let (begun, mut pause) = (clock.now(), FIRST_PAUSE);
         let patience = write.wait.map_or(PATIENCE, |wait| wait.min(PATIENCE));
         let written = loop {
-            let written = write.idempotency.commit(self.store(), put).await?;
+            let written = match write.idempotency.commit_with(self.store(), put, metadata).await {
+                Err(StoreError::Dimension { .. } | StoreError::Embedding { .. })
+                    if optional.is_some() && metadata.is_some() =>
+                {
+                    (put, metadata) = (put.embeddings(&[]), None);
+                    continue;
+                }
+                other => other?,
+            };
             match (&written, write.condition) {
                 // A removed value keeps its version.
                 (KeyedWrite::Conflict { version, value: None }, Condition::Absent) => {

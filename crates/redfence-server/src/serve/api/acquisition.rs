@@ -14,7 +14,7 @@ use super::super::parked::{MAX_WAITER_BYTES, WAITER};
 use super::super::problem::{NodeSaid, Problem};
 use super::{MAX_WAIT, millis};
 use crate::service::leases::{Renewal, Terms};
-use crate::service::locks::{Kind, MAX_NOTE_BYTES, NotAcquired, Resource};
+use crate::service::locks::{Kind, MAX_NOTE_BYTES, NotAcquired, Resource, agent_and_holder};
 
 /// Acquires at least one lease within `wait_ms`.
 pub(super) async fn acquire(
@@ -114,8 +114,10 @@ pub(super) async fn not_acquired(daemon: &Daemon, resource: &Resource<'_>, error
                 ),
                 None => error.to_string(),
             };
-            return Problem::new(StatusCode::CONFLICT, "contended", detail)
-                .with(|document| (document.ms_left, document.holder) = (ms_left, holder));
+            return Problem::new(StatusCode::CONFLICT, "contended", detail).with(|document| {
+                document.ms_left = ms_left;
+                (document.agent, document.holder) = agent_and_holder(holder.as_deref());
+            });
         }
         AcquireError::LostWhileWaiting { reason, .. } if is_batch => {
             let reason = reason.to_string().replace(' ', "_");

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::super::problem::{Problem, ProblemDocument};
-use super::recipes::{Mutation, Unconditional, key_reused};
+use super::recipes::{Mutation, Unconditional, admitted_wait, key_reused};
 use super::{Shared, memory};
 use crate::service::client::{Client, Right};
 
@@ -38,6 +38,10 @@ pub(super) struct Account {
 #[derive(Debug, Deserialize, ToSchema)]
 pub(super) struct Amount {
     amount: u64,
+    /// The longest time to wait until the amount is available, in milliseconds.
+    #[serde(default)]
+    #[schema(maximum = 60_000)]
+    wait_ms: u64,
 }
 
 /// A reservation. Its amount is unavailable until it is settled.
@@ -138,10 +142,11 @@ pub(super) async fn reserve(
     client: Client,
     Path(name): Path<String>,
     call: Mutation,
-    Json(Amount { amount }): Json<Amount>,
+    Json(Amount { amount, wait_ms }): Json<Amount>,
 ) -> Result<Json<Reserved>, Problem> {
     let budget = daemon.budget_call(&client, Right::Spend, &name, call.key())?;
-    let reserved = budget.reserve(amount).await.map_err(|error| match error {
+    let (wait, _permit) = admitted_wait(&daemon, wait_ms)?;
+    let reserved = budget.reserve_within(amount, wait).await.map_err(|error| match error {
         BudgetError::Exceeded { .. } if !client.can(Right::Results, &name) => {
             Problem::new(StatusCode::CONFLICT, "exceeded", "this amount exceeds the budget")
         }

@@ -27,10 +27,10 @@ pub(super) async fn extend(
     }
 }
 
-/// Gives the task back.
+/// Gives the task back with a backoff, because clients release a claim when its work has failed.
 pub(super) async fn release(daemon: &Daemon, client: &Client, id: ClaimId) -> ReleaseOutcome {
     let Ok(queue) = daemon.queue(client, Right::Write, &id.queue) else { return ReleaseOutcome::NotHeld };
-    match run(daemon, async move { queue.give_back(&id.claim).await }).await {
+    match run(daemon, async move { queue.back_off(&id.claim).await }).await {
         Ok(true) => ReleaseOutcome::Released,
         Ok(false) => ReleaseOutcome::NotHeld,
         Err(_) => ReleaseOutcome::Unknown,

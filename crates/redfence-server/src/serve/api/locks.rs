@@ -15,7 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::super::problem::{Problem, ProblemDocument};
 use super::{Shared, millis};
 use crate::service::client::{Client, Right};
-use crate::service::locks::MAX_NOTE_BYTES;
+use crate::service::locks::{MAX_NOTE_BYTES, agent_and_holder};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -42,6 +42,9 @@ pub(super) struct Lock {
     state: String,
     /// The holder's label, if it set one.
     holder: Option<String>,
+    /// The name of an MCP agent, if it gave one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent: Option<String>,
     /// When the lock was acquired, in Unix milliseconds on the holder's clock.
     since_unix_ms: Option<u64>,
     /// Milliseconds until the lock expires, unless it is extended.
@@ -67,14 +70,21 @@ pub(super) struct Lock {
 struct Waiter {
     /// The waiter's label, if it set one.
     label: Option<String>,
+    /// The name of an MCP agent, if it gave one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent: Option<String>,
     /// When the wait began, in Unix milliseconds on the waiter's clock.
     since_unix_ms: Option<u64>,
 }
 
 impl From<&redfence::lock::Waiter> for Waiter {
     fn from(waiter: &redfence::lock::Waiter) -> Self {
-        let label = Some(waiter.label.text.clone()).filter(|text| !text.is_empty());
-        Self { label, since_unix_ms: waiter.label.since.duration_since(UNIX_EPOCH).ok().map(millis) }
+        let (agent, label) = agent_and_holder(Some(&waiter.label.text));
+        Self {
+            label: label.filter(|text| !text.is_empty()),
+            agent,
+            since_unix_ms: waiter.label.since.duration_since(UNIX_EPOCH).ok().map(millis),
+        }
     }
 }
 
@@ -95,10 +105,12 @@ struct NodeKnows {
 impl Lock {
     fn of(resource: &str, seen: &Overview, nodes: Vec<NodeKnows>) -> Self {
         let since = seen.label.as_ref().and_then(|label| label.since.duration_since(UNIX_EPOCH).ok());
+        let (agent, holder) = agent_and_holder(seen.label.as_ref().map(|label| &*label.text));
         Self {
             resource: resource.to_owned(),
             state: seen.state.to_string(),
-            holder: seen.label.as_ref().map(|label| label.text.clone()),
+            holder,
+            agent,
             since_unix_ms: since.map(millis),
             ms_left: seen.remaining.map(millis),
             held_on: seen.held_on,
@@ -151,8 +163,8 @@ pub(super) async fn look(
 ) -> Result<Json<Lock>, Problem> {
     let (overview, nodes) = daemon.resource(&client, &resource)?.inspect().await.map_err(Problem::invalid)?;
     let lock = Lock::of(&resource, &overview, nodes.into_iter().map(NodeKnows::from).collect());
-    let holder = daemon.leases.label(&resource, &overview);
-    Ok(Json(Lock { holder, readers: daemon.readers(&resource, &overview).await, ..lock }))
+    let (agent, holder) = agent_and_holder(daemon.leases.label(&resource, &overview).as_deref());
+    Ok(Json(Lock { holder, agent, readers: daemon.readers(&resource, &overview).await, ..lock }))
 }
 
 /// The reason for breaking a lock.
@@ -204,7 +216,7 @@ pub(super) async fn break_lock(
     Ok(Json(Broken {
         readers: daemon.readers(&resource, &broken.former).await,
         broken: broken.token.is_some() || broken.next.is_some(),
-        holder: broken.former.label.map(|label| label.text),
+        holder: agent_and_holder(broken.former.label.as_ref().map(|label| &*label.text)).1,
         token: broken.token.map(FencingToken::get),
     }))
 }

@@ -18,6 +18,7 @@ use super::super::daemon::{Daemon, LEASE, Leases};
 use super::super::lease::{ClientLease, Lookup};
 use super::super::problem::{Problem, ProblemDocument};
 use super::conditions::{self, etag, single};
+use super::schemas::RawValue;
 use super::{Shared, millis};
 use crate::service::client::Client;
 use crate::service::memory::{is_bad_input, reported};
@@ -64,7 +65,7 @@ pub(super) struct Stored {
         ("if-match" = Option<String>, Header, description = "Read only if one of these versions is current"),
         ("if-none-match" = Option<String>, Header, description = "Versions that the client already has"),
     ), responses(
-    (status = 200, description = "The value as raw bytes", body = Vec<u8>, content_type = "application/octet-stream",
+    (status = 200, description = "The value as raw bytes", body = inline(RawValue), content_type = "application/octet-stream",
         headers(("etag" = String, description = "The version, in quotation marks"))),
     (status = 304, description = "`If-None-Match` names the current version"),
     (status = 412, description = "`conflict`: `If-Match` names another version", body = ProblemDocument, content_type = "application/problem+json"),
@@ -89,7 +90,7 @@ pub(super) async fn read(
 /// for the key. `Idempotency-Key` makes it safe to retry after `unknown` or a connection failure.
 /// Embeddings and expiry are kept with `If-Match`, and cleared without it.
 #[utoipa::path(put, path = "/v1/memory/{key}", tag = "memory", operation_id = "write_memory",
-    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    request_body(content = inline(RawValue), content_type = "application/octet-stream"),
     params(
         ("key" = String, Path, description = "Name of the value"),
         ("if-match" = Option<String>, Header, description = "The version that the value was computed from"),

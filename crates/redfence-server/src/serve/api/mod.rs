@@ -12,7 +12,10 @@ mod leaders;
 mod leases;
 mod locks;
 mod memory;
+mod overview;
 mod recipes;
+mod results;
+mod schemas;
 mod search;
 mod statuses;
 mod tasks;
@@ -106,12 +109,14 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
         .routes(routes!(tasks::add, tasks::count))
         .routes(routes!(tasks::claim))
         .routes(routes!(tasks::complete))
+        .routes(routes!(results::complete))
         .routes(routes!(tasks::extend))
         .routes(routes!(tasks::give_back))
         .routes(routes!(tasks::open))
         .routes(routes!(tasks::dead))
         .routes(routes!(tasks::retry))
         .routes(routes!(tasks::purge))
+        .routes(routes!(overview::read))
         .split_for_parts();
     #[cfg(feature = "mcp")]
     let calls = calls.route("/mcp", tools::route(daemon));
@@ -126,10 +131,12 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
         .split_for_parts();
     document.merge(probes_document);
     statuses::add_common(&mut document);
+    schemas::adjust(&mut document);
     let document = Bytes::from(document.to_pretty_json().unwrap_or_default() + "\n");
     let described_by = get(|| async move { ([(header::CONTENT_TYPE, "application/json")], document) });
     calls
         .route("/openapi.json", described_by)
+        .merge(overview::page())
         .layer(from_fn_with_state(state(), check_host))
         // Probes come under whatever name an orchestrator uses.
         .merge(probes.route_layer(from_fn_with_state(state(), admit)))

@@ -1,11 +1,16 @@
-//! The request headers of budget and task routes.
+//! The request headers and waits of budget and task routes.
+
+use std::time::Duration;
 
 use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
+use tokio::sync::OwnedSemaphorePermit;
 use utoipa::IntoParams;
 
+use super::super::daemon::Daemon;
 use super::super::problem::Problem;
+use super::acquisition::checked_wait;
 use super::memory;
 
 const CONDITIONS: [&str; 6] =
@@ -54,4 +59,14 @@ impl<S: Sync> FromRequestParts<S> for Mutation {
 
 pub(super) fn key_reused(detail: impl std::fmt::Display) -> Problem {
     Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused", detail)
+}
+
+/// How long a call may wait while it keeps the permit. If too many clients are waiting, it does not wait.
+pub(super) fn admitted_wait(
+    daemon: &Daemon,
+    wait_ms: u64,
+) -> Result<(Duration, Option<OwnedSemaphorePermit>), Problem> {
+    let wait = checked_wait(wait_ms)?;
+    let permit = daemon.capacity.waiter().ok().filter(|_| !wait.is_zero());
+    Ok((if permit.is_some() { wait } else { Duration::ZERO }, permit))
 }

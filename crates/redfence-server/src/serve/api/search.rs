@@ -152,6 +152,12 @@ pub(super) struct Matches {
     items: Vec<Record>,
     /// Whether to continue with a larger `offset`, or with `after`.
     more: bool,
+    /// With `query`: how many values below `prefix` could not be ranked, for lack of an embedding. Omitted if 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unembedded: Option<u64>,
+    /// If `query` was too long for the model, the length of the part that was used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    query_bytes: Option<usize>,
     /// In key order, the `after` of the next page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
@@ -175,17 +181,18 @@ pub(super) async fn search(
     if let Some(filter) = &wanted.filter {
         query.filter = Filter::parse(filter).map_err(|error| failed(&error))?;
     }
-    query.near = match (wanted.vector, wanted.query, &daemon.embedder) {
-        (vector, None, _) => vector.map(Vector::narrow),
-        (Some(_), Some(_), _) => return Err(Problem::invalid("give vector or query, not both")),
-        (None, Some(_), None) => {
-            let detail = "this server has no --embeddings-url: send a vector instead of a query";
-            return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "unsupported", detail));
-        }
-        (None, Some(text), Some(embedder)) => {
-            let embedded = embedder.embed(&text).await;
-            Some(embedded.map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, "embeddings", error))?)
-        }
+    let query_bytes;
+    (query.near, query_bytes) = match (wanted.vector, &wanted.query) {
+        (vector, None) => (vector.map(Vector::narrow), None),
+        (Some(_), Some(_)) => return Err(Problem::invalid("give vector or query, not both")),
+        (None, Some(text)) => match daemon.embeddings.of_query(text).await {
+            Ok(Some((vector, bytes))) => (Some(vector), bytes),
+            Ok(None) => {
+                let detail = "this server has no --embeddings-url: send a vector instead of a query";
+                return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "unsupported", detail));
+            }
+            Err(error) => return Err(Problem::new(StatusCode::BAD_GATEWAY, "embeddings", error)),
+        },
     };
     query.text = wanted.text;
     query.after = wanted.after;
@@ -194,12 +201,22 @@ pub(super) async fn search(
     query.newest_first = wanted.newest_first;
     query.embeddings = wanted.embeddings;
     let by_key = query.near.is_none() && !query.newest_first;
-    let page = reader.query(query).await.map_err(|error| failed(&error))?;
+    let found = match wanted.query {
+        Some(_) => reader.query_by_meaning(query).await,
+        None => reader.query(query).await.map(|page| (page, 0)),
+    };
+    let (page, unembedded) = found.map_err(|error| failed(&error))?;
     if wanted.refresh_ttl {
         reader.refresh(&page.entries).await.map_err(|error| failed(&error))?;
     }
     let next = page.entries.last().filter(|_| page.more && by_key).map(|entry| entry.key.clone());
-    Ok(Json(Matches { items: page.entries.into_iter().map(Record::from).collect(), more: page.more, next }))
+    Ok(Json(Matches {
+        items: page.entries.into_iter().map(Record::from).collect(),
+        more: page.more,
+        unembedded: (unembedded > 0).then_some(unembedded),
+        query_bytes,
+        next,
+    }))
 }
 
 fn check(headers: &HeaderMap, limit: usize, max: usize) -> Result<(), Problem> {

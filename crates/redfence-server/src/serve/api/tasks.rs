@@ -14,7 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::super::blob::Blob;
 use super::super::claim::ClaimId;
 use super::super::problem::{Problem, ProblemDocument};
-use super::recipes::{Mutation, Unconditional, key_reused};
+use super::recipes::{Mutation, Unconditional, admitted_wait, key_reused};
 use super::{Shared, memory, millis};
 use crate::service::client::{Client, Right};
 
@@ -59,6 +59,13 @@ pub(super) struct Wanted {
     /// Also returns a `lease_id`.
     #[serde(default)]
     lease: bool,
+    /// The longest time to wait for a task, in milliseconds. If this is present, even as 0, a claim that finds
+    /// no task is not recorded under its idempotency key.
+    #[schema(maximum = 60_000)]
+    wait_ms: Option<u64>,
+    /// Passes over tasks that are backing off even at the end of the wait. Set it if you will repeat the request.
+    #[serde(default)]
+    respect_backoff: bool,
 }
 
 /// A claimed task.
@@ -73,6 +80,9 @@ pub(super) struct Claimed {
     /// `Redfence-Lease` fences shared memory with it. Opaque and URL-safe.
     #[serde(skip_serializing_if = "Option::is_none")]
     lease_id: Option<String>,
+    /// Present with `wait_ms`: how long the request waited before `claim_ms` began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    elapsed_ms: Option<u64>,
 }
 
 /// Identifies a claim by its task name and claim number.
@@ -90,6 +100,9 @@ pub(super) struct GiveBack {
     /// Milliseconds until the task can be claimed again.
     #[serde(default)]
     delay_ms: u64,
+    /// Without a delay: the work has failed, so claims that wait pass the task over for 1 to 60 s.
+    #[serde(default)]
+    back_off: bool,
 }
 
 /// A request to extend a claim.
@@ -192,11 +205,11 @@ pub(super) struct Purged {
     more: bool,
 }
 
-fn claim_of(task: String, number: u32) -> recipes::Claim {
+pub(super) fn claim_of(task: String, number: u32) -> recipes::Claim {
     recipes::Claim { task, payload: Vec::new(), number }
 }
 
-fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
+pub(super) fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
     let limit @ 1..=1000 = limit.unwrap_or(100) else { return Err(Problem::invalid("limit: use 1 to 1000")) };
     Ok(limit)
 }
@@ -254,20 +267,31 @@ pub(super) async fn claim(
     client: Client,
     Path(name): Path<String>,
     call: Mutation,
-    Json(Wanted { holder, claim_ms, lease }): Json<Wanted>,
+    Json(Wanted { holder, claim_ms, lease, wait_ms, respect_backoff }): Json<Wanted>,
 ) -> Result<Response, Problem> {
-    let queue = daemon.claim_call(&client, &name, call.key())?;
-    let claimed = queue.claim(&holder, Duration::from_millis(claim_ms)).await.map_err(refused)?;
+    let mut queue = daemon.claim_call(&client, &name, call.key())?;
+    let (wait, _permit) = admitted_wait(&daemon, wait_ms.unwrap_or(0))?;
+    if wait_ms.is_some() {
+        queue = queue.wait(wait);
+    }
+    if !wait.is_zero() {
+        queue = queue.stop_waiting_on(daemon.stop.clone());
+    }
+    if respect_backoff {
+        queue = queue.respect_backoff();
+    }
+    let claimed = queue.claim_timed(&holder, Duration::from_millis(claim_ms)).await.map_err(refused)?;
     Ok(match claimed {
-        Some(recipes::Claim { task, payload, number }) => {
+        Some((recipes::Claim { task, payload, number }, waited)) => {
+            let elapsed_ms = wait_ms.map(|_| millis(waited));
             let lease_id = lease.then(|| ClaimId::new(&name, &task, number, claim_ms).encode());
-            Json(Claimed { task, payload: payload.into(), number, lease_id }).into_response()
+            Json(Claimed { task, payload: payload.into(), number, lease_id, elapsed_ms }).into_response()
         }
         None => StatusCode::NO_CONTENT.into_response(),
     })
 }
 
-/// Marks a claimed task as completed.
+/// Marks a claimed task as completed. To write its results too, use `/results` instead.
 #[utoipa::path(post, path = "/v1/tasks/{queue}/complete", tag = "tasks", operation_id = "complete_task", params(("queue" = String, Path), Mutation),
     request_body = Claim, responses(
     (status = 204, description = "The task is completed"),
@@ -315,11 +339,15 @@ pub(super) async fn give_back(
     client: Client,
     Path(name): Path<String>,
     call: Mutation,
-    Json(GiveBack { task, number, delay_ms }): Json<GiveBack>,
+    Json(GiveBack { task, number, delay_ms, back_off }): Json<GiveBack>,
 ) -> Result<StatusCode, Problem> {
     let queue = daemon.queue_call(&client, &name, call.key())?;
-    let delay = Duration::from_millis(delay_ms);
-    queue.give_back_after(&claim_of(task, number), delay).await.map_err(refused)?;
+    let claim = claim_of(task, number);
+    let given = match delay_ms {
+        0 if back_off => queue.back_off(&claim).await,
+        _ => queue.give_back_after(&claim, Duration::from_millis(delay_ms)).await,
+    };
+    given.map_err(refused)?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -104,7 +104,7 @@ fn an_expired_claim_is_resumed_in_a_new_session() {
 }
 
 #[test]
-fn a_repeated_or_cancelled_claim_leaves_no_second_renewal() {
+fn an_answered_claim_outlasts_its_cancellation() {
     let daemon = Daemon::start(&TOOLS);
     let session = Session::open(&daemon, PLANNER);
     let cancel = || {
@@ -121,7 +121,8 @@ fn a_repeated_or_cancelled_claim_leaves_no_second_renewal() {
     session.tool("task_add", &json!({ "queue": "q", "task": "plain" }));
     assert_eq!(session.tool("task_claim", &json!({ "queue": "q" }))["task"], "plain");
     cancel();
-    wait_until(LONG, || states(&session) == ["keyed claimed model", "plain waiting null"]);
+    assert_eq!(session.tool("task_claim", &json!({ "queue": "q", "wait_s": 1 }))["task"], Value::Null);
+    assert_eq!(states(&session), ["keyed claimed model", "plain claimed model"]);
 }
 
 #[test]

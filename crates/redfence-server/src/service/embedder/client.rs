@@ -1,16 +1,15 @@
 //! A client for an OpenAI-compatible embeddings service.
 
 use std::error::Error;
+use std::iter;
 use std::time::{Duration, UNIX_EPOCH};
-use std::{fmt, iter};
 
 use redfence::lock::clock::{Clock, SystemClock};
 use reqwest::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode, Url};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use super::Service;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -30,19 +29,14 @@ const MAX_PIECE_BYTES: usize = 128 << 10;
 /// A piece of this size fits every model, so its rejection has another cause.
 const MIN_PIECE_BYTES: usize = 128;
 
-/// The rest of a value is stored without embeddings.
-#[cfg(feature = "mcp")]
-const MAX_PIECES: usize = 32;
-
 /// Several times the JSON of the largest embedding that a store accepts.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// Turns text into an embedding by calling an OpenAI-compatible `/embeddings` endpoint.
 #[derive(Clone)]
-pub struct Embedder {
+pub(super) struct Endpoint {
     client: Client,
     url: Url,
-    model: String,
+    pub(super) model: String,
     api_key: Option<String>,
 }
 
@@ -52,36 +46,42 @@ pub struct Embedder {
 pub struct EmbedderError {
     problem: String,
     status: Option<StatusCode>,
+    /// The same request may succeed.
+    pub(crate) is_transient: bool,
     /// The service is overloaded, and may answer after this time.
     pub(crate) retry_after: Option<Duration>,
 }
 
 impl EmbedderError {
-    fn new(problem: impl Into<String>) -> Self {
-        Self { problem: problem.into(), status: None, retry_after: None }
+    /// The description, without the prefix that `Display` adds.
+    #[doc(hidden)]
+    pub fn problem(&self) -> &str {
+        &self.problem
+    }
+
+    #[doc(hidden)]
+    pub fn new(problem: impl Into<String>) -> Self {
+        Self { problem: problem.into(), status: None, is_transient: false, retry_after: None }
     }
 
     /// Services have no common error for an input that is too long, and llama.cpp reports it as 500.
-    fn may_be_too_long(&self) -> bool {
-        self.status.is_some_and(|status| matches!(status.as_u16(), 400 | 413 | 422 | 500))
+    fn may_be_too_long(&self, text: &str) -> bool {
+        text.len() > MIN_PIECE_BYTES
+            && self.status.is_some_and(|status| matches!(status.as_u16(), 400 | 413 | 422 | 500))
     }
 }
 
 /// The embeddings of consecutive pieces of a text.
-#[derive(Debug, Default)]
-pub(crate) struct Embedded {
+#[doc(hidden)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Embedded {
     pub(crate) vectors: Vec<Vec<f32>>,
     /// How much of the text they cover.
     pub(crate) bytes: usize,
 }
 
-impl Embedder {
-    /// `url` is the endpoint or its base, such as `http://localhost:11434/v1`. `api_key` is sent as a
-    /// bearer token. Redirects are not followed.
-    ///
-    /// # Errors
-    /// The URL is not HTTP or HTTPS, the key cannot be a header, or TLS cannot be set up.
-    pub fn new(url: &str, model: &str, api_key: Option<&str>) -> Result<Self, EmbedderError> {
+impl Endpoint {
+    pub(super) fn new(url: &str, model: &str, api_key: Option<&str>) -> Result<Self, EmbedderError> {
         let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let mut url = url.ok_or_else(|| EmbedderError::new("not an http:// or https:// URL"))?;
         let base = url.path().trim_end_matches('/').trim_end_matches("/embeddings");
@@ -103,19 +103,7 @@ impl Embedder {
         Ok(Self { client, url, model: model.to_owned(), api_key: api_key.map(str::to_owned) })
     }
 
-    /// Embeds a query, or as much of its beginning as the model accepts.
-    pub(crate) async fn embed(&self, text: &str) -> Result<Vec<f32>, EmbedderError> {
-        let embedded = self.embed_pieces(text, 1).await?;
-        embedded.vectors.into_iter().next().ok_or_else(|| EmbedderError::new("the query is empty"))
-    }
-
-    /// Embeds a value, in several pieces if the model does not accept it whole.
-    #[cfg(feature = "mcp")]
-    pub(crate) async fn embed_value(&self, text: &str) -> Result<Embedded, EmbedderError> {
-        self.embed_pieces(text, MAX_PIECES).await
-    }
-
-    async fn embed_pieces(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
+    pub(super) async fn embed_pieces(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
         let embedded = tokio::time::timeout(TOTAL_TIMEOUT, self.split(text, pieces)).await;
         let late = |_| Err(EmbedderError::new(format!("not finished within {TOTAL_TIMEOUT:?}")));
         embedded.unwrap_or_else(late).map_err(|mut error| {
@@ -130,35 +118,49 @@ impl Embedder {
     /// The model's limit is unknown and counts tokens, so the size of a piece is halved until it fits.
     async fn split(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
         let (mut embedded, mut size, mut patience) = (Embedded::default(), MAX_PIECE_BYTES, PATIENCE);
+        let mut refused_sizes = Vec::new();
         while embedded.bytes < text.len() && embedded.vectors.len() < pieces {
-            let piece = first_piece(&text[embedded.bytes..], size);
+            let rest = &text[embedded.bytes..];
+            let piece = first_piece(rest, size);
             if !piece.trim().is_empty() {
-                match self.request_patiently(piece, &mut patience).await {
-                    Ok(vector) => embedded.vectors.push(vector),
-                    Err(error) if error.may_be_too_long() && piece.len() > MIN_PIECE_BYTES => {
+                let mut vector = match self.request_patiently(piece, &mut patience).await {
+                    Err(error) if error.may_be_too_long(piece) => {
+                        refused_sizes.push(size);
                         // Slightly more than half, so that a cut between words leaves no tiny rest.
                         size = piece.len() / 16 * 9;
                         continue;
                     }
-                    Err(error) => return Err(error),
+                    other => other?,
+                };
+                // The service works now. If it also accepts a longer piece, that refusal was an outage.
+                while let Some(larger) = refused_sizes.pop()
+                    && let Ok(whole) = self.request(first_piece(rest, larger)).await
+                {
+                    (size, vector) = (larger, whole);
                 }
+                embedded.vectors.push(vector);
             }
-            embedded.bytes += piece.len();
+            refused_sizes.clear();
+            embedded.bytes += first_piece(rest, size).len();
         }
         Ok(embedded)
     }
 
-    /// Repeats a request while the service is overloaded, and subtracts the pauses from `patience`.
+    /// Repeats a request after transient errors, and subtracts the pauses from `patience`.
     async fn request_patiently(
         &self,
         text: &str,
         patience: &mut Duration,
     ) -> Result<Vec<f32>, EmbedderError> {
         for least in PAUSES {
-            let result = self.request(text).await;
-            let pause =
-                result.as_ref().err().and_then(|error| error.retry_after).map(|asked| asked.max(least));
-            let Some(pause) = pause.filter(|pause| *pause <= *patience) else { return result };
+            let error = match self.request(text).await {
+                Err(error) if error.is_transient => error,
+                result => return result,
+            };
+            let pause = error.retry_after.unwrap_or_default().max(least);
+            if pause > *patience || (least > PAUSES[0] && error.may_be_too_long(text)) {
+                return Err(error);
+            }
             *patience -= pause;
             tokio::time::sleep(pause).await;
         }
@@ -190,26 +192,13 @@ impl Embedder {
             return Err(EmbedderError {
                 problem: format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
                 status: Some(status),
+                is_transient: status.is_server_error() || matches!(status.as_u16(), 408 | 429),
                 retry_after: overloaded.then(|| asked.unwrap_or_default()),
             });
         }
         let document: Value = serde_json::from_slice(&body).unwrap_or_default();
         serde::Deserialize::deserialize(&document["data"][0]["embedding"])
             .map_err(|_| EmbedderError::new("the response has no list of numbers at data[0].embedding"))
-    }
-}
-
-/// Without the URL and the key, which can be secret.
-impl fmt::Debug for Embedder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Embedder").field("model", &self.model).finish_non_exhaustive()
-    }
-}
-
-impl Service {
-    pub(crate) fn embedding(mut self, embedder: Option<Embedder>) -> Self {
-        self.embedder = embedder;
-        self
     }
 }
 
@@ -234,5 +223,6 @@ fn pause(header: &str) -> Option<Duration> {
 fn causes(error: reqwest::Error) -> EmbedderError {
     let error = error.without_url();
     let chain = iter::successors(Some(&error as &dyn Error), |&error| error.source());
-    EmbedderError::new(chain.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+    let problem = chain.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+    EmbedderError { is_transient: true, ..EmbedderError::new(problem) }
 }

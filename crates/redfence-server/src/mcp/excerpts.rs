@@ -1,0 +1,59 @@
+//! Keeps results within a model's context.
+
+use rmcp::schemars::{self, JsonSchema};
+use serde::Deserialize;
+use serde_json::Value;
+
+/// The default limit on all texts of one listing.
+const MAX_BYTES: usize = 32 << 10;
+
+/// A part of a long text.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Part {
+    /// The first byte to return. Pass `next_offset` to continue.
+    #[serde(default)]
+    offset: u32,
+    /// The most bytes to return. Omit it for all.
+    max_bytes: Option<u32>,
+}
+
+impl Part {
+    pub(super) fn of(&self, mut item: Value, field: &str) -> Value {
+        // Room for any character, so that a reader always advances.
+        cut(
+            &mut item,
+            field,
+            self.offset as usize,
+            self.max_bytes.map_or(usize::MAX, |max| max.max(4) as usize),
+        );
+        item
+    }
+}
+
+/// Shortens the longest texts to equal lengths, until all fit. Returns whether it shortened any.
+pub(super) fn fit(items: &mut [Value], field: &str, max_bytes: Option<u32>) -> bool {
+    let mut lengths: Vec<_> = items.iter().map(|item| item[field].as_str().map_or(0, str::len)).collect();
+    lengths.sort_unstable();
+    let mut room = max_bytes.map_or(MAX_BYTES, |max| max as usize);
+    for (index, length) in lengths.into_iter().enumerate() {
+        let share = room / (items.len() - index);
+        if length > share {
+            items.iter_mut().for_each(|item| cut(item, field, 0, share));
+            return true;
+        }
+        room -= length;
+    }
+    false
+}
+
+fn cut(item: &mut Value, field: &str, offset: usize, length: usize) {
+    let Some(text) = item[field].as_str() else { return };
+    let (start, bytes) = (text.floor_char_boundary(offset), text.len());
+    let end = text.floor_char_boundary(start.saturating_add(length));
+    if end - start < bytes {
+        item[field] = text[start..end].into();
+        item["truncated"] = true.into();
+        item["bytes"] = bytes.into();
+        item["next_offset"] = (end < bytes).then_some(end).into();
+    }
+}

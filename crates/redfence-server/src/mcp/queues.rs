@@ -1,0 +1,158 @@
+//! Tools that add, list and retry tasks: with `--tools tasks`.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use redfence::memory::recipes::{DeadTask, OpenTask};
+use rmcp::handler::server::wrapper::Parameters;
+use rmcp::model::CallToolResult;
+use rmcp::schemars::{self, JsonSchema};
+use rmcp::{tool, tool_router};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::answer::Refusal;
+use super::arguments::rejected;
+use super::excerpts::{Part, fit};
+use super::session::Session;
+use super::tasks::{Named, refused};
+use crate::service::client::Right;
+
+/// Most tasks on one page of a listing: a model reads them all.
+const PAGE: usize = 20;
+
+/// The task to add.
+#[derive(Debug, Deserialize, JsonSchema)]
+struct Add {
+    /// The name of the queue.
+    queue: String,
+    /// A name for the task that is unique in its queue.
+    task: String,
+    /// What the worker needs to know, as text.
+    #[serde(default)]
+    payload: String,
+    /// Seconds until the task can be claimed.
+    #[serde(default)]
+    delay_s: u32,
+    /// How often the task may be claimed, at least once. Omit it for no limit.
+    max_attempts: Option<NonZeroU32>,
+    /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
+    /// Repeating the call with it in this session returns the first result.
+    idempotency_key: Option<String>,
+}
+
+/// The queue to list.
+#[derive(Debug, Deserialize, JsonSchema)]
+struct List {
+    /// The name of the queue.
+    queue: String,
+    /// The `next` of the previous page. Continue until it is null, even after an empty page.
+    after: Option<String>,
+    /// List the tasks that have used up their attempts instead.
+    #[serde(default)]
+    dead: bool,
+    /// The most bytes of all payloads together; longer ones are truncated. Default: 32768.
+    max_bytes: Option<u32>,
+}
+
+/// The payload to read.
+#[derive(Debug, Deserialize, JsonSchema)]
+struct ReadPayload {
+    #[serde(flatten)]
+    named: Named,
+    #[serde(flatten)]
+    part: Part,
+}
+
+#[tool_router(router = queue_tools, vis = "pub(super)")]
+impl Session {
+    /// Add a task to a queue. `added` is false if the queue has or had a task of this name.
+    #[tool(annotations(read_only_hint = false, destructive_hint = false, idempotent_hint = true))]
+    async fn task_add(&self, Parameters(add): Parameters<Add>) -> CallToolResult {
+        let added = async {
+            let mut queue = self.queue_call(&add.queue, add.idempotency_key.as_deref())?;
+            // The library and the HTTP route accept an empty name, as their releases did.
+            if add.task.is_empty() {
+                return Err(rejected("task", "must not be empty"));
+            }
+            if let Some(attempts) = add.max_attempts {
+                queue = queue.max_attempts(attempts.get());
+            }
+            let delay = Duration::from_secs(add.delay_s.into());
+            queue.add_after(&add.task, add.payload.as_bytes(), delay).await.map_err(refused)
+        };
+        self.answer(added.await.map(|added| json!({ "added": added })))
+    }
+
+    /// List the tasks of a queue that are waiting, delayed or claimed, or its dead tasks.
+    #[tool(annotations(read_only_hint = true))]
+    async fn task_list(&self, Parameters(list): Parameters<List>) -> CallToolResult {
+        let listed = self.list_tasks(&list).await;
+        self.answer(listed)
+    }
+
+    /// Read the payload of a task that is not completed, without claiming it.
+    #[tool(annotations(read_only_hint = true))]
+    async fn task_read(&self, Parameters(read): Parameters<ReadPayload>) -> CallToolResult {
+        let payload = async {
+            let (queue, task) = read.named.task()?;
+            let payload = self
+                .service
+                .queue(&self.client, Right::Read, queue)?
+                .payload(&task)
+                .await
+                .map_err(refused)?;
+            Ok(json!({ "task": task, "payload": payload.as_deref().map(String::from_utf8_lossy) }))
+        };
+        self.answer(payload.await.map(|task| read.part.of(task, "payload")))
+    }
+
+    /// Give a dead task its attempts again. `retried` is false if the task is not dead.
+    #[tool(annotations(read_only_hint = false, destructive_hint = false))]
+    async fn task_retry(&self, Parameters(named): Parameters<Named>) -> CallToolResult {
+        let retried = async {
+            let (queue, task) = named.task()?;
+            self.queue_call(queue, None)?.retry(&task).await.map_err(refused)
+        };
+        self.answer(retried.await.map(|retried| json!({ "retried": retried })))
+    }
+}
+
+impl Session {
+    async fn list_tasks(&self, list: &List) -> Result<Value, Refusal> {
+        let (queue, after) =
+            (self.service.queue(&self.client, Right::Read, &list.queue)?, list.after.as_deref());
+        let (mut tasks, next): (Vec<_>, _) = if list.dead {
+            let page = queue.dead_tasks(after, PAGE).await.map_err(refused)?;
+            (page.tasks.iter().map(dead).collect(), page.next)
+        } else {
+            let page = queue.list_open(after, PAGE).await.map_err(refused)?;
+            (page.tasks.iter().map(open).collect(), page.next)
+        };
+        let is_truncated = fit(&mut tasks, "payload", list.max_bytes);
+        let mut listed = json!({ "tasks": tasks, "next": next });
+        if is_truncated {
+            listed["hint"] = "Truncated payloads are excerpts; task_read returns a whole one.".into();
+        }
+        if let dead @ 1.. = queue.counts().await.map_err(refused)?.dead {
+            listed["dead"] = dead.into();
+        }
+        Ok(listed)
+    }
+}
+
+fn open(task: &OpenTask) -> Value {
+    let state = match (task.claimed, task.delayed_until) {
+        (true, _) => "claimed",
+        (false, Some(_)) => "delayed",
+        (false, None) => "waiting",
+    };
+    let (payload, holder) =
+        (String::from_utf8_lossy(&task.payload), task.holder.as_ref().filter(|_| task.claimed));
+    json!({ "task": task.task, "payload": payload, "state": state, "holder": holder })
+}
+
+fn dead(task: &DeadTask) -> Value {
+    let payload = String::from_utf8_lossy(&task.payload);
+    json!({ "task": task.task, "payload": payload, "state": "dead", "attempts": task.attempts })
+}

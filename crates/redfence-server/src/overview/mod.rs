@@ -1,0 +1,225 @@
+//! Collects locks, leaders, queues, budgets and health for a person. It works only when it is asked.
+
+mod cache;
+mod report;
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::future::join_all;
+use redfence::DistributedLock;
+use redfence::lock::clock::{Clock, SystemClock};
+use redfence::lock::{self, Label, Listing, LockState};
+use redfence::memory::recipes::{
+    Budget, BudgetError, TaskError, TaskQueue, Totals, budget_names, queue_names,
+};
+use redfence::memory::{SharedMemory, Store};
+
+use cache::Cache;
+pub use report::{BudgetState, Health, HeldLock, Overview, QueueState, SectionSizes, TaskState};
+
+/// The default for [`Selection::limit`].
+pub const DEFAULT_LIMIT: usize = 100;
+
+/// A name that nobody locks.
+const PROBE: &str = "readiness";
+
+/// How many locks are inspected at once.
+const CONCURRENCY: usize = 16;
+
+/// What to include.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    /// Text that a name or a holder's label must contain.
+    pub filter: String,
+    /// The most items of each section.
+    pub limit: usize,
+    /// The prefixes that the caller may see.
+    pub(crate) locks: Option<String>,
+    pub(crate) memory: Option<String>,
+}
+
+impl Default for Selection {
+    fn default() -> Self {
+        Self {
+            filter: String::new(),
+            limit: DEFAULT_LIMIT,
+            locks: Some(String::new()),
+            memory: Some(String::new()),
+        }
+    }
+}
+
+/// The source of [`Overview`]s.
+pub struct Collector {
+    locks: DistributedLock,
+    memory: Option<SharedMemory>,
+    listing: Cache<Listing>,
+    queues: Cache<Vec<String>>,
+    budgets: Cache<Vec<String>>,
+}
+
+impl Collector {
+    /// Without a store, there are no queues or budgets.
+    pub fn new(locks: DistributedLock, store: Option<Arc<dyn Store>>) -> Self {
+        let memory = store.map(SharedMemory::shared);
+        Self { locks, memory, listing: Cache::new(), queues: Cache::new(), budgets: Cache::new() }
+    }
+
+    /// Reads the current state. An outage of the nodes or the store leaves the other's sections intact.
+    pub async fn collect(&self, selection: &Selection) -> Overview {
+        let (mut all, mut stored) = (Overview::default(), Overview::default());
+        let results = tokio::join!(
+            Box::pin(self.add_locks(selection, &mut all)),
+            Box::pin(self.add_store(selection, &mut stored))
+        );
+        all.errors.extend(results.0.err().map(|error| format!("locks and leaders: {error}")));
+        all.errors.extend(results.1.err().map(|error| format!("queues and budgets: {error}")));
+        all.health.append(&mut stored.health);
+        (all.totals.queues, all.totals.budgets) = (stored.totals.queues, stored.totals.budgets);
+        Overview { queues: stored.queues, budgets: stored.budgets, ..all }
+    }
+
+    async fn add_locks(&self, selection: &Selection, overview: &mut Overview) -> Result<(), String> {
+        let Some(prefix) = &selection.locks else { return Ok(()) };
+        overview.health = self.lock_health().await?;
+        let scan = async {
+            let listing = self.locks.list().await;
+            let is_complete = listing.failed.len() <= self.locks.quorum().spare();
+            is_complete.then_some(listing).ok_or_else(|| "too few nodes respond".to_owned())
+        };
+        let (listing, mut shown) = (self.listing.get(scan).await?, Vec::new());
+        for (name, lock) in &listing.locks {
+            let label = lock.label.as_ref().map_or("", |label| &label.text);
+            let matches = name.contains(&selection.filter) || label.contains(&selection.filter);
+            if matches && name.starts_with(prefix) && lock.state != LockState::Free {
+                let total =
+                    if is_term(lock) { &mut overview.totals.leaders } else { &mut overview.totals.locks };
+                *total += 1;
+                shown.extend((*total <= selection.limit).then_some((name, lock)));
+            }
+        }
+        // A listing has no waiters, and may be old.
+        for chunk in shown.chunks(CONCURRENCY) {
+            let inspections: Vec<_> = chunk.iter().map(|(name, _)| self.locks.inspect(name)).collect();
+            for (&(name, listed), nodes) in chunk.iter().zip(join_all(inspections).await) {
+                let lock = nodes
+                    .map_or_else(|_| listed.clone(), |nodes| lock::Overview::of(&nodes, self.locks.quorum()));
+                let (section, total) = match is_term(listed) {
+                    true => (&mut overview.leaders, &mut overview.totals.leaders),
+                    false => (&mut overview.locks, &mut overview.totals.locks),
+                };
+                match lock.state {
+                    LockState::Free => *total -= 1,
+                    _ => section.push(held(name, &lock)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn lock_health(&self) -> Result<Vec<Health>, String> {
+        let nodes = self.locks.inspect(PROBE).await.map_err(|error| error.to_string())?;
+        let is_unknown = lock::Overview::of(&nodes, self.locks.quorum()).state == LockState::Unknown;
+        let mut health =
+            vec![Health { name: "locks".to_owned(), problem: is_unknown.then(|| "no quorum".to_owned()) }];
+        health.extend(nodes.iter().map(|node| {
+            let problem = match &node.answer {
+                Ok(seen) => seen.rejoin_in.is_some().then(|| "it has no vote".to_owned()),
+                Err(error) => Some(error.to_string()),
+            };
+            Health { name: format!("node {}", node.address), problem }
+        }));
+        Ok(health)
+    }
+
+    async fn add_store(&self, selection: &Selection, overview: &mut Overview) -> Result<(), String> {
+        let (Some(memory), Some(prefix)) = (&self.memory, &selection.memory) else { return Ok(()) };
+        let failure = memory.store().ready().await.err();
+        overview.health.push(Health {
+            name: "store".to_owned(),
+            problem: failure.as_ref().map(|error| error.with_causes()),
+        });
+        if failure.is_some_and(|error| error.is_retryable()) {
+            return Err("the store is unavailable".to_owned());
+        }
+        let selected = |names: Arc<Vec<String>>, suffix: &str| -> Vec<String> {
+            let is_wanted = |name: &&String| {
+                format!("{name}{suffix}").starts_with(prefix) && name.contains(&selection.filter)
+            };
+            names.iter().filter(is_wanted).cloned().collect()
+        };
+        let queues = self.queues.get(async { queue_names(memory).await.map_err(|error| error.to_string()) });
+        let queues = selected(queues.await?, "/");
+        overview.totals.queues = queues.len();
+        for name in queues.into_iter().take(selection.limit) {
+            overview
+                .queues
+                .push(queue(memory, name, selection.limit).await.map_err(|error| error.to_string())?);
+        }
+        let budgets =
+            self.budgets.get(async { budget_names(memory).await.map_err(|error| error.to_string()) });
+        let budgets = selected(budgets.await?, "");
+        overview.totals.budgets = budgets.len();
+        for name in budgets.into_iter().take(selection.limit) {
+            match Budget::new(memory.clone(), &name).account().await.map(|account| account.totals()) {
+                Ok(Totals { limit, spent, reserved, available, .. }) => {
+                    overview.budgets.push(BudgetState { name, limit, spent, reserved, available });
+                }
+                Err(BudgetError::Memory(error)) => return Err(error.to_string()),
+                // It was deleted after the scan.
+                Err(_) => overview.totals.budgets -= 1,
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn queue(memory: &SharedMemory, name: String, limit: usize) -> Result<QueueState, TaskError> {
+    let queue = TaskQueue::new(memory.clone(), &name);
+    let (counts, claimed, dead) =
+        (queue.counts().await?, queue.list_claimed(limit).await?, queue.dead_tasks(None, limit).await?);
+    let now = UNIX_EPOCH + Duration::from_micros(SystemClock::default().unix_micros());
+    let claims = claimed.into_iter().map(|task| TaskState {
+        ms_left: task
+            .claimed_until
+            .map(|until| until.duration_since(now).unwrap_or_default().as_millis() as u64),
+        task: task.task,
+        attempts: task.claims,
+        agent: task.holder,
+    });
+    let dead_tasks = dead.tasks.into_iter().map(|task| TaskState {
+        task: task.task,
+        attempts: task.attempts,
+        agent: None,
+        ms_left: None,
+    });
+    Ok(QueueState {
+        name,
+        open: counts.open,
+        dead: counts.dead,
+        claims: claims.collect(),
+        dead_tasks: dead_tasks.collect(),
+    })
+}
+
+fn is_term(lock: &lock::Overview) -> bool {
+    lock.label.as_ref().and_then(Label::term).is_some()
+}
+
+fn held(name: &str, lock: &lock::Overview) -> HeldLock {
+    let parts = lock.label.as_ref().map(|label| match Label::split(&label.text) {
+        _ if is_term(lock) => (None, label.text.as_str()),
+        // HTTP clients and commands write `NAME: PURPOSE`.
+        (None, text) => text.split_once(": ").map_or((None, text), |(agent, purpose)| (Some(agent), purpose)),
+        named => named,
+    });
+    HeldLock {
+        name: name.to_owned(),
+        state: lock.state.to_string(),
+        agent: parts.and_then(|(agent, _)| agent).map(str::to_owned),
+        purpose: parts.map(|(_, purpose)| purpose.to_owned()),
+        ms_left: lock.remaining.map(|left| left.as_millis() as u64),
+        waiters: lock.waiters.iter().map(|waiter| waiter.label.text.clone()).collect(),
+    }
+}

@@ -1,0 +1,112 @@
+// Shows GET /v1/overview. Users' text is only ever assigned to textContent.
+"use strict";
+
+const MAX_ROWS = 100;
+const INTERVAL_MS = 1000;
+const TIMEOUT_MS = 60000;
+
+/** @type {(id: string) => any} */
+const element = id => document.getElementById(id);
+
+/** @type {(ms: number | null) => string} */
+const duration = ms => ms === null ? "" : ms < 120000 ? `${Math.ceil(ms / 1000)} s` : `${Math.round(ms / 60000)} min`;
+
+/**
+ * Changes only the cells that differ, so that a selection survives.
+ * @param {string} id
+ * @param {(string | number | null)[][]} rows
+ * @param {number} total
+ */
+function fill(id, rows, total) {
+  const section = element(id), body = section.querySelector("tbody"), heads = section.querySelectorAll("th");
+  rows = rows.slice(0, MAX_ROWS);
+  section.classList.toggle("empty", rows.length === 0);
+  section.querySelector("small").textContent =
+    total > rows.length ? `${rows.length} of ${total.toLocaleString()}` : total || "none";
+  while (body.rows.length > rows.length) body.deleteRow(-1);
+  rows.forEach((values, index) => {
+    const row = body.rows[index] ?? body.insertRow();
+    values.forEach((value, column) => {
+      const cell = row.cells[column] ?? row.insertCell(), text = (value ?? "").toLocaleString();
+      cell.className = heads[column].className;
+      if (cell.textContent !== text) cell.textContent = text;
+    });
+  });
+}
+
+/** @param {Record<string, any[]> & {totals: Record<string, number>}} overview The schema Overview of /openapi.json. */
+function show({ health, locks, leaders, queues, budgets, totals, errors }) {
+  element("health").replaceChildren(...health.map(({ name, problem }) => Object.assign(document.createElement("li"), {
+    textContent: problem ? `${name}: ${problem}` : name,
+    className: problem ? "bad" : "",
+  })));
+  /** @type {(lock: any) => string[]} */
+  const details = lock => [lock.purpose, lock.state === "held" ? duration(lock.ms_left) : lock.state, lock.waiters.join("\n")];
+  fill("locks", locks.map(lock => [lock.name, lock.agent, ...details(lock)]), totals.locks);
+  fill("leaders", leaders.map(term => [term.name, ...details(term)]), totals.leaders);
+  /** @type {(count: number) => string | number} */
+  const atLeast = count => count < MAX_ROWS ? count : `${count}+`;
+  fill("queues", queues.map(queue => [queue.name, queue.open, atLeast(queue.claims.length), queue.dead]), totals.queues);
+  fill("budgets", budgets.map(it => [it.name, it.limit, it.spent, it.reserved, it.available]), totals.budgets);
+  const claims = [], dead = [];
+  for (const queue of queues) {
+    for (const it of queue.claims) claims.push([queue.name, it.task, it.agent, it.attempts, duration(it.ms_left)]);
+    for (const it of queue.dead_tasks) dead.push([queue.name, it.task, it.attempts]);
+  }
+  fill("claims", claims, claims.length);
+  fill("dead", dead, queues.reduce((sum, queue) => sum + queue.dead, 0));
+  element("problem").textContent = errors.map(error => `Cannot show ${error}`).join("\n");
+  element("updated").textContent = `Updated at ${new Date().toLocaleTimeString()}`;
+}
+
+async function load() {
+  const token = sessionStorage.getItem("token");
+  const query = new URLSearchParams({ filter: element("filter").value, limit: `${MAX_ROWS}` });
+  const response = await fetch(`v1/overview?${query}`, {
+    headers: token ? { authorization: `Bearer ${token}` } : {},
+    cache: "no-store",
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  });
+  const body = await response.json(), isRefused = [401, 403].includes(response.status);
+  if (!response.ok && !isRefused) throw new Error(body.detail);
+  element("login").hidden = !isRefused;
+  document.getElementsByTagName("main")[0].hidden = isRefused;
+  if (!isRefused) return show(body);
+  element("health").replaceChildren();
+  element("updated").textContent = "";
+  element("problem").textContent = token ? body.detail : "";
+}
+
+let timer = 0, isLoading = false, isRequested = false;
+
+/** Sends one request at a time, and none while the page is hidden or needs a token. */
+async function refresh() {
+  clearTimeout(timer);
+  isRequested = isLoading;
+  if (isLoading || document.hidden) return;
+  isLoading = true;
+  const begun = performance.now(), error = await load().catch(error => error);
+  isLoading = false;
+  document.body.classList.toggle("outdated", Boolean(error));
+  if (error) element("problem").textContent = `The server does not answer (${error.message}). Trying again.`;
+  const pause = Math.min(Math.max(INTERVAL_MS, performance.now() - begun), 5 * INTERVAL_MS);
+  if (isRequested || element("login").hidden) timer = setTimeout(refresh, isRequested ? 0 : pause);
+}
+
+/** A fragment is not sent to the server, so a link can carry the token in it. */
+function start() {
+  const token = new URLSearchParams(location.hash.slice(1)).get("token");
+  if (token) sessionStorage.setItem("token", token);
+  history.replaceState(null, "", location.pathname);
+  refresh();
+}
+
+element("login").addEventListener("submit", (/** @type {Event} */ event) => {
+  event.preventDefault();
+  sessionStorage.setItem("token", element("token").value.trim());
+  refresh();
+});
+element("filter").addEventListener("input", refresh);
+document.addEventListener("visibilitychange", refresh);
+addEventListener("hashchange", start);
+start();

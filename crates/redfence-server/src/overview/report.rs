@@ -1,0 +1,112 @@
+//! The document that the page and `redfence overview` show.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// Who does what. It is not a snapshot. A section is empty if the caller may not see it, or if `errors` names it.
+#[derive(Debug, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Overview {
+    /// The lock service as a whole, each of its nodes, and the store.
+    pub health: Vec<Health>,
+    /// The locks that are held, or whose state is unknown.
+    pub locks: Vec<HeldLock>,
+    /// The leaders of elections on Redis. On other back ends they are among `locks`.
+    pub leaders: Vec<HeldLock>,
+    /// The task queues.
+    pub queues: Vec<QueueState>,
+    /// The budgets.
+    pub budgets: Vec<BudgetState>,
+    /// The sizes of the sections before the limit was applied.
+    pub totals: SectionSizes,
+    /// Why sections are missing or incomplete.
+    pub errors: Vec<String>,
+}
+
+/// How many items match the filter.
+#[derive(Debug, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct SectionSizes {
+    /// The number of locks.
+    pub locks: usize,
+    /// The number of leaders.
+    pub leaders: usize,
+    /// The number of queues.
+    pub queues: usize,
+    /// The number of budgets.
+    pub budgets: usize,
+}
+
+/// The state of one component.
+#[derive(Debug, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Health {
+    /// `locks`, `store`, or `node ADDRESS`.
+    pub name: String,
+    /// What is wrong, if anything.
+    pub problem: Option<String>,
+}
+
+/// A lock or a leader's term.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct HeldLock {
+    /// The name of the lock or the election.
+    pub name: String,
+    /// `held`, `unknown` or `not a lock`.
+    pub state: String,
+    /// The holder's name, if its label has both a name and a purpose.
+    pub agent: Option<String>,
+    /// The rest of the label, or a leader's value.
+    pub purpose: Option<String>,
+    /// Milliseconds until it expires, unless it is extended.
+    pub ms_left: Option<u64>,
+    /// The labels of the waiters, in order, one for each process. Redis only.
+    pub waiters: Vec<String>,
+}
+
+/// A task queue.
+#[derive(Debug, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct QueueState {
+    /// The name of the queue.
+    pub name: String,
+    /// The number of tasks that are waiting or claimed.
+    pub open: usize,
+    /// The number of tasks that have used up their attempts.
+    pub dead: usize,
+    /// The claimed tasks. The limit applies to claimed and delayed tasks together.
+    pub claims: Vec<TaskState>,
+    /// The oldest dead tasks.
+    pub dead_tasks: Vec<TaskState>,
+}
+
+/// A claimed or dead task.
+#[derive(Debug, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct TaskState {
+    /// The name of the task.
+    pub task: String,
+    /// How often it was claimed.
+    pub attempts: u32,
+    /// The holder of its claim.
+    pub agent: Option<String>,
+    /// Milliseconds until the claim expires, unless it is extended.
+    pub ms_left: Option<u64>,
+}
+
+/// A budget.
+#[derive(Debug, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct BudgetState {
+    /// The name of the budget.
+    pub name: String,
+    /// The spending limit.
+    pub limit: u64,
+    /// The sum of all settlements.
+    pub spent: u64,
+    /// The sum of the open reservations.
+    pub reserved: u64,
+    /// The amount that can still be reserved.
+    pub available: u64,
+}
