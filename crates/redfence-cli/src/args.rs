@@ -92,6 +92,9 @@ pub(crate) enum Command {
     Status(StatusArgs),
     /// List all locks that are held, and by whom.
     List(ListArgs),
+    /// Show locks, leaders, task queues, budgets and health, once or on a live page.
+    #[cfg(feature = "serve")]
+    Overview(crate::overview::OverviewArgs),
     /// Print a line whenever a lock is acquired or released, until Ctrl-C.
     Watch(WatchArgs),
     /// Free a lock whose holder is stuck, and issue a newer fencing token.

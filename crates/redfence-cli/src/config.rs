@@ -156,6 +156,21 @@ pub(crate) fn shared_name(
     }
 }
 
+pub(crate) const fn shared_usage(command: Option<&Command>) -> crate::global::SharedUsage {
+    let (needs_store, only_reads) = match command {
+        Some(Command::Memory(_)) => (true, false),
+        #[cfg(feature = "mcp")]
+        Some(Command::Mcp(_)) => (true, false),
+        #[cfg(feature = "serve")]
+        Some(Command::Serve(_)) => (true, false),
+        #[cfg(feature = "serve")]
+        Some(Command::Overview(_)) => (true, true),
+        Some(Command::List(_) | Command::Status(_) | Command::Watch(_)) => (false, true),
+        _ => (false, false),
+    };
+    crate::global::SharedUsage { needs_store, only_reads }
+}
+
 /// The innermost command has the values of all options that belong to every command.
 fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
     while let Some((_, inner)) = matches.subcommand() {

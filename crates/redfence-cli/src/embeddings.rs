@@ -6,11 +6,14 @@ use redfence_server::Embedder;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::global::Global;
+#[cfg(all(unix, feature = "serve"))]
+use crate::remote_store;
 
 #[derive(Debug, Args)]
 pub(crate) struct EmbeddingsArgs {
     /// An OpenAI-compatible API, such as `http://localhost:11434/v1`, that receives search queries and
-    /// the values written through MCP. REDFENCE_EMBEDDINGS_KEY holds its API key.
+    /// the values that are written. REDFENCE_EMBEDDINGS_KEY holds its API key.
     #[arg(long, value_name = "URL", requires = "embeddings_model")]
     embeddings_url: Option<String>,
     /// The embedding model. All writers of a store must use the same one.
@@ -18,7 +21,34 @@ pub(crate) struct EmbeddingsArgs {
     embeddings_model: Option<String>,
 }
 
+fn api_key() -> Option<String> {
+    std::env::var("REDFENCE_EMBEDDINGS_KEY").ok()
+}
+
 impl EmbeddingsArgs {
+    /// Like [`embedder`](Self::embedder). With `--shared`, a service that any client names is used for all.
+    pub(crate) async fn shared_embedder(
+        &self,
+        global: &Global,
+        store: &dyn Store,
+    ) -> Result<Option<Embedder>, Failure> {
+        let own = self.embedder(store)?;
+        Ok(match (&global.store_server, self.embeddings_url.clone().zip(self.embeddings_model.clone())) {
+            #[cfg(all(unix, feature = "serve"))]
+            (Some(server), Some((url, model))) => {
+                remote_store::register(
+                    server,
+                    remote_store::EmbeddingsService { url, model, key: api_key() },
+                )
+                .await;
+                own
+            }
+            #[cfg(all(unix, feature = "serve"))]
+            (Some(server), None) => Some(remote_store::embedder(server)),
+            _ => own,
+        })
+    }
+
     pub(crate) fn embedder(&self, store: &dyn Store) -> Result<Option<Embedder>, Failure> {
         let (Some(url), Some(model)) = (&self.embeddings_url, &self.embeddings_model) else {
             return Ok(None);
@@ -30,8 +60,7 @@ impl EmbeddingsArgs {
                 failure.next("use SQLite or PostgreSQL with pgvector as --store, or omit --embeddings-url")
             );
         }
-        let key = std::env::var("REDFENCE_EMBEDDINGS_KEY").ok();
-        Embedder::new(url, model, key.as_deref()).map(Some).map_err(|error| {
+        Embedder::new(url, model, api_key().as_deref()).map(Some).map_err(|error| {
             Failure::new(Exit::Configuration, error)
                 .next("check --embeddings-url and REDFENCE_EMBEDDINGS_KEY")
         })

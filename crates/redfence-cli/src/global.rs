@@ -16,6 +16,25 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::parse::{address_list, duration, duration_text, listen_address, optional_path};
 
+/// What a command does with `--shared`.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(all(unix, feature = "serve")), allow(dead_code, reason = "this build has no shared server"))]
+pub(crate) struct SharedUsage {
+    pub(crate) needs_store: bool,
+    pub(crate) only_reads: bool,
+}
+
+/// How to reach the store of a shared server.
+#[derive(Clone, Debug)]
+#[cfg_attr(not(all(unix, feature = "serve")), allow(dead_code, reason = "this build has no shared server"))]
+pub(crate) struct StoreServer {
+    pub(crate) socket: PathBuf,
+    /// The file in which a ready server describes itself.
+    pub(crate) announcement: PathBuf,
+    /// How long a small request waits for it.
+    pub(crate) timeout: Duration,
+}
+
 /// The options of every command.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Global {
@@ -91,6 +110,9 @@ pub(crate) struct Global {
     /// The command's `--store` or else REDFENCE_STORE, as written; with `--shared`, by default that server's store.
     #[arg(skip)]
     pub(crate) store_url: Option<String>,
+    /// With `--shared`, the server that has that store open.
+    #[arg(skip)]
+    pub(crate) store_server: Option<StoreServer>,
     /// The file and line of each setting that comes from the configuration file.
     #[arg(skip)]
     pub(crate) from_file: BTreeMap<&'static str, String>,

@@ -11,6 +11,8 @@ use crate::output;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub(crate) struct Holder {
     holder: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent: Option<String>,
     /// By the holder's clock, in milliseconds since 1970.
     since_unix_ms: Option<u64>,
 }
@@ -18,12 +20,18 @@ pub(crate) struct Holder {
 impl Holder {
     pub(crate) fn of(label: Option<&Label>) -> Self {
         let since = |label: &Label| label.since.duration_since(UNIX_EPOCH).ok().map(output::millis);
-        Self { holder: label.map(|label| label.text.clone()), since_unix_ms: label.and_then(since) }
+        let (agent, holder) = label.map(|label| Label::split(&label.text)).unzip();
+        Self {
+            holder: holder.map(str::to_owned),
+            agent: agent.flatten().map(str::to_owned),
+            since_unix_ms: label.and_then(since),
+        }
     }
 
     /// The holder, and since when, for a table.
     pub(crate) fn words(&self, now: SystemTime) -> (String, String) {
-        let holder = output::escaped(self.holder.as_deref().unwrap_or("-"));
+        let agent = self.agent.as_ref().map(|agent| format!("{agent}: ")).unwrap_or_default();
+        let holder = output::escaped(&(agent + self.holder.as_deref().unwrap_or("-")));
         let since = self.since_unix_ms.map(|since| ago(UNIX_EPOCH + Duration::from_millis(since), now));
         (holder, since.unwrap_or_else(|| "-".to_owned()))
     }
@@ -33,13 +41,15 @@ impl Holder {
 #[derive(Debug, Serialize)]
 pub(crate) struct Waiter {
     label: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent: Option<String>,
     since_unix_ms: Option<u64>,
 }
 
 impl Waiter {
     pub(crate) fn of(label: Option<&Label>) -> Self {
-        let Holder { holder, since_unix_ms } = Holder::of(label);
-        Self { label: holder.filter(|text| !text.is_empty()), since_unix_ms }
+        let Holder { holder, agent, since_unix_ms } = Holder::of(label);
+        Self { label: holder.filter(|text| !text.is_empty()), agent, since_unix_ms }
     }
 
     pub(crate) fn all(lock: &Overview) -> Vec<Self> {
@@ -48,8 +58,9 @@ impl Waiter {
 }
 
 pub(crate) fn print_waiters(waiters: &[Waiter], now: SystemTime) {
-    for (place, Waiter { label, since_unix_ms }) in (1..).zip(waiters) {
-        let (who, since) = Holder { holder: label.clone(), since_unix_ms: *since_unix_ms }.words(now);
+    for (place, Waiter { label, agent, since_unix_ms }) in (1..).zip(waiters) {
+        let (who, since) =
+            Holder { holder: label.clone(), agent: agent.clone(), since_unix_ms: *since_unix_ms }.words(now);
         output::line(format_args!("waiter {place}: {who}, since {since}"));
     }
 }

@@ -5,8 +5,8 @@
 //! locks. The servers are in `redfence-server`, the demonstrations in `redfence-demo`.
 //!
 //! Arrows between modules only point down: `args` and `verbs` (the commands), `run`, `doctor`, `serve`,
-//! `mcp`, `memory` and `agents` (what they run), then `shared`, `config`, `nodes`, `store`, `telemetry`,
-//! `global`, `holder`, `failure`, `parse`, `redact`, `clock`, `output`, `signals`, `exit`.
+//! `mcp`, `memory`, `overview` and `agents` (what they run), then `shared`, `config`, `nodes`, `store`,
+//! `remote_store`, `telemetry`, `global`, `holder`, `failure`, `parse`, `redact`, `clock`, `output`, `signals`, `exit`.
 
 mod agents;
 mod args;
@@ -24,10 +24,14 @@ mod mcp;
 mod memory;
 mod nodes;
 mod output;
+#[cfg(feature = "serve")]
+mod overview;
 mod parse;
 mod readmit;
 mod redact;
 mod remedy;
+#[cfg(all(unix, feature = "serve"))]
+mod remote_store;
 #[cfg(unix)]
 mod run;
 #[cfg(feature = "serve")]
@@ -73,6 +77,8 @@ fn main() -> Exit {
             | Command::Doctor(_)
             | Command::Ready(_),
         ) => "off",
+        #[cfg(feature = "serve")]
+        Some(Command::Overview(_)) => "off",
         None | Some(Command::Tour(_) | Command::Simulate(_) | Command::Agents(_)) => "error",
         Some(_) => "warn",
     });
@@ -100,7 +106,7 @@ fn main() -> Exit {
 async fn dispatch(cli: Cli, origins: &Origins) -> Result<Exit, Failure> {
     let Cli { mut global, command } = cli;
     if let Some(name) = config::shared_name(&global, command.as_ref(), origins)? {
-        enter_shared(&mut global, &name).await?;
+        enter_shared(&mut global, &name, config::shared_usage(command.as_ref())).await?;
     }
     match command {
         None => verbs::tour::run(&global, TourArgs::default()).await,
@@ -113,6 +119,8 @@ async fn dispatch(cli: Cli, origins: &Origins) -> Result<Exit, Failure> {
         Some(Command::Release(args)) => verbs::release::run(&global, args).await,
         Some(Command::Status(args)) => verbs::status::run(&global, args).await,
         Some(Command::List(args)) => verbs::list::run(&global, args).await,
+        #[cfg(feature = "serve")]
+        Some(Command::Overview(args)) => overview::run(&global, args).await,
         Some(Command::Watch(args)) => verbs::watch::run(&global, args).await,
         Some(Command::Break(args)) => verbs::break_lock::run(&global, args).await,
         Some(Command::Doctor(args)) => doctor::run(&global, args).await,
@@ -136,7 +144,7 @@ async fn dispatch(cli: Cli, origins: &Origins) -> Result<Exit, Failure> {
 }
 
 #[cfg(not(all(unix, feature = "serve")))]
-async fn enter_shared(_: &mut global::Global, _: &str) -> Result<(), Failure> {
+async fn enter_shared(_: &mut global::Global, _: &str, _: global::SharedUsage) -> Result<(), Failure> {
     let what = "--shared needs a Unix system, and a build with the cargo feature serve";
     Err(Failure::new(Exit::Configuration, what).next("pass --nodes or --backend instead"))
 }

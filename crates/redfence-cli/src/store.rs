@@ -1,12 +1,14 @@
 //! Store addresses and failures for the commands that access a store directly.
 
+use std::sync::Arc;
+
 use redfence::lock::error::ConfigError;
-use redfence::memory::{StoreError, StoreOptions, StoreUrl};
+use redfence::memory::{Store, StoreError, StoreOptions, StoreUrl};
 use redfence_proto::namespace::Namespace;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::{Global, StoreServer};
 
 /// The prefix that `serve` and `mcp` use in a Redis server.
 pub(crate) const REDIS_PREFIX: &str = "memory:";
@@ -16,6 +18,23 @@ pub(crate) fn redis_prefix(global: &Global, prefix: &str) -> Result<String, Fail
     let namespace =
         Namespace::new(&global.namespace, false).map_err(|reason| ConfigError::Namespace { reason })?;
     Ok(namespace.own(prefix))
+}
+
+/// Connects to the shared server that has this store, or else opens it.
+pub(crate) async fn open(
+    server: Option<&StoreServer>,
+    url: &StoreUrl,
+    redis_prefix: &str,
+    options: &StoreOptions,
+) -> Result<Arc<dyn Store>, StoreError> {
+    match server {
+        #[cfg(all(unix, feature = "serve"))]
+        Some(server) => {
+            let address = (url.clone(), redis_prefix.to_owned(), options.clone());
+            Ok(Arc::new(crate::remote_store::RemoteStore::connect(server.clone(), address).await?))
+        }
+        _ => url.open_with(redis_prefix, options).await,
+    }
 }
 
 /// Parses `--store`. The error does not repeat the URL, which may contain a password.

@@ -1,5 +1,6 @@
 //! The arguments of `redfence mcp`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -20,6 +21,10 @@ pub(crate) struct McpArgs {
     /// Tools to serve in addition to those for locks and memory.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND,..")]
     pub(super) tools: Vec<Tools>,
+    /// Treat lock names as paths in this directory, so that src/app.py, ./src/app.py and its absolute path
+    /// are one lock.
+    #[arg(long, value_parser = directory, value_name = "DIR")]
+    pub(super) project: Option<PathBuf>,
     /// How long a lock or a renewed claim is held unless the model extends it.
     #[arg(long, value_parser = duration, default_value = "5m", value_name = "DURATION")]
     pub(super) max_hold: Duration,
@@ -30,6 +35,11 @@ pub(crate) struct McpArgs {
     /// are then private to this process.
     #[arg(long, value_name = "N")]
     pub(crate) embedded: Option<usize>,
+}
+
+fn directory(text: &str) -> Result<PathBuf, String> {
+    let path = std::fs::canonicalize(text).map_err(|error| error.to_string())?;
+    if path.is_dir() { Ok(path) } else { Err("it is not a directory".to_owned()) }
 }
 
 /// Tools that not everybody needs.

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::ConfigError;
 use redfence::memory::StoreUrl;
-use redfence_server::mcp::{Terms, serve_stdio};
+use redfence_server::mcp::{Terms, serve_stdio_in};
 
 pub(crate) use args::McpArgs;
 #[cfg(feature = "serve")]
@@ -32,9 +32,10 @@ pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure>
     nodes::refuse_unsupported(global, &locks).await?;
     let (store_url, options) = crate::store::of_server(global, args.store, &locks)?;
     let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
-    let store = store_url.open_with(&redis_prefix, &options).await.map_err(|error| {
-        Failure::new(Exit::Configuration, error).next(crate::store::advice(global, &store_url))
-    })?;
+    let store =
+        crate::store::open(global.store_server.as_ref(), &store_url, &redis_prefix, &options).await.map_err(
+            |error| Failure::new(Exit::Configuration, error).next(crate::store::advice(global, &store_url)),
+        )?;
     if store_url == StoreUrl::InProcess {
         note!("the shared memory is in this process only and is lost on exit; --store persists it");
     }
@@ -51,8 +52,18 @@ pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure>
     }
     let terms = Terms { ttl: args.ttl, max_hold: args.max_hold };
     let tools: Vec<_> = args.tools.into_iter().map(Into::into).collect();
-    let embedder = args.embeddings.embedder(&*store)?;
-    match serve_stdio(locks, store, terms, &tools, embedder, signals::stop().map(drop)).await {
+    let embedder = args.embeddings.shared_embedder(global, &*store).await?;
+    match serve_stdio_in(
+        args.project.as_deref(),
+        locks,
+        store,
+        terms,
+        &tools,
+        embedder,
+        signals::stop().map(drop),
+    )
+    .await
+    {
         Ok(()) => Ok(Exit::Ok),
         Err(error) => {
             let next = "start it from a client of the Model Context Protocol: see redfence mcp --help";

@@ -16,12 +16,15 @@ use serde_json::json;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::{Global, StoreServer};
 use crate::{output, store};
 pub(crate) use args::MemoryArgs;
 use args::{Action, PutArgs, SearchArgs};
 
 const PAGE: usize = 1000;
+
+/// How long a shared server may take for a request, which can be the purge of a large store.
+const SERVER_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(5);
 
 pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failure> {
     let MemoryArgs { store: url, redis_prefix, timeout, prefix, action } = args;
@@ -41,7 +44,13 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
     if let (StoreUrl::Sqlite(database), Action::Export { file }) = (&url, &action) {
         files::check_distinct(database, file)?;
     }
-    let opened = output::patiently("opening the store", open(&url, &redis_prefix, &options, &action)).await?;
+    let server = global
+        .store_server
+        .clone()
+        .map(|server| StoreServer { timeout: timeout.unwrap_or(SERVER_TIMEOUT), ..server });
+    let opened =
+        output::patiently("opening the store", open(server.as_ref(), &url, &redis_prefix, &options, &action))
+            .await?;
     let store = &*opened;
     match action {
         Action::Get { key } => get(global, store, &key).await,
@@ -86,13 +95,14 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
 
 /// Opens the store. Only `upgrade` changes the schema of an existing one.
 async fn open(
+    server: Option<&StoreServer>,
     url: &StoreUrl,
     prefix: &str,
     options: &StoreOptions,
     action: &Action,
 ) -> Result<Arc<dyn Store>, Failure> {
-    if matches!(action, Action::Upgrade) {
-        return Ok(url.open_with(prefix, options).await?);
+    if server.is_some() || matches!(action, Action::Upgrade) {
+        return Ok(store::open(server, url, prefix, options).await?);
     }
     let (store, missing) = match url.open_with(prefix, &options.clone().existing_only()).await {
         Err(StoreError::NotCreated { store }) => (store, true),
@@ -165,7 +175,7 @@ async fn put(global: &Global, store: &dyn Store, args: PutArgs) -> Result<(), Fa
     let (key, expiry) = (&args.key, args.ttl.map_or(Expiry::Never, Expiry::After));
     let mut put = Put::set(key, &value).embeddings(&args.embedding).expiry(expiry);
     put.expected = args.if_version;
-    match store.commit(&[put], new_operation()).await? {
+    match commit(global, store, put).await? {
         Committed::Applied { versions, .. } => {
             let version = versions[0];
             print::result(
@@ -180,6 +190,24 @@ async fn put(global: &Global, store: &dyn Store, args: PutArgs) -> Result<(), Fa
         }
         other => Err(Failure::new(Exit::Internal, format!("unexpected answer from the store: {other:?}"))),
     }
+}
+
+/// Adds the embeddings that a shared server computes, if the value has none.
+#[cfg_attr(not(all(unix, feature = "serve")), allow(unused_variables))]
+async fn commit(global: &Global, store: &dyn Store, put: Put<'_>) -> Result<Committed, StoreError> {
+    #[cfg(all(unix, feature = "serve"))]
+    if let (Some(server), redfence::memory::Action::Set(value), redfence::memory::Embeddings::Set([])) =
+        (&global.store_server, put.action, put.embeddings)
+        && let embeddings = redfence_server::Embeddings::new(Some(crate::remote_store::embedder(server)))
+        && let Some(computed) = embeddings.optional(store, put.key, value, None).await?
+        && let Some(metadata) = computed.metadata()
+    {
+        match store.commit(&[put.embeddings(&computed.vectors), metadata], new_operation()).await {
+            Err(StoreError::Dimension { .. } | StoreError::Embedding { .. }) => {}
+            result => return result,
+        }
+    }
+    store.commit(&[put], new_operation()).await
 }
 
 async fn list(

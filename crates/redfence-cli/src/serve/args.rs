@@ -112,8 +112,9 @@ fn bytes(text: &str) -> Result<usize, String> {
 const AFTER_HELP: &str = "\
 The first line on stdout is the URL of the server. GET /openapi.json describes all calls. Under /mcp are
 the tools of `redfence mcp`, over HTTP. SIGHUP reloads the tokens and the certificate.
+The page /overview shows who does what.
 
-The file of --tokens is a JSON list, with the rights lock, read, write, spend, results and admin:
+The file of --tokens is a JSON list, with the rights lock, read, write, spend, results, overview and admin:
   [{\"name\": \"agent-1\", \"token\": \"..\", \"prefix\": \"threads/\", \"rights\": [\"lock\", \"read\", \"write\"]}]
 
 Examples:

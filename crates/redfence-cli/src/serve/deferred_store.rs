@@ -9,6 +9,7 @@ use redfence::memory::{
 };
 use tokio::sync::watch;
 
+use crate::global::StoreServer;
 use crate::output::note;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -16,6 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Requests wait for the first attempt to open the store. If it fails, they fail until another succeeds.
 #[derive(Debug)]
 pub(super) struct DeferredStore {
+    server: Option<StoreServer>,
     url: StoreUrl,
     redis_prefix: String,
     options: StoreOptions,
@@ -25,8 +27,14 @@ pub(super) struct DeferredStore {
 }
 
 impl DeferredStore {
-    pub(super) fn new(url: StoreUrl, redis_prefix: String, options: StoreOptions) -> Arc<Self> {
+    pub(super) fn new(
+        server: Option<StoreServer>,
+        url: StoreUrl,
+        redis_prefix: String,
+        options: StoreOptions,
+    ) -> Arc<Self> {
         Arc::new(Self {
+            server,
             url,
             redis_prefix,
             options,
@@ -37,9 +45,11 @@ impl DeferredStore {
 
     /// Makes one attempt.
     pub(super) async fn open(&self) -> Result<(), StoreError> {
-        let opened = self.url.open_with(&self.redis_prefix, &self.options).await.map(|store| {
-            self.store.get_or_init(|| store);
-        });
+        let opened = crate::store::open(self.server.as_ref(), &self.url, &self.redis_prefix, &self.options)
+            .await
+            .map(|store| {
+                self.store.get_or_init(|| store);
+            });
         self.attempt.send_replace(Some(opened.as_ref().copied().map_err(StoreError::with_causes)));
         opened
     }
@@ -111,6 +121,10 @@ impl Store for DeferredStore {
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
         self.opened().await?.search(query).await
+    }
+
+    async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
+        self.opened().await?.count_unembedded(prefix).await
     }
 
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {

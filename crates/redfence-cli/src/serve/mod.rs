@@ -32,9 +32,11 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     #[cfg(unix)]
     let mut shared = match &args.shared_server {
-        Some(directory) => {
-            Some(crate::shared::server::SharedServer::new(directory, args.shared_guard.as_deref())?)
-        }
+        Some(directory) => Some(crate::shared::server::SharedServer::new(
+            directory,
+            args.shared_guard.as_deref(),
+            args.store.as_ref(),
+        )?),
         None => None,
     };
     let tls = args.tls_certificate.as_deref().zip(args.tls_key.as_deref());
@@ -57,7 +59,8 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     };
     let (store_url, store_options) = crate::store::of_server(global, args.store.clone(), &locks)?;
     let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
-    let store = DeferredStore::new(store_url.clone(), redis_prefix, store_options);
+    let store =
+        DeferredStore::new(global.store_server.clone(), store_url.clone(), redis_prefix, store_options);
     // Embedded nodes start empty, so there is no lease to continue.
     let outlasts_outage = embedded.is_none();
     if store_url == StoreUrl::InProcess {
@@ -77,7 +80,14 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     options.join_trace.replace(telemetry::join_trace);
     options.hosts = args.allow_host;
     options.metrics = metrics;
-    options.embedder = args.embeddings.embedder(&*store)?;
+    options.embedder = args.embeddings.shared_embedder(global, &*store).await?;
+    #[cfg(unix)]
+    let store_service =
+        Arc::new(crate::remote_store::StoreService::new(Arc::<DeferredStore>::downgrade(&store)));
+    #[cfg(unix)]
+    if shared.is_some() {
+        options.embedder = Some(redfence_server::Embedder::delegating(store_service.clone()));
+    }
     #[cfg(feature = "mcp")]
     options.tools.extend(args.tools.into_iter().map(redfence_server::mcp::Tools::from));
     let stopped = signals::stop();
@@ -101,7 +111,7 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
         }
         #[cfg(unix)]
         if let Some(shared) = &mut shared {
-            return shared.serve(global, durable).await.map(|()| Exit::Ok);
+            return shared.serve(global, durable, store_service).await.map(|()| Exit::Ok);
         }
         match global.json {
             true => output::json(&report)?,

@@ -13,12 +13,16 @@ use serde::{Deserialize, Serialize};
 pub(super) const CLIENTS: &str = "clients";
 pub(super) const HTTP_SOCKET: &str = "socket";
 pub(super) const NODE_SOCKET: &str = "node.socket";
+pub(super) const STORE_SOCKET: &str = "store.socket";
 pub(super) const SETTINGS: &str = "settings";
 pub(super) const LOCK: &str = "server.lock";
 pub(super) const PID: &str = "server.pid";
 pub(super) const LOG: &str = "server.log";
 pub(super) const PREVIOUS_LOG: &str = "server.previous.log";
 pub(super) const STORE: &str = "memory.sqlite";
+
+/// The files that the lock node and SQLite open.
+pub(super) const DATA: [&str; 4] = ["node.aof", STORE, "memory.sqlite-wal", "memory.sqlite-shm"];
 
 /// The first release whose server offers everything that the clients of this build use.
 const OLDEST_USABLE_SERVER: [u64; 3] = [0, 4, 0];
@@ -29,6 +33,9 @@ pub(super) struct Announcement {
     pub(super) version: String,
     pub(super) prefix: String,
     pub(super) namespace: String,
+    /// Whether it listens on [`STORE_SOCKET`], which release 0.4.0 does not.
+    #[serde(default)]
+    pub(super) offers_store: bool,
 }
 
 impl Announcement {
@@ -47,7 +54,38 @@ pub(super) fn inode(file: &Metadata) -> String {
 
 /// Opens the FIFO for reading, which does not count as a client.
 pub(super) fn open_reader(fifo: &Path) -> io::Result<File> {
-    Ok(rustix::fs::open(fifo, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
+    open_private(fifo, OFlags::RDONLY)
+}
+
+/// Opens a file of the directory, and takes away other users' access to it. The directory's owner may not be
+/// trusted, so this refuses a link, and does not wait for the other end of a FIFO.
+pub(super) fn open_private(path: &Path, flags: OFlags) -> io::Result<File> {
+    let link = || io::Error::other(format!("{} is a link; replace it with the file itself", path.display()));
+    let private = Mode::RUSR | Mode::WUSR;
+    let file = match rustix::fs::open(
+        path,
+        flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
+        private,
+    ) {
+        Err(Errno::LOOP) => return Err(link()),
+        opened => File::from(opened?),
+    };
+    let found = file.metadata()?;
+    // Backups make hard links too, but not to another user's file.
+    if found.nlink() > 1 && path.with_file_name(".").metadata()?.uid() != found.uid() {
+        return Err(link());
+    }
+    if found.mode() & 0o077 != 0 {
+        // Some file systems have no permissions.
+        let _ = rustix::fs::fchmod(&file, private);
+    }
+    Ok(file)
+}
+
+/// Creates or empties a file, as [`open_private`] allows.
+pub(super) fn create_private(path: &Path) -> io::Result<File> {
+    let file = open_private(path, OFlags::WRONLY | OFlags::CREATE)?;
+    file.set_len(0).map(|()| file)
 }
 
 /// Whether any process has this non-blocking FIFO open for writing.
@@ -89,13 +127,13 @@ pub(super) fn claim_guard(mut guard: &File, fifo: &str) -> io::Result<bool> {
 
 /// Gives the files that root has created to the directory's owner, who could otherwise no longer use them.
 pub(super) fn keep_owner(directory: &Path) {
-    const DATA: [&str; 4] = ["node.aof", STORE, "memory.sqlite-wal", "memory.sqlite-shm"];
     let Ok(owner) = directory.metadata() else { return };
     if owner.uid() == 0 || !rustix::process::geteuid().is_root() {
         return;
     }
-    for name in
-        [CLIENTS, HTTP_SOCKET, NODE_SOCKET, SETTINGS, LOCK, PID, LOG, PREVIOUS_LOG].iter().chain(&DATA)
+    for name in [CLIENTS, HTTP_SOCKET, NODE_SOCKET, STORE_SOCKET, SETTINGS, LOCK, PID, LOG, PREVIOUS_LOG]
+        .iter()
+        .chain(&DATA)
     {
         let path = directory.join(name);
         // A link may lead to a file elsewhere, which must keep its owner.

@@ -1,13 +1,13 @@
 //! One client's hold on a shared server: finds it, starts it, and replaces that of an older release.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::stat::Mode;
 use redfence::lock::clock::{Clock, SystemClock};
-use rustix::fs::FlockOperation;
+use rustix::fs::{FlockOperation, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::UnixStream;
 use tokio::process::Command;
@@ -27,7 +27,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(3);
 
 /// The shell exits at once, so no process manager sees the server as a child of its worker.
-const DETACH: &str = r#"exec 3<&0; "$@" <&3 3<&- & echo $! >"$0""#;
+const DETACH: &str = r#"exec 3<&0; "$@" <&3 3<&- &"#;
 
 /// The server runs for as long as this value, or a copy of its files, exists.
 pub(super) struct Hold {
@@ -76,7 +76,7 @@ impl Hold {
             sleep(POLL).await;
         }
         let failed = |error| place.failed(error);
-        let clients = OpenOptions::new().read(true).write(true).open(&path).map_err(failed)?;
+        let clients = files::open_private(&path, OFlags::RDWR).map_err(failed)?;
         let fifo = files::inode(&clients.metadata().map_err(failed)?);
         let guard = place.guard().and_then(|path| files::open_guard(&path).ok().map(|file| (path, file)));
         while let Some((_, file)) = &guard
@@ -137,7 +137,10 @@ impl Hold {
 
     /// The lock file, if no server has it.
     fn lock(&self) -> io::Result<Option<File>> {
-        let file = OpenOptions::new().append(true).create(true).open(self.place.file(files::LOCK))?;
+        let file = files::open_private(
+            &self.place.file(files::LOCK),
+            OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE,
+        )?;
         Ok(files::try_lock(&file, FlockOperation::NonBlockingLockExclusive)?.then_some(file))
     }
 
@@ -149,7 +152,7 @@ impl Hold {
     async fn launch(&self, lock: File) -> Result<(), Error> {
         let Self { place, settings, .. } = self;
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", DETACH]).arg(place.file(files::PID)).arg(&self.program);
+        command.args(["-c", DETACH, "sh"]).arg(&self.program);
         command.args(["serve", "--stop-with-stdin"]).args(&settings.flags);
         command.arg("--listen").arg(format!("unix:{}", place.socket(files::HTTP_SOCKET)?.display()));
         command.arg("--shared-server").arg(&place.directory);
@@ -171,14 +174,14 @@ impl Hold {
         let (place, identity) = (&self.place, self.settings.identity());
         lock.set_len(0)?;
         if place.read(files::SETTINGS) != identity {
-            fs::write(place.file(files::SETTINGS), identity)?;
+            files::create_private(&place.file(files::SETTINGS))?.write_all(identity.as_bytes())?;
         }
         match fs::rename(place.file(files::LOG), place.file(files::PREVIOUS_LOG)) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let clients = files::open_reader(&place.file(files::CLIENTS))?;
-        command.stdin(clients).stdout(lock).stderr(File::create(place.file(files::LOG))?);
+        command.stdin(clients).stdout(lock).stderr(files::create_private(&place.file(files::LOG))?);
         Ok(())
     }
 }
@@ -190,6 +193,9 @@ fn is_fifo_of(place: &Place, fifo: &str) -> bool {
 /// The server, if it is ready. It binds first, and writes to its lock file when the store is open.
 async fn probe(place: &Place) -> Result<Option<Running>, Error> {
     for socket in [Some(place.socket(files::HTTP_SOCKET)?), place.old_socket()].into_iter().flatten() {
+        if socket.is_symlink() {
+            continue;
+        }
         let Ok(stream) = UnixStream::connect(&socket).await else { continue };
         let text = place.read(files::LOCK);
         // The file with the PID can be stale, or come from another container.

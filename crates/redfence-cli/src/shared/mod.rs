@@ -10,7 +10,7 @@
 //!   so a directory that was deleted and created again cannot grant their locks a second time.
 //!
 //! Python clients of 0.3.0 implement the same protocol, so file names and the digest of the settings are fixed.
-//! Python uses the server's HTTP socket. Commands use its lock node and open the same store.
+//! Python uses the server's HTTP socket. Commands use the sockets of its lock node and its store.
 
 pub(crate) mod attach;
 mod error;
@@ -29,7 +29,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
 use crate::failure::Failure;
-use crate::global::{Global, METRICS_VARIABLE};
+use crate::global::{Global, METRICS_VARIABLE, SharedUsage, StoreServer};
 use crate::nodes::Nodes;
 use crate::output::note;
 use error::Error;
@@ -41,10 +41,17 @@ use settings::Settings;
 const RECHECK_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// Longer than SQLite waits for its write lock.
+const STORE_TIMEOUT: Duration = Duration::from_secs(12);
+
 /// Points `global` at the locks and memory of `name`. The server runs until this process ends, or longer.
-pub(crate) async fn enter(global: &mut Global, name: &str) -> Result<(), Failure> {
-    let settings = Settings::of(global);
+pub(crate) async fn enter(global: &mut Global, name: &str, usage: SharedUsage) -> Result<(), Failure> {
+    let mut settings = Settings::of(global);
+    let is_new = !settings.has_locks() && Place::find(name, &settings, false).is_err();
     let place = Place::find(name, &settings, true)?;
+    if is_new && usage.only_reads {
+        note!("warning: {} did not exist; check the name after --shared", place.directory.display());
+    }
     for warning in place.warnings(&settings).into_iter().chain(settings.warnings()) {
         note!("warning: {warning}");
     }
@@ -57,13 +64,17 @@ pub(crate) async fn enter(global: &mut Global, name: &str) -> Result<(), Failure
     if settings.has_locks() {
         let nodes = global.nodes.as_deref().map(Nodes::parse);
         global.allow_weak_quorum |= matches!(nodes, Some(Ok(Nodes::Urls(urls))) if urls.len() == 1);
+        if usage.needs_store && !settings.is_stateless() {
+            settings.flags = Settings::of(global).flags;
+            // The server does not get this command's other options for the nodes, and may fail without them.
+            match start(global, place, settings).await {
+                Ok((hold, _)) => drop(tokio::spawn(keep_running(hold))),
+                Err(error) => note!("warning: opening the store in this process: {error}"),
+            }
+        }
         return Ok(());
     }
-    let mut hold = Hold::take(place, settings, None).await?;
-    hold.hidden_variable = Some(METRICS_VARIABLE);
-    let Some(server) = hold.ensure().await?.announcement else {
-        return Err(Error::Outdated(hold.place.directory).into());
-    };
+    let (hold, server) = start(global, place, settings).await?;
     // The server may have read another configuration file, and its lock names are those that Python uses.
     let own_prefix = if global.from_file.contains_key("prefix") { "" } else { &global.prefix };
     *global = Global {
@@ -77,15 +88,32 @@ pub(crate) async fn enter(global: &mut Global, name: &str) -> Result<(), Failure
     Ok(())
 }
 
+async fn start(
+    global: &mut Global,
+    place: Place,
+    settings: Settings,
+) -> Result<(Hold, files::Announcement), Error> {
+    let mut hold = Hold::take(place, settings, None).await?;
+    hold.hidden_variable = Some(METRICS_VARIABLE);
+    let Some(server) = hold.ensure().await?.announcement else {
+        return Err(Error::Outdated(hold.place.directory));
+    };
+    if global.store_url.as_deref() != Some("in-process") {
+        let (socket, announcement) = (hold.place.socket(files::STORE_SOCKET)?, hold.place.file(files::LOCK));
+        global.store_server = Some(StoreServer { socket, announcement, timeout: STORE_TIMEOUT });
+    }
+    Ok((hold, server))
+}
+
 /// Restarts the server whenever it ends.
 async fn keep_running(hold: Hold) {
     let mut was_up = true;
     loop {
-        if let Ok(socket) = hold.place.socket(files::NODE_SOCKET)
-            && let Ok(mut node) = UnixStream::connect(socket).await
+        if let Ok(socket) = hold.place.socket(files::HTTP_SOCKET)
+            && let Ok(mut server) = UnixStream::connect(socket).await
         {
-            // The node sends nothing unasked.
-            let _ = node.read_u8().await;
+            // The server sends nothing unasked. It closes an idle connection after a minute.
+            let _ = server.read_u8().await;
         }
         let started = hold.ensure().await;
         if let (Err(error), true) = (&started, was_up) {

@@ -1,12 +1,12 @@
 //! Where the files of a shared server are.
 
 use std::fs::DirBuilder;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::fs::{Access, AtFlags, CWD, OFlags, accessat};
 use rustix::process::geteuid;
 
 use super::error::Error;
@@ -91,7 +91,10 @@ impl Place {
 
     /// The text of a file, which is empty if the file is missing.
     pub(super) fn read(&self, name: &str) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.file(name)).unwrap_or_default()).trim().to_owned()
+        let mut bytes = Vec::new();
+        let _ = files::open_private(&self.file(name), OFlags::RDONLY)
+            .and_then(|mut file| file.read_to_end(&mut bytes));
+        String::from_utf8_lossy(&bytes).trim().to_owned()
     }
 
     pub(super) fn failed(&self, error: impl Into<io::Error>) -> Error {

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::lock::Connector;
-use rustix::fs::FlockOperation;
+use redfence::memory::StoreUrl;
+use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::ioctl_fionbio;
 use tokio::net::{UnixListener, UnixStream};
 
@@ -44,8 +45,13 @@ pub(crate) struct SharedServer {
 
 impl SharedServer {
     /// `guard` is the file that the starting client has claimed.
-    pub(crate) fn new(directory: &Path, guard: Option<&Path>) -> Result<Self, Failure> {
+    pub(crate) fn new(
+        directory: &Path,
+        guard: Option<&Path>,
+        store: Option<&StoreUrl>,
+    ) -> Result<Self, Failure> {
         let place = Place::at(directory);
+        prepare_files(&place, store).map_err(|error| place.failed(error))?;
         let share = |path| {
             let file = files::open_guard(path)?;
             rustix::fs::flock(&file, FlockOperation::LockShared)?;
@@ -60,12 +66,16 @@ impl SharedServer {
         &mut self,
         global: &Global,
         node: Option<Arc<dyn Connector>>,
+        store: Arc<dyn Connector>,
     ) -> Result<(), Failure> {
+        let socket = self.place.socket(files::STORE_SOCKET)?;
+        self.relay(socket, 0o600, store).map_err(|error| self.place.failed(error))?;
         self.listen(node)?;
         let announcement = Announcement {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             prefix: global.prefix.clone(),
             namespace: global.namespace.clone(),
+            offers_store: true,
         };
         let waited = tokio::task::spawn_blocking(move || await_last_client(&announcement)).await;
         Ok(waited.map_err(io::Error::other).flatten().map_err(|error| self.place.failed(error))?)
@@ -117,6 +127,21 @@ impl SharedServer {
         });
         Ok(())
     }
+}
+
+/// This must precede SQLite, because closing a descriptor would release its locks on that file.
+fn prepare_files(place: &Place, store: Option<&StoreUrl>) -> io::Result<()> {
+    // On a full disk, the server can still serve reads.
+    let _ = writeln!(files::create_private(&place.file(files::PID))?, "{}", std::process::id());
+    for path in files::DATA.iter().chain(&[files::PREVIOUS_LOG]).map(|name| place.file(name)) {
+        // SQLite gives its other files the mode of the database.
+        let is_store = matches!(store, Some(StoreUrl::Sqlite(file)) if *file == path);
+        match files::open_private(&path, if is_store { OFlags::CREATE } else { OFlags::RDONLY }) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 impl Drop for SharedServer {

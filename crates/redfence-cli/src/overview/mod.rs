@@ -1,0 +1,87 @@
+//! `redfence overview`: shows who does what.
+
+mod page;
+mod print;
+
+use std::sync::Arc;
+
+use clap::Args;
+use redfence::DistributedLock;
+use redfence::memory::{Store, StoreError, StoreUrl};
+use redfence_server::overview::{Collector, DEFAULT_LIMIT, Overview, Selection};
+use serde::Serialize;
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::global::Global;
+use crate::output::note;
+use crate::{nodes, output, parse, store};
+
+#[derive(Debug, Args)]
+pub(crate) struct OverviewArgs {
+    /// Serve a live page on 127.0.0.1 until Ctrl-C, and open it in a browser. Its URL contains a secret token.
+    #[arg(long, conflicts_with_all = ["filter", "limit"])]
+    open: bool,
+    /// With --open, only print the URL.
+    #[arg(long, requires = "open")]
+    no_browser: bool,
+    /// With --open, the port [default: a free one].
+    #[arg(long, requires = "open")]
+    port: Option<u16>,
+    /// Only names and lock holders that contain this text.
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
+    /// The most items of each kind.
+    #[arg(long, default_value_t = DEFAULT_LIMIT, value_name = "N")]
+    limit: usize,
+    /// The store of the queues and budgets. With --shared or a PostgreSQL --backend, the default is their store.
+    #[arg(long, value_parser = parse::store, env = "REDFENCE_STORE", hide_env_values = true, value_name = "URL")]
+    store: Option<StoreUrl>,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    schema: &'static str,
+    #[serde(flatten)]
+    overview: &'a Overview,
+}
+
+pub(crate) async fn run(global: &Global, args: OverviewArgs) -> Result<Exit, Failure> {
+    let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
+    let store = open_store(global, args.store, &locks).await?;
+    if args.open {
+        return page::serve(global, locks, store, args.port.unwrap_or(0), !args.no_browser).await;
+    }
+    let mut selection = Selection::default();
+    (selection.filter, selection.limit) = (args.filter.unwrap_or_default(), args.limit);
+    let overview =
+        output::patiently("collecting the overview", Collector::new(locks, store).collect(&selection)).await;
+    match global.json {
+        true => output::json(&Report { schema: "redfence.overview/1", overview: &overview })?,
+        false => print::overview(&overview),
+    }
+    match overview.errors.is_empty() {
+        true => Ok(Exit::Ok),
+        false => Err(Failure::new(Exit::NoQuorum, format!("cannot show {}", overview.errors.join("; ")))),
+    }
+}
+
+async fn open_store(
+    global: &Global,
+    given: Option<StoreUrl>,
+    locks: &DistributedLock,
+) -> Result<Option<Arc<dyn Store>>, Failure> {
+    let (url, options) = store::of_server(global, given, locks)?;
+    if url == StoreUrl::InProcess {
+        note!("to see queues and budgets, pass --store or --shared");
+        return Ok(None);
+    }
+    let prefix = store::redis_prefix(global, store::REDIS_PREFIX)?;
+    match store::open(global.store_server.as_ref(), &url, &prefix, &options.existing_only()).await {
+        Err(error @ StoreError::NotCreated { .. }) => {
+            note!("warning: {error}");
+            Ok(None)
+        }
+        opened => Ok(Some(opened?)),
+    }
+}

@@ -1,0 +1,58 @@
+//! The overview as tables.
+
+use redfence_server::overview::{HeldLock, Overview};
+
+use crate::output;
+
+pub(super) fn overview(overview: &Overview) {
+    let Overview { health, locks, leaders, queues, budgets, totals, errors, .. } = overview;
+    for part in health {
+        output::line(output::escaped(&format!("{}: {}", part.name, part.problem.as_deref().unwrap_or("ok"))));
+    }
+    let row = |lock: &HeldLock| {
+        let left = if lock.state == "held" { seconds(lock.ms_left) } else { lock.state.clone() };
+        [lock.name.clone(), text(&lock.agent), text(&lock.purpose), left, lock.waiters.join(", ")]
+    };
+    table(["lock", "agent", "purpose", "left", "waiters"], locks.iter().map(row), totals.locks);
+    let terms = leaders.iter().map(row).map(|[name, _, value, left, waiters]| [name, value, left, waiters]);
+    table(["election", "leader", "left", "candidates"], terms, totals.leaders);
+    let rows =
+        queues.iter().map(|queue| [queue.name.clone(), queue.open.to_string(), queue.dead.to_string()]);
+    table(["queue", "open", "dead"], rows, totals.queues);
+    let tasks = queues.iter().flat_map(|queue| {
+        queue.claims.iter().chain(&queue.dead_tasks).map(|task| {
+            let left = if task.agent.is_some() { seconds(task.ms_left) } else { "dead".to_owned() };
+            [task.task.clone(), queue.name.clone(), text(&task.agent), task.attempts.to_string(), left]
+        })
+    });
+    let total = queues.iter().map(|queue| queue.claims.len() + queue.dead).sum();
+    table(["task", "queue", "agent", "attempts", "left"], tasks, total);
+    let rows = budgets.iter().map(|budget| {
+        let [limit, spent, reserved, available] =
+            [budget.limit, budget.spent, budget.reserved, budget.available].map(|amount| amount.to_string());
+        [budget.name.clone(), limit, spent, reserved, available]
+    });
+    table(["budget", "limit", "spent", "reserved", "available"], rows, totals.budgets);
+    if errors.is_empty() && totals.locks + totals.leaders + totals.queues + totals.budgets == 0 {
+        output::line("\nno locks, leaders, queues or budgets");
+    }
+}
+
+fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>, total: usize) {
+    let mut table = output::table(&header);
+    table.add_rows(rows.map(|row| row.map(|cell| output::escaped(&cell))));
+    if total > 0 {
+        output::line(format_args!("\n{table}"));
+    }
+    if let more @ 1.. = total.saturating_sub(table.row_count()) {
+        output::line(format_args!("and {more} more; use --filter or --limit"));
+    }
+}
+
+fn text(text: &Option<String>) -> String {
+    text.as_deref().unwrap_or("-").to_owned()
+}
+
+fn seconds(ms: Option<u64>) -> String {
+    text(&ms.map(|ms| format!("{} s", ms.div_ceil(1000))))
+}

@@ -1,0 +1,123 @@
+//! A `Store` that sends its calls to the server.
+
+use std::time::Duration;
+
+use redfence::memory::{
+    BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Operation, Page, Put, Query, Read,
+    Store, StoreError, Written, checked_embedding, new_operation,
+};
+
+use super::link::{Address, Link};
+use super::wire::{self, Description, Request};
+use crate::global::StoreServer;
+
+#[derive(Debug)]
+pub(crate) struct RemoteStore {
+    link: Link,
+    description: Description,
+}
+
+impl RemoteStore {
+    pub(crate) async fn connect(server: StoreServer, address: Address) -> Result<Self, StoreError> {
+        let timeout = server.timeout;
+        let link = Link::new(server, address, timeout);
+        Ok(Self { description: link.call(Request::Describe).await?, link })
+    }
+
+    async fn get(
+        &self,
+        key: &str,
+        fence: Option<&Fence>,
+        options: Fetch<'_>,
+    ) -> Result<wire::Read, StoreError> {
+        let (fence, Fetch { embeddings, reserve, renew, .. }) = (fence.cloned().map(wire::Fence), options);
+        self.link.call(Request::Fetch { key: key.to_owned(), fence, embeddings, reserve, renew }).await
+    }
+}
+
+#[async_trait::async_trait]
+impl Store for RemoteStore {
+    fn name(&self) -> &str {
+        &self.description.name
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        let mut capabilities = Capabilities::default();
+        (capabilities.transactions, capabilities.vector_search) = (true, self.description.vector_search);
+        capabilities
+    }
+
+    fn request_timeout(&self) -> Duration {
+        self.link.timeout
+    }
+
+    async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
+        Ok(self.get(key, fence, Fetch::default()).await?.map(|entry| entry.value))
+    }
+
+    async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
+        Ok(self.get(key, options.fence, options).await?.map(|entry| entry))
+    }
+
+    async fn commit(
+        &self,
+        puts: &[Put<'_>],
+        Operation(operation): Operation,
+    ) -> Result<Committed, StoreError> {
+        let puts = puts.iter().map(wire::Put::of).collect::<Result<_, _>>()?;
+        self.link.call::<wire::Committed>(Request::Commit { puts, operation }).await.map(Into::into)
+    }
+
+    async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
+        let committed = self.commit(&[Put::of(key, change)], change.operation).await?;
+        Ok(committed.written().expect("a change does not yield to a reservation"))
+    }
+
+    async fn forget(&self, key: &str) -> Result<(), StoreError> {
+        self.commit(&[Put::forget(key)], new_operation()).await.map(drop)
+    }
+
+    async fn search(&self, query: &Query) -> Result<Page, StoreError> {
+        query.near.as_deref().map(checked_embedding).transpose()?;
+        let (entries, more): (Vec<wire::Entry>, _) = self.link.call(Request::Search(query.clone())).await?;
+        Ok(Page { entries: entries.into_iter().map(Into::into).collect(), more })
+    }
+
+    async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
+        Ok(self.link.call::<Option<String>>(Request::Backend).await?.map(BackendId::new))
+    }
+
+    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
+        self.link
+            .call(Request::Keys { prefix: prefix.to_owned(), after: after.map(str::to_owned), limit })
+            .await
+    }
+
+    async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
+        self.link.call(Request::Count(prefix.to_owned())).await
+    }
+
+    async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
+        self.link.call(Request::CountUnembedded(prefix.to_owned())).await
+    }
+
+    async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
+        self.link.call(Request::Touch(keys.iter().map(|&key| key.to_owned()).collect())).await
+    }
+
+    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
+        self.link.call(Request::ChangeBackend { from: from.to_string(), to: to.to_string() }).await
+    }
+
+    async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
+        self.link.call(Request::PurgeExpired(limit)).await
+    }
+
+    async fn purge_history(&self) -> Result<u64, StoreError> {
+        self.link.call(Request::PurgeHistory).await
+    }
+
+    async fn ready(&self) -> Result<(), StoreError> {
+        self.link.call(Request::Ready).await
+    }
+}

@@ -1,0 +1,72 @@
+//! Names an embeddings service to the server, and uses the server's.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redfence::memory::{StoreOptions, StoreUrl};
+use redfence_server::{Delegate, EmbedFuture, Embedder, EmbedderError};
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
+
+use super::link::Link;
+use super::wire::{EmbeddingsService, Request};
+use crate::global::StoreServer;
+use crate::output::note;
+
+/// Longer than the embedder's own limit.
+const TIMEOUT: Duration = Duration::from_secs(55);
+
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// These requests use no store.
+fn link(server: &StoreServer) -> Link {
+    Link::new(server.clone(), (StoreUrl::InProcess, String::new(), StoreOptions::default()), TIMEOUT)
+}
+
+/// Uses the service that any client has named to the server.
+pub(crate) fn embedder(server: &StoreServer) -> Embedder {
+    Embedder::delegating(Arc::new(link(server)))
+}
+
+/// Makes the server use this service, also after its restarts.
+pub(crate) async fn register(server: &StoreServer, service: EmbeddingsService) {
+    let (link, socket) = (link(server), server.socket.clone());
+    // The connection comes first, so that no restart after the registration is missed.
+    let mut connection = UnixStream::connect(&socket).await;
+    link.register(&service).await;
+    tokio::spawn(async move {
+        loop {
+            if let Ok(connection) = &mut connection {
+                let _ = connection.read_u8().await;
+            }
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+            connection = UnixStream::connect(&socket).await;
+            if connection.is_ok() {
+                link.register(&service).await;
+            }
+        }
+    });
+}
+
+impl Link {
+    async fn register(&self, service: &EmbeddingsService) {
+        match self.call::<Option<String>>(Request::Register(service.clone())).await {
+            Ok(Some(model)) if model != service.model => {
+                note!(
+                    "warning: another client has used the embedding model {model:?}; give all clients the same one"
+                );
+            }
+            Ok(_) => {}
+            Err(error) => note!("warning: other clients' values get no embeddings: {}", error.with_causes()),
+        }
+    }
+}
+
+impl Delegate for Link {
+    fn embed<'a>(&'a self, text: &'a str, pieces: usize) -> EmbedFuture<'a> {
+        Box::pin(async move {
+            let response = self.call(Request::Embed { text: text.to_owned(), pieces }).await;
+            response.unwrap_or_else(|error| Err(error.with_causes())).map_err(EmbedderError::new)
+        })
+    }
+}

@@ -1,0 +1,134 @@
+//! The server's side.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use redfence::lock::{ByteStream, ConnectFuture, Connector};
+use redfence::memory::{BackendId, Fetch, Operation, Store, StoreError};
+use redfence_server::{Delegate, EmbedFuture, Embedder};
+use serde::Serialize;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream};
+use tokio::task::block_in_place;
+
+use super::error::{SERVER, SentError};
+use super::wire::{Committed, Description, EmbeddingsService, Entry, Put, Read, Request};
+
+/// Bytes in transit on one connection. A larger request is decoded without holding up other tasks.
+const BUFFER: usize = 64 << 10;
+
+/// Clones share the embedder.
+#[derive(Clone, Debug)]
+pub(crate) struct StoreService {
+    /// Open connections must not keep SQLite from closing its file at shutdown.
+    store: Weak<dyn Store>,
+    /// The latest service that a client has named, with its model. Its API key is never written to disk.
+    embedder: Arc<Mutex<Option<(Embedder, String)>>>,
+}
+
+impl StoreService {
+    pub(crate) fn new(store: Weak<dyn Store>) -> Self {
+        Self { store, embedder: Arc::default() }
+    }
+
+    fn embedder(&self) -> MutexGuard<'_, Option<(Embedder, String)>> {
+        self.embedder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn serve(self, stream: DuplexStream) -> io::Result<()> {
+        let mut stream = BufReader::with_capacity(BUFFER, stream);
+        loop {
+            let mut line = Vec::new();
+            stream.read_until(b'\n', &mut line).await?;
+            // A client takes a request as not sent until it has written the last byte.
+            let Some(store) = self.store.upgrade().filter(|_| line.ends_with(b"\n")) else { return Ok(()) };
+            let decode = || serde_json::from_slice(&line);
+            let mut response = match if line.len() > BUFFER { block_in_place(decode) } else { decode() } {
+                Ok(request) => self.respond(&*store, request).await,
+                Err(error) => {
+                    encoded::<()>(Err(StoreError::Refused { store: SERVER.to_owned(), source: error.into() }))
+                }
+            }?;
+            drop(store);
+            response.push(b'\n');
+            stream.write_all(&response).await?;
+        }
+    }
+
+    async fn respond(&self, store: &dyn Store, request: Request) -> serde_json::Result<Vec<u8>> {
+        match request {
+            Request::Describe => encoded(Ok(Description {
+                name: store.name().to_owned(),
+                vector_search: store.capabilities().vector_search,
+            })),
+            Request::Fetch { key, fence, embeddings, reserve, renew } => {
+                let mut options = Fetch::default();
+                options.fence = fence.as_ref().map(|fence| &fence.0);
+                (options.embeddings, options.reserve, options.renew) = (embeddings, reserve, renew);
+                encoded(store.fetch(&key, options).await.map(Read::from))
+            }
+            Request::Commit { puts, operation } => {
+                let puts: Vec<_> = puts.iter().map(Put::borrowed).collect();
+                encoded(store.commit(&puts, Operation(operation)).await.map(Committed::from))
+            }
+            Request::Keys { prefix, after, limit } => {
+                encoded(store.keys(&prefix, after.as_deref(), limit).await)
+            }
+            Request::Search(query) => {
+                let page = store.search(&query).await;
+                let page =
+                    page.map(|page| (Vec::from_iter(page.entries.into_iter().map(Entry::from)), page.more));
+                block_in_place(|| encoded(page))
+            }
+            Request::Count(prefix) => encoded(store.count(&prefix).await),
+            Request::CountUnembedded(prefix) => encoded(store.count_unembedded(&prefix).await),
+            Request::Touch(keys) => {
+                encoded(store.touch(&Vec::from_iter(keys.iter().map(String::as_str))).await)
+            }
+            Request::Backend => {
+                encoded(store.backend().await.map(|backend| backend.map(|id| id.to_string())))
+            }
+            Request::ChangeBackend { from, to } => {
+                encoded(store.change_backend(&BackendId::new(from), &BackendId::new(to)).await)
+            }
+            Request::PurgeExpired(limit) => encoded(store.purge_expired(limit).await),
+            Request::PurgeHistory => encoded(store.purge_history().await),
+            Request::Ready => encoded(store.ready().await),
+            Request::Embed { text, pieces } => {
+                encoded(Ok(self.embed(&text, pieces).await.map_err(|error| error.problem().to_owned())))
+            }
+            Request::Register(service) => encoded(self.register(service)),
+        }
+    }
+
+    /// Returns the previous model.
+    fn register(
+        &self,
+        EmbeddingsService { url, model, key }: EmbeddingsService,
+    ) -> Result<Option<String>, StoreError> {
+        let embedder = Embedder::new(&url, &model, key.as_deref());
+        let embedder = embedder.map_err(|error| StoreError::Invalid { problem: error.to_string() })?;
+        Ok(self.embedder().replace((embedder, model)).map(|(_, model)| model))
+    }
+}
+
+fn encoded<T: Serialize>(result: Result<T, StoreError>) -> serde_json::Result<Vec<u8>> {
+    serde_json::to_vec(&result.map_err(SentError::from))
+}
+
+impl Delegate for StoreService {
+    fn embed<'a>(&'a self, text: &'a str, pieces: usize) -> EmbedFuture<'a> {
+        let embedder = self.embedder().clone();
+        Box::pin(async move {
+            let Some((embedder, _)) = embedder else { return Ok(None) };
+            embedder.embed(text, pieces).await
+        })
+    }
+}
+
+impl Connector for StoreService {
+    fn connect<'a>(&'a self, _: &'a str) -> ConnectFuture<'a> {
+        let (near, far) = tokio::io::duplex(BUFFER);
+        tokio::spawn(self.clone().serve(far));
+        Box::pin(async { Ok(Box::new(near) as Box<dyn ByteStream>) })
+    }
+}

@@ -1,0 +1,43 @@
+use std::path::Path;
+use std::time::Duration;
+
+use redfence::memory::{StoreError, StoreOptions, StoreUrl, conformance};
+use tokio::io::{AsyncBufReadExt, BufReader};
+
+use super::RemoteStore;
+use super::link::{Address, Link};
+use super::wire::Request;
+use crate::global::StoreServer;
+
+const LIMIT: Duration = Duration::from_secs(600);
+
+fn server(folder: &Path) -> StoreServer {
+    StoreServer { socket: folder.join("socket"), announcement: folder.join("announcement"), timeout: LIMIT }
+}
+
+fn address() -> Address {
+    (StoreUrl::InProcess, String::new(), StoreOptions::default())
+}
+
+/// Beside a server of 0.4.0, every request still passes through the encoding and the service.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_store_conforms() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = server(folder.path());
+    std::fs::write(&server.announcement, r#"{"version": "0.4.0"}"#).unwrap();
+    let store = RemoteStore::connect(server, address()).await.unwrap();
+    assert!(conformance::run(&store).await.unwrap().skipped.is_empty());
+}
+
+#[tokio::test]
+async fn only_a_commit_that_was_sent_is_unknown() {
+    let folder = tempfile::tempdir().unwrap();
+    let commit = async |timeout| {
+        let link = Link::new(server(folder.path()), address(), timeout);
+        link.call::<()>(Request::Commit { puts: Vec::new(), operation: 1 }).await
+    };
+    assert!(matches!(commit(Duration::from_millis(50)).await, Err(StoreError::Unavailable { .. })));
+    let listener = tokio::net::UnixListener::bind(server(folder.path()).socket).unwrap();
+    let crash = async { BufReader::new(listener.accept().await.unwrap().0).lines().next_line().await };
+    assert!(matches!(tokio::join!(commit(LIMIT), crash).0, Err(StoreError::Unknown { .. })));
+}
