@@ -34,27 +34,24 @@ def work(rf: redfence.Client, name: str) -> None:
     """One agent: takes tasks until none is open."""
     tasks = rf.tasks("documents/tasks")
     while tasks.open_tasks() > 0:
-        claim = tasks.claim(name, lease=2 * TTL)
+        claim = tasks.claim(name, lease=2 * TTL, wait=TTL)
         if claim is None:
-            time.sleep(0.1)  # others still work on the last ones
-            continue
+            continue  # others still work on the last ones
         try:
-            write_summary(rf, claim.payload.decode(), claim.task)
-            claim.complete()
+            write_summary(rf, claim)
         except (redfence.LeaseLost, redfence.StaleClaim) as error:
             print(f"{name} was too slow with {claim.task}, another does it: {type(error).__name__}", flush=True)
 
 
-def write_summary(rf: redfence.Client, topic: str, document: str) -> None:
+def write_summary(rf: redfence.Client, claim: Any) -> None:
     """The summary of a topic is rewritten by a model, which takes time: others wait meanwhile."""
 
     def rewritten(summary: Any) -> Any:
         time.sleep(THINKING)
-        documents = summary or []
-        return documents if document in documents else sorted([*documents, document])
+        return sorted([*(summary or []), claim.task])
 
-    with rf.lock(f"documents/summary/{topic}", ttl=2 * TTL) as lease:
-        rf.memory.update(lease.resource, rewritten, lease=lease)
+    with rf.lock(f"documents/summary/{claim.payload.decode()}", ttl=2 * TTL) as lease:
+        claim.complete(updates={lease.resource: rewritten})
 
 
 def check(rf: redfence.Client) -> None:

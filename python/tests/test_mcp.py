@@ -112,7 +112,7 @@ async def test_the_tools_are_listed_with_what_they_are_for(either: Start) -> Non
     async with either("--tools", "tasks,budget") as client:
         more = {tool.name for tool in (await client.list_tools()).tools} - set(tools)
         tasks = {"task_add", "task_claim", "task_extend", "task_complete", "task_give_back", "task_list"}
-        assert more == tasks | {"budget_reserve", "budget_settle"}
+        assert more == tasks | {"task_read", "task_retry", "budget_reserve", "budget_settle"}
 
 
 async def test_two_models_do_not_work_on_one_thing(either: Start, key: str) -> None:

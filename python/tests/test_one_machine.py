@@ -12,11 +12,11 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
+from stdio_agent import agent
 from support import LIMIT, eventually, renewed
 
 import redfence
@@ -45,34 +45,6 @@ def pid(directory: Path) -> int:
 
 def has_stopped(directory: Path) -> bool:
     return not (directory / "node.socket").exists()
-
-
-class Agent:
-    """An MCP client of `redfence mcp`."""
-
-    def __init__(self, process: subprocess.Popen[str]) -> None:
-        self._process = process
-        hello = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}
-        self._ask("initialize", hello)
-        self._send({"method": "notifications/initialized"})
-
-    def call(self, tool: str, **arguments: Any) -> Any:
-        return self._ask("tools/call", {"name": tool, "arguments": arguments})["structuredContent"]
-
-    def _send(self, message: dict[str, Any]) -> None:
-        print(json.dumps({"jsonrpc": "2.0", **message}), file=self._process.stdin, flush=True)
-
-    def _ask(self, method: str, params: dict[str, Any]) -> Any:
-        self._send({"id": os.urandom(8).hex(), "method": method, "params": params})
-        assert self._process.stdout is not None
-        return next(message["result"] for message in map(json.loads, self._process.stdout) if "id" in message)
-
-
-@contextmanager
-def agent(*options: str) -> Iterator[Agent]:
-    pipe = subprocess.PIPE
-    with subprocess.Popen([binary(), "mcp", *options], stdin=pipe, stdout=pipe, text=True) as process:
-        yield Agent(process)
 
 
 def test_agents_commands_and_python_share_locks_memory_and_tasks(home: Path) -> None:

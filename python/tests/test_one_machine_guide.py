@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from stdio_agent import agent
 from support import LIMIT
-from test_one_machine import agent
 
 import redfence
 from redfence.server import binary

@@ -16,6 +16,7 @@ from ._async.client import AsyncClient
 from ._async.leases import AsyncLease
 from ._claim import ClaimLost
 from ._leader import Leader
+from ._paths import path_name
 from ._start import local, local_async, shared, shared_async
 from ._sync.client import Client
 from ._sync.leases import Lease
@@ -69,6 +70,7 @@ __all__ = [
     "Unsupported",
     "local",
     "local_async",
+    "path_name",
     "shared",
     "shared_async",
 ]

@@ -31,8 +31,20 @@ class ClaimGrant(Grant):
         self.number: int = claimed["number"]
         """Rises with each claim of the task. Pass it to other systems that the work writes to."""
         answer = {"lease_id": claimed.get("lease_id", ""), "token": self.number, "backend_id": "", **_validity(ms)}
+        answer["elapsed_ms"] = claimed.get("elapsed_ms", 0)
         # No lock can have a name with this prefix.
         super().__init__(heartbeats, f"redfence:task/{queue}/{self.task}", sent, answer, renew=False)
+
+    @property
+    def lost_reason(self) -> str | None:
+        """Why the claim has ended, if it has. Looks at the clock, and asks nobody."""
+        reason = super().lost_reason
+        self._loss_seen |= reason is not None
+        return reason
+
+    def _check_unseen(self) -> None:
+        if (reason := super().lost_reason) is not None:
+            raise self._lost(reason)
 
     def check(self) -> None:
         """Raises `ClaimLost` if the claim has ended. Call it between the steps of long work."""

@@ -115,6 +115,9 @@ class Grant:
     _locks = True
     """False for a claim, which excludes only other claims of its task."""
 
+    _loss_seen = False
+    """For a claim, whether its work has been told of a loss."""
+
     _optional = False
     """True for the lock that an update takes unasked. Its end does not end the update."""
 
@@ -208,6 +211,10 @@ class Grant:
         reason = self.lost_reason
         if reason is not None:
             raise LeaseLost(f"the lock on {self.resource!r} is lost ({reason})", reason=reason)
+
+    def _check_unseen(self) -> None:
+        """Like `check`, for a caller that may not pass the loss on to the work."""
+        self.check()
 
     def detach(self) -> str:
         """Gives up the lease without releasing the lock, and returns a secret ticket for `resume`.

@@ -40,7 +40,7 @@ def first_loss(leases: Leases | None) -> LeaseLost | None:
         # A forked child may use a claim, but cannot know whether its parent still renews it.
         if not lease._optional and not lease._inherited:
             try:
-                lease.check()
+                lease._check_unseen()
             except LeaseLost as loss:
                 return loss.with_traceback(None)
     return None

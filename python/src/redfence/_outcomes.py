@@ -53,6 +53,9 @@ def recipe(key: str | None) -> Mutation:
 
     def is_final(error: RedfenceError, age: float) -> bool:
         recorded = ("exceeded", "settled", "above_reservation", "not_open", "stale")
+        # A version that has passed does not return.
+        if isinstance(error, Conflict) and "version" in error.problem:
+            return True
         return error.problem.get("code") in recorded and age < RECIPE_RECEIPT_SECONDS
 
     return Mutation(checked(key), is_final, needs_receipts=True)

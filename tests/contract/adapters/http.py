@@ -23,9 +23,10 @@ class HttpHolder(Holder):
 
     def request(self):
         wanted, name = self.wanted, self.wanted.name
-        if wanted.kind == "claim":
-            return f"POST /v1/tasks/{name}/claim", {"holder": "http", "claim_ms": wanted.ttl * 1000, "lease": True}
         times = {"ttl_ms": wanted.ttl * 1000, "wait_ms": min(wanted.wait, 60) * 1000}
+        if wanted.kind == "claim":
+            claim = {"holder": "http", "claim_ms": times["ttl_ms"], "wait_ms": times["wait_ms"], "lease": True}
+            return f"POST /v1/tasks/{name}/claim", claim
         if wanted.kind == "set":
             return "POST /v1/leases/batch", {"resources": [wanted.companion, name], **times}
         fields = {
@@ -49,7 +50,7 @@ class HttpHolder(Holder):
             return "busy" if response.status == 204 else failure(response)
         body = response.json()
         if self.wanted.kind == "claim":
-            body.update(token=body["number"], elapsed_ms=0, validity_ms=self.wanted.ttl * 1000)
+            body.update(token=body["number"], validity_ms=self.wanted.ttl * 1000)
         self.leases = body.get("leases", [body])
         self.deadline = deadline(sent, self.leases)
         lock = f"{self.wanted.name}/permit-{body['permit']}" if self.wanted.kind == "permit" else self.wanted.name

@@ -56,8 +56,8 @@ class McpHolder(Holder):
         return "finished" if result.get("outcome") == "released" else result
 
     async def claim(self):
-        queue = self.wanted.name
-        held = await self.tool("task_claim", queue=queue, claim_s=self.wanted.ttl, renew=True)
+        queue, wait = self.wanted.name, min(self.wanted.wait, 30)
+        held = await self.tool("task_claim", queue=queue, claim_s=self.wanted.ttl, renew=True, wait_s=wait)
         if held["task"] is None:
             return "busy"
         self.lease, self.grant = {"claim_id": held["claim_id"]}, Grant(held["number"], queue)

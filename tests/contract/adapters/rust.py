@@ -1,6 +1,5 @@
 """The library, through program/client.rs."""
 
-import asyncio
 from dataclasses import asdict
 
 from .holder import Grant, Holder
@@ -14,12 +13,7 @@ class RustHolder(Holder):
         def record(grant):
             self.grant = grant and Grant(**grant)
 
-        while True:
-            outcome = await self.call("hold", on_event=record, companion=self.wanted.companion)
-            # A dropped guard gives its task back in the background, and a claim does not wait.
-            if (outcome, self.wanted.kind) != ("busy", "claim") or not self.wanted.wait:
-                return outcome
-            await asyncio.sleep(0.1)
+        return await self.call("hold", on_event=record, companion=self.wanted.companion)
 
     async def finish(self):
         await self.call("finish")

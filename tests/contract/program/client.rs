@@ -119,6 +119,7 @@ impl Holder {
     async fn claim(&self, request: &Request, store: Arc<dyn Store>) -> Result<&'static str, TaskError> {
         let queue = TaskQueue::new(SharedMemory::shared(store), request.text("name"));
         let ttl = Duration::from_secs(request.number("ttl"));
+        let queue = queue.wait(Duration::from_secs(request.number("wait")));
         let Some(guard) = queue.acquire("rust", ttl).await? else { return Ok("busy") };
         self.access.lock().expect("no panic").store = Arc::clone(guard.memory().store());
         let outcome = guard.run(self.work(request, guard.lease().clone())).await?;

@@ -219,7 +219,7 @@ class AsyncClient(Twins):
 
     def tasks(self, name: str) -> AsyncTasks:
         """The task queue of this name."""
-        return AsyncTasks(self.transport, name)
+        return AsyncTasks(self.transport, name, self.memory)
 
     async def aclose(self) -> None:
         """Closes all connections. Release your locks before."""

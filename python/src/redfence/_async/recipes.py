@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import math
 import weakref
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from types import TracebackType
@@ -18,13 +17,24 @@ from .._exchange import Response
 from .._fork import this_process
 from .._grant import milliseconds
 from .._tenure import VOLUNTARY
-from ..errors import AboveReservation, RedfenceError, Rejected, Settled, StaleClaim, Unknown, from_blob, to_blob
+from ..errors import (
+    AboveReservation,
+    Conflict,
+    Exceeded,
+    RedfenceError,
+    Rejected,
+    Settled,
+    StaleClaim,
+    Unknown,
+    Unsupported,
+    from_blob,
+    to_blob,
+)
 from .entering import enterable
+from .long_polls import AsyncLongPoll
+from .results import AsyncResults, Reader
 from .transport import AsyncTransport, path
-from .waiting import AsyncBlock, AsyncWaitable, sleep
-
-# The longest pause between the attempts of a claim that waits for a task.
-POLL = 1.0
+from .waiting import AsyncBlock, AsyncWaitable
 
 
 @dataclass(frozen=True)
@@ -85,10 +95,21 @@ class AsyncBudget:
         return Account(**(await self.transport.call_again("GET", path("budgets", self.name))).json())
 
     @enterable
-    async def reserve(self, amount: int, *, idempotency_key: str | None = None) -> AsyncReservation:
-        """Takes the most that something can cost, before it is spent. Raises `Exceeded` if that is not left."""
-        answer = await _mutate(self.transport, path("budgets", self.name, "reserve"), {"amount": amount}, idempotency_key)
-        return AsyncReservation(self, answer.json())
+    async def reserve(
+        self, amount: int, *, wait: float | None = 0, idempotency_key: str | None = None
+    ) -> AsyncReservation:
+        """Takes the most that something can cost, before it is spent.
+
+        Raises `Exceeded` if that does not become available in `wait` seconds; `None` has no limit.
+        """
+        poll = AsyncLongPoll(self.transport, wait, idempotency_key)
+        while True:
+            try:
+                answer = await poll.send(path("budgets", self.name, "reserve"), {"amount": amount})
+                return AsyncReservation(self, answer.json())
+            except Exceeded:
+                if not await poll.continues():
+                    raise
 
     async def settle_abandoned(self, age: float, *, idempotency_key: str | None = None) -> Account:
         """Counts reservations as spent that are older than this many seconds: their spenders have died."""
@@ -149,9 +170,10 @@ class AsyncTasks:
     Repeating a call with its `idempotency_key` within 10 minutes returns the first result.
     """
 
-    def __init__(self, transport: AsyncTransport, name: str) -> None:
+    def __init__(self, transport: AsyncTransport, name: str, memory: Reader | None = None) -> None:
         self.transport = transport
         self.name = name
+        self._memory = memory
 
     async def add(
         self,
@@ -222,30 +244,27 @@ class AsyncTasks:
     ) -> AsyncClaim | None:
         """Takes a task for `lease` seconds. Returns `None` if none becomes free in `wait` seconds; `None` has no limit.
 
+        A task whose block has raised is backing off, and is taken early only when `wait` is over.
+
         In an `async with` block the claim is renewed, for at most `max_hold` seconds. A call that is repeated with
         its `idempotency_key` extends the first claim; if that has ended, its `held` is false.
         """
         ms = milliseconds("lease", lease)
-        until, pause = math.inf if wait is None else now() + milliseconds("wait", wait) / 1000, 0.02
+        poll = AsyncLongPoll(self.transport, wait, idempotency_key)
         if not max_hold > 0:
             raise Rejected(f"max_hold must be a positive number of seconds, not {max_hold!r}")
-        if idempotency_key is not None and wait != 0:
-            raise Rejected("wait cannot be combined with idempotency_key, which repeats the first result")
-        body = {"holder": holder, "claim_ms": ms, "lease": True}
         while True:
-            sent = now()
-            answer = await _mutate(self.transport, path("tasks", self.name, "claim"), body, idempotency_key)
+            body = {"holder": holder, "claim_ms": ms, "lease": True, "respect_backoff": not poll.is_last}
+            answer = await poll.send(path("tasks", self.name, "claim"), body)
             if answer.status_code != 204:
-                claim = AsyncClaim(self, answer.json(), sent, ms, max_hold)
+                claim = AsyncClaim(self, answer.json(), poll.sent, ms, max_hold)
                 # The result of a call with the caller's idempotency key can be minutes old.
                 if idempotency_key is not None:
                     with suppress(StaleClaim):
                         await claim.extend(lease)
                 return claim
-            if now() >= until:
+            if not await poll.continues():
                 return None
-            pause = min(2 * pause, POLL)
-            await sleep(min(pause, max(0.0, until - now())))
 
     async def dead(self) -> AsyncIterator[DeadTask]:
         """The tasks that have used up their attempts."""
@@ -282,7 +301,8 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
     """A task to work on until its claim ends. Pass it as `lease` to shared memory.
 
     An `async with` block renews the claim. Its end completes the task, and an exception gives the task back, unless
-    the block has done either itself. If the claim was lost, the end raises `ClaimLost` instead.
+    the block has done either itself. The end raises `ClaimLost` instead if another worker has claimed the task, or if
+    the work has been told of a loss and so may have stopped early.
     """
 
     def __init__(self, tasks: AsyncTasks, claimed: dict[str, Any], sent: float, ms: int, max_hold: float) -> None:
@@ -296,10 +316,37 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         self._tried_to_decide = False
         self._completed_by_block = False
 
-    async def complete(self, *, idempotency_key: str | None = None) -> None:
-        """Says that the task is done. Raises `StaleClaim` if another has claimed it: this work must not count."""
-        if not self._completed_by_block:
-            await self._finish("complete", idempotency_key)
+    async def complete(
+        self,
+        results: Mapping[str, Any] | None = None,
+        *,
+        updates: Mapping[str, Callable[[Any], Any]] | None = None,
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Says that the task is done. Raises `StaleClaim` if another has claimed it: this work must not count.
+
+        The same transaction writes `results` to shared memory, by key; `bytes` are stored as they are, and other
+        values as JSON. `updates` has a function for each key that other tasks write too, as in `memory.update`. They
+        are called again after a conflict, and `Conflict` is raised after a minute.
+        """
+        if results is None and updates is None:
+            if not self._completed_by_block:
+                await self._finish("complete", idempotency_key)
+            return
+        self._tried_to_decide = True
+        if updates and idempotency_key is not None:
+            raise Rejected("updates cannot be combined with idempotency_key, because a repetition would differ")
+        pending = AsyncResults(self._tasks._memory, results, updates)
+        while True:
+            try:
+                return await self._finish("results", idempotency_key, results=await pending.compute())
+            except Conflict:
+                if not await pending.may_retry():
+                    raise
+            except Rejected as error:
+                if error.problem.get("code") != "no_such_call":
+                    raise
+                raise Unsupported("results need a server of version 0.5.0 or later; nothing was written") from None
 
     async def give_back(self, *, delay: float = 0, idempotency_key: str | None = None) -> None:
         """Lets others claim the task, after `delay` seconds."""
@@ -321,7 +368,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         tenure = self._tenure
         tenure.worker, tenure.in_generator = weakref.ref(current_worker()), entered_in_generator()
         tenure.hold_until, tenure.due = now() + self._max_hold, now() + self._ms / 4000
-        self._block = AsyncBlock(self)
+        self._block, self._loss_seen = AsyncBlock(self), False
         self.renew = True
         return self
 
@@ -329,9 +376,16 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            failed = cast(AsyncBlock, self._block).leave(kind)
-            # After a loss the work may have stopped early, so the claim is left to expire.
-            if self.held and not self._decided:
+            block = cast(AsyncBlock, self._block)
+            failed = block.leave(kind)
+            # If the work knows of a loss, it may have stopped early, so the claim is left to expire.
+            is_finished = kind is None and not (self._tried_to_decide or self._loss_seen or block._cancelled)
+            if is_finished and self.lost_reason in ("expired", "max_hold"):
+                # The store decides, as it has for the block's writes.
+                with suppress(RedfenceError):
+                    await self._finish("complete", None)
+                    self._completed_by_block = True
+            elif self.held and not self._decided:
                 if kind is None and not self._tried_to_decide:
                     await self._finish("complete", None)
                     self._completed_by_block = True
@@ -355,19 +409,19 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         if key is None:
             self._extended(sent, ms, revive=self._block is None)
 
-    async def _finish(self, what: str, key: str | None, **more: int) -> None:
+    async def _finish(self, what: str, key: str | None, **more: Any) -> None:
         was_decided, self._decided, self._tried_to_decide = self._decided, True, True
         # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
         with self._writing():
             try:
                 await self._say(what, key, **more)
-            except Rejected:
+            except (Rejected, Conflict):
                 self._decided = was_decided
                 raise
             self._tenure.reason = "released"
             self._end("released")
 
-    async def _say(self, what: str, key: str | None, **more: int) -> None:
+    async def _say(self, what: str, key: str | None, **more: Any) -> None:
         body = {"task": self.task, "number": self.number, **more}
         try:
             await _mutate(self._tasks.transport, path("tasks", self._tasks.name, what), body, key)

@@ -50,6 +50,7 @@ class AsyncTransport:
         self.heartbeats = PerProcess(partial(Heartbeats, self.endpoint))
         self.turns = PerProcess(Turns)
         self.phases = PerProcess(Phases)
+        self.waiting: PerProcess[set[object]] = PerProcess(set)
         self.url = self.endpoint.url
         self.token = self.endpoint.token
         self.verify = verify
@@ -65,6 +66,7 @@ class AsyncTransport:
         params: Mapping[str, Any] | None = None,
         timeout: float = TIMEOUT,
         interrupted: Callable[[Exchange], None] = Exchange.close,
+        waits: bool = False,
     ) -> Response:
         """The answer to one request, sent once. On cancellation or Ctrl-C, `interrupted` takes over the request."""
         if self.endpoint.closed:
@@ -75,7 +77,7 @@ class AsyncTransport:
             path += "?" + urlencode({k: str(v).lower() if isinstance(v, bool) else v for k, v in params.items()})
         exchange = Exchange(self.endpoint, self.endpoint.encode(method, path, headers, content or b""), timeout)
         queued = now()
-        async with slot(self.endpoint, lane := _lane(method, path, headers)):
+        async with slot(self.endpoint, lane := None if waits else _lane(method, path, headers)):
             if lane:
                 self._require_answer(queued)
             try:

@@ -221,7 +221,7 @@ class Client(Twins):
 
     def tasks(self, name: str) -> Tasks:
         """The task queue of this name."""
-        return Tasks(self.transport, name)
+        return Tasks(self.transport, name, self.memory)
 
     def close(self) -> None:
         """Closes all connections. Release your locks before."""

@@ -4,9 +4,8 @@
 
 from __future__ import annotations
 
-import math
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from types import TracebackType
@@ -20,12 +19,23 @@ from .._exchange import Response
 from .._fork import this_process
 from .._grant import milliseconds
 from .._tenure import VOLUNTARY
-from ..errors import AboveReservation, RedfenceError, Rejected, Settled, StaleClaim, Unknown, from_blob, to_blob
+from ..errors import (
+    AboveReservation,
+    Conflict,
+    Exceeded,
+    RedfenceError,
+    Rejected,
+    Settled,
+    StaleClaim,
+    Unknown,
+    Unsupported,
+    from_blob,
+    to_blob,
+)
+from .long_polls import LongPoll
+from .results import Results, Reader
 from .transport import Transport, path
-from .waiting import Block, Waitable, sleep
-
-# The longest pause between the attempts of a claim that waits for a task.
-POLL = 1.0
+from .waiting import Block, Waitable
 
 
 @dataclass(frozen=True)
@@ -85,10 +95,21 @@ class Budget:
         """How it stands."""
         return Account(**(self.transport.call_again("GET", path("budgets", self.name))).json())
 
-    def reserve(self, amount: int, *, idempotency_key: str | None = None) -> Reservation:
-        """Takes the most that something can cost, before it is spent. Raises `Exceeded` if that is not left."""
-        answer = _mutate(self.transport, path("budgets", self.name, "reserve"), {"amount": amount}, idempotency_key)
-        return Reservation(self, answer.json())
+    def reserve(
+        self, amount: int, *, wait: float | None = 0, idempotency_key: str | None = None
+    ) -> Reservation:
+        """Takes the most that something can cost, before it is spent.
+
+        Raises `Exceeded` if that does not become available in `wait` seconds; `None` has no limit.
+        """
+        poll = LongPoll(self.transport, wait, idempotency_key)
+        while True:
+            try:
+                answer = poll.send(path("budgets", self.name, "reserve"), {"amount": amount})
+                return Reservation(self, answer.json())
+            except Exceeded:
+                if not poll.continues():
+                    raise
 
     def settle_abandoned(self, age: float, *, idempotency_key: str | None = None) -> Account:
         """Counts reservations as spent that are older than this many seconds: their spenders have died."""
@@ -149,9 +170,10 @@ class Tasks:
     Repeating a call with its `idempotency_key` within 10 minutes returns the first result.
     """
 
-    def __init__(self, transport: Transport, name: str) -> None:
+    def __init__(self, transport: Transport, name: str, memory: Reader | None = None) -> None:
         self.transport = transport
         self.name = name
+        self._memory = memory
 
     def add(
         self,
@@ -219,30 +241,27 @@ class Tasks:
     ) -> Claim | None:
         """Takes a task for `lease` seconds. Returns `None` if none becomes free in `wait` seconds; `None` has no limit.
 
+        A task whose block has raised is backing off, and is taken early only when `wait` is over.
+
         In a `with` block the claim is renewed, for at most `max_hold` seconds. A call that is repeated with
         its `idempotency_key` extends the first claim; if that has ended, its `held` is false.
         """
         ms = milliseconds("lease", lease)
-        until, pause = math.inf if wait is None else now() + milliseconds("wait", wait) / 1000, 0.02
+        poll = LongPoll(self.transport, wait, idempotency_key)
         if not max_hold > 0:
             raise Rejected(f"max_hold must be a positive number of seconds, not {max_hold!r}")
-        if idempotency_key is not None and wait != 0:
-            raise Rejected("wait cannot be combined with idempotency_key, which repeats the first result")
-        body = {"holder": holder, "claim_ms": ms, "lease": True}
         while True:
-            sent = now()
-            answer = _mutate(self.transport, path("tasks", self.name, "claim"), body, idempotency_key)
+            body = {"holder": holder, "claim_ms": ms, "lease": True, "respect_backoff": not poll.is_last}
+            answer = poll.send(path("tasks", self.name, "claim"), body)
             if answer.status_code != 204:
-                claim = Claim(self, answer.json(), sent, ms, max_hold)
+                claim = Claim(self, answer.json(), poll.sent, ms, max_hold)
                 # The result of a call with the caller's idempotency key can be minutes old.
                 if idempotency_key is not None:
                     with suppress(StaleClaim):
                         claim.extend(lease)
                 return claim
-            if now() >= until:
+            if not poll.continues():
                 return None
-            pause = min(2 * pause, POLL)
-            sleep(min(pause, max(0.0, until - now())))
 
     def dead(self) -> Iterator[DeadTask]:
         """The tasks that have used up their attempts."""
@@ -279,7 +298,8 @@ class Claim(ClaimGrant, Waitable):
     """A task to work on until its claim ends. Pass it as `lease` to shared memory.
 
     An `with` block renews the claim. Its end completes the task, and an exception gives the task back, unless
-    the block has done either itself. If the claim was lost, the end raises `ClaimLost` instead.
+    the block has done either itself. The end raises `ClaimLost` instead if another worker has claimed the task, or if
+    the work has been told of a loss and so may have stopped early.
     """
 
     def __init__(self, tasks: Tasks, claimed: dict[str, Any], sent: float, ms: int, max_hold: float) -> None:
@@ -293,10 +313,37 @@ class Claim(ClaimGrant, Waitable):
         self._tried_to_decide = False
         self._completed_by_block = False
 
-    def complete(self, *, idempotency_key: str | None = None) -> None:
-        """Says that the task is done. Raises `StaleClaim` if another has claimed it: this work must not count."""
-        if not self._completed_by_block:
-            self._finish("complete", idempotency_key)
+    def complete(
+        self,
+        results: Mapping[str, Any] | None = None,
+        *,
+        updates: Mapping[str, Callable[[Any], Any]] | None = None,
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Says that the task is done. Raises `StaleClaim` if another has claimed it: this work must not count.
+
+        The same transaction writes `results` to shared memory, by key; `bytes` are stored as they are, and other
+        values as JSON. `updates` has a function for each key that other tasks write too, as in `memory.update`. They
+        are called again after a conflict, and `Conflict` is raised after a minute.
+        """
+        if results is None and updates is None:
+            if not self._completed_by_block:
+                self._finish("complete", idempotency_key)
+            return
+        self._tried_to_decide = True
+        if updates and idempotency_key is not None:
+            raise Rejected("updates cannot be combined with idempotency_key, because a repetition would differ")
+        pending = Results(self._tasks._memory, results, updates)
+        while True:
+            try:
+                return self._finish("results", idempotency_key, results=pending.compute())
+            except Conflict:
+                if not pending.may_retry():
+                    raise
+            except Rejected as error:
+                if error.problem.get("code") != "no_such_call":
+                    raise
+                raise Unsupported("results need a server of version 0.5.0 or later; nothing was written") from None
 
     def give_back(self, *, delay: float = 0, idempotency_key: str | None = None) -> None:
         """Lets others claim the task, after `delay` seconds."""
@@ -318,7 +365,7 @@ class Claim(ClaimGrant, Waitable):
         tenure = self._tenure
         tenure.worker, tenure.in_generator = weakref.ref(current_worker()), entered_in_generator()
         tenure.hold_until, tenure.due = now() + self._max_hold, now() + self._ms / 4000
-        self._block = Block(self)
+        self._block, self._loss_seen = Block(self), False
         self.renew = True
         return self
 
@@ -326,9 +373,16 @@ class Claim(ClaimGrant, Waitable):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            failed = cast(Block, self._block).leave(kind)
-            # After a loss the work may have stopped early, so the claim is left to expire.
-            if self.held and not self._decided:
+            block = cast(Block, self._block)
+            failed = block.leave(kind)
+            # If the work knows of a loss, it may have stopped early, so the claim is left to expire.
+            is_finished = kind is None and not (self._tried_to_decide or self._loss_seen or block._cancelled)
+            if is_finished and self.lost_reason in ("expired", "max_hold"):
+                # The store decides, as it has for the block's writes.
+                with suppress(RedfenceError):
+                    self._finish("complete", None)
+                    self._completed_by_block = True
+            elif self.held and not self._decided:
                 if kind is None and not self._tried_to_decide:
                     self._finish("complete", None)
                     self._completed_by_block = True
@@ -352,19 +406,19 @@ class Claim(ClaimGrant, Waitable):
         if key is None:
             self._extended(sent, ms, revive=self._block is None)
 
-    def _finish(self, what: str, key: str | None, **more: int) -> None:
+    def _finish(self, what: str, key: str | None, **more: Any) -> None:
         was_decided, self._decided, self._tried_to_decide = self._decided, True, True
         # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
         with self._writing():
             try:
                 self._say(what, key, **more)
-            except Rejected:
+            except (Rejected, Conflict):
                 self._decided = was_decided
                 raise
             self._tenure.reason = "released"
             self._end("released")
 
-    def _say(self, what: str, key: str | None, **more: int) -> None:
+    def _say(self, what: str, key: str | None, **more: Any) -> None:
         body = {"task": self.task, "number": self.number, **more}
         try:
             _mutate(self._tasks.transport, path("tasks", self._tasks.name, what), body, key)

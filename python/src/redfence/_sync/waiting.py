@@ -42,6 +42,8 @@ class Waitable(Grant):
 class Block:
     """An open `with` block. A thread cannot be interrupted, so it learns of a loss from `check`."""
 
+    _cancelled = False
+
     def __init__(self, lease: Grant) -> None:
         pass
 

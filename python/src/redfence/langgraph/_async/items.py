@@ -45,7 +45,7 @@ class AsyncItems:
             await self._memory.remove(key)
         else:
             record = stored(op.value, await self._memory.get(key))
-            await self._memory.write(key, record, embedding=vectors or None, ttl=seconds(op.ttl))
+            await self._memory.write(key, record, embedding=vectors, ttl=seconds(op.ttl))
 
     async def _search(self, op: SearchOp, vectors: Vectors) -> list[SearchItem]:
         prefix = self._keys.of(op.namespace_prefix, "")

@@ -47,7 +47,7 @@ class Items:
             self._memory.remove(key)
         else:
             record = stored(op.value, self._memory.get(key))
-            self._memory.write(key, record, embedding=vectors or None, ttl=seconds(op.ttl))
+            self._memory.write(key, record, embedding=vectors, ttl=seconds(op.ttl))
 
     def _search(self, op: SearchOp, vectors: Vectors) -> list[SearchItem]:
         prefix = self._keys.of(op.namespace_prefix, "")

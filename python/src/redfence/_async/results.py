@@ -1,0 +1,61 @@
+"""The values that are written together with the completion of a task."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
+
+from .._deadline import now
+from .._entries import encoded
+from ..errors import Rejected, to_blob
+from .settled import settled
+from .waiting import sleep
+
+# How long updates are computed again after conflicts.
+RETRY_FOR = 60.0
+
+
+class Reader(Protocol):
+    """The part of `client.memory` that updates need."""
+
+    async def read(self, key: str) -> Any: ...
+
+
+class AsyncResults:
+    """The arguments of one call of `complete`."""
+
+    def __init__(
+        self,
+        memory: Reader | None,
+        values: Mapping[str, Any] | None,
+        updates: Mapping[str, Callable[[Any], Any]] | None,
+    ) -> None:
+        for name, given in (("results", values), ("updates", updates)):
+            if given is not None and not isinstance(given, Mapping):
+                raise TypeError(f"{name} must be a dict by memory key, not {type(given).__name__}")
+        self._memory = memory
+        self._values = [_result(key, value) for key, value in (values or {}).items()]
+        self._updates = updates or {}
+        self._until, self._pause = now() + RETRY_FOR, 0.005
+
+    async def compute(self) -> list[dict[str, Any]]:
+        """The field `results` of a request."""
+        results = list(self._values)
+        for key, change in self._updates.items():
+            if self._memory is None:
+                raise Rejected("updates need a queue from client.tasks()")
+            item = await self._memory.read(key)
+            value = await settled(change(item.value))
+            results.append({**_result(key, value), "expected_version": item.version})
+        return results
+
+    async def may_retry(self) -> bool:
+        """Backs off after a conflict."""
+        self._pause = min(2 * self._pause, 0.5)
+        await sleep(random.uniform(0, self._pause))
+        return now() < self._until
+
+
+def _result(key: str, value: Any) -> dict[str, Any]:
+    return {"key": key, "value": to_blob(bytes(value) if isinstance(value, (bytes, bytearray)) else encoded(value))}

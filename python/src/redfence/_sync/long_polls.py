@@ -1,0 +1,62 @@
+"""A wait for a task or a budget, as a series of requests that wait in the server."""
+
+# Written by make_sync.py from _async: change that.
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from .. import _outcomes
+from .._deadline import now
+from .._exchange import TIMEOUT, Response
+from .._grant import milliseconds
+from ..errors import Rejected
+from .transport import Transport
+from .waiting import sleep
+
+# A request is resent for 15 s after its first failure, and most of that must be left for another failure.
+LONGEST_REQUEST = 5.0
+
+# Each waiting request has a connection. A client's further waiters poll, as do all with a server of 0.4.0.
+MAX_WAITING = 32
+POLL = 1.0
+
+
+class LongPoll:
+    """One call that waits for `wait` seconds; `None` has no limit."""
+
+    def __init__(self, transport: Transport, wait: float | None, idempotency_key: str | None) -> None:
+        self._until = math.inf if wait is None else now() + milliseconds("wait", wait) / 1000
+        if idempotency_key is not None and wait != 0:
+            raise Rejected("wait cannot be combined with idempotency_key, which repeats the first result")
+        self._transport = transport
+        self._key = idempotency_key
+        self._pause = 0.02
+        self.sent = now()
+        self.is_last = wait == 0
+        """Whether the time is over, so that no request follows the next one."""
+
+    def send(self, target: str, body: dict[str, Any]) -> Response:
+        """Sends the next request."""
+        self.sent, waiting = now(), self._transport.waiting.get()
+        wait = 0.0 if len(waiting) >= MAX_WAITING else max(0.0, min(self._until - self.sent, LONGEST_REQUEST))
+        if self._key is None:
+            body = {**body, "wait_ms": math.ceil(wait * 1000)}
+        try:
+            if wait:
+                waiting.add(self)
+            return self._transport.call_again(
+                "POST", target, json=body, mutation=_outcomes.recipe(self._key), timeout=TIMEOUT + wait, waits=wait > 0
+            )
+        finally:
+            waiting.discard(self)
+
+    def continues(self) -> bool:
+        """Whether to send another request. Pauses first if the server has not waited."""
+        if self.is_last:
+            return False
+        self._pause = min(2 * self._pause, POLL)
+        sleep(max(0.0, min(self.sent + self._pause, self._until) - now()))
+        self.is_last = now() >= self._until
+        return True
