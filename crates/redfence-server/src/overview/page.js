@@ -2,14 +2,27 @@
 "use strict";
 
 const MAX_ROWS = 100;
+const MAX_WAITERS = 4;
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 60000;
+/** The sections that each part of `health` supplies. Its errors begin with the name of the first. */
+const SECTIONS = { locks: ["locks", "leaders"], store: ["queues", "budgets", "claims", "dead"] };
 
 /** @type {(id: string) => any} */
 const element = id => document.getElementById(id);
 
-/** @type {(ms: number | null) => string} */
-const duration = ms => ms === null ? "" : ms < 120000 ? `${Math.ceil(ms / 1000)} s` : `${Math.round(ms / 60000)} min`;
+/** @param {number | null} ms */
+function duration(ms) {
+  if (ms === null) return "";
+  const seconds = Math.ceil(ms / 1000), minutes = Math.round(seconds / 60);
+  return seconds < 120 ? `${seconds} s` : minutes < 120 ? `${minutes} min` : `${Math.round(minutes / 60)} h`;
+}
+
+/** @param {string[]} labels */
+function waiters(labels) {
+  const more = labels.length - MAX_WAITERS;
+  return labels.slice(0, MAX_WAITERS).join("\n") + (more > 0 ? `\nand ${more} more` : "");
+}
 
 /**
  * Changes only the cells that differ, so that a selection survives.
@@ -29,6 +42,7 @@ function fill(id, rows, total) {
     values.forEach((value, column) => {
       const cell = row.cells[column] ?? row.insertCell(), text = (value ?? "").toLocaleString();
       cell.className = heads[column].className;
+      cell.dataset.heading = heads[column].textContent;
       if (cell.textContent !== text) cell.textContent = text;
     });
   });
@@ -41,7 +55,7 @@ function show({ health, locks, leaders, queues, budgets, totals, errors }) {
     className: problem ? "bad" : "",
   })));
   /** @type {(lock: any) => string[]} */
-  const details = lock => [lock.purpose, lock.state === "held" ? duration(lock.ms_left) : lock.state, lock.waiters.join("\n")];
+  const details = lock => [lock.purpose, lock.state === "held" ? duration(lock.ms_left) : lock.state, waiters(lock.waiters)];
   fill("locks", locks.map(lock => [lock.name, lock.agent, ...details(lock)]), totals.locks);
   fill("leaders", leaders.map(term => [term.name, ...details(term)]), totals.leaders);
   /** @type {(count: number) => string | number} */
@@ -55,6 +69,14 @@ function show({ health, locks, leaders, queues, budgets, totals, errors }) {
   }
   fill("claims", claims, claims.length);
   fill("dead", dead, queues.reduce((sum, queue) => sum + queue.dead, 0));
+  // "none" would be untrue of a section that the caller may not see, or that could not be read.
+  for (const [source, ids] of Object.entries(SECTIONS)) {
+    const isListed = health.some(part => part.name === source), hasFailed = errors.some(it => it.startsWith(ids[0]));
+    for (const section of ids.map(element)) {
+      section.hidden = !isListed;
+      if (hasFailed) section.querySelector("small").textContent = "unknown";
+    }
+  }
   element("problem").textContent = errors.map(error => `Cannot show ${error}`).join("\n");
   element("updated").textContent = `Updated at ${new Date().toLocaleTimeString()}`;
 }
