@@ -16,7 +16,9 @@ from redfence.server import binary
 
 
 def command(directory, *arguments):
-    return subprocess.run([binary(), f"--shared={directory}", *arguments], capture_output=True, text=True, timeout=LIMIT)
+    return subprocess.run(
+        [binary(), f"--shared={directory}", *arguments], capture_output=True, text=True, timeout=LIMIT
+    )
 
 
 @pytest.fixture
@@ -34,7 +36,9 @@ def test_only_the_server_opens_the_store_and_a_claim_outlasts_it(tmp_path, nodes
         os.kill(int((tmp_path / "server.pid").read_text()), signal.SIGKILL)
         assert one.call("task_complete", claim_id=claim, results=[{"key": "k", "value": "v"}])["completed"]
         assert one.call("memory_read", key="k")["value"] == "v"
-        assert not [file for file in Path(f"/proc/{one.process.pid}/fd").iterdir() if "sqlite" in os.path.realpath(file)]
+        assert not [
+            file for file in Path(f"/proc/{one.process.pid}/fd").iterdir() if "sqlite" in os.path.realpath(file)
+        ]
 
 
 def test_an_import_through_the_server_keeps_all_metadata(tmp_path):
