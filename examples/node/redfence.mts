@@ -1,0 +1,162 @@
+// A renewed lock and a fenced update for Node.js 18 or later. Copy this file; docs/nodejs.md shows its use.
+
+import { randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
+
+const TIMEOUT_MS = 15_000;
+// Must stay below the 10 minutes for which the server remembers an idempotency key.
+const RETRY_MS = 60_000;
+
+/** An error response of the server. */
+export class Problem extends Error {
+  constructor(readonly body: { code: string; status: number; detail: string; version?: number }) {
+    super(`${body.code}: ${body.detail}`);
+  }
+}
+
+/** A write may or may not have been applied. Repeating its update could apply the change twice. */
+export class UnknownOutcome extends Error {}
+
+export interface Lease {
+  id: string;
+  /** The fencing token, for other stores that the work uses. */
+  token: number;
+  /** Aborted when the lease ends. */
+  signal: AbortSignal;
+  /** Throws if the lease has ended. Unlike `signal`, it does not depend on a timer, which is late after a pause. */
+  check(): void;
+}
+
+type Call = { body?: object; headers?: Record<string, string>; timeoutMs?: number };
+type Validity = { sent: number; elapsed_ms: number; validity_ms: number };
+type Grant = Validity & { lease_id: string; token: number; ttl_ms: number };
+type Entry = { value?: string; version?: number };
+
+export class Redfence {
+  constructor(private url: string, private headers: Record<string, string> = {}) {}
+
+  /** Runs `work` under a lock that is renewed until the work ends. */
+  async withLock<T>(resource: string, work: (lease: Lease) => Promise<T>, { ttlMs = 10_000, waitMs = 60_000 } = {}) {
+    const grant = await this.acquire(resource, ttlMs, waitMs);
+    const end = new AbortController();
+    try {
+      const lease = this.keepAlive(grant, end);
+      lease.check();
+      return await work(lease);
+    } finally {
+      end.abort(new Error("the lease was released"));
+      // If the release fails, the lock expires. That must not hide the outcome of the work.
+      await this.send("DELETE", `leases/${grant.lease_id}`).catch(() => {});
+    }
+  }
+
+  /** Replaces a JSON value with `change(value)`. After any error except `UnknownOutcome`, nothing was written. */
+  async update<T>(lease: Lease, key: string, change: (value: T | undefined) => T | Promise<T>): Promise<T> {
+    const path = `entries/${encodeURIComponent(key)}`;
+    const headers = { "redfence-lease": lease.id };
+    for (let attempt = 1; ; attempt++) {
+      const old: Entry = await retry(() => this.send<Entry>("GET", path, { headers })).catch((error) => {
+        if (hasCode(error, "missing")) return { version: error.body.version };
+        throw error;
+      });
+      const value = await change(old.value === undefined ? undefined : JSON.parse(old.value));
+      lease.check();
+      try {
+        await this.writeOnce(path, { value: JSON.stringify(value) }, { ...headers, "if-match": `"${old.version}"` });
+        return value;
+      } catch (error) {
+        // A conflict comes from a writer that does not use this lock.
+        if (!hasCode(error, "conflict") || attempt === 100) throw error;
+      }
+    }
+  }
+
+  private acquire(resource: string, ttlMs: number, waitMs: number): Promise<Grant> {
+    const until = performance.now() + waitMs;
+    const headers = { "redfence-waiter": randomUUID() }; // keeps the place in the queue between requests
+    const request = () => {
+      const wait_ms = Math.ceil(Math.max(0, Math.min(until - performance.now(), TIMEOUT_MS / 3)));
+      return this.send<Grant>("POST", "leases", { body: { resource, ttl_ms: ttlMs, wait_ms }, headers });
+    };
+    return retry(request, until, (error) => isTransient(error) || hasCode(error, "contended"));
+  }
+
+  /** Sends heartbeats until `end` is aborted, and aborts it when the lease is lost. */
+  private keepAlive(grant: Grant, end: AbortController): Lease {
+    const { signal } = end;
+    let deadline = deadlineOf(grant);
+    const check = () => {
+      if (performance.now() >= deadline) end.abort(new Error("the lease has expired"));
+      signal.throwIfAborted();
+    };
+    const watch = async () => {
+      while (true) {
+        check();
+        await sleep(deadline - performance.now(), null, { signal });
+      }
+    };
+    const renew = async () => {
+      const third = Math.ceil(grant.ttl_ms / 3);
+      const heartbeat = () => this.send<Validity>("POST", `leases/${grant.lease_id}/heartbeat`, { timeoutMs: third });
+      while (true) {
+        await sleep(Math.min(third, (deadline - performance.now()) / 2), null, { signal });
+        deadline = deadlineOf(await retry(heartbeat, Infinity, (error) => isTransient(error) && !signal.aborted));
+      }
+    };
+    Promise.race([watch(), renew()]).catch((error) => end.abort(error));
+    return { id: grant.lease_id, token: grant.token, signal, check };
+  }
+
+  /** Resends even after the lease has ended, because only the server knows whether an earlier copy was applied. */
+  private async writeOnce(path: string, body: object, headers: Record<string, string>): Promise<void> {
+    const call = { body, headers: { ...headers, "idempotency-key": randomUUID() } };
+    let copies = 0;
+    try {
+      await retry(() => {
+        copies++;
+        return this.send("PUT", path, call);
+      });
+    } catch (error) {
+      if (hasCode(error, "conflict", "fenced", "lost") || (copies === 1 && !isTransient(error))) throw error;
+      throw new UnknownOutcome(`the write to ${path} may have been applied`, { cause: error });
+    }
+  }
+
+  /** Returns the response's fields, and the time at which the request was `sent`. */
+  private async send<T>(method: string, path: string, { body, headers, timeoutMs = TIMEOUT_MS }: Call = {}): Promise<T> {
+    const sent = performance.now();
+    const response = await fetch(`${this.url}/v1/${path}`, {
+      method,
+      headers: { ...(body && { "content-type": "application/json" }), ...this.headers, ...headers },
+      body: body && JSON.stringify(body),
+      signal: AbortSignal.timeout(timeoutMs),
+    });
+    const fields = JSON.parse(await response.text());
+    if (!response.ok) throw new Problem({ ...fields, status: response.status });
+    return { ...fields, sent };
+  }
+}
+
+/** Counts from the request, because the response may have been delayed, and allows 1% plus 2 ms of clock error. */
+function deadlineOf({ sent, elapsed_ms, validity_ms }: Validity): number {
+  return sent + 0.99 * (elapsed_ms + validity_ms) - 2;
+}
+
+async function retry<T>(call: () => Promise<T>, until = performance.now() + RETRY_MS, mayRetry = isTransient) {
+  while (true) {
+    try {
+      return await call();
+    } catch (error) {
+      if (!mayRetry(error) || performance.now() >= until) throw error;
+      await sleep(50 + 200 * Math.random());
+    }
+  }
+}
+
+function isTransient(error: unknown): boolean {
+  return !(error instanceof Problem) || error.body.status >= 500 || [408, 429].includes(error.body.status);
+}
+
+function hasCode(error: unknown, ...codes: string[]): boolean {
+  return error instanceof Problem && codes.includes(error.body.code);
+}
