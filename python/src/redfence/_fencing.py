@@ -44,8 +44,6 @@ def under(leases: Leases | None, *, writing: bool = False) -> Iterator[dict[str,
         try:
             yield {"redfence-lease": ids} if ids else {}
         except LeaseLost as error:
-            for lease in each(leases):
-                lease._loss_seen = True
-                if not _is_transient(error):
-                    lease._refused(error)
+            for lease in () if _is_transient(error) else each(leases):
+                lease._refused(error)
             raise

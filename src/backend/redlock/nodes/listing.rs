@@ -46,8 +46,9 @@ pub(crate) async fn locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String,
             }
         };
         let (next, keys) = node.link.repeatable(scanning).await?;
-        if !keys.is_empty() {
-            look(node, prefix, &keys, &mut found).await?;
+        // COUNT is only a hint, and the embedded node returns all keys at once.
+        for keys in keys.chunks(2 * STEP) {
+            look(node, prefix, keys, &mut found).await?;
         }
         if next == 0 {
             return Ok(found.into_iter().collect());
