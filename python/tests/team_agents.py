@@ -27,7 +27,7 @@ def plain_agent(agent):
     report(agent, "ready", pid=os.getpid())
     while True:
         report(agent, "asking")
-        if not (claim := tasks.claim(agent, SETTINGS["claim"], wait=60)):
+        if not (claim := tasks.claim(agent, SETTINGS["claim"], wait=5, respect_backoff=True)):
             continue
         task, number = claim.task, claim.number
         report(agent, "claimed", task=task, number=number)

@@ -91,3 +91,10 @@ def test_passing_errors_change_no_query(one, service):
         service.failures = failures
         assert found(one, "word " * 200 + "peanuts") == (["a"], None)
     assert 1000 < one.call("memory_search", query="word " * 1000)["query_bytes"] <= 2000
+
+
+def test_a_later_agent_does_not_replace_the_service(one, rf, service, tmp_path):
+    unusable = f"--embeddings-url=https://127.0.0.1:{service.server_port}"
+    with agent(f"--shared={tmp_path}", unusable, "--embeddings-model=other"):
+        rf.memory.write("b", "lisbon")
+    assert found(one, "lisbon") == (["b"], None)

@@ -85,10 +85,13 @@ def test_an_answered_lock_stays_and_every_view_names_its_agent(one, tmp_path):
 def test_all_spellings_of_a_path_are_one_lock(one, tmp_path):
     (tmp_path / "src").mkdir()
     (tmp_path / "link").symlink_to("src")
+    (tmp_path / "dangling").symlink_to("link/app.py")
     one.call("lock_acquire", resource="src/app.py", purpose="edit")
-    for path in ["./src/app.py", f"{tmp_path}/src//app.py", "link/app.py", "new/../src/app.py"]:
+    for path in ["./src/app.py", f"{tmp_path}/src//app.py", "link/app.py", "dangling", "new/../src/app.py"]:
         assert one.call("lock_acquire", resource=path, purpose="rename")["code"] == "busy"
         assert redfence.path_name(path, tmp_path) == "src/app.py"
+    for prefix in ["./", "./src/", "link/a", str(tmp_path)]:
+        assert len(one.call("lock_list", prefix=prefix)["locks"]) == 1
     for name in [".", "../outside", "https://example.org//a", "deploy"]:
         assert one.call("lock_status", resource=name)["resource"] == redfence.path_name(name, tmp_path)
 
@@ -100,6 +103,7 @@ def test_a_claim_id_serves_every_task_tool_and_a_dead_task_is_retried(one):
     result = {"key": "k", "value": "v", "expected_version": 1}
     assert one.call("task_complete", claim_id=claim, results=[result])["code"] == "conflict"
     assert one.call("task_complete", claim_id=claim, results=[{**result, "version": 0}])["argument"] == "results"
+    assert one.call("task_complete", claim_id=claim, result="text")["argument"] == "result"
     assert one.call("task_give_back", claim_id=claim)["given_back"]
     assert one.call("task_list", queue="q")["dead"] == 1
     assert [task["task"] for task in one.call("task_list", queue="q", dead=True)["tasks"]] == ["t"]

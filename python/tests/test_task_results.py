@@ -67,15 +67,21 @@ def test_work_that_stops_because_of_a_loss_completes_nothing(tasks):
     assert tasks.open_tasks() == 1
 
 
-def test_a_failure_backs_off_but_a_draining_loop_finishes(rf, tasks):
+def test_work_that_catches_a_loss_in_an_outage_completes_nothing(flaky, proxy, tasks, key):
+    with pytest.raises(redfence.ClaimLost), flaky.tasks(key).claim("w", HOUR) as claim, suppress(redfence.ClaimLost):
+        expire(claim)
+        proxy.once("POST /v1/leases", lambda _: response(503, b""))
+        flaky.memory.update(key, lambda _: 1, lock=True, lease=claim)
+    assert tasks.open_tasks() == 1
+
+
+def test_a_failure_backs_off_but_a_draining_loop_finishes(tasks):
     while claim := tasks.claim("w"):
         with suppress(ConnectionError), claim:
             if claim.number < 9:
                 raise ConnectionError
         if claim.number == 8:
-            patient = {"holder": "w", "claim_ms": 1, "wait_ms": 50, "respect_backoff": True}
-            target = f"/v1/tasks/{tasks.name.replace('/', '%2F')}/claim"
-            assert rf.transport.call("POST", target, json=patient).status_code == 204
+            assert tasks.claim("w", wait=0.05, respect_backoff=True) is None
     assert tasks.open_tasks() == 0
 
 
@@ -104,3 +110,11 @@ def test_an_empty_claim_writes_nothing(tmp_path):
         before = (tmp_path / "memory.sqlite-wal").read_bytes()
         assert [rf.tasks("q").claim("w", wait=wait) for wait in (0, 0.3)] == [None, None]
         assert (tmp_path / "memory.sqlite-wal").read_bytes() == before
+
+
+def test_a_server_without_backoffs_is_refused_before_the_work(flaky, proxy, tasks, key):
+    claimed = {"task": "t", "payload": "", "number": tasks.claim("w", HOUR).number}
+    proxy.once("/claim", lambda _: response(200, json.dumps(claimed).encode()))
+    with pytest.raises(redfence.Unsupported):
+        flaky.tasks(key).claim("w", respect_backoff=True)
+    assert tasks.claim("w").number == 2

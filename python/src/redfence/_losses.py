@@ -31,7 +31,7 @@ class ClaimLostUnavailable(ClaimLost, Unavailable):
 
 
 class ClaimLostUnknown(ClaimLost, Unknown):
-    """The claim has ended, and a request other than a write got no answer."""
+    """The claim has ended, and a request other than a write got no answer. A completion may have been applied."""
 
 
 def first_loss(leases: Leases | None) -> LeaseLost | None:
@@ -46,8 +46,10 @@ def first_loss(leases: Leases | None) -> LeaseLost | None:
     return None
 
 
-def combined(loss: LeaseLost, failure: RedfenceError) -> LeaseLost:
-    """One error for a loss and a transient failure."""
+def combined(loss: LeaseLost, failure: RedfenceError, leases: Leases | None) -> LeaseLost:
+    """One error for a loss and a transient failure, which the caller raises."""
+    for lease in each(leases):
+        lease._loss_seen = True
     is_claim = isinstance(loss, ClaimLost)
     kind: type[LeaseLost]
     if isinstance(failure, NoQuorum):

@@ -148,6 +148,13 @@ pub(super) async fn send(
     let (answer, in_doubt) = resend(memory, true, || store.commit(&puts, operation)).await;
     match answer {
         Ok(Committed::Applied { .. }) => Ok(None),
+        Ok(Committed::Reserved { .. }) if in_doubt => {
+            let source = "a reply was lost, and that request can be applied when a reservation ends".into();
+            Err(UpdateError::Unknown {
+                operation,
+                source: StoreError::Unknown { store: store.name().to_owned(), source },
+            })
+        }
         // Had an earlier send been applied, the task's record would have made this one a replay.
         Ok(
             answer @ (Committed::Conflict { index, .. }

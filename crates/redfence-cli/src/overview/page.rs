@@ -45,8 +45,10 @@ pub(super) async fn serve(
     if let Some(Err(error)) = &redirection {
         note!("no browser was started ({error}); open this URL yourself");
     }
+    let mut options = Options::default();
+    options.store_in_overview = store.is_some();
     let store = store.unwrap_or_else(|| Arc::new(InProcessStore::default()));
-    server.run(locks, store, Arc::new(SystemClock::default()), Options::default(), stopped.map(drop)).await;
+    server.run(locks, store, Arc::new(SystemClock::default()), options, stopped.map(drop)).await;
     Ok(Exit::Ok)
 }
 

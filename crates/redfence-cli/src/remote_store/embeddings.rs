@@ -28,7 +28,7 @@ pub(crate) fn embedder(server: &StoreServer) -> Embedder {
     Embedder::delegating(Arc::new(link(server)))
 }
 
-/// Makes the server use this service, also after its restarts.
+/// Offers this service to the server, also after its restarts. The link's idle connection keeps the offer open.
 pub(crate) async fn register(server: &StoreServer, service: EmbeddingsService) {
     let (link, socket) = (link(server), server.socket.clone());
     // The connection comes first, so that no restart after the registration is missed.
@@ -53,7 +53,7 @@ impl Link {
         match self.call::<Option<String>>(Request::Register(service.clone())).await {
             Ok(Some(model)) if model != service.model => {
                 note!(
-                    "warning: another client has used the embedding model {model:?}; give all clients the same one"
+                    "warning: the server uses the embedding model {model:?}; give all clients the same one"
                 );
             }
             Ok(_) => {}

@@ -1,7 +1,7 @@
 //! The server's side.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use redfence::lock::{ByteStream, ConnectFuture, Connector};
 use redfence::memory::{BackendId, Fetch, Operation, Store, StoreError};
@@ -21,21 +21,36 @@ const BUFFER: usize = 64 << 10;
 pub(crate) struct StoreService {
     /// Open connections must not keep SQLite from closing its file at shutdown.
     store: Weak<dyn Store>,
-    /// The latest service that a client has named, with its model. Its API key is never written to disk.
-    embedder: Arc<Mutex<Option<(Embedder, String)>>>,
+    /// The services that clients have named, oldest first. API keys are never written to disk.
+    registrations: Arc<Mutex<Vec<Registration>>>,
+}
+
+#[derive(Clone, Debug)]
+struct Registration {
+    embedder: Embedder,
+    model: String,
+    connection: Weak<()>,
 }
 
 impl StoreService {
     pub(crate) fn new(store: Weak<dyn Store>) -> Self {
-        Self { store, embedder: Arc::default() }
+        Self { store, registrations: Arc::default() }
     }
 
-    fn embedder(&self) -> MutexGuard<'_, Option<(Embedder, String)>> {
-        self.embedder.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The service in use, after adding `new`. It changes only when its client has left and another's is connected.
+    fn current(&self, new: Option<Registration>) -> Option<Registration> {
+        let mut all = self.registrations.lock().unwrap_or_else(PoisonError::into_inner);
+        all.extend(new);
+        let previous = all.first().cloned();
+        all.retain(|registration| registration.connection.strong_count() > 0);
+        if all.is_empty() {
+            all.extend(previous);
+        }
+        all.first().cloned()
     }
 
     async fn serve(self, stream: DuplexStream) -> io::Result<()> {
-        let mut stream = BufReader::with_capacity(BUFFER, stream);
+        let (mut stream, connection) = (BufReader::with_capacity(BUFFER, stream), Arc::new(()));
         loop {
             let mut line = Vec::new();
             stream.read_until(b'\n', &mut line).await?;
@@ -43,7 +58,7 @@ impl StoreService {
             let Some(store) = self.store.upgrade().filter(|_| line.ends_with(b"\n")) else { return Ok(()) };
             let decode = || serde_json::from_slice(&line);
             let mut response = match if line.len() > BUFFER { block_in_place(decode) } else { decode() } {
-                Ok(request) => self.respond(&*store, request).await,
+                Ok(request) => self.respond(&*store, request, &connection).await,
                 Err(error) => {
                     encoded::<()>(Err(StoreError::Refused { store: SERVER.to_owned(), source: error.into() }))
                 }
@@ -54,7 +69,12 @@ impl StoreService {
         }
     }
 
-    async fn respond(&self, store: &dyn Store, request: Request) -> serde_json::Result<Vec<u8>> {
+    async fn respond(
+        &self,
+        store: &dyn Store,
+        request: Request,
+        connection: &Arc<()>,
+    ) -> serde_json::Result<Vec<u8>> {
         match request {
             Request::Describe => encoded(Ok(Description {
                 name: store.name().to_owned(),
@@ -96,18 +116,19 @@ impl StoreService {
             Request::Embed { text, pieces } => {
                 encoded(Ok(self.embed(&text, pieces).await.map_err(|error| error.problem().to_owned())))
             }
-            Request::Register(service) => encoded(self.register(service)),
+            Request::Register(service) => encoded(self.register(service, Arc::downgrade(connection))),
         }
     }
 
-    /// Returns the previous model.
+    /// Returns the model in use.
     fn register(
         &self,
         EmbeddingsService { url, model, key }: EmbeddingsService,
+        connection: Weak<()>,
     ) -> Result<Option<String>, StoreError> {
         let embedder = Embedder::new(&url, &model, key.as_deref());
         let embedder = embedder.map_err(|error| StoreError::Invalid { problem: error.to_string() })?;
-        Ok(self.embedder().replace((embedder, model)).map(|(_, model)| model))
+        Ok(self.current(Some(Registration { embedder, model, connection })).map(|current| current.model))
     }
 }
 
@@ -117,9 +138,8 @@ fn encoded<T: Serialize>(result: Result<T, StoreError>) -> serde_json::Result<Ve
 
 impl Delegate for StoreService {
     fn embed<'a>(&'a self, text: &'a str, pieces: usize) -> EmbedFuture<'a> {
-        let embedder = self.embedder().clone();
         Box::pin(async move {
-            let Some((embedder, _)) = embedder else { return Ok(None) };
+            let Some(Registration { embedder, .. }) = self.current(None) else { return Ok(None) };
             embedder.embed(text, pieces).await
         })
     }

@@ -27,7 +27,11 @@ const FENCES: [(&str, &[&str]); 2] =
 pub(super) fn unknown(tool: &Tool, arguments: &JsonObject) -> Result<Vec<String>, Refusal> {
     let known = properties(tool);
     let unknown: Vec<_> = arguments.keys().filter(|name| known.get(*name).is_none()).cloned().collect();
-    if let Some(name) = unknown.first().filter(|_| !LENIENT.contains(&&*tool.name)) {
+    // Misspelt results would be lost. Release 0.4.0 required `number`.
+    let is_like_results = |name: &String| arguments[name][0].get("key").is_some();
+    let may_lose_results = tool.name == "task_complete"
+        && (!arguments.contains_key("number") || unknown.iter().any(is_like_results));
+    if let Some(name) = unknown.first().filter(|_| may_lose_results || !LENIENT.contains(&&*tool.name)) {
         let names: Vec<_> = known.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
         return Err(rejected(name, &format!("is unknown; {} takes {}", tool.name, names.join(", "))));
     }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::answer::Refusal;
-use super::progress::{limited, progress};
+use super::progress::{limited, with_progress};
 use super::recipes::{failed, key_reused};
 use super::session::Session;
 use crate::service::client::Right;
@@ -63,10 +63,13 @@ impl Session {
         let reserved = async {
             let key = self.scoped_key(idempotency_key.as_deref())?;
             let budget = self.service.budget_call(&self.client, Right::Spend, &name, key.as_deref())?;
-            let reserved = tokio::select! {
-                reserved = budget.reserve_within(amount, limited(wait_s)) => reserved,
-                () = progress(&context, &name), if wait_s > 0 => return Err(Refusal::cancelled()),
-            };
+            let reserved =
+                with_progress(&context, &name, budget.reserve_until(amount, limited(wait_s), &context.ct))
+                    .await;
+            if let (Ok(unseen), None, true) = (&reserved, &key, context.ct.is_cancelled()) {
+                budget.settle(unseen, 0).await.map_err(refused)?;
+                return Err(Refusal::cancelled());
+            }
             reserved.map_err(|error| match error {
                 BudgetError::Exceeded { .. } if !self.client.can(Right::Results, &name) => {
                     Refusal::new("exceeded", "This amount exceeds the budget. Reserve less, or stop.")

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::answer::Refusal;
 use super::held::Handle;
+use super::paths::lock_prefix;
 use super::progress::{MAX_WAIT_S, limited, progress};
 use super::session::{Session, not_held};
 use crate::service::client::Right;
@@ -176,6 +177,8 @@ impl Session {
     }
 
     async fn list(&self, List { prefix, after }: &List) -> Result<Value, Refusal> {
+        let prefix =
+            &self.project.as_ref().map_or_else(|| prefix.clone(), |project| lock_prefix(project, prefix));
         self.client.may(Right::Lock, prefix)?;
         let listing = self.service.locks.list().await;
         if listing.failed.len() > self.service.locks.quorum().spare() {

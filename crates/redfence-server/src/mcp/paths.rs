@@ -1,6 +1,9 @@
 //! One lock name for all spellings of a file.
 
-use std::path::{Component, MAIN_SEPARATOR, Path};
+use std::path::{Component, MAIN_SEPARATOR, Path, PathBuf};
+
+/// More links than this in one path are taken for a cycle.
+const MAX_LINKS: u32 = 40;
 
 /// The path relative to `project`, or the absolute path of a file outside it. Links are resolved, and the file need
 /// not exist. A URL stays as it is. Python's `path_name` must agree.
@@ -9,14 +12,33 @@ pub(super) fn lock_name(project: &Path, name: &str) -> String {
         return name.to_owned();
     }
     let mut path = project.to_owned();
-    for part in Path::new(name).components() {
+    resolve(&mut path, Path::new(name), &mut 0);
+    let name = path.strip_prefix(project).unwrap_or(&path).to_string_lossy().replace(MAIN_SEPARATOR, "/");
+    if name.is_empty() { ".".to_owned() } else { name }
+}
+
+/// The same for the beginning of a name.
+pub(super) fn lock_prefix(project: &Path, prefix: &str) -> String {
+    let Some(end) = prefix.rfind('/').filter(|_| !prefix.contains("://")) else { return prefix.to_owned() };
+    let (directory, rest) = prefix.split_at(end + 1);
+    match lock_name(project, directory).as_str() {
+        _ if Path::new(prefix) == project => String::new(),
+        "." => rest.to_owned(),
+        directory => format!("{}/{rest}", directory.trim_end_matches('/')),
+    }
+}
+
+fn resolve(path: &mut PathBuf, rest: &Path, links: &mut u32) {
+    for part in rest.components() {
         match part {
             Component::CurDir => {}
             Component::ParentDir => drop(path.pop()),
             part => path.push(part),
         }
-        path = path.canonicalize().unwrap_or(path);
+        if let Some(target) = path.read_link().ok().filter(|_| *links < MAX_LINKS) {
+            *links += 1;
+            path.pop();
+            resolve(path, &target, links);
+        }
     }
-    let name = path.strip_prefix(project).unwrap_or(&path).to_string_lossy().replace(MAIN_SEPARATOR, "/");
-    if name.is_empty() { ".".to_owned() } else { name }
 }

@@ -38,3 +38,16 @@ pub(super) async fn progress(context: &RequestContext<RoleServer>, resource: &st
         () = report => {}
     }
 }
+
+/// Reports progress until `work` ends. It is not dropped at a cancellation, which would leave its outcome unknown.
+pub(super) async fn with_progress<T>(
+    context: &RequestContext<RoleServer>,
+    name: &str,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = Box::pin(work);
+    tokio::select! {
+        result = &mut work => result,
+        () = progress(context, name) => work.await,
+    }
+}

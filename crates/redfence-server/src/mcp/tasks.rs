@@ -16,7 +16,7 @@ use super::arguments::rejected;
 use super::caller::REPEATED;
 use super::claims::{MAX_RENEWED, Renewed, claim_id, parse_claim_id};
 use super::memory::stored;
-use super::progress::{limited, progress};
+use super::progress::{limited, with_progress};
 use super::recipes::{failed, key_reused};
 use super::session::Session;
 use crate::service::results::TaskResult;
@@ -141,11 +141,7 @@ impl Session {
         Parameters(take): Parameters<Take>,
         context: RequestContext<RoleServer>,
     ) -> CallToolResult {
-        let mut claiming = Box::pin(self.claim(&take, &context));
-        let claimed = tokio::select! {
-            claimed = &mut claiming => claimed,
-            () = progress(&context, &take.queue) => claiming.await,
-        };
+        let claimed = with_progress(&context, &take.queue, self.claim(&take, &context)).await;
         self.answer(
             claimed.map(|claim| {
                 claim.unwrap_or_else(|| json!({ "task": null, "hint": "No task is free now." }))
@@ -215,9 +211,12 @@ impl Session {
         if !take.renew.unwrap_or(take.claim_s.is_none()) {
             return Ok(queue.claim(holder, ttl).await.map_err(refused)?.as_ref().map(described));
         }
-        let Some(guard) = self.renewing(queue)?.acquire(holder, ttl).await.map_err(refused)? else {
-            return Ok(None);
+        let guard = match self.renewing(queue)?.acquire(holder, ttl).await {
+            // This process was paused, and another worker took the task before the model heard of it.
+            Err(TaskError::Stale { .. }) if key.is_none() => None,
+            other => other.map_err(refused)?,
         };
+        let Some(guard) = guard else { return Ok(None) };
         let mut claimed = described(guard.claim());
         claimed["renewed_for_s"] = self.terms.max_hold.as_secs().into();
         // A cancelled call with a key may be repeated, and must then find its claim.

@@ -1,32 +1,51 @@
 //! Shares the result of a scan among all viewers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use redfence::Timestamp;
 use redfence::lock::clock::{Clock, SystemClock};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 /// A result is used for this many times the duration of its scan, so scans run for at most a fifth of the time.
 const REUSE: u32 = 4;
 
+/// How long a request waits for a scan if there is an earlier result.
+const MAX_WAIT: Duration = Duration::from_millis(300);
+
+type Scanned<T> = Result<Arc<T>, String>;
+
 pub(super) struct Cache<T> {
-    clock: SystemClock,
-    latest: Mutex<Option<(Timestamp, Arc<T>)>>,
+    clock: Arc<SystemClock>,
+    /// When the next scan is due. It is locked while one runs.
+    due: Arc<Mutex<Timestamp>>,
+    latest: watch::Sender<Option<Scanned<T>>>,
 }
 
-impl<T> Cache<T> {
+impl<T: Send + Sync + 'static> Cache<T> {
     pub(super) fn new() -> Self {
-        Self { clock: SystemClock::default(), latest: Mutex::default() }
+        Self {
+            clock: Arc::default(),
+            due: Arc::new(Mutex::new(Timestamp::ORIGIN)),
+            latest: watch::Sender::default(),
+        }
     }
 
-    pub(super) async fn get(&self, scan: impl Future<Output = Result<T, String>>) -> Result<Arc<T>, String> {
-        let mut latest = self.latest.lock().await;
-        let begun = self.clock.now();
-        if let Some((_, value)) = latest.as_ref().filter(|(until, _)| begun < *until) {
-            return Ok(Arc::clone(value));
+    pub(super) async fn get(
+        &self,
+        scan: impl Future<Output = Result<T, String>> + Send + 'static,
+    ) -> Scanned<T> {
+        let (clock, latest, begun) = (Arc::clone(&self.clock), self.latest.clone(), self.clock.now());
+        if let Some(mut due) = Arc::clone(&self.due).try_lock_owned().ok().filter(|due| **due <= begun) {
+            let scanning = tokio::spawn(async move {
+                let (result, now) = (scan.await.map(Arc::new), clock.now());
+                *due = now + now.since(begun) * if result.is_ok() { REUSE } else { 1 };
+                latest.send_replace(Some(result));
+            });
+            let _ = tokio::time::timeout(MAX_WAIT, scanning).await;
         }
-        let (value, now) = (Arc::new(scan.await?), self.clock.now());
-        *latest = Some((now + now.since(begun) * REUSE, Arc::clone(&value)));
-        Ok(value)
+        let result =
+            self.latest.subscribe().wait_for(Option::is_some).await.ok().and_then(|latest| latest.clone());
+        result.expect("this cache has a sender")
     }
 }

@@ -83,9 +83,10 @@ impl Collector {
     async fn add_locks(&self, selection: &Selection, overview: &mut Overview) -> Result<(), String> {
         let Some(prefix) = &selection.locks else { return Ok(()) };
         overview.health = self.lock_health().await?;
-        let scan = async {
-            let listing = self.locks.list().await;
-            let is_complete = listing.failed.len() <= self.locks.quorum().spare();
+        let locks = self.locks.clone();
+        let scan = async move {
+            let listing = locks.list().await;
+            let is_complete = listing.failed.len() <= locks.quorum().spare();
             is_complete.then_some(listing).ok_or_else(|| "too few nodes respond".to_owned())
         };
         let (listing, mut shown) = (self.listing.get(scan).await?, Vec::new());
@@ -143,13 +144,15 @@ impl Collector {
         if failure.is_some_and(|error| error.is_retryable()) {
             return Err("the store is unavailable".to_owned());
         }
+        let (for_queues, for_budgets) = (memory.clone(), memory.clone());
         let selected = |names: Arc<Vec<String>>, suffix: &str| -> Vec<String> {
             let is_wanted = |name: &&String| {
                 format!("{name}{suffix}").starts_with(prefix) && name.contains(&selection.filter)
             };
             names.iter().filter(is_wanted).cloned().collect()
         };
-        let queues = self.queues.get(async { queue_names(memory).await.map_err(|error| error.to_string()) });
+        let queues =
+            self.queues.get(async move { queue_names(&for_queues).await.map_err(|error| error.to_string()) });
         let queues = selected(queues.await?, "/");
         overview.totals.queues = queues.len();
         for name in queues.into_iter().take(selection.limit) {
@@ -157,8 +160,9 @@ impl Collector {
                 .queues
                 .push(queue(memory, name, selection.limit).await.map_err(|error| error.to_string())?);
         }
-        let budgets =
-            self.budgets.get(async { budget_names(memory).await.map_err(|error| error.to_string()) });
+        let budgets = self
+            .budgets
+            .get(async move { budget_names(&for_budgets).await.map_err(|error| error.to_string()) });
         let budgets = selected(budgets.await?, "");
         overview.totals.budgets = budgets.len();
         for name in budgets.into_iter().take(selection.limit) {
@@ -220,6 +224,13 @@ fn held(name: &str, lock: &lock::Overview) -> HeldLock {
         agent: parts.and_then(|(agent, _)| agent).map(str::to_owned),
         purpose: parts.map(|(_, purpose)| purpose.to_owned()),
         ms_left: lock.remaining.map(|left| left.as_millis() as u64),
-        waiters: lock.waiters.iter().map(|waiter| waiter.label.text.clone()).collect(),
+        waiters: lock
+            .waiters
+            .iter()
+            .map(|waiter| match Label::split(&waiter.label.text) {
+                (Some(agent), purpose) => format!("{agent}: {purpose}"),
+                (None, text) => text.to_owned(),
+            })
+            .collect(),
     }
 }

@@ -75,7 +75,7 @@ pub struct QueueState {
     pub open: usize,
     /// The number of tasks that have used up their attempts.
     pub dead: usize,
-    /// The claimed tasks. The limit applies to claimed and delayed tasks together.
+    /// The claimed tasks, up to the limit.
     pub claims: Vec<TaskState>,
     /// The oldest dead tasks.
     pub dead_tasks: Vec<TaskState>,

@@ -90,6 +90,8 @@ pub struct Options {
     pub metrics: Option<PrometheusHandle>,
     /// Embeds search queries, and the values that are written without an embedding.
     pub embedder: Option<crate::Embedder>,
+    /// Whether the overview includes the store, its queues and its budgets. Default: true.
+    pub store_in_overview: bool,
 }
 
 impl Default for Options {
@@ -109,6 +111,7 @@ impl Default for Options {
             tools: Vec::new(),
             metrics: None,
             embedder: None,
+            store_in_overview: true,
         }
     }
 }
@@ -174,7 +177,7 @@ impl Server {
             observers: observers::Observers::default(),
             overview: crate::overview::Collector::new(
                 service.locks.clone(),
-                Some(Arc::clone(service.memory.store())),
+                options.store_in_overview.then(|| Arc::clone(service.memory.store())),
             ),
             parked: parked::Parked::default(),
             service: Arc::clone(&service),

@@ -38,7 +38,7 @@ async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting
                 )
         except RedfenceError as error:
             if _is_transient(error) and (loss := first_loss(wanted.leases)):
-                raise combined(loss, error) from error
+                raise combined(loss, error, wanted.leases) from error
             has_answered = transport.endpoint.last_answer is not None
             pause = wanted.pause_after(error, has_answered or wanted.awaits_server)
             if isinstance(error, Busy) and (pause is None or nested):

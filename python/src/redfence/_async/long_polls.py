@@ -56,5 +56,6 @@ class AsyncLongPoll:
             return False
         self._pause = min(2 * self._pause, POLL)
         await sleep(max(0.0, min(self.sent + self._pause, self._until) - now()))
-        self.is_last = now() >= self._until
+        self.sent = now()
+        self.is_last = self.sent >= self._until
         return True

@@ -16,6 +16,7 @@ from .._deadline import now
 from .._exchange import Response
 from .._fork import this_process
 from .._grant import milliseconds
+from .._losses import combined
 from .._tenure import VOLUNTARY
 from ..errors import (
     AboveReservation,
@@ -110,6 +111,11 @@ class AsyncBudget:
             except Exceeded:
                 if not await poll.continues():
                     raise
+                # The store records every refusal, so a long wait only reads, if this client may.
+                with suppress(Rejected):
+                    while (await self.account()).available < amount:
+                        if not await poll.continues():
+                            raise
 
     async def settle_abandoned(self, age: float, *, idempotency_key: str | None = None) -> Account:
         """Counts reservations as spent that are older than this many seconds: their spenders have died."""
@@ -229,6 +235,7 @@ class AsyncTasks:
         *,
         wait: float | None = ...,
         max_hold: float = ...,
+        respect_backoff: bool = ...,
         idempotency_key: str | None = None,
     ) -> AsyncClaim | None: ...
 
@@ -240,11 +247,13 @@ class AsyncTasks:
         *,
         wait: float | None = 0,
         max_hold: float = 86_400,
+        respect_backoff: bool = False,
         idempotency_key: str | None = None,
     ) -> AsyncClaim | None:
         """Takes a task for `lease` seconds. Returns `None` if none becomes free in `wait` seconds; `None` has no limit.
 
-        A task whose block has raised is backing off, and is taken early only when `wait` is over.
+        A task whose block has raised is backing off. It is taken early when `wait` is over, so that a loop which ends at
+        `None` drains its queue, unless `respect_backoff` is set.
 
         In an `async with` block the claim is renewed, for at most `max_hold` seconds. A call that is repeated with
         its `idempotency_key` extends the first claim; if that has ended, its `held` is false.
@@ -254,10 +263,14 @@ class AsyncTasks:
         if not max_hold > 0:
             raise Rejected(f"max_hold must be a positive number of seconds, not {max_hold!r}")
         while True:
-            body = {"holder": holder, "claim_ms": ms, "lease": True, "respect_backoff": not poll.is_last}
+            body = {"holder": holder, "claim_ms": ms, "lease": True}
+            body["respect_backoff"] = respect_backoff or not poll.is_last
             answer = await poll.send(path("tasks", self.name, "claim"), body)
             if answer.status_code != 204:
                 claim = AsyncClaim(self, answer.json(), poll.sent, ms, max_hold)
+                if respect_backoff and idempotency_key is None and "elapsed_ms" not in answer.json():
+                    await claim.give_back()
+                    raise Unsupported("respect_backoff needs a server of version 0.5.0 or later")
                 # The result of a call with the caller's idempotency key can be minutes old.
                 if idempotency_key is not None:
                     with suppress(StaleClaim):
@@ -382,9 +395,13 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
             is_finished = kind is None and not (self._tried_to_decide or self._loss_seen or block._cancelled)
             if is_finished and self.lost_reason in ("expired", "max_hold"):
                 # The store decides, as it has for the block's writes.
-                with suppress(RedfenceError):
+                try:
                     await self._finish("complete", None)
                     self._completed_by_block = True
+                except Unknown as doubt:
+                    raise combined(self._lost(self.lost_reason or "expired"), doubt, self) from doubt
+                except RedfenceError as refusal:
+                    error = refusal
             elif self.held and not self._decided:
                 if kind is None and not self._tried_to_decide:
                     await self._finish("complete", None)

@@ -128,7 +128,7 @@ class Transport:
                 if isinstance(error, Unknown) and (read_only or method == "GET"):
                     failure = Unavailable(str(error), error.problem)
                 if _is_transient(error) and (loss := first_loss(leases)):
-                    failure = combined(loss, failure)
+                    failure = combined(loss, failure, leases)
                 # This is never a `LeaseLost`, whose handlers may assume that nothing was written.
                 if doubt and mutation and not mutation.is_final(error, now() - begun):
                     raise mutation.unknown(doubt, failure) from failure

@@ -7,6 +7,7 @@
 mod account;
 mod batch;
 mod names;
+mod waiting;
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::json::{FormError, written};
 use super::receipt::Receipt;
-use super::{POLL_INTERVAL, transaction};
+use super::transaction;
 use crate::memory::{Edit, SharedMemory, StoreError, Strategy, UpdateError, checked_key, is_reserved};
 pub use account::{Account, Totals};
 use account::{Call, Done, Outcome, Request};
@@ -178,26 +179,6 @@ impl Budget {
         Ok(Reservation { id: self.call(Request::Reserve(amount)).await?.id, amount })
     }
 
-    /// Like [`reserve`](Self::reserve), but waits up to `timeout` until `amount` is available. It only reads
-    /// meanwhile. With an idempotency key, a refusal is final even if another spender was merely faster.
-    ///
-    /// # Errors
-    /// [`BudgetError::Exceeded`] if that much is still not available.
-    pub async fn reserve_within(&self, amount: u64, timeout: Duration) -> Result<Reservation, BudgetError> {
-        let (clock, begun) = (&self.memory.clock, self.memory.clock.now());
-        loop {
-            let left = timeout.saturating_sub(clock.now().since(begun));
-            if left.is_zero() || !self.account().await.is_ok_and(|account| account.available() < amount) {
-                match self.reserve(amount).await {
-                    Err(BudgetError::Exceeded { .. })
-                        if !left.is_zero() && self.idempotency_key.is_none() => {}
-                    result => return result,
-                }
-            }
-            clock.sleep(left.min(POLL_INTERVAL)).await;
-        }
-    }
-
     /// Records `actual` as spent, and returns the rest of the reservation to the budget. Pass 0 to
     /// cancel it.
     ///
@@ -256,6 +237,10 @@ impl Budget {
         Account::parse(&self.key, value.as_deref())?.ok_or(BudgetError::NotOpen)
     }
 
+    fn receipt(&self, key: &[u8], request: &Request) -> Result<Receipt, FormError> {
+        Receipt::new(["budget", &self.key], key, request, &[])
+    }
+
     fn check_key(&self) -> Result<(), StoreError> {
         match is_reserved(checked_key(&self.key)?) {
             true => Err(StoreError::Invalid { problem: "this budget name is reserved".to_owned() }),
@@ -271,7 +256,7 @@ impl Budget {
             let outcome = match (&self.idempotency_key, self.strategy) {
                 (Some(key), _) => {
                     transaction::require_receipts(&self.memory).map_err(BudgetError::memory)?;
-                    let receipt = Receipt::new(["budget", &self.key], key, &call.request, &[])?;
+                    let receipt = self.receipt(key, &call.request)?;
                     batch::submit(self, call, Some(receipt)).await?
                 }
                 (None, Strategy::Optimistic) => batch::submit(self, call, None).await?,

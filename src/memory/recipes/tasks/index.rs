@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use super::super::json::{FormError, framed, unframed};
 use super::super::transaction::{Write, has_transactions, query, read};
-use super::record::{Index, Record, Timing};
+use super::record::{Index, Record, Timing, micros};
 use super::{DeadTask, DeadTasks, TaskCounts, TaskError, TaskQueue};
 use crate::memory::{Change, MAX_VALUE_BYTES, StoreError, checked_key};
 
@@ -27,7 +27,7 @@ pub(super) struct Entry {
     pub(super) time: u64,
     pub(super) timing: Timing,
     /// The version of the record that the entry's writer replaces.
-    base: u64,
+    pub(super) base: u64,
 }
 
 impl Entry {
@@ -35,14 +35,16 @@ impl Entry {
         let (id, task) = key.split_once('/')?;
         let mut numbers = id.split('.').skip(1).map(|field| u64::from_str_radix(field, 16).ok());
         let (time, timing, base) = (numbers.next()??, numbers.next()??, numbers.next()??);
-        let timing = [Timing::Held, Timing::Backoff].into_iter().find(|known| *known as u64 == timing);
-        Some(Self {
-            id: id.to_owned(),
-            task: task.to_owned(),
-            time,
-            timing: timing.unwrap_or_default(),
-            base,
-        })
+        Some(Self { id: id.to_owned(), task: task.to_owned(), time, timing: Timing::decode(timing), base })
+    }
+
+    /// A waiting task is free even if its producer's clock is ahead of this one.
+    pub(super) fn is_free(&self, now: u64, respects_backoff: bool) -> bool {
+        match self.timing {
+            Timing::Held => self.time <= now,
+            Timing::Backoff(span) if respects_backoff => self.time.saturating_add(micros(span)) <= now,
+            _ => true,
+        }
     }
 
     pub(super) fn cursor(&self) -> String {
@@ -71,10 +73,10 @@ impl TaskQueue {
     /// The writes that replace version `base` of a record.
     pub(super) fn save(&self, task: &str, record: &mut Record, base: u64) -> Result<Vec<Write>, FormError> {
         let (index, time) = (record.index.prefix(), record.time);
-        let timing = if record.holder.is_some() { Timing::Held } else { record.timing } as u8;
+        let timing = if record.holder.is_some() { Timing::Held } else { record.timing }.encode();
         let nonce = self.memory.new_operation().0 as u64;
         let old =
-            std::mem::replace(&mut record.entry, format!("{index}{time:016x}.{timing}.{base:x}.{nonce:x}"));
+            std::mem::replace(&mut record.entry, format!("{index}{time:016x}.{timing:x}.{base:x}.{nonce:x}"));
         let mut writes = vec![
             Write::set(self.entry_key(&record.entry, task), Vec::new()),
             Write::set(self.record_key(task), framed(record, &record.payload)?).expecting(base),

@@ -24,21 +24,25 @@ pub async fn queue_names(memory: &SharedMemory) -> Result<Vec<String>, TaskError
 }
 
 impl TaskQueue {
-    /// Lists the claimed tasks by name, without their payloads. It examines the `limit` claims and delays that end
-    /// first, and as many last attempts.
+    /// Lists up to `limit` claimed tasks by name, without their payloads. It can miss claims that end after the
+    /// delays of 1,000 tasks that were given back, or of 10,000 new ones.
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
     pub async fn list_claimed(&self, limit: usize) -> Result<Vec<OpenTask>, TaskError> {
-        /// Tasks that are backing off come in between. They cost no further request.
+        const MAX_DELAYED: usize = 1000;
         const MAX_ENTRIES: usize = 10_000;
         self.prepare().await?;
         let mut claimed = Vec::new();
         for index in [Index::Due, Index::Dead] {
             let mut entries = self.entries(index, Some(&self.future(index)), limit.max(MAX_ENTRIES)).await?;
-            entries.retain(|entry| entry.timing == Timing::Held);
-            entries.truncate(limit);
+            // A claim always replaces a record.
+            entries.retain(|entry| entry.timing == Timing::Held && entry.base > 0);
+            entries.truncate(limit.saturating_add(MAX_DELAYED));
             for entry in entries {
+                if claimed.len() == limit {
+                    break;
+                }
                 let record = match read(&self.memory, &self.record_key(&entry.task)).await {
                     Err(StoreError::KeyLost { .. }) => None,
                     other => other?.0,

@@ -278,7 +278,7 @@ impl TaskQueue {
     }
 
     /// Gives back a task whose work has failed. Claims that [wait](Self::wait) pass it over for 1 s after its first
-    /// attempt, and twice as long after each further one, up to a minute. Other claims take it last.
+    /// attempt, and twice as long after each further one, up to a minute. Other claims ignore the backoff.
     ///
     /// # Errors
     /// As [`complete`](Self::complete).

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::transaction::{Write, has_transactions};
 use super::index::Entry;
-use super::record::{Index, Record, Step, Timing, micros};
+use super::record::{Index, Record, Step, micros};
 use super::{TaskError, TaskQueue};
 use crate::memory::{MAX_VALUE_BYTES, StoreError};
 
@@ -19,7 +19,7 @@ const MAX_PAYLOAD_BYTES: usize = MAX_VALUE_BYTES - (8 << 10);
 const WINDOW: usize = 8;
 const CONTENDED_WINDOW: usize = 128;
 
-/// Entries listed in search of a task that is backing off, which can follow claimed and delayed ones.
+/// Entries listed at a time to get past tasks that are backing off.
 const BACKOFF_WINDOW: usize = 1000;
 
 const MAX_PURGED: usize = 100;
@@ -37,7 +37,7 @@ pub(super) enum Request<'a> {
     Claim {
         holder: &'a str,
         lease: Duration,
-        /// Whether another attempt can follow, so that this one respects backoffs.
+        /// Whether it respects backoffs.
         #[serde(skip)]
         waits: bool,
     },
@@ -131,7 +131,7 @@ impl TaskQueue {
             return Ok(Plan::default());
         }
         let mut record = Record::new(payload.to_vec(), max_attempts, self.now());
-        record.delay(delay, Timing::Held);
+        record.delay(delay);
         Ok(Plan::done(self.save(task, &mut record, version)?))
     }
 
@@ -142,20 +142,20 @@ impl TaskQueue {
         waits: bool,
         mut contended: bool,
     ) -> Result<Plan, TaskError> {
-        let (mut skipped, mut least) = (BTreeSet::new(), WINDOW);
+        let (mut skipped, mut after) = (BTreeSet::new(), None::<String>);
         loop {
-            let window = least.max(if contended { CONTENDED_WINDOW } else { WINDOW });
-            let mut free = self.entries(Index::Due, None, window + skipped.len()).await?;
-            let (now, has_more) = (self.now(), free.len() == window + skipped.len());
-            free.retain(|entry| !skipped.contains(&entry.id));
-            // A waiting task is free even if its producer's clock is ahead of this one.
-            let is_free = |entry: &Entry| entry.timing == Timing::Free || entry.time <= now;
-            match waits || free.iter().any(is_free) {
-                true => free.retain(is_free),
-                false => free.retain(|entry| entry.timing == Timing::Backoff),
-            }
-            if free.is_empty() && has_more && !waits && least < BACKOFF_WINDOW {
-                least = BACKOFF_WINDOW;
+            let window = skipped.len()
+                + match (&after, contended) {
+                    (Some(_), _) => BACKOFF_WINDOW,
+                    (None, true) => CONTENDED_WINDOW,
+                    (None, false) => WINDOW,
+                };
+            let mut free = self.entries(Index::Due, after.as_deref(), window).await?;
+            let now = self.now();
+            let next = free.get(window - 1).filter(|last| last.is_free(now, false)).map(Entry::cursor);
+            free.retain(|entry| entry.is_free(now, waits) && !skipped.contains(&entry.id));
+            if free.is_empty() && next.is_some() {
+                after = next;
                 continue;
             }
             let choice = if contended { (self.memory.chance() * free.len() as f64) as usize } else { 0 };

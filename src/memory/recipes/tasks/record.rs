@@ -14,16 +14,34 @@ const MAX_HOLDER_CHARS: usize = 256;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// What the time of an index entry means. Release 0.4.0 reads every number but 1 as `Free`.
+/// What the time of an index entry means.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Timing {
     /// When the task became free.
     #[default]
-    Free = 0,
+    Free,
     /// The end of a claim or of a delay.
-    Held = 1,
-    /// The end of a backoff, which only a waiting claim respects.
-    Backoff = 2,
+    Held,
+    /// As `Free`, but a waiting claim passes the task over for this long. Release 0.4.0 reads it as `Free`.
+    Backoff(Duration),
+}
+
+impl Timing {
+    pub(super) const fn encode(self) -> u64 {
+        match self {
+            Self::Free => 0,
+            Self::Held => 1,
+            Self::Backoff(span) => 1 + span.as_secs(),
+        }
+    }
+
+    pub(super) const fn decode(number: u64) -> Self {
+        match number {
+            0 => Self::Free,
+            1 => Self::Held,
+            _ => Self::Backoff(Duration::from_secs(number - 1)),
+        }
+    }
 }
 
 /// The three time-ordered indexes of a queue. Each task is in one of them.
@@ -97,9 +115,9 @@ impl Record {
     }
 
     /// Postpones a task that has just become free. A dead task has nothing to wait for.
-    pub(super) fn delay(&mut self, delay: Duration, timing: Timing) {
+    pub(super) fn delay(&mut self, delay: Duration) {
         if self.index == Index::Due && !delay.is_zero() {
-            (self.time, self.timing) = (self.time.saturating_add(micros(delay)), timing);
+            (self.time, self.timing) = (self.time.saturating_add(micros(delay)), Timing::Held);
         }
     }
 
@@ -134,11 +152,11 @@ impl Record {
             Step::GiveBack => self.release(self.index, now),
             Step::BackOff | Step::Abandon { .. } => {
                 self.release(self.index, now);
-                self.delay(self.backoff(), Timing::Backoff);
+                self.timing = Timing::Backoff(self.backoff());
             }
             Step::GiveBackAfter(delay) => {
                 self.release(self.index, now);
-                self.delay(delay, Timing::Held);
+                self.delay(delay);
             }
             Step::Complete => {
                 self.release(Index::Done, now);

@@ -18,7 +18,7 @@ use super::{Claim, TaskError, TaskQueue};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Wait {
     timeout: Duration,
-    repeats: bool,
+    respects_backoff: bool,
     cancelled: CancellationToken,
 }
 
@@ -57,16 +57,16 @@ impl Waiters {
 impl TaskQueue {
     /// Makes [`claim`](Self::claim) and [`acquire`](Self::acquire) wait up to `timeout` for a task.
     ///
-    /// They take a task that is [backing off](Self::back_off) only when `timeout` has passed. If they find no
+    /// Unless `timeout` is zero, they pass over tasks that are [backing off](Self::back_off). If they find no
     /// task they write nothing, even with an idempotency key, so a repetition can still claim one.
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.wait.get_or_insert_default().timeout = timeout;
         self
     }
 
-    /// Makes a claim respect backoffs even at the end of its [wait](Self::wait), for a caller that will repeat it.
+    /// Makes a claim respect backoffs without a [wait](Self::wait), for a caller that polls.
     pub fn respect_backoff(mut self) -> Self {
-        self.wait.get_or_insert_default().repeats = true;
+        self.wait.get_or_insert_default().respects_backoff = true;
         self
     }
 
@@ -86,12 +86,12 @@ impl TaskQueue {
         holder: &str,
         lease: Duration,
     ) -> Result<Option<(Claim, Duration)>, TaskError> {
-        let Wait { timeout, repeats, cancelled } = self.wait.clone().unwrap_or_default();
+        let Wait { timeout, respects_backoff, cancelled } = self.wait.clone().unwrap_or_default();
         let (clock, poll) = (&self.memory.clock, self.memory.recipes.waiters.join(&self.name));
         let (begun, mut first) = (clock.now(), None);
         while !cancelled.is_cancelled() {
             let waited = clock.now().since(begun);
-            let request = Request::Claim { holder, lease, waits: repeats || waited < timeout };
+            let request = Request::Claim { holder, lease, waits: respects_backoff || !timeout.is_zero() };
             if let (Outcome::Claimed { task, number }, payload) = self.call(request, &[]).await? {
                 return Ok(Some((Claim { task, payload, number }, waited)));
             }

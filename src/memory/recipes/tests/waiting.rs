@@ -65,11 +65,22 @@ async fn a_backoff_doubles_and_only_delays_claims_that_wait() {
     for expected in [0, 1, 2, 4, 8, 16, 32, 60, 60] {
         assert_eq!(seconds(queue.clone().wait(HOUR)).await, expected);
     }
-    for number in 0..20 {
-        queue.add_after(&number.to_string(), b"", SECOND * 30).await.unwrap();
+    assert_eq!(seconds(queue.clone()).await, 0);
+    for patient in [queue.clone().wait(SECOND * 3), queue.respect_backoff()] {
+        assert_eq!(patient.claim("w", HOUR).await.unwrap(), None);
     }
-    assert_eq!([seconds(queue.clone().wait(SECOND * 3)).await, seconds(queue.clone()).await], [3, 0]);
-    assert_eq!(queue.respect_backoff().claim("w", HOUR).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backoffs_and_delays_hide_neither_a_free_task_nor_a_claim() {
+    let queue = TaskQueue::new(memory(&Probe::new()), "q").respect_backoff();
+    for number in 0..20 {
+        queue.add_after(&format!("later-{number}"), b"", SECOND * 30).await.unwrap();
+        queue.add(&number.to_string(), b"").await.unwrap();
+        let claim = queue.claim("w", HOUR).await.unwrap().unwrap();
+        assert_eq!(queue.list_claimed(1).await.unwrap()[0].task, number.to_string());
+        queue.back_off(&claim).await.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -82,4 +93,10 @@ async fn a_reservation_waits_for_the_budget() {
         budget.open(5).await.unwrap();
     };
     assert_eq!(tokio::join!(budget.reserve_within(5, HOUR), raise).0.unwrap().amount(), 5);
+    budget.open(10).await.unwrap();
+    let call = budget.idempotent("call");
+    for _ in 0..2 {
+        let reserved = tokio::time::timeout(SECOND, call.reserve_within(5, HOUR)).await;
+        assert_eq!(reserved.unwrap().unwrap().amount(), 5);
+    }
 }

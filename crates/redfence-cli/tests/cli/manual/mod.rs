@@ -22,7 +22,7 @@ const RUSSIAN_README: &str = include_str!("../../../../../README.ru.md");
 #[test]
 fn every_example_is_a_module_here() {
     let examples = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples")).unwrap();
-    for example in examples.map(Result::unwrap) {
+    for example in examples.map(Result::unwrap).filter(|example| example.path().is_file()) {
         let name = example.file_name().into_string().unwrap();
         assert!(include_str!("mod.rs").contains(&format!("/examples/{name}\"]")), "{name} is not included");
         assert!(fs::read_to_string(example.path()).unwrap().contains("#[test]"), "{name} has no test");

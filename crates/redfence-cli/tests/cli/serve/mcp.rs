@@ -99,7 +99,7 @@ impl<'a> Session<'a> {
             (name.to_owned(), self.tool(name, &own.into()))
         };
         let answers: Vec<_> = tools.map(call).collect();
-        assert_eq!(answers.len(), 14);
+        assert_eq!(answers.len(), 16);
         answers
     }
 }
@@ -128,10 +128,10 @@ fn every_tool_checks_the_prefix_and_the_right() {
         names.join(" ")
     };
     assert_eq!(allowed(PLANNER), "");
-    assert_eq!(allowed(READER), "memory_read memory_search task_list");
+    assert_eq!(allowed(READER), "memory_read memory_search task_list task_read");
     assert_eq!(
         allowed(WRITER),
-        "budget_reserve budget_settle memory_update task_add task_complete task_extend task_give_back"
+        "budget_reserve budget_settle memory_update task_add task_complete task_extend task_give_back task_retry"
     );
 }
 

@@ -14,6 +14,9 @@ const CONTENT: &str = "98765432";
 /// Open to callers without a token.
 const PUBLIC: [&str; 3] = ["GET /healthz", "GET /metrics", "GET /readyz"];
 
+/// Shows each client its own part, which python/tests/test_overview.py checks.
+const FILTERED: [&str; 1] = ["GET /v1/overview"];
+
 /// Open to the lease's holder only, with the status that every other client gets.
 const OF_A_LEASE: [(&str, u16); 3] = [
     ("DELETE /v1/leases/{lease_id}", 200),
@@ -51,6 +54,18 @@ const PROTECTED: &[(&str, &str, u16, &str)] = &[
     ("POST /v1/tasks/{queue}", "write", 200, r#"{"task": "t", "payload": "x"}"#),
     ("POST /v1/tasks/{queue}/claim", "read write", 200, r#"{"holder": "h", "claim_ms": 300000}"#),
     ("POST /v1/tasks/{queue}/complete", "write", 200, r#"{"task": "t", "number": CLAIM}"#),
+    (
+        "POST /v1/tasks/{queue}/results",
+        "write",
+        200,
+        r#"{"task": "t", "number": CLAIM, "results": [{"key": "NAME", "value": "x"}]}"#,
+    ),
+    (
+        "POST /v1/tasks/{queue}/results",
+        "write",
+        403,
+        r#"{"task": "t", "number": CLAIM, "results": [{"key": "other", "value": "x"}]}"#,
+    ),
     ("POST /v1/tasks/{queue}/extend", "write", 200, r#"{"task": "t", "number": CLAIM, "claim_ms": 9}"#),
     ("POST /v1/tasks/{queue}/give-back", "write", 200, r#"{"task": "t", "number": CLAIM}"#),
     ("GET /v1/tasks/{queue}/open", "read", 200, ""),
@@ -144,8 +159,12 @@ fn every_documented_operation_is_listed_here_and_requires_a_token() {
         }
     }
     let protected = PROTECTED.iter().filter_map(|row| row.0.split('?').next());
-    let listed: BTreeSet<_> =
-        protected.chain(PUBLIC).chain(OF_A_LEASE.map(|row| row.0)).map(str::to_owned).collect();
+    let listed: BTreeSet<_> = protected
+        .chain(PUBLIC)
+        .chain(FILTERED)
+        .chain(OF_A_LEASE.map(|row| row.0))
+        .map(str::to_owned)
+        .collect();
     assert_eq!(documented.symmetric_difference(&listed).collect::<Vec<_>>(), [""; 0]);
 }
 

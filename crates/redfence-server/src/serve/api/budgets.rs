@@ -146,7 +146,7 @@ pub(super) async fn reserve(
 ) -> Result<Json<Reserved>, Problem> {
     let budget = daemon.budget_call(&client, Right::Spend, &name, call.key())?;
     let (wait, _permit) = admitted_wait(&daemon, wait_ms)?;
-    let reserved = budget.reserve_within(amount, wait).await.map_err(|error| match error {
+    let reserved = budget.reserve_until(amount, wait, &daemon.stop).await.map_err(|error| match error {
         BudgetError::Exceeded { .. } if !client.can(Right::Results, &name) => {
             Problem::new(StatusCode::CONFLICT, "exceeded", "this amount exceeds the budget")
         }

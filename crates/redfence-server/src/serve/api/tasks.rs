@@ -60,10 +60,11 @@ pub(super) struct Wanted {
     #[serde(default)]
     lease: bool,
     /// The longest time to wait for a task, in milliseconds. If this is present, even as 0, a claim that finds
-    /// no task is not recorded under its idempotency key.
+    /// no task is not recorded under its idempotency key. If too many clients are waiting, the server answers
+    /// at once; pause before you repeat the request.
     #[schema(maximum = 60_000)]
     wait_ms: Option<u64>,
-    /// Passes over tasks that are backing off even at the end of the wait. Set it if you will repeat the request.
+    /// Passes over tasks that are backing off even without a wait.
     #[serde(default)]
     respect_backoff: bool,
 }
@@ -90,6 +91,9 @@ pub(super) struct Claimed {
 pub(super) struct Claim {
     task: String,
     number: u32,
+    #[serde(default)]
+    #[schema(ignore, value_type = Object)]
+    results: serde_json::Value,
 }
 
 /// A claim to end without completing its task.
@@ -277,7 +281,7 @@ pub(super) async fn claim(
     if !wait.is_zero() {
         queue = queue.stop_waiting_on(daemon.stop.clone());
     }
-    if respect_backoff {
+    if respect_backoff || wait_ms > Some(0) {
         queue = queue.respect_backoff();
     }
     let claimed = queue.claim_timed(&holder, Duration::from_millis(claim_ms)).await.map_err(refused)?;
@@ -302,8 +306,11 @@ pub(super) async fn complete(
     client: Client,
     Path(name): Path<String>,
     call: Mutation,
-    Json(Claim { task, number }): Json<Claim>,
+    Json(Claim { task, number, results }): Json<Claim>,
 ) -> Result<StatusCode, Problem> {
+    if results[0].get("key").is_some() {
+        return Err(Problem::invalid("results: send them to /results instead of /complete"));
+    }
     let queue = daemon.queue_call(&client, &name, call.key())?;
     queue.complete(&claim_of(task, number)).await.map_err(refused)?;
     Ok(StatusCode::NO_CONTENT)

@@ -1,0 +1,50 @@
+//! Reservations that wait for their amount.
+
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+
+use super::super::{POLL_INTERVAL, transaction};
+use super::account::Request;
+use super::{Budget, BudgetError, Reservation};
+
+impl Budget {
+    /// Like [`reserve`](Self::reserve), but waits up to `timeout` until `amount` is available. It only reads
+    /// meanwhile. With an idempotency key, a refusal is final even if another spender was merely faster.
+    ///
+    /// # Errors
+    /// [`BudgetError::Exceeded`] if that much is still not available.
+    pub async fn reserve_within(&self, amount: u64, timeout: Duration) -> Result<Reservation, BudgetError> {
+        self.reserve_until(amount, timeout, &CancellationToken::new()).await
+    }
+
+    /// For the servers. `stop` ends the wait like the timeout, which unlike a drop leaves the outcome known.
+    #[doc(hidden)]
+    pub async fn reserve_until(
+        &self,
+        amount: u64,
+        timeout: Duration,
+        stop: &CancellationToken,
+    ) -> Result<Reservation, BudgetError> {
+        let (clock, begun) = (&self.memory.clock, self.memory.clock.now());
+        loop {
+            let left = timeout.saturating_sub(clock.now().since(begun));
+            let is_last = left.is_zero() || stop.is_cancelled();
+            if is_last || !self.must_wait(amount).await? {
+                match self.reserve(amount).await {
+                    Err(BudgetError::Exceeded { .. }) if !is_last && self.idempotency_key.is_none() => {}
+                    result => return result,
+                }
+            }
+            clock.sleep(left.min(POLL_INTERVAL)).await;
+        }
+    }
+
+    /// A repeated call has its result already. Errors of the account are left for `reserve` to report.
+    async fn must_wait(&self, amount: u64) -> Result<bool, BudgetError> {
+        let is_short = self.account().await.is_ok_and(|account| account.available() < amount);
+        let Some(key) = self.idempotency_key.as_ref().filter(|_| is_short) else { return Ok(is_short) };
+        let receipt = self.receipt(key, &Request::Reserve(amount))?;
+        Ok(transaction::read(&self.memory, &receipt.key).await.map_err(BudgetError::memory)?.0.is_none())
+    }
+}
