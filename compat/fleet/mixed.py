@@ -211,6 +211,7 @@ def test_clients_of_a_shared_directory_keep_every_kind_of_lease(
             running.append(client)
             for command in commands:
                 command.run("acquire", f"{name}/lock", "--nowait", code=HELD)
+                command.run("memory", "put", name, "started")
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda client: client.communicate("\n"), running))
         assert [client.returncode for client in running] == [0, 0]
