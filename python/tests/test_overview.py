@@ -273,7 +273,7 @@ def test_of_20000_locks_100_are_sent_and_the_filter_finds_the_last(own_nodes):
     assert [lock["name"] for lock in found["locks"]] == ["file-20000"]
 
 
-def test_the_locks_of_a_shared_server_are_listed_in_steps(tmp_path):
+def test_all_of_20000_locks_of_a_shared_server_are_counted(tmp_path):
     script = "for i = 1, 1000 do redis.call('SET', ARGV[1] .. i, ARGV[2], 'EX', 600) end"
     with opened(f"--shared={tmp_path}") as link, redis.Redis(unix_socket_path=f"{tmp_path}/node.socket") as node:
         for folder in range(20):

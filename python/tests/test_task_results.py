@@ -113,8 +113,7 @@ def test_an_empty_claim_writes_nothing(tmp_path):
 
 
 def test_a_server_without_backoffs_is_refused_before_the_work(flaky, proxy, tasks, key):
-    claimed = {"task": "t", "payload": "", "number": tasks.claim("w", HOUR).number}
-    proxy.once("/claim", lambda _: response(200, json.dumps(claimed).encode()))
+    proxy.once("/healthz", lambda _: response(200, b"ok"))
     with pytest.raises(redfence.Unsupported):
         flaky.tasks(key).claim("w", respect_backoff=True)
-    assert tasks.claim("w").number == 2
+    assert tasks.claim("w").number == 1

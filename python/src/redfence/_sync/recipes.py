@@ -259,15 +259,15 @@ class Tasks:
         poll = LongPoll(self.transport, wait, idempotency_key)
         if not max_hold > 0:
             raise Rejected(f"max_hold must be a positive number of seconds, not {max_hold!r}")
+        # Any client of 0.4.0 can restart a shared server with its own release, which lacks this header.
+        if respect_backoff and "redfence-server" not in (self.transport.call_again("GET", "/healthz")).headers:
+            raise Unsupported("respect_backoff needs a server of version 0.5.0 or later")
         while True:
             body = {"holder": holder, "claim_ms": ms, "lease": True}
             body["respect_backoff"] = respect_backoff or not poll.is_last
             answer = poll.send(path("tasks", self.name, "claim"), body)
             if answer.status_code != 204:
                 claim = Claim(self, answer.json(), poll.sent, ms, max_hold)
-                if respect_backoff and idempotency_key is None and "elapsed_ms" not in answer.json():
-                    claim.give_back()
-                    raise Unsupported("respect_backoff needs a server of version 0.5.0 or later")
                 # The result of a call with the caller's idempotency key can be minutes old.
                 if idempotency_key is not None:
                     with suppress(StaleClaim):
