@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 from conftest import free_port
+from stdio_agent import Agent
 from support import LIMIT, eventually
-from test_one_machine import Agent
 
 import redfence
 from redfence.server import binary
