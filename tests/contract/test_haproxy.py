@@ -31,3 +31,21 @@ def test_a_slow_server_still_gets_the_heartbeats_of_its_leases():
 
     require("redis")
     asyncio.run(run())
+
+
+def test_requests_are_served_when_all_servers_fail_their_checks():
+    async def run():
+        async with deploy("redis", "haproxy") as deployment:
+            servers = [deployment.servers[port] for port in deployment.ports]
+            for server in servers:
+                server.send_signal(signal.SIGSTOP)
+            await until(lambda: " 0 active " in deployment.rig.read("log"))
+            request = asyncio.create_task(deployment.api.call("GET /healthz"))
+            # Time for a refusal to arrive.
+            await asyncio.wait([request], timeout=1)
+            for server in servers:
+                server.send_signal(signal.SIGCONT)
+            assert (await request).status == 200
+
+    require("redis")
+    asyncio.run(run())
