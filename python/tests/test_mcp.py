@@ -14,7 +14,7 @@ from typing import Any
 import anyio
 import httpx
 import pytest
-from support import LIMIT, eventually
+from support import LIMIT, eventually, waiters
 
 import redfence
 from redfence._deadline import now
@@ -205,17 +205,22 @@ async def test_python_reads_what_a_model_wrote_as_json(start: Start, beside: red
     assert beside.memory.raw.get("k") == b"a note"
 
 
-async def test_a_call_that_is_cancelled_takes_no_lock(either: Start, key: str) -> None:
+async def test_a_call_that_is_cancelled_takes_no_lock(either: Start, rf: redfence.Client, key: str) -> None:
     async with either() as one, either() as other:
         held = await call(one, "lock_acquire", resource=key, purpose="long work")
         with anyio.CancelScope() as scope:
 
             async def cancel(*progress: Any) -> None:
-                scope.cancel()
+                if waiters(rf, key):
+                    scope.cancel()
 
             wish = {"resource": key, "purpose": "impatient", "wait_s": 30}
             await other.call_tool("lock_acquire", wish, progress_callback=cancel)
         assert scope.cancelled_caught
+        # The SDK sends the cancellation in the background, and a grant that precedes it stays.
+        with anyio.fail_after(20):
+            while waiters(rf, key):
+                await anyio.sleep(0.05)
         await call(one, "lock_release", lock_id=held["lock_id"])
         await call(one, "lock_acquire", resource=key, purpose="again", wait_s=30)
 
