@@ -21,7 +21,9 @@ async fn a_namespace_holds_every_key_and_channel_also_through_a_rejoin() {
 
     // Keys that this user may not read must not keep a lease from being copied.
     nodes.iter().for_each(assert_confined);
-    let foreign = builder(&nodes.urls().join(",")).build().expect("a lock");
+    // A rejoin by this client would put its own keys on the restarted node.
+    let foreign = builder(&nodes.urls().join(",")).auto_join(false).build().expect("a lock");
+    foreign.join(|_| {}).await.expect("Redis nodes");
     let _foreign = foreign.acquire_timeout("foreign", SOON).await.expect("free");
     let locks = client.build().expect("a lock");
     let _guard = locks.acquire_timeout("held", SOON).await.expect("free");
