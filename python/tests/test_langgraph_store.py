@@ -105,13 +105,10 @@ def test_filters(store):
         assert sorted(keys(store.search(DOCS, filter=filter))) == list(expected), filter
 
 
-def test_an_item_that_no_filter_could_find_is_refused(store: RedfenceStore) -> None:
-    store.put(DOCS, "a", {"user": 7})
-    with pytest.raises(redfence.Rejected, match="NaN"):
-        store.put(DOCS, "a", {"user": 7, "score": math.nan})
-    with pytest.raises(redfence.Rejected, match="Infinity"):
-        store.update(DOCS, "a", lambda value: {**value, "score": math.inf})
-    assert [item.value for item in store.search(DOCS, filter={"user": 7})] == [{"user": 7}]
+def test_an_item_with_infinity_can_be_updated(store):
+    store.put(DOCS, "a", {"tries": 1, "best": math.inf})
+    store.update(DOCS, "a", lambda value: {**value, "tries": 2})
+    assert [item.value for item in store.search(DOCS)] == [{"tries": 2, "best": math.inf}]
 
 
 def test_the_newest_item_comes_first(store):

@@ -85,18 +85,17 @@ def test_a_value_that_is_not_json_is_named_or_skipped(memory, key):
 
 
 @pytest.mark.parametrize("number", [math.nan, math.inf, -math.inf])
-def test_an_object_that_no_filter_could_find_is_refused(memory: Memory[Any], key: str, number: float) -> None:
+def test_an_object_that_no_filter_finds_is_stored_with_one_warning(memory, key, number, caplog):
+    redfence._entries._warn_once.cache_clear()
     value = {"user": 7, "scores": [{"last": number}]}
-    for write in (
-        lambda: memory.write(key, value),
-        lambda: memory.write(key, value, ttl=60),
-        lambda: memory.update(key, lambda _: value, lock=True),
-        lambda: memory.get_or_fill(key, lambda: value),
-        lambda: asyncio.run(memory._client.asynchronous.memory.write(key, value)),
-    ):
-        with pytest.raises(redfence.Rejected, match=f"contains {json.dumps(number)}.*None"):
-            write()
-    assert memory.read(key).version == 0
+    memory.get_or_fill(key, lambda: value)
+    memory.write(key, value)
+    memory.write(key, value, ttl=60)
+    asyncio.run(memory._client.asynchronous.memory.write(key, value))
+    memory.update(key, lambda old: {**old, "user": 8}, lock=True)
+    assert json.dumps(memory.get(key)) == json.dumps({**value, "user": 8})
+    assert caplog.text.count(f"contains {json.dumps(number)}") == 1
+    assert not memory.query(prefix=key, filter={"user": 8})
     memory.write(key, {"user": 7, "note": "NaN or Infinity", number: 1})
     assert [item.key for item in memory.query(prefix=key, filter={"user": 7})] == [key]
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import json
+import logging
 import math
 from collections.abc import Iterable
-from typing import Any, NoReturn, SupportsFloat
+from typing import Any, SupportsFloat
 
 from ._grant import milliseconds
 from .errors import Rejected
@@ -18,19 +20,22 @@ Embedding = Vector | Iterable[Vector]
 def encoded(value: Any) -> bytes:
     """A value as JSON.
 
-    Python writes NaN and infinity as words that JSON lacks, so every filter would miss an object that contains one.
-    Filters match only objects, so other values may contain them.
+    Python writes NaN and infinity as words that JSON lacks, so filters miss an object that contains one.
+    They match only objects, so other values need no warning.
     """
     text = json.dumps(value)
     if isinstance(value, dict) and ("NaN" in text or "Infinity" in text):
-        json.loads(text, parse_constant=_refuse)
+        json.loads(text, parse_constant=_warn_once)
     return text.encode()
 
 
-def _refuse(constant: str) -> NoReturn:
-    raise Rejected(
-        f"the value contains {constant}, which is not JSON, so no filter could find it; "
-        "replace it with None or a string, or write bytes through memory.raw"
+@functools.cache
+def _warn_once(constant: str) -> None:
+    # Not `warnings`, which a program may have turned into errors.
+    logging.getLogger("redfence").warning(
+        "a stored value contains %s, which is not JSON, so filters cannot match any of its fields; "
+        "replace it with None or a string",
+        constant,
     )
 
 
