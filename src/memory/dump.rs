@@ -24,6 +24,7 @@ mod error;
 mod importer;
 mod reader;
 mod record;
+mod unfinished;
 
 use std::io::{self, BufRead, Write};
 
@@ -31,12 +32,13 @@ use super::{Query, RESERVED, Store};
 pub use error::DumpError;
 pub use importer::Import;
 use record::{Marker, write_line, write_record};
+pub use unfinished::{UnfinishedImport, unfinished_imports};
 
 /// Writes the entries under `prefix` and returns their number. The empty prefix includes
 /// [reserved](RESERVED) keys. `progress` receives the running total.
 ///
 /// # Errors
-/// [`DumpError::Io`] or [`DumpError::Store`]; the output is then incomplete.
+/// [`DumpError::Io`], [`DumpError::Store`] or [`DumpError::Unfinished`]; the output is then incomplete.
 pub async fn export(
     store: &dyn Store,
     prefix: &str,
@@ -46,12 +48,16 @@ pub async fn export(
     let (mut out, mut count) = (io::BufWriter::new(out), 0);
     write_line(&mut out, &Marker::Begin)?;
     out.flush()?;
+    check_finished(store).await?;
     let prefixes = if prefix.is_empty() { vec![prefix, RESERVED] } else { vec![prefix] };
     for prefix in prefixes {
         let mut query = Query { complete: true, ..Query::prefix(prefix).limit(1000).with_embeddings() };
         loop {
             let page = store.search(&query).await?;
             for entry in &page.entries {
+                if let Some(import) = UnfinishedImport::at(&entry.key) {
+                    return Err(DumpError::Unfinished(import));
+                }
                 write_record(&mut out, entry)?;
                 count += 1;
             }
@@ -62,9 +68,14 @@ pub async fn export(
             }
         }
     }
+    check_finished(store).await?;
     write_line(&mut out, &Marker::End { records: count })?;
     out.flush()?;
     Ok(count)
+}
+
+async fn check_finished(store: &dyn Store) -> Result<(), DumpError> {
+    unfinished_imports(store).await?.pop().map_or(Ok(()), |import| Err(DumpError::Unfinished(import)))
 }
 
 /// Imports JSON lines or one JSON array in a single [`commit`](Store::commit), and returns the

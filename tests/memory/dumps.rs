@@ -11,7 +11,7 @@ use crate::subject::{Kind, Subject};
 
 pub(crate) fn cases() -> Vec<Case> {
     cases![
-        Kind::ALL => a_dump_round_trips;
+        Kind::ALL => a_dump_round_trips, an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned;
         &[Kind::InProcess] => a_bad_line_is_named_and_nothing_is_imported, an_array_with_extra_fields_is_imported,
             an_incomplete_dump_is_refused, a_damaged_array_is_refused, a_small_import_is_one_transaction,
             a_large_dump_with_a_late_fault_changes_nothing, an_interrupted_import_can_be_repeated;
@@ -198,4 +198,26 @@ async fn an_interrupted_import_can_be_repeated(_: Kind) {
     assert_eq!(store.count("").await.expect("a count"), 1001);
     assert_eq!(transactions(&store, checked(text)).await.last(), Some(&5002));
     assert_eq!((store.count("").await.expect("a count"), read(&store, "l").await), (5002, at(b"last", 2)));
+}
+
+async fn an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned(kind: Kind) {
+    let (subject, text) = (Subject::start(kind).await, records(5001, 1));
+    let store = &*subject.open().await;
+    for abandons in [true, false] {
+        let written = AtomicU64::new(0);
+        let input = BufReader::new(Failing(Cursor::new(text.clone()), &written, 1));
+        let import = Import::check(input, drop).expect("a valid dump");
+        import.write(store, |total| written.store(total, Ordering::Relaxed)).await.expect_err("interrupted");
+        transactions(store, checked(records(3, 1))).await;
+
+        let refused = dump::export(store, "", io::sink(), drop).await;
+        let Err(DumpError::Unfinished(import)) = refused else { panic!("{refused:?}") };
+        assert!(import.to_string().contains("5001 records"), "{import}");
+        match abandons {
+            true => import.abandon(store).await.expect("removed"),
+            false => drop(transactions(store, checked(text.clone())).await),
+        }
+        let exported = dump::export(store, "", io::sink(), drop).await.expect("no mark");
+        assert_eq!(exported, if abandons { 500 } else { 5001 });
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::unfinished::UnfinishedImport;
 use crate::memory::StoreError;
 
 /// Why an export or import failed.
@@ -33,4 +34,7 @@ pub enum DumpError {
         /// Why it stopped.
         source: Box<DumpError>,
     },
+    /// The store cannot be exported, because it may hold only a part of an imported dump.
+    #[error("{0}, so an export could lack records")]
+    Unfinished(UnfinishedImport),
 }

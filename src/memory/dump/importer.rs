@@ -6,9 +6,10 @@ use std::io::{self, BufRead, Seek, SeekFrom};
 use super::error::DumpError;
 use super::reader::Reader;
 use super::record::Item;
+use super::unfinished::{UnfinishedImport, digest, unfinished_imports};
 use crate::memory::batch::Step;
 use crate::memory::fault::Verdict;
-use crate::memory::{Committed, RESERVED, Store, StoreError, new_operation};
+use crate::memory::{Committed, Put, RESERVED, Store, StoreError, new_operation};
 
 /// The largest dump that is written in one transaction by default. The embedded node accepts it.
 const SMALL: Size = Size { records: 5000, bytes: 8 << 20 };
@@ -22,7 +23,8 @@ const MAX_HASHES: usize = if cfg!(test) { 64 } else { 2 << 20 };
 /// A dump that has been checked, and can be written to a store.
 ///
 /// The input is JSON lines or one JSON array. It is read at least twice and never held in memory.
-/// A dump of up to 5,000 records and 8 MiB is written in one transaction, and a larger one in batches.
+/// A dump of up to 5,000 records and 8 MiB is written in one transaction, and a larger one in batches. Until the
+/// last batch, the store lists it among its [`unfinished_imports`].
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), redfence::memory::dump::DumpError> {
@@ -59,6 +61,7 @@ impl Size {
 #[derive(Debug, Default)]
 struct Survey {
     size: Size,
+    digest: u128,
     has_tasks: bool,
     /// Whether any key is not larger than the one before it. Otherwise all are distinct.
     unordered: bool,
@@ -81,6 +84,7 @@ impl<R: BufRead + Seek + Send> Import<R> {
             Step::new(&item.put(), &mut dimension)
                 .map_err(|error| DumpError::Record { line: item.line, problem: error.to_string() })?;
             survey.size.add(&item);
+            survey.digest = survey.digest.wrapping_add(digest(&item.key));
             survey.has_tasks |= item.key.starts_with(&tasks);
             survey.unordered |= item.key <= previous;
             previous.clone_from(&item.key);
@@ -152,6 +156,8 @@ impl<R: BufRead + Seek + Send> Import<R> {
         written: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), DumpError> {
         let (atomic, records) = (self.atomic, self.survey.size.records);
+        let mark = UnfinishedImport::new(records, self.survey.digest);
+        let mut is_marked = unfinished_imports(store).await?.contains(&mark);
         // The store may have another dimension. The first batch finds that out, before anything is written.
         let mut batch = Vec::from_iter(self.survey.first_embedded.take());
         let moved = batch.first().map(|item| item.key.clone());
@@ -164,15 +170,15 @@ impl<R: BufRead + Seek + Send> Import<R> {
             size.add(&item);
             batch.push(item);
             if !atomic && (size.records >= BATCH.records || size.bytes >= BATCH.bytes) {
-                written(commit(store, std::mem::take(&mut batch)).await?);
-                size = Size::default();
+                written(commit(store, std::mem::take(&mut batch), Some(Put::set(&mark.key, b"{}"))).await?);
+                (size, is_marked) = (Size::default(), true);
             }
         }
         if read != records {
             let problem = format!("the dump had {records} records when it was checked, and now has {read}");
             return Err(io::Error::other(problem).into());
         }
-        written(commit(store, batch).await?);
+        written(commit(store, batch, is_marked.then(|| Put::forget(&mark.key))).await?);
         Ok(())
     }
 
@@ -228,8 +234,8 @@ fn hash(key: &str) -> u64 {
     hasher.finish()
 }
 
-async fn commit(store: &dyn Store, items: Vec<Item>) -> Result<u64, DumpError> {
-    let puts: Vec<_> = items.iter().map(Item::put).collect();
+async fn commit(store: &dyn Store, items: Vec<Item>, mark: Option<Put<'_>>) -> Result<u64, DumpError> {
+    let puts: Vec<_> = items.iter().map(Item::put).chain(mark).collect();
     match store.commit(&puts, new_operation()).await {
         Ok(Committed::Applied { .. }) => Ok(items.len() as u64),
         Ok(_) => Err(Verdict::Never.told(store.name(), "an unconditional commit was rejected").into()),
