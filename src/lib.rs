@@ -101,6 +101,8 @@ mod backend;
 pub mod credentials;
 mod deprecated;
 #[cfg(feature = "redis")]
+pub mod health;
+#[cfg(feature = "redis")]
 mod lease;
 #[cfg(feature = "redis")]
 pub mod lock;

@@ -37,7 +37,8 @@ pub(crate) struct BackendConfig {
     pub(crate) start: Start,
     /// The longest wait of a node that rejoins.
     pub(crate) cap: Ttl,
-    pub(crate) upgrade_nodes: bool,
+    /// `None` converts older nodes unless a client of 0.3.0 holds a lock.
+    pub(crate) upgrade_nodes: Option<bool>,
     pub(crate) allow_weak_quorum: bool,
     pub(crate) connector: Option<Arc<dyn Connector>>,
     pub(crate) recorder: Option<Arc<dyn Recorder>>,
@@ -63,7 +64,7 @@ impl Default for BackendConfig {
             auto_join: true,
             start: Start::UnlessLost,
             cap: DEFAULT_CAP,
-            upgrade_nodes: true,
+            upgrade_nodes: None,
             allow_weak_quorum: false,
             connector: None,
             recorder: None,

@@ -36,6 +36,7 @@ pub(crate) mod tls;
 pub(crate) mod topology;
 pub(crate) mod url;
 mod waiting;
+mod write_check;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
@@ -67,6 +68,7 @@ use crate::proto::role::Role;
 use crate::proto::semaphore::{Size, Survey};
 use crate::proto::session::AutoExtend;
 use crate::proto::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
+pub(crate) use write_check::WriteCheck;
 
 /// What one attempt asks for.
 #[derive(Clone, Debug)]
@@ -296,8 +298,21 @@ impl Backend {
     ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
         Box::pin(async move {
             on!(self,
-                redlock => redlock.cluster.inspect(resource, false).await,
+                redlock => redlock.cluster.inspect(resource, WriteCheck::None).await,
                 queue => queue.inspect(resource).await)
+        })
+    }
+
+    /// Like [`inspect`](Self::inspect), but a node that would refuse a write counts as failed.
+    fn inspect_for_writing<'a>(
+        &'a self,
+        resource: &'a str,
+        check: WriteCheck,
+    ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
+        Box::pin(async move {
+            on!(self,
+                redlock => redlock.cluster.inspect(resource, check).await,
+                queue => queue.inspect_for_writing(resource, check).await)
         })
     }
 

@@ -1,7 +1,7 @@
 //! Bootstrap, rejoin and readiness. Only Redis nodes need them: other services restore their own members.
 
-use super::Backend;
 use super::redlock::{JoinStep, Wish};
+use super::{Backend, WriteCheck};
 use crate::lease::Inspection;
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeError, Report};
@@ -30,14 +30,25 @@ impl Backend {
         }
     }
 
-    pub(crate) async fn readiness(&self) -> Report<Result<Inspection, NodeError>> {
-        let Some(redlock) = self.as_redlock() else { return self.inspect(PROBE).await };
-        let seen = redlock.cluster.inspect(PROBE, true).await;
-        let is_current = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format)) == 0;
-        match is_current && redlock.joins.recover_if_due(seen.availability()).await {
-            true => redlock.cluster.inspect(PROBE, true).await,
+    pub(crate) async fn readiness(&self, check: WriteCheck) -> Report<Result<Inspection, NodeError>> {
+        let seen = self.inspect_for_writing(PROBE, check).await;
+        let Some(redlock) = self.as_redlock() else { return seen };
+        let is_older = |node: &Result<Inspection, _>| {
+            matches!(node, Ok(Inspection { older_format: true, .. }) | Err(NodeError::OlderHolder(_)))
+        };
+        let seen = match seen.count(is_older) == 0 && redlock.joins.recover_if_due(seen.availability()).await
+        {
+            true => self.inspect_for_writing(PROBE, check).await,
             false => seen,
+        };
+        #[cfg(feature = "metrics")]
+        for node in &seen {
+            redlock
+                .cluster
+                .votes
+                .note(node.node, node.answer.as_ref().is_ok_and(|node| node.rejoin_in.is_none()));
         }
+        seen
     }
 
     pub(crate) async fn finish_rejoin(&self) {

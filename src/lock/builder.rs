@@ -292,12 +292,14 @@ impl LockBuilder {
         self
     }
 
-    /// Whether this client converts nodes that an older release has used. Default: true.
+    /// Whether this client converts nodes that an older release has used. Clients older than 0.4.0 cannot use
+    /// them afterwards.
     ///
-    /// The first write converts a node, and clients older than 0.4.0 cannot use it afterwards. With `false`,
-    /// such a node is an error, so that a new client cannot stop the old ones by accident.
+    /// By default, the first write converts them, but fails while a client of 0.3.0 holds a lock;
+    /// [`join`](super::Admin::join) converts them even then. With `true`, every write does. With `false`, such a
+    /// node is always an error.
     pub fn upgrade_nodes(mut self, on: bool) -> Self {
-        self.backend.upgrade_nodes = on;
+        self.backend.upgrade_nodes = Some(on);
         self
     }
 

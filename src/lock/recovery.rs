@@ -1,7 +1,7 @@
 //! What an operator or a server does about the nodes themselves: bootstrap, rejoin, readiness.
 
 use super::admin::Admin;
-use crate::backend::{JoinStep, Wish};
+use crate::backend::{JoinStep, Wish, WriteCheck};
 use crate::lease::Inspection;
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeError, Report};
@@ -106,7 +106,12 @@ impl Admin<'_> {
     /// [`auto_join`](super::LockBuilder::auto_join) is off, it first restores a missing quorum, as an
     /// acquisition would. It never converts the nodes of an older release.
     pub async fn readiness(self) -> Report<Result<Inspection, NodeError>> {
-        self.locks.inner.backend.readiness().await
+        self.locks.inner.backend.readiness(WriteCheck::Service).await
+    }
+
+    /// Like [`readiness`](Self::readiness), but this client's own user must be allowed to write.
+    pub(crate) async fn own_readiness(self) -> Report<Result<Inspection, NodeError>> {
+        self.locks.inner.backend.readiness(WriteCheck::User).await
     }
 
     /// Waits for a background rejoin, which takes longer on distant nodes, and for the conversion of an older

@@ -15,26 +15,31 @@ use crate::proto::session::LostReason;
 #[derive(Debug)]
 pub(crate) struct Waiting {
     backend: &'static str,
+    role: &'static str,
     class: Option<String>,
 }
 
 impl Waiting {
-    pub(crate) fn new(backend: &'static str, resource: &str) -> Self {
-        let class = class(resource);
-        WAITERS.add(1.0, &[backend], class.as_deref());
-        Self { backend, class }
+    pub(crate) fn new(backend: &'static str, resource: &str, is_candidate: bool) -> Self {
+        let (class, role) = (class(resource), if is_candidate { "candidate" } else { "" });
+        WAITERS.add(1.0, &[backend, role], class.as_deref());
+        Self { backend, role, class }
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        WAITERS.add(-1.0, &[self.backend], self.class.as_deref());
+        WAITERS.add(-1.0, &[self.backend, self.role], self.class.as_deref());
     }
 }
 
 /// An acquisition has ended, with or without the lock.
 pub(crate) fn acquired(waiting: &Waiting, outcome: &'static str, after: Duration) {
-    ACQUIRE_DURATION.record(after.as_secs_f64(), &[waiting.backend, outcome], waiting.class.as_deref());
+    ACQUIRE_DURATION.record(
+        after.as_secs_f64(),
+        &[waiting.backend, outcome, waiting.role],
+        waiting.class.as_deref(),
+    );
 }
 
 /// A waiter has the lock, so long after it heard that the lock was free.

@@ -19,6 +19,7 @@
 //! acquisitions and holds, `node` about nodes and services, `memory` about stores and updates.
 
 mod class;
+mod health;
 mod lock;
 #[cfg(feature = "memory")]
 mod memory;
@@ -30,6 +31,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ::metrics::Unit;
 
 pub use class::{MAX_CLASSES, label_classes};
+pub(crate) use health::locks_checked;
+#[cfg(feature = "memory")]
+pub(crate) use health::store_checked;
 pub(crate) use lock::{Hold, Waiting, acquired, extension, handed_off};
 #[cfg(feature = "memory")]
 pub(crate) use memory::{conflicted, duplicate, fenced, retried, updated};

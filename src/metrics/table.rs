@@ -64,14 +64,14 @@ const fn by_class(metric: Metric) -> Metric {
 pub(super) const ACQUIRE_DURATION: Metric = by_class(of(
     "redfence_acquire_duration_seconds",
     WAITS,
-    &["backend", "outcome"],
+    &["backend", "outcome", "role"],
     "Duration of lock acquisitions, including waiting. The count includes failed acquisitions.",
 ));
 
 pub(super) const WAITERS: Metric = by_class(of(
     "redfence_waiters",
     Kind::Gauge,
-    &["backend"],
+    &["backend", "role"],
     "Lock acquisitions in progress, including those waiting for a held lock.",
 ));
 
@@ -131,7 +131,7 @@ pub(super) const NODE_VOTES: Metric = of(
     "redfence_node_votes",
     Kind::Gauge,
     &["node"],
-    "1 if the node voted in its last lock request; 0 if it is unreachable, returns errors, or must join first.",
+    "1 if the node voted in its last lock request or health check; 0 if it is unreachable, returns errors, or must join first.",
 );
 
 pub(super) const QUORUM_MARGIN: Metric = of(
@@ -195,6 +195,29 @@ pub(super) const DUPLICATES: Metric = of(
     "Duplicate work avoided: tasks that already existed, and values that another caller had computed.",
 );
 
+pub(super) const LOCKS_AVAILABLE: Metric = of(
+    "redfence_locks_available",
+    Kind::Gauge,
+    &["backend"],
+    "1 if the last health check found that locks can be acquired, otherwise 0.",
+);
+
+#[cfg(feature = "memory")]
+pub(super) const STORE_AVAILABLE: Metric = of(
+    "redfence_store_available",
+    Kind::Gauge,
+    &[],
+    "1 if the last health check found that the store accepts writes, otherwise 0.",
+);
+
+#[cfg(feature = "memory")]
+pub(super) const UNFINISHED_IMPORTS: Metric = of(
+    "redfence_unfinished_imports",
+    Kind::Gauge,
+    &[],
+    "Imports into the store that are running or were interrupted.",
+);
+
 pub(super) const BUILD_INFO: Metric =
     of("redfence_build_info", Kind::Gauge, &["version"], "Always 1; the label is the version of redfence.");
 
@@ -224,6 +247,11 @@ pub const ALL: &[Metric] = &[
     UPDATE_RETRIES,
     #[cfg(feature = "memory")]
     DUPLICATES,
+    LOCKS_AVAILABLE,
+    #[cfg(feature = "memory")]
+    STORE_AVAILABLE,
+    #[cfg(feature = "memory")]
+    UNFINISHED_IMPORTS,
     BUILD_INFO,
 ];
 
@@ -240,11 +268,11 @@ impl Metric {
         }
     }
 
-    /// The values are those of the labels, in their order.
+    /// The values are those of the labels, in their order. A label with an empty value is left out.
     fn key(&self, values: &[&'static str], class: Option<&str>) -> Key {
         debug_assert_eq!(self.labels.len(), values.len(), "labels of {}", self.name);
-        let labels =
-            self.labels.iter().zip(values).map(|(name, value)| Label::from_static_parts(name, value));
+        let labels = self.labels.iter().zip(values).filter(|(_, value)| !value.is_empty());
+        let labels = labels.map(|(name, value)| Label::from_static_parts(name, value));
         let class = class.filter(|_| self.has_class).map(|class| Label::new("class", class.to_owned()));
         Key::from_parts(self.name, labels.chain(class).collect::<Vec<_>>())
     }

@@ -2,7 +2,7 @@
 
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::lock::{FirstStart, ReleaseOutcome};
-use redfence::{AcquireError, FencingToken};
+use redfence::{AcquireError, DistributedLock, FencingToken};
 use redfence_proto::lua::{QUARANTINE, Script};
 use redfence_proto::scripts::{NODE_RECORD, Slot};
 use redfence_testing::{Cluster, Live, RedisServer, Restart, eventually, live_tests, log};
@@ -14,6 +14,9 @@ pub(crate) fn tests() -> Vec<Live> {
     live_tests![
         current_thread:
             the_first_write_converts_the_nodes_says_so_and_stops_old_clients,
+            no_ordinary_call_converts_the_nodes_under_an_old_holder,
+            a_holder_is_found_among_many_keys_and_by_a_limited_user,
+            a_leftover_key_does_not_postpone_the_conversion,
             an_old_lease_is_extended_and_released_by_its_owner_value,
             an_old_portable_lease_is_resumed,
             an_application_key_with_an_old_owner_value_is_left_alone,
@@ -47,10 +50,70 @@ fn assert_old_client_works(nodes: &Cluster) {
     assert!(old::acquire(nodes, "another", old::owner(2)).is_some());
 }
 
+/// A client that converts the nodes in spite of their holders.
+fn converting(nodes: &Cluster) -> DistributedLock {
+    builder(nodes.urls()).upgrade_nodes(true).build().expect("a lock")
+}
+
+async fn assert_refused(client: &DistributedLock, held: &str) {
+    let error = client.acquire_timeout("new", SOON).await.expect_err("an old holder");
+    assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
+    assert!(error.to_string().contains(held) && error.to_string().contains("redfence join"), "{error}");
+}
+
+async fn no_ordinary_call_converts_the_nodes_under_an_old_holder() {
+    let (nodes, token) = with_an_old_lease();
+    nodes[2].ask::<()>(&["DEL", NAME]);
+    let client = locks(&nodes);
+    assert_refused(&client, NAME).await;
+
+    old::acquire(&nodes, "own", old::owner(3)).expect("free");
+    let before = nodes.each(RedisServer::snapshot);
+    let extended = client.extend_owner("own", old::owner(3), TTL).await.expect("a name");
+    assert_eq!(extended.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::OlderHolder(_)))), 3);
+    assert!(client.drain(SOON).await);
+    assert_eq!(nodes.each(RedisServer::snapshot), before);
+    assert_eq!(old::extend(&nodes, NAME, old::owner(1)), 2);
+
+    nodes.iter().for_each(|node| node.ask::<()>(&["DEL", NAME, "own"]));
+    assert!(client.try_acquire(NAME).await.expect("no holder remains").token() > token);
+    eventually(SOON, || nodes.iter().all(is_converted)).await;
+}
+
+async fn a_holder_is_found_among_many_keys_and_by_a_limited_user() {
+    let nodes = old::start();
+    old::acquire(&nodes, "jobs:a", old::owner(1)).expect("free");
+    for node in &nodes {
+        node.ask::<()>(&["DEBUG", "POPULATE", "5000"]);
+        node.ask::<()>(&["ACL", "SETUSER", "jobs", "on", ">secret", "~jobs:*", "~redfence:*", "&*", "+@all"]);
+    }
+    let urls: Vec<_> = nodes.iter().map(|node| node.url_as("jobs", "secret")).collect();
+    let client = builder(urls).prefix("jobs:").build().expect("a lock");
+    assert_refused(&client, "jobs:a").await;
+    assert_eq!(old::extend(&nodes, "jobs:a", old::owner(1)), 3);
+
+    client.join(|_| {}).await.expect("Redis nodes");
+    let _guard = client.acquire_timeout("new", SOON).await.expect("converted");
+}
+
+async fn a_leftover_key_does_not_postpone_the_conversion() {
+    let (nodes, _) = with_an_old_lease();
+    nodes[0].keep_snapshot();
+    nodes.iter().skip(1).for_each(|node| node.ask::<()>(&["DEL", NAME]));
+    // The second time, the key returns to a converted cluster.
+    for _ in 0..2 {
+        let client = locks(&nodes);
+        client.acquire_timeout("new", SOON).await.expect("free").release().await;
+        eventually(SOON, || nodes.iter().all(is_converted)).await;
+        drop(client);
+        nodes[0].restart(Restart::Snapshot);
+    }
+}
+
 async fn the_first_write_converts_the_nodes_says_so_and_stops_old_clients() {
     let (nodes, _) = with_an_old_lease();
     let (lines, _listening) = log::listen();
-    let client = locks(&nodes);
+    let client = converting(&nodes);
     client.try_acquire("new").await.expect("the nodes keep their votes").release().await;
     eventually(SOON, || nodes.iter().all(is_converted)).await;
     assert_held(&nodes, NAME).await;
@@ -108,7 +171,7 @@ async fn an_application_key_with_an_old_owner_value_is_left_alone() {
     for (key, expiry) in keys {
         nodes[0].ask::<()>(&[&["SET", key, &owner], expiry].concat());
     }
-    warm(&locks(&nodes)).await;
+    warm(&converting(&nodes)).await;
     eventually(SOON, || nodes.iter().all(is_converted)).await;
     nodes[0].keep_snapshot();
     nodes[0].restart(Restart::Snapshot);
@@ -127,7 +190,9 @@ async fn read_only_calls_convert_nothing() {
     let shown = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format && node.holder == holder));
     assert_eq!(shown, 3, "{seen:?}");
     assert_eq!(client.list().await.locks.keys().collect::<Vec<_>>(), [NAME]);
-    assert!(client.readiness().await.is_ready());
+    let refused = client.readiness().await.count(|node| matches!(node, Err(NodeError::OlderHolder(_))));
+    assert_eq!(refused, 3);
+    assert!(converting(&nodes).readiness().await.is_ready());
     assert!(client.drain(SOON).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
     assert_old_client_works(&nodes);
@@ -137,7 +202,7 @@ async fn read_only_calls_convert_nothing() {
         node.keep_snapshot();
         node.restart(Restart::Snapshot);
     }
-    let (before, client) = (nodes.each(RedisServer::snapshot), locks(&nodes));
+    let (before, client) = (nodes.each(RedisServer::snapshot), converting(&nodes));
     assert!(!client.readiness().await.is_ready() && client.drain(SOON).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
@@ -163,7 +228,7 @@ async fn a_setting_forbids_the_conversion() {
     assert_eq!(nodes.each(RedisServer::snapshot), before);
     assert_old_client_works(&nodes);
 
-    warm(&locks(&nodes)).await;
+    warm(&converting(&nodes)).await;
     let _guard = client.acquire_timeout("new", SOON).await.expect("another client has converted the nodes");
 }
 
@@ -171,7 +236,7 @@ async fn an_old_dump_is_converted_when_it_returns() {
     let (nodes, _) = with_an_old_lease();
     old::acquire(&nodes, "released", old::owner(2)).expect("free");
     nodes[0].keep_snapshot();
-    let client = locks(&nodes);
+    let client = converting(&nodes);
     client.release_owner("released", old::owner(2)).await.expect("a name");
     let guard = client.acquire_timeout("released", SOON).await.expect("free");
     let token = guard.token();
@@ -230,7 +295,8 @@ async fn a_user_that_is_limited_to_a_prefix_converts_its_leases() {
         node.ask::<()>(&["ACL", "SETUSER", "jobs", "on", ">secret", "~jobs:*", "~redfence:*", "&*", "+@all"]);
     }
     let urls = nodes.urls().into_iter().map(|url| url.replace("redis://", "redis://jobs:secret@"));
-    let client = builder(urls.collect::<Vec<_>>()).prefix("jobs:").build().expect("a lock");
+    let client =
+        builder(urls.collect::<Vec<_>>()).prefix("jobs:").upgrade_nodes(true).build().expect("a lock");
     let _other = client.try_acquire("b").await.expect("free");
     eventually(SOON, || nodes.count_with("jobs:a", &old::owner(1).converted().to_string()) == 3).await;
     assert_eq!(old::extend(&nodes, "jobs:a", old::owner(1)), 0);

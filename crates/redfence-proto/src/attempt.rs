@@ -23,6 +23,8 @@ pub struct Failure {
     pub is_listed: bool,
     /// A name lookup, TLS or a credentials provider is delaying the connection to some node.
     pub is_connecting: bool,
+    /// Handshakes were waiting for the search that precedes the conversion of older nodes.
+    pub is_converting: bool,
 }
 
 /// What follows a failed attempt.
@@ -45,20 +47,24 @@ pub enum Next {
 pub struct Retries {
     has_repeated: bool,
     has_connected: bool,
+    has_awaited_conversion: bool,
     follows_release: bool,
 }
 
 impl Retries {
     /// `follows_release`: this client has dropped a lease on the lock, and no node has confirmed the release.
     pub const fn new(follows_release: bool) -> Self {
-        Self { has_repeated: false, has_connected: false, follows_release }
+        Self { has_repeated: false, has_connected: false, has_awaited_conversion: false, follows_release }
     }
 
     /// Decides what follows this failure.
     pub fn after(&mut self, quorum: Quorum, failure: Failure) -> Next {
-        let Failure { reason, signs, lost_a_reply, non_voting, unreachable, is_listed, is_connecting } =
-            failure;
-        if is_connecting && quorum.is_blocked_by(non_voting) && !self.has_connected {
+        let Failure { reason, signs, lost_a_reply, non_voting, unreachable, is_listed, .. } = failure;
+        if failure.is_converting && !self.has_awaited_conversion {
+            self.has_awaited_conversion = true;
+            return Next::AwaitConnections;
+        }
+        if failure.is_connecting && quorum.is_blocked_by(non_voting) && !self.has_connected {
             self.has_connected = true;
             return Next::AwaitConnections;
         }
@@ -93,7 +99,17 @@ mod tests {
             unreachable: 0,
             is_listed: false,
             is_connecting: false,
+            is_converting: false,
         }
+    }
+
+    #[test]
+    fn a_conversion_is_awaited_once() {
+        let (mut retries, slow) = (Retries::default(), Failure { is_converting: true, ..failure() });
+        assert_eq!(
+            [slow; 2].map(|slow| retries.after(Quorum::of(3), slow)),
+            [Next::AwaitConnections, Next::Report]
+        );
     }
 
     #[test]

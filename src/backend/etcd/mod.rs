@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{GetOptions, GetResponse, KeyValue, LeaseTimeToLiveResponse};
+use etcd_client::{GetOptions, GetResponse, KeyValue, LeaseTimeToLiveResponse, Txn, TxnOp};
 
 use self::contender::EtcdContender;
 use self::members::Members;
@@ -147,6 +147,13 @@ impl Service for Etcd {
         let life = self.life(first.lease()).await?;
         let remaining = u64::try_from(life.ttl()).ok().map(Duration::from_secs);
         Ok(Inspection { remaining, ..holder(&first) })
+    }
+
+    /// A full database refuses a transaction with a put in either branch. This branch is never taken.
+    async fn check_writable(&self, queue: &str) -> Result<(), NodeError> {
+        let transaction = &Txn::new().or_else([TxnOp::put(folder(queue), "", None)]);
+        let checked = self.members.ask(move |mut etcd| async move { etcd.txn(transaction.clone()).await });
+        checked.await.map(drop).map_err(members::Failed::into_first)
     }
 
     async fn evict(&self, queue: &str, owner: Owner) -> Result<bool, NodeError> {

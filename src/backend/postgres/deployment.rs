@@ -10,6 +10,7 @@ use super::errors;
 use super::link::Link;
 use super::listener::Listener;
 use super::request::rows;
+use super::schema;
 use crate::lease::report::NodeError;
 use crate::lease::risk::Risk;
 
@@ -43,6 +44,8 @@ pub struct PostgresDeployment {
     pub notifications: bool,
     /// The oldest open transaction in this database.
     pub oldest_transaction: Option<PostgresTransaction>,
+    /// Whether the lock's tables exist. The first acquisition creates them.
+    pub has_schema: bool,
 }
 
 /// An open transaction. Until it ends, the rows of locks that were released since its start are not reclaimed.
@@ -89,6 +92,9 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
                 open_for: row.get(4).ok().map(Duration::from_secs),
             })
         });
+        let exists =
+            session.client.simple_query(&format!("SELECT {}", schema::EXISTS)).await.map_err(failed)?;
+        let has_schema = rows(exists).pop().is_some_and(|row| row.is_true(0));
         let (mut listener, mut notifications) = (Listener::open(link).await?, false);
         if let Some(listener) = &mut listener {
             // The test must not wait for a synchronous standby that is down.
@@ -107,6 +113,7 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
             pooled,
             notifications,
             oldest_transaction,
+            has_schema,
         })
     };
     timeout(limit, examining).await.map_err(late)?

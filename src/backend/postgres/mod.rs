@@ -144,6 +144,11 @@ impl Service for Postgres {
         Ok(holder.map_or_else(Inspection::free, |holder| holder.inspection().1))
     }
 
+    async fn check_writable(&self, queue: &str) -> Result<(), NodeError> {
+        let query = call("start", &[Argument::Text(&Encoded::queue(queue))]);
+        self.link.query(self.link.reading(), &query).await.map(drop)
+    }
+
     async fn evict(&self, queue: &str, owner: Owner) -> Result<bool, NodeError> {
         let queue = Encoded::queue(queue);
         let query = call("leave", &[Argument::Text(&queue), Argument::Owner(owner), Argument::Null]);

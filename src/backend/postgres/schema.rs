@@ -18,7 +18,7 @@ const VERSION: i32 = 1;
 const LOCK: &str = "pg_advisory_xact_lock(8242550271131771239)";
 
 /// Reads the catalog by a query, because `to_regclass` can answer from a cache that predates [`LOCK`].
-const EXISTS: &str =
+pub(super) const EXISTS: &str =
     "EXISTS (SELECT FROM pg_tables WHERE schemaname = 'redfence_lock' AND tablename = 'version')";
 
 /// Whether the schema exists. Fails if a newer release created it.

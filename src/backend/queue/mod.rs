@@ -33,6 +33,7 @@ use tokio_util::task::TaskTracker;
 
 use self::driver::{Driver, Failed, Params, Running};
 use super::{Wait, Wanted};
+use crate::backend::write_check::WriteCheck;
 use crate::lease::LeaseHandle;
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::{AcquireError, ConfigError};
@@ -110,6 +111,11 @@ pub(crate) trait Service: fmt::Debug + Send + Sync + 'static {
 
     /// Who is first in a queue.
     fn inspect(&self, queue: &str) -> impl Future<Output = Result<Inspection, NodeError>> + Send;
+
+    /// Fails if the service answers reads but would refuse a new entry. Changes nothing.
+    fn check_writable(&self, _queue: &str) -> impl Future<Output = Result<(), NodeError>> + Send {
+        async { Ok(()) }
+    }
 
     /// Removes an owner's place. Whether it was there.
     fn evict(&self, queue: &str, owner: Owner) -> impl Future<Output = Result<bool, NodeError>> + Send;
@@ -254,6 +260,21 @@ impl<S: Service> Queue<S> {
     pub(crate) async fn inspect(&self, resource: &str) -> Report<Result<Inspection, NodeError>> {
         let answer = self.connected(self.service.inspect(&self.queue(resource))).await;
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.address(), answer }])
+    }
+
+    pub(crate) async fn inspect_for_writing(
+        &self,
+        resource: &str,
+        check: WriteCheck,
+    ) -> Report<Result<Inspection, NodeError>> {
+        let mut seen = self.inspect(resource).await;
+        if seen.is_ready()
+            && let Err(error) = self.service.check_writable(&self.queue(resource)).await
+            && (check == WriteCheck::User || !matches!(error, NodeError::Denied(_)))
+        {
+            seen.set(NodeId::new(0), Err(error));
+        }
+        seen
     }
 
     pub(crate) async fn survey_permits(&self, semaphore: &str, size: Size) -> Survey {

@@ -10,7 +10,7 @@ use redis::{ConnectionAddr, ConnectionInfo};
 use tokio_util::task::TaskTracker;
 
 use super::leases::{Drivers, Redlock};
-use super::nodes::{Cluster, Common, Identities, Node};
+use super::nodes::{Cluster, Common, Conversion, Identities, Node};
 use super::transport::{Dialer, Limits};
 use super::wire::layout::Layout;
 use crate::backend::config::{BackendConfig, Endpoint, Tls};
@@ -48,6 +48,7 @@ impl Redlock {
         let tls = tls_client(&targets, &config.tls)?;
         let identities = Identities::new(targets.iter().map(Target::address).collect(), config.mutants);
         let common = Arc::new(Common {
+            conversion: Conversion::new(config.upgrade_nodes),
             settings: config,
             quorum,
             limits,
@@ -84,7 +85,7 @@ impl Redlock {
             Node::new(NodeId::new(index), dialer, &common, drivers.clone())
         };
         let nodes = targets.into_iter().enumerate().map(node).collect();
-        Ok(Self::new(Cluster { common, nodes }, drivers))
+        Ok(Self::new(Cluster::new(common, nodes), drivers))
     }
 }
 
@@ -131,7 +132,7 @@ fn layout(targets: &[Target], config: &BackendConfig) -> Result<Arc<Layout>, Con
     let namespace = Namespace::new(&config.namespace, is_clustered)
         .map_err(|reason| ConfigError::Namespace { reason })?;
     let mut layout = Layout::new(namespace, is_clustered, targets.len());
-    (layout.upgrades, layout.is_fenced) = (config.upgrade_nodes, config.mode == Mode::Fenced);
+    layout.is_fenced = config.mode == Mode::Fenced;
     Ok(Arc::new(layout))
 }
 

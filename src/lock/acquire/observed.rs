@@ -39,7 +39,14 @@ impl LockRequest {
             span: spans::acquire(backend.name(), &self.resource),
             outcome: "cancelled",
             #[cfg(feature = "metrics")]
-            waiting: (crate::metrics::Waiting::new(backend.name(), &self.resource), backend.clock().now()),
+            waiting: (
+                crate::metrics::Waiting::new(
+                    backend.name(),
+                    &self.resource,
+                    self.role == Some(super::Role::Leader),
+                ),
+                backend.clock().now(),
+            ),
         };
         let acquired = acquiring.instrument(observation.span.clone()).await;
         observation.outcome = acquired.as_ref().map_or_else(AcquireError::kind, |_| "acquired");

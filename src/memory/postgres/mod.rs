@@ -328,9 +328,19 @@ impl Store for PostgresStore {
     }
 
     async fn ready(&self) -> Result<(), StoreError> {
-        let statement =
-            "SELECT current_setting('transaction_read_only')::bool AS read_only FROM redfence_store";
-        if get(&self.row(Effect::None, &[], statement, &[]).await?, "read_only") == Some(false) {
+        let statement = "SELECT current_setting('transaction_read_only')::bool AS read_only,
+            current_setting('synchronous_standby_names') <> ''
+                AND current_setting('synchronous_commit') NOT IN ('off', 'local') AS synchronous FROM redfence_store";
+        let settings = self.row(Effect::None, &[], statement, &[]).await?;
+        if get(&settings, "read_only") == Some(false) {
+            let standbys = "SELECT EXISTS (SELECT FROM pg_stat_get_wal_senders()) AS connected";
+            if get(&settings, "synchronous") == Some(true)
+                && let Ok(standbys) = self.row(Effect::None, &[], standbys, &[]).await
+                && get(&standbys, "connected") == Some(false)
+            {
+                return Err(Verdict::Later
+                    .told(self.name(), "commits wait for a synchronous standby, and none is connected"));
+            }
             return Ok(());
         }
         self.link.close_idle();

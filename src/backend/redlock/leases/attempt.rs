@@ -58,6 +58,7 @@ impl Redlock {
                     .count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Unreachable(_)))),
                 is_listed: matches!(wanted.precedence, Precedence::Listed(_)),
                 is_connecting: self.cluster.is_setting_up(),
+                is_converting: self.cluster.conversion.was_searching(began),
             };
             match retries.after(self.cluster.quorum, failure) {
                 Next::Repeat => {

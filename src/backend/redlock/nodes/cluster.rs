@@ -50,6 +50,13 @@ impl std::ops::Deref for Cluster {
 }
 
 impl Cluster {
+    pub(crate) fn new(common: Arc<Common>, nodes: Vec<Arc<Node>>) -> Self {
+        for node in &nodes {
+            node.peers.get_or_init(|| nodes.iter().map(Arc::downgrade).collect());
+        }
+        Self { common, nodes }
+    }
+
     /// The addresses of the nodes, without credentials.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
@@ -120,6 +127,7 @@ impl Cluster {
 
     /// Raises the token floor of the voting nodes, and can declare their restarts safe.
     pub(crate) async fn amend(&self, floor: u64, trust_restarts: bool) -> Report {
+        self.conversion.allow();
         let amended = self.each(|node| async move { node.amend(floor, trust_restarts).await }).await;
         let voting = |votes| if votes { NodeAnswer::Ready } else { NodeAnswer::Empty };
         self.report(amended.iter().map(|line| line.answer.clone().map_or_else(NodeAnswer::Failed, voting)))
@@ -211,10 +219,12 @@ impl Cluster {
         }
     }
 
-    /// For work that needs more than a quorum: waits for those steps at each of these nodes.
+    /// For work that needs more than a quorum: waits for those steps at each of these nodes, and for any search that
+    /// delays their handshakes.
     pub(crate) fn connect_all(&self, nodes: NodeSet) -> BoxFuture<'_, ()> {
         let links = self.nodes.iter().filter(|node| nodes.contains(node.id) && node.link.has_slow_steps);
-        join_all(links.map(|node| node.link.connect()).collect::<Vec<_>>()).map(drop).boxed()
+        let connecting = join_all(links.map(|node| node.link.connect()).collect::<Vec<_>>());
+        connecting.then(|_| self.conversion.searched()).boxed()
     }
 
     pub(crate) fn is_setting_up(&self) -> bool {
@@ -224,7 +234,7 @@ impl Cluster {
     /// Says which silent nodes are waiting for such a step.
     pub(crate) fn explain(&self, mut report: Report) -> Report {
         for id in report.nodes_with(&NodeAnswer::Silent).iter() {
-            if let Some(error) = self.nodes[id.index()].link.delay() {
+            if let Some(error) = self.nodes[id.index()].link.delay().or_else(|| self.conversion.delay()) {
                 report.set(id, NodeAnswer::Failed(error));
             }
         }
@@ -238,7 +248,11 @@ impl Cluster {
     /// Fails unless a wait whose time has come goes on.
     pub(crate) fn prolong(&self, wait: &mut Wait, node: &Node) -> Result<(), NodeError> {
         let goes_on = wait.prolong(self.clock.now(), |then| node.link.advanced_since(then));
-        if goes_on { Ok(()) } else { Err(node.link.delay().unwrap_or_else(|| self.timed_out())) }
+        if goes_on {
+            Ok(())
+        } else {
+            Err(node.link.delay().or_else(|| self.conversion.delay()).unwrap_or_else(|| self.timed_out()))
+        }
     }
 
     fn timed_out(&self) -> NodeError {

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use tokio_util::task::TaskTracker;
 
+use super::conversion::Conversion;
 use super::identities::Identities;
 use super::notifications::Notifications;
 use super::numbers::Numbers;
@@ -31,6 +32,7 @@ pub(crate) struct Common {
     pub(crate) longest: AtomicU64,
     /// The largest token or counter that the nodes have reported.
     pub(crate) highest: AtomicU64,
+    pub(crate) conversion: Conversion,
     pub(crate) identities: Identities,
     #[cfg(feature = "metrics")]
     pub(crate) votes: crate::metrics::Votes,

@@ -11,6 +11,7 @@ use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::handshake::Greeting;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::reply;
+use crate::backend::write_check::WriteCheck;
 use crate::lease::Inspection;
 use crate::lease::report::{NodeError, NodeReport, Report};
 
@@ -22,17 +23,17 @@ impl Cluster {
         self.report(join_all(locks).await)
     }
 
-    /// Asks every node what it knows of a lock. With `writable`, a node that refuses writes counts as failed.
+    /// Asks every node what it knows of a lock.
     pub(crate) async fn inspect(
         &self,
         resource: &str,
-        writable: bool,
+        check: WriteCheck,
     ) -> Report<Result<Inspection, NodeError>> {
-        let keys = Arc::new(self.keys(resource));
+        let (keys, writable) = (Arc::new(self.keys(resource)), check != WriteCheck::None);
         let ask = |node: Arc<Node>| {
             let keys = Arc::clone(&keys);
             async move {
-                let check = async { if writable { node.check_writable().await } else { Ok(()) } };
+                let check = async { if writable { node.check_writable(check).await } else { Ok(()) } };
                 let (seen, check) = join(node.inspect(&keys), check).await;
                 seen.and_then(|seen| check.map(|()| seen))
             }
@@ -40,6 +41,12 @@ impl Cluster {
         let answers = self.each(ask).await;
         let survey = self.survey_of(answers.iter().map(|report| Some(&report.answer.as_ref().ok()?.0)));
         let fenced = self.layout.is_fenced;
+        let has_older = answers.count(|answer| answer.as_ref().is_ok_and(|(node, _)| node.was_old())) > 0;
+        let convertible = if writable && fenced && has_older {
+            self.nodes[0].check_conversion(None, true).await
+        } else {
+            Ok(())
+        };
         let mut all = Vec::new();
         for NodeReport { node, address, answer } in answers {
             let rejoin_in = survey.remaining(node).filter(|_| fenced);
@@ -48,8 +55,8 @@ impl Cluster {
                     return Err(NodeError::Replaced);
                 }
                 let seen = seen?;
-                if writable && fenced && seen.older_format && !self.layout.upgrades {
-                    return Err(NodeError::OlderFormat("node record before version 3".into()));
+                if seen.older_format {
+                    convertible.clone()?;
                 }
                 Ok(Inspection {
                     rejoin_in,

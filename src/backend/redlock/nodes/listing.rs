@@ -25,7 +25,10 @@ const STEP: usize = 250;
 type Found = BTreeMap<String, Inspection>;
 
 /// Key, value, and life in milliseconds.
-type Lock = (String, Vec<u8>, i64);
+pub(super) type Lock = (String, Vec<u8>, i64);
+
+/// Returns a [`Lock`] for each of its keys that can be one.
+pub(super) const LOCKS: &str = include_str!("locks.lua");
 
 /// The locks behind this prefix, by resource.
 pub(crate) async fn locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String, Inspection)>, NodeError> {
@@ -72,7 +75,7 @@ pub(super) async fn scan(
 
 async fn look(node: &Node, prefix: &str, keys: &[String], found: &mut Found) -> Result<(), NodeError> {
     let layout = &node.common.layout;
-    let locks: Vec<Lock> = node.query(("EVAL", include_str!("locks.lua"), keys.len(), keys)).await?;
+    let locks: Vec<Lock> = node.query(("EVAL", LOCKS, keys.len(), keys)).await?;
     let held = locks.into_iter().filter_map(|(key, owner, left)| {
         let owner = String::from_utf8(owner).ok()?;
         (is_marked(&owner) || left >= 0 && owner.parse::<Owner>().is_ok()).then_some((key, owner, left))

@@ -3,6 +3,7 @@
 mod audit;
 mod cluster;
 mod common;
+mod conversion;
 mod health;
 mod identities;
 mod inspection;
@@ -13,6 +14,7 @@ mod moves;
 mod node;
 mod notifications;
 mod numbers;
+mod older_holders;
 mod permits;
 #[cfg(feature = "metrics")]
 mod skew;
@@ -22,6 +24,7 @@ mod visit;
 
 pub(crate) use cluster::{Cluster, Wish};
 pub(crate) use common::Common;
+pub(crate) use conversion::Conversion;
 pub(crate) use identities::Identities;
 pub(crate) use node::Node;
 pub(crate) use visit::Visit;

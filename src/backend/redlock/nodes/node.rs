@@ -1,7 +1,7 @@
 //! One node, and what its latest handshake has said (`R10`).
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 
 use redis::{FromRedisValue, ToRedisArgs, Value};
 
@@ -23,6 +23,8 @@ pub(crate) struct Node {
     pub(crate) address: String,
     pub(crate) link: Link,
     pub(crate) common: Arc<Common>,
+    /// All nodes of the cluster, including this one.
+    pub(super) peers: OnceLock<Vec<Weak<Self>>>,
     greetings: Mutex<Greetings>,
     /// Held while the leases of older clients are converted.
     pub(super) converting: tokio::sync::Mutex<()>,
@@ -54,10 +56,10 @@ impl Node {
         common: &Arc<Common>,
         observer: Arc<dyn Observer>,
     ) -> Arc<Self> {
-        let (greetings, converting, traffic, health, refreshed) = Default::default();
+        let (peers, greetings, converting, traffic, health, refreshed) = Default::default();
         let (address, common) = (dialer.target.address(), Arc::clone(common));
         let link = Link::new(id, dialer, common.limits, Arc::clone(&common.clock), observer);
-        Arc::new(Self { id, address, link, common, greetings, converting, traffic, health, refreshed })
+        Arc::new(Self { id, address, link, common, peers, greetings, converting, traffic, health, refreshed })
     }
 
     pub(super) fn greetings(&self) -> MutexGuard<'_, Greetings> {
@@ -130,7 +132,7 @@ impl Node {
 
     /// Performs the handshake, and notes what the node is.
     pub(super) async fn greet(self: &Arc<Self>, connection: &Connection) -> Result<Greeting, Fault> {
-        let greeting = handshake::greet(connection, &self.common.layout, &self.address).await?;
+        let greeting = self.converting_handshake(connection, None).await?;
         self.observe(connection, &greeting)?;
         self.audit_if_due(connection, Some(&greeting));
         let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());

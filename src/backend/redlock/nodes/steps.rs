@@ -8,6 +8,7 @@ use tracing::Instrument;
 use super::node::Node;
 use crate::backend::redlock::transport::{Connection, Fault, Sight};
 use crate::backend::redlock::wire::handshake::{self, Greeting, TRUSTED};
+use crate::backend::write_check::WriteCheck;
 use crate::lease::report::NodeError;
 use crate::proto::Request;
 use crate::proto::lua::Script;
@@ -88,8 +89,8 @@ impl Node {
     }
 
     /// Fails if the server refuses writes, as when its memory or disk is full or it lacks replicas.
-    /// Changes nothing, because the key never exists. A user who may only read can still check readiness.
-    pub(crate) async fn check_writable(&self) -> Result<(), NodeError> {
+    /// Changes nothing, because the key never exists.
+    pub(crate) async fn check_writable(&self, check: WriteCheck) -> Result<(), NodeError> {
         let replicated = |connection: Connection, _| async move {
             let Some(replicas) = connection.replicas() else { return Ok(()) };
             replicas.acknowledge(&mut connection.clone()).await
@@ -98,6 +99,12 @@ impl Node {
         match self.query::<()>(("SET", self.common.layout.no_resource().lock, "", "XX")).await {
             // The embedded node has no XX.
             Err(NodeError::Other(text)) if text.contains("syntax error") => Ok(()),
+            // Classic mode needs no permission for that key.
+            Err(error @ NodeError::Denied(_))
+                if check == WriteCheck::User && self.common.layout.is_fenced =>
+            {
+                Err(error)
+            }
             Err(error) if !error.is_permanent() => Err(error),
             _ => Ok(()),
         }
@@ -129,7 +136,16 @@ impl Node {
                 self.greet(&connection).await?;
             }
             self.check_join(&connection, round, |identity| identity.permits(command))?;
-            Ok::<_, Fault>(handshake::step(&connection, &self.common.layout, script, step).await?)
+            Ok::<_, Fault>(
+                handshake::step(
+                    &connection,
+                    &self.common.layout,
+                    self.common.conversion.is_allowed(),
+                    script,
+                    step,
+                )
+                .await?,
+            )
         };
         Ok(self.link.with_connection(asking).await?)
     }

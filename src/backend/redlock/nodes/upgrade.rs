@@ -19,7 +19,7 @@ use crate::proto::lua::Script;
 use crate::proto::scripts::Slot;
 
 /// Keys per request: a few milliseconds of a node's time.
-const PAGE: usize = 1_000;
+pub(super) const PAGE: usize = 1_000;
 
 impl Node {
     pub(crate) fn convert_in_background(self: Arc<Self>) -> BoxFuture<'static, ()> {
@@ -49,6 +49,9 @@ impl Node {
     /// Converts one lease ahead of the scan, if the node has it.
     pub(crate) async fn convert_lease(self: &Arc<Self>, keys: &Keys, owner: Owner) -> Result<(), NodeError> {
         let converting = |connection, _| async move {
+            if !self.common.conversion.is_allowed() {
+                self.converting_handshake(&connection, Some(owner)).await?;
+            }
             self.greet(&connection).await?;
             self.convert_keys(&connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock)).await?;
             Ok::<_, Fault>(())
@@ -58,21 +61,13 @@ impl Node {
 
     async fn convert_page(&self, connection: &Connection, from: u64) -> Result<Option<u64>, RedisError> {
         let converting = async {
-            let (to, mut names) = listing::scan(connection, &self.common.layout, "", (from, PAGE)).await?;
-            match self.convert_keys(connection, (from, to), &names).await {
-                // A user that is limited to a prefix sees the names of all keys.
-                Err(error) if matches!(explain(&error, true), NodeError::Denied(_)) => {
-                    let mut lives = connection.ask_each("PTTL", &names).await?.into_iter();
-                    names.retain(|_| matches!(lives.next(), Some(Value::Int(_))));
-                    self.convert_keys(connection, (from, to), &names).await
-                }
-                converted => converted,
-            }
+            let (to, names) = listing::scan(connection, &self.common.layout, "", (from, PAGE)).await?;
+            let convert =
+                |names: Vec<String>| async move { self.convert_keys(connection, (from, to), &names).await };
+            with_readable(connection, names, convert).await
         };
         match converting.await {
-            Err(error)
-                if matches!(explain(&error, true), NodeError::Denied(_) | NodeError::Unsupported(_)) =>
-            {
+            Err(error) if is_unsearchable(&error) => {
                 tracing::warn!(
                     node = %self.address,
                     %error,
@@ -96,4 +91,24 @@ impl Node {
         let (script, slots) = (&*layout.get(Script::Convert).text, Vec::from_iter(names.iter().map(slot)));
         connection.query(("EVAL", script, names.len() + 1, &layout.record, names, cursors, slots)).await
     }
+}
+
+/// Whether the server or the user's permissions rule out a scan.
+pub(super) fn is_unsearchable(error: &RedisError) -> bool {
+    matches!(explain(error, true), NodeError::Denied(_) | NodeError::Unsupported(_))
+}
+
+/// Runs a script on those of `keys` that the user may read. One that is limited to a prefix sees the names of all keys.
+pub(super) async fn with_readable<T, F: Future<Output = Result<T, RedisError>>>(
+    connection: &Connection,
+    mut keys: Vec<String>,
+    script: impl Fn(Vec<String>) -> F,
+) -> Result<T, RedisError> {
+    match script(keys.clone()).await {
+        Err(error) if matches!(explain(&error, true), NodeError::Denied(_)) => {}
+        result => return result,
+    }
+    let mut ttls = connection.ask_each("PTTL", &keys).await?.into_iter();
+    keys.retain(|_| matches!(ttls.next(), Some(Value::Int(_))));
+    script(keys).await
 }

@@ -173,6 +173,7 @@ impl Joins {
         wish: Option<Wish>,
         step: impl FnMut(JoinStep),
     ) -> (JoinOutcome, Report) {
+        self.cluster.conversion.allow();
         let wish = wish.unwrap_or_else(|| self.cluster.wish());
         self.cluster.connect_all(self.cluster.quorum.all().without(wish.without)).await;
         let (outcome, ran) = Runs::all(&self.cluster, wish, NodeSet::EMPTY, step, |_| {}).await;

@@ -105,9 +105,10 @@ impl Greeting {
 pub(crate) async fn greet(
     connection: &Connection,
     layout: &Arc<Layout>,
+    converts: bool,
     node: &(dyn Display + Sync),
 ) -> Result<Greeting, Fault> {
-    handshake(connection, layout, layout.conversion(), |greeting| greeting.log(node)).await
+    handshake(connection, layout, mode(converts), |greeting| greeting.log(node)).await
 }
 
 /// What a greeting would return, without its writes.
@@ -119,6 +120,7 @@ pub(crate) async fn peek(connection: &Connection, layout: &Arc<Layout>) -> Resul
 pub(crate) async fn step<T: FromRedisValue>(
     connection: &Connection,
     layout: &Arc<Layout>,
+    converts: bool,
     script: Script,
     step: impl ToRedisArgs,
 ) -> Result<T, RedisError> {
@@ -126,7 +128,17 @@ pub(crate) async fn step<T: FromRedisValue>(
     // With a missing key among its own, a script is refused during a slot migration instead of failing halfway.
     let missing = layout.is_clustered.then(|| layout.no_resource().lock);
     let keys = (1 + missing.iter().len(), &layout.record, missing);
-    connection.query(("EVAL", &*text, keys, layout.conversion(), step)).await
+    connection.query(("EVAL", &*text, keys, mode(converts), step)).await
+}
+
+/// Whether a handshake failed because it was not to convert the node record.
+pub(crate) fn is_older_format(fault: &Fault) -> bool {
+    matches!(fault, Fault::Redis(error) if error.code() == Some("OLDERFORMAT"))
+}
+
+/// What a handshake that writes does with an older node record.
+const fn mode(converts: bool) -> &'static str {
+    if converts { "upgrade" } else { "keep" }
 }
 
 async fn handshake(

@@ -14,8 +14,6 @@ pub(crate) struct Layout {
     pub(crate) record: String,
     /// Some node is a Redis Cluster.
     pub(crate) is_clustered: bool,
-    /// Whether the handshake may convert an older node record.
-    pub(crate) upgrades: bool,
     /// False in classic mode, which has no node record and no index.
     pub(crate) is_fenced: bool,
     scripts: [Loadable; Script::ALL.len()],
@@ -46,7 +44,6 @@ impl Layout {
         Self {
             record: namespace.own(NODE_RECORD),
             is_clustered,
-            upgrades: true,
             is_fenced: true,
             scripts: Script::ALL.map(|which| script(which.text())),
             acquire_above_clock: (nodes == 1).then(|| Loadable::new(above_clock().into())),
@@ -100,11 +97,6 @@ impl Layout {
 
     pub(crate) fn get(&self, script: Script) -> &Loadable {
         &self.scripts[script as usize]
-    }
-
-    /// What a handshake that writes does with an older node record.
-    pub(super) const fn conversion(&self) -> &'static str {
-        if self.upgrades { "upgrade" } else { "keep" }
     }
 
     pub(crate) fn is_bounded_by_clock(&self) -> bool {

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use redis::{Cmd, RedisError, RedisWrite, ToRedisArgs, Value};
 
-use super::handshake::greet;
+use super::handshake::{greet, is_older_format};
 use super::layout::Keys;
 use super::loadable::lacks_script;
 use super::precedence::{Precedence, ReleaseNotice};
 use super::reply::{Answer, granted, has_own_key, is_wrong_type, understand, which_key, why_taken};
 use crate::backend::redis_error::{explain, is_denied_in_script};
 use crate::backend::redlock::transport::{Connection, Fault};
+use crate::lease::report::NodeError;
 use crate::proto::lua::Script;
 use crate::proto::operation::Tombstone;
 use crate::proto::tally::MAX_NODES;
@@ -235,7 +236,13 @@ impl Question {
         if self.keys.layout.is_fenced
             && !matches!(self.operation, Operation::Request(Request::Release { .. }))
         {
-            greet(connection, &self.keys.layout, &node).await?;
+            match greet(connection, &self.keys.layout, false, &node).await {
+                // This error makes the next request repeat the node's own handshake, which may convert the record.
+                Err(fault) if is_older_format(&fault) => {
+                    return Err(NodeError::Other("the node record has not been converted yet".into()).into());
+                }
+                result => drop(result?),
+            }
         }
         Ok(())
     }
