@@ -1,4 +1,4 @@
-"""Clients of release 0.3.0 and of this build meet on three Redis nodes, which the first new write converts."""
+"""Clients of release 0.3.0 and of this build meet on three Redis nodes, which the new ones convert."""
 
 import json
 import signal
@@ -32,15 +32,43 @@ def test_a_running_job_is_stopped_before_the_next_holder_starts(old: Client, new
     job = ("run", "job", "--ttl=6s", "-c", f"while :; do {work}; done")
     with old.program.start(*job, stderr=subprocess.PIPE) as running:
         wait_until(log.exists)
-        successor = new.run("run", "job", "-c", f"for i in $(seq 50); do {work}; done")
+        joined = new.run("join")
+        new.run("run", "job", "-c", f"for i in $(seq 50); do {work}; done")
         said = running.communicate()[1]
 
     # The old extension reads only the lock key, so the message to upgrade comes with the next acquisition.
     assert running.returncode == LOST and "the command was stopped" in said, said
     assert UPGRADE in old.run(*job, code=CONFIGURATION).stderr
-    assert successor.stderr.count(CONVERTED) == 3, successor.stderr
+    assert joined.stderr.count(CONVERTED) == 3 and joined.stdout.startswith("converted"), joined
     tokens = [int(line) for line in log.read_text().split()]
     assert tokens == sorted(tokens) and len(set(tokens)) == 2, "the jobs overlapped"
+
+
+def test_no_ordinary_command_stops_an_old_holder(old: Client, new: Client, nodes: list[Node]) -> None:
+    held = ("backup", "--owner", old.acquire("backup", "--label=nightly")["owner"])
+    other = ("other", "--owner", old.acquire("other", "--label=nightly")["owner"])
+    writes = [node.writes() for node in nodes]
+    for args in (["acquire", "free"], ["run", "free", "--", "true"], ["extend", *other], ["release", *other]):
+        said = new.run(*args, code=CONFIGURATION).stderr
+        assert "(nightly)" in said and "redfence join" in said, said
+    with new.serve() as server:
+        assert "0.3.0 holds" in lease(server, "free").text
+        assert [node.writes() for node in nodes] == writes
+        old.run("extend", *held, "--ttl=1h")
+        for owned in (held, other):
+            old.run("release", *owned)
+        lease(server, "free").raise_for_status()
+
+
+def test_the_way_back_continues_the_tokens(old: Client, new: Client, nodes: list[Node]) -> None:
+    old.run("run", "job", "--", "true")
+    token = int(new.run("run", "job", "-c", 'echo "$REDFENCE_TOKEN"').stdout)
+    floor = max(int(node.field("high")) for node in nodes)
+    for node in nodes:
+        node.ask("DEL", "redfence:node")
+    old.run("init", "--floor", str(floor))
+    back = int(old.run("run", "job", "-c", 'echo "$REDFENCE_TOKEN"').stdout)
+    assert token < back < new.acquire("job")["token"]
 
 
 def test_an_old_client_is_refused_with_a_message_to_upgrade(old: Client, new: Client, nodes: list[Node]) -> None:
@@ -88,7 +116,8 @@ def test_an_old_handle_extends_and_releases_through_the_loss_of_every_node(
 ) -> None:
     handle, untouched = old.acquire("held"), old.acquire("untouched")
     owned = ("held", "--owner", handle["owner"])
-    assert CONVERTED in new.run("extend", *owned, "--ttl=2h").stderr
+    assert CONVERTED in new.run("join").stderr
+    new.run("extend", *owned, "--ttl=2h")
     assert all(int(node.ask("PTTL", "held")) > 3_600_000 for node in nodes)
     for node in nodes:
         node.crash()
@@ -123,13 +152,13 @@ def test_reading_and_the_flag_leave_old_clients_running(old: Client, new: Client
 
     assert json.loads(new.run("status", "held", "--json").stdout)["owner"] == handle["owner"]
     assert "held" in new.run("list").stdout
-    new.run("ready", "--all")
+    assert "0.3.0 holds" in new.run("ready", "--all", code=NO_QUORUM).stderr
     assert "the first write" in new.run("doctor", "--watch=300ms", code=1).stdout
     with new.program.start("watch", "held", "--json", PATIENT) as watch:
         assert next_document(watch)["state"] == "held"
         watch.send_signal(signal.SIGTERM)
     with new.serve() as idle:
-        idle.get("/readyz").raise_for_status()
+        assert idle.get("/readyz").status_code == 503
 
     for args in (["acquire", "free"], ["run", "free", "--", "true"], ["extend", *owned], ["release", *owned], ["join"]):
         assert "older release" in new.run("--no-upgrade-nodes", *args, code=CONFIGURATION).stderr

@@ -83,8 +83,11 @@ pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
             arg.default_value(value).hide_default_value(hide)
         });
     }
-    let matches = command.try_get_matches().unwrap_or_else(|error| redact::usage_error(error).exit());
+    let matches = command
+        .try_get_matches_from_mut(std::env::args_os())
+        .unwrap_or_else(|error| redact::usage_error(error).exit());
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    cli.global.log_format.install();
     // Help is available even if the file is invalid.
     let set = match cli.command {
         Some(Command::Man { .. } | Command::Completions { .. }) => set.unwrap_or_default(),
@@ -93,7 +96,7 @@ pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
         Some(Command::Attach(_)) => set.unwrap_or_default(),
         _ => set?,
     };
-    warn_of_ignored_variables(innermost(&matches));
+    crate::variables::warn_of_ignored(&command, &matches, &KEYS.map(|(key, _)| key));
     let origins = Origins::of(&matches, file, &set);
     for (key, _) in origins.of.iter().filter(|(_, origin)| *origin == "file") {
         cli.global.from_file.insert(key, format!("{}, line {}", path.display(), set[key].line));
@@ -168,7 +171,8 @@ pub(crate) const fn shared_usage(command: Option<&Command>) -> crate::global::Sh
         Some(Command::List(_) | Command::Status(_) | Command::Watch(_)) => (false, true),
         _ => (false, false),
     };
-    crate::global::SharedUsage { needs_store, only_reads }
+    let must_exist = matches!(command, Some(Command::Doctor(args)) if args.require_existing);
+    crate::global::SharedUsage { needs_store, only_reads, must_exist }
 }
 
 /// The innermost command has the values of all options that belong to every command.
@@ -182,20 +186,6 @@ fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
 /// An empty environment variable counts as unset.
 fn variable(name: impl AsRef<std::ffi::OsStr>) -> Option<std::ffi::OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
-}
-
-/// Some settings have no variable. Obeying one such as `REDFENCE_PREFIX` would separate this client's locks
-/// from those of releases that ignore it.
-fn warn_of_ignored_variables(matches: &ArgMatches) {
-    for (key, _) in KEYS {
-        let id = key.replace('-', "_");
-        let name = format!("REDFENCE_{}", id.to_ascii_uppercase());
-        if variable(&name).is_some()
-            && matches!(matches.value_source(&id), None | Some(ValueSource::DefaultValue))
-        {
-            output::note!("warning: {name} is ignored; pass --{key}, or set {key} in the configuration file");
-        }
-    }
 }
 
 fn without_empty_variables(command: clap::Command) -> clap::Command {

@@ -37,20 +37,15 @@ impl Failure {
 
     /// Prints the failure to stderr, each of its causes on a line.
     pub(crate) fn print(&self) {
-        note!("error: {}", self.what);
         let causes = std::iter::successors(self.what.source(), |&error| error.source());
         let mut causes: Vec<_> = causes.map(ToString::to_string).collect();
         // Some errors include their cause in their own message.
         causes.dedup_by(|cause, outer| outer.ends_with(cause.as_str()));
-        for cause in causes {
-            note!("  because: {cause}");
-        }
-        for line in &self.notes {
-            note!("  note: {line}");
-        }
-        if let Some(next) = &self.next {
-            note!("  next: {next}");
-        }
+        let mut text = format!("error: {}", self.what);
+        text.extend(causes.iter().map(|cause| format!("\n  because: {cause}")));
+        text.extend(self.notes.iter().map(|line| format!("\n  note: {line}")));
+        text.extend(self.next.iter().map(|next| format!("\n  next: {next}")));
+        note!("{text}");
     }
 }
 

@@ -14,6 +14,7 @@ use redfence_proto::rejoin::DEFAULT_CAP;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::output::LogFormat;
 use crate::parse::{address_list, duration, duration_text, listen_address, optional_path};
 
 /// What a command does with `--shared`.
@@ -22,6 +23,7 @@ use crate::parse::{address_list, duration, duration_text, listen_address, option
 pub(crate) struct SharedUsage {
     pub(crate) needs_store: bool,
     pub(crate) only_reads: bool,
+    pub(crate) must_exist: bool,
 }
 
 /// How to reach the store of a shared server.
@@ -98,12 +100,16 @@ pub(crate) struct Global {
     #[arg(long, global = true, help_heading = HEADING, value_parser = optional_path(), value_name = "FILE")]
     pub(crate) store_credentials: Option<PathBuf>,
     /// Serve Prometheus metrics at this address while the command runs: 127.0.0.1:9464, or only the
-    /// port. For tour, simulate, run, node and agents; each agent uses the next port.
+    /// port. It also answers /healthz and /readyz. For tour, simulate, run, serve, mcp, node and agents; each agent uses
+    /// the next port.
     #[arg(long, global = true, help_heading = HEADING, env = METRICS_VARIABLE, hide_env_values = true, value_name = "ADDRESS", value_parser = listen_address)]
     pub(crate) metrics: Option<SocketAddr>,
     /// Label metrics with the class of the lock: its name up to the first : or /.
     #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) metrics_classes: bool,
+    /// Format of the logs and messages on stderr; json writes one object per line.
+    #[arg(long, global = true, help_heading = HEADING, value_enum, ignore_case = true, default_value = "text", env = LOG_FORMAT_VARIABLE, hide_env_values = true, value_name = "FORMAT")]
+    pub(crate) log_format: LogFormat,
     /// Print the result as one JSON document.
     #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) json: bool,
@@ -120,6 +126,8 @@ pub(crate) struct Global {
 
 /// One address serves one process: commands that are started from here must not inherit it.
 pub(crate) const METRICS_VARIABLE: &str = "REDFENCE_METRICS";
+
+pub(crate) const LOG_FORMAT_VARIABLE: &str = "REDFENCE_LOG_FORMAT";
 
 /// Keeps them below the options that are a command's own.
 const HEADING: &str = "Global options";

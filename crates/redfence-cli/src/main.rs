@@ -18,6 +18,8 @@ mod embeddings;
 mod exit;
 mod failure;
 mod global;
+#[cfg(any(feature = "serve", feature = "mcp"))]
+mod health;
 mod holder;
 #[cfg(feature = "mcp")]
 mod mcp;
@@ -41,6 +43,7 @@ mod shared;
 mod signals;
 mod store;
 mod telemetry;
+mod variables;
 mod verbs;
 
 use redfence_demo::workload;

@@ -145,8 +145,10 @@ pub(crate) fn lock_with(
         .node_timeout(global.node_timeout)
         .max_rejoin_wait(global.max_rejoin_wait)
         .restart_after_total_loss(global.restart_after_total_loss)
-        .upgrade_nodes(!global.no_upgrade_nodes)
         .allow_weak_quorum(global.allow_weak_quorum);
+    if global.no_upgrade_nodes {
+        builder = builder.upgrade_nodes(false);
+    }
     if let Some(provider) = global.node_credentials()? {
         builder = builder.credentials(provider);
     }

@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use comfy_table::{ContentArrangement, Table, presets};
+use redfence::lock::clock::{Clock, SystemClock};
 use serde::Serialize;
 
 use crate::exit::Exit;
@@ -91,9 +92,45 @@ pub(crate) fn hand_over(document: &impl Serialize) -> Result<(), Failure> {
     write(&text).map_err(|error| not_written(&error))
 }
 
-/// Prints one line for people to stderr. If nobody reads it, nothing is wrong.
+/// The format of stderr.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub(crate) enum LogFormat {
+    Text,
+    Json,
+}
+
+static LOG_FORMAT: OnceLock<LogFormat> = OnceLock::new();
+
+impl LogFormat {
+    pub(crate) fn install(self) {
+        LOG_FORMAT.get_or_init(|| self);
+    }
+
+    pub(crate) fn current() -> Self {
+        LOG_FORMAT.get().copied().unwrap_or(Self::Text)
+    }
+}
+
+/// Prints one message for people to stderr. If nobody reads it, nothing is wrong.
 pub(crate) fn message(text: std::fmt::Arguments<'_>) {
-    let _ = writeln!(std::io::stderr().lock(), "{}", printable(&text.to_string()));
+    let line = match LogFormat::current() {
+        LogFormat::Text => text.to_string(),
+        LogFormat::Json => log_record(&text.to_string()),
+    };
+    let _ = std::io::stderr().write_all((printable(&line) + "\n").as_bytes());
+}
+
+/// A message with the fields of a log event. Unlike an event, it is not subject to `RUST_LOG`.
+fn log_record(text: &str) -> String {
+    let (level, message) = match text.split_once(": ") {
+        Some(("error", message)) => ("ERROR", message),
+        Some(("warning", message)) => ("WARN", message),
+        _ => ("INFO", text),
+    };
+    let now = std::time::UNIX_EPOCH + Duration::from_micros(SystemClock::default().unix_micros());
+    let timestamp = humantime::format_rfc3339_micros(now).to_string();
+    serde_json::json!({ "timestamp": timestamp, "level": level, "message": message, "target": "redfence" })
+        .to_string()
 }
 
 /// `eprintln!` that does not panic when stderr is closed.

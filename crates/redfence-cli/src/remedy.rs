@@ -13,6 +13,10 @@ use crate::failure::Failure;
 pub(crate) const ALLOW_UPGRADE: &str = "stop the clients older than 0.4.0, then run redfence join without \
     --no-upgrade-nodes, REDFENCE_NO_UPGRADE_NODES and that key in the configuration file";
 
+/// For a store with an unfinished import.
+pub(crate) const FINISH_IMPORT: &str = "wait for that import or repeat it; to keep the store as it is, run redfence \
+    memory abandon-import";
+
 /// For the commonest deployment, which needs consent.
 pub(crate) const ONE_NODE: &str = "to use one Redis server, set REDFENCE_ALLOW_WEAK_QUORUM=1 or pass \
     --allow-weak-quorum; locks are then unavailable while it is down";
@@ -25,6 +29,9 @@ pub(crate) const CURRENT_LIST: &str = "give this client the current list of node
 pub(crate) fn of_errors<'a>(errors: impl IntoIterator<Item = &'a NodeError>) -> Option<&'static str> {
     errors.into_iter().find_map(|error| match error {
         NodeError::OlderFormat(_) => Some(ALLOW_UPGRADE),
+        NodeError::OlderHolder(_) => {
+            Some("stop the clients of 0.3.0, then run redfence join; see docs/upgrading.md")
+        }
         NodeError::Replaced => Some(CURRENT_LIST),
         _ => None,
     })

@@ -143,3 +143,9 @@ impl From<StoreError> for Failure {
         Self::new(exit, error)
     }
 }
+
+pub(crate) async fn warn_of_imports(store: &dyn redfence::memory::Store) {
+    for import in redfence::memory::dump::unfinished_imports(store).await.unwrap_or_default() {
+        crate::output::note!("warning: {import}; {}", crate::remedy::FINISH_IMPORT);
+    }
+}

@@ -68,6 +68,8 @@ class Settings:
     def environment(self) -> dict[str, str]:
         """The environment of `redfence serve`."""
         own = {"REDFENCE_NODES": ",".join(self.nodes), "REDFENCE_BACKEND": self.backend, "REDFENCE_STORE": self.store}
+        # The client reads the server's log as text.
+        own["REDFENCE_LOG_FORMAT"] = ""
         return {name: value for name, value in {**self._inherited(), **own}.items() if value or name not in own}
 
     def _inherited(self) -> dict[str, str]:

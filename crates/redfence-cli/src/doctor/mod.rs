@@ -63,6 +63,10 @@ pub(crate) struct DoctorArgs {
     /// Prefix of the store's keys in a Redis server.
     #[arg(long, default_value = crate::store::REDIS_PREFIX, value_name = "TEXT", requires = "store")]
     redis_prefix: String,
+    /// Report a problem if the Redis nodes or the PostgreSQL database were never used for locks or have lost their
+    /// data, or if the store that --store names does not exist. For monitoring.
+    #[arg(long)]
+    pub(crate) require_existing: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -101,7 +105,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     let has_locks = global.nodes.is_some() || global.backend.is_some();
     let store_url = args.store.as_deref().filter(|url| !url.is_empty());
     let (store, store_findings) = match store_url.filter(|url| !has_locks || *url != "in-process") {
-        Some(url) => store::check(global, url, &args.redis_prefix).await?,
+        Some(url) => store::check(global, url, &args.redis_prefix, args.require_existing).await?,
         None => (None, Vec::new()),
     };
     if store_url.is_some() && !has_locks {
@@ -124,13 +128,16 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     // A join would repair what is to be found, and a conversion would stop older clients.
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false).upgrade_nodes(false).ttl(ttl))?;
     if let Some(server) = postgres::examine(&locks).await {
-        let trial = trial::run(&locks, ttl).await;
+        let missing = (args.require_existing && server.is_new())
+            .then(|| rules::missing("this database has no lock tables"));
+        // A test lock would create them.
+        let trial = if missing.is_some() { Trial::default() } else { trial::run(&locks, ttl).await };
         locks.drain(nodes::drain_timeout(global)).await;
         let (store, store_findings) = match store_url.is_none() && server.replication().is_some() {
             true => store::check_default(global).await?,
             false => (store, store_findings),
         };
-        let findings = &[trial.explain(server.findings()), store_findings].concat();
+        let findings = &[Vec::from_iter(missing), trial.explain(server.findings()), store_findings].concat();
         let deployment = server.replication().map(Deployment::of_postgres);
         let (nodes, trial_ms) = (vec![server.line()], trial.took.map(millis));
         let notes = server.note().into_iter().collect();
@@ -167,6 +174,10 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     let mut notes = Vec::new();
     if are_new {
         findings.retain(|finding| finding.check != "empty");
+    }
+    if are_new && args.require_existing {
+        findings.insert(0, rules::missing("the nodes are new, or have all lost their data"));
+    } else if are_new {
         notes.push(
             "the nodes are new, so no test lock was acquired; the first client or redfence join starts them"
                 .to_owned(),

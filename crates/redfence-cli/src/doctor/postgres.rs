@@ -30,6 +30,10 @@ impl Server {
         self.deployment.as_ref().ok().map(|server| server.replication)
     }
 
+    pub(super) fn is_new(&self) -> bool {
+        self.deployment.as_ref().is_ok_and(|server| !server.has_schema)
+    }
+
     pub(super) fn line(&self) -> NodeLine<'_> {
         let deployment = self.deployment.as_ref().ok();
         let server = |server: &PostgresDeployment| {

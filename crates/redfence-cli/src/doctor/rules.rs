@@ -175,14 +175,26 @@ fn usable(node: &Facts, _: &Wanted) -> Option<Finding> {
     Some(finding(Severity::Problem, check, error.to_string(), why, next))
 }
 
+/// For `--require-existing`.
+pub(super) fn missing(what: impl Into<String>) -> Finding {
+    let why = "the deployment was expected to exist, so its address is wrong or its data is lost";
+    finding(
+        Severity::Problem,
+        "missing",
+        what.into(),
+        why,
+        "check the address; if it is right, restore or set up the deployment",
+    )
+}
+
 fn format(node: &Facts, wanted: &Wanted) -> Option<Finding> {
     let what = "written by a release before 0.4.0, so no test lock was acquired";
     let (severity, why, next) = match wanted.may_upgrade {
         true => (
             Severity::Warning,
-            "the first write of this release converts the node for good. Tokens continue and held locks stay \
-             taken, but older clients can no longer acquire or extend a lock",
-            "upgrade all clients together; --no-upgrade-nodes prevents the conversion until then",
+            "the first write of this release converts the node, or fails while a client of 0.3.0 holds a lock. \
+             After the conversion, tokens continue and held locks stay taken, but older clients can no longer acquire or extend a lock",
+            "stop the older clients and run redfence join; --no-upgrade-nodes prevents the conversion until then",
         ),
         false => (
             Severity::Problem,

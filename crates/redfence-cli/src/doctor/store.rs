@@ -3,10 +3,12 @@
 use redfence::memory::{self, StoreError, StoreOptions, StoreUrl};
 use serde::Serialize;
 
-use super::rules::{Finding, Severity, finding};
+use super::rules::{Finding, Severity, finding, missing};
 use crate::failure::Failure;
 use crate::global::Global;
+use crate::remedy::FINISH_IMPORT;
 
+const UNFINISHED_IMPORT: &str = "store-unfinished-import";
 const CHECK_STORE: &str = "check --store, and that its server is running and is the primary";
 
 #[derive(Debug, Serialize)]
@@ -16,24 +18,35 @@ pub(super) struct Summary {
     pub(super) notes: Vec<String>,
 }
 
+/// What the deployment needs of its store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Existing,
+    Creatable,
+    /// Nobody named the store, and the role may be one that uses only locks.
+    Optional,
+}
+
 /// The summary is `None` if the store cannot be opened.
 pub(super) async fn check(
     global: &Global,
     url: &str,
     prefix: &str,
+    require_existing: bool,
 ) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
     let url = crate::store::durable(url)?;
     let options = crate::store::options(global, &url)?;
-    Ok(examine(&url, &crate::store::redis_prefix(global, prefix)?, options).await)
+    let need = if require_existing { Need::Existing } else { Need::Creatable };
+    Ok(examine(&url, &crate::store::redis_prefix(global, prefix)?, options, need).await)
 }
 
 /// The store that `serve` uses by default with a PostgreSQL back end. Only problems are returned, because the
 /// server's settings are judged for the lock.
 pub(super) async fn check_default(global: &Global) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
     let Some((url, options)) = crate::store::of_backend(global)? else { return Ok((None, Vec::new())) };
-    let (summary, mut findings) = examine(&url, "", options).await;
+    let (summary, mut findings) = examine(&url, "", options, Need::Optional).await;
     findings.retain(|finding| finding.severity == Severity::Problem);
-    for finding in &mut findings {
+    for finding in findings.iter_mut().filter(|finding| finding.check != UNFINISHED_IMPORT) {
         finding.why = "this database is the default store of serve and mcp, which need it to start; if you use \
                        only locks, pass --store in-process";
         if finding.next == CHECK_STORE {
@@ -45,24 +58,47 @@ pub(super) async fn check_default(global: &Global) -> Result<(Option<Summary>, V
     Ok((summary, findings))
 }
 
-async fn examine(url: &StoreUrl, prefix: &str, options: StoreOptions) -> (Option<Summary>, Vec<Finding>) {
-    let options = options.existing_only();
+async fn examine(
+    url: &StoreUrl,
+    prefix: &str,
+    options: StoreOptions,
+    need: Need,
+) -> (Option<Summary>, Vec<Finding>) {
+    let (options, mut findings) = (options.existing_only(), Vec::new());
+    let is_unused = |error: &StoreError| need == Need::Optional && matches!(error, StoreError::Denied { .. });
     let (mut summary, checked) = match url.open_with(prefix, &options).await {
-        Ok(store) => (Summary { name: store.name().to_owned(), notes: Vec::new() }, store.check().await),
+        Ok(store) => {
+            let why = "the store may hold only a part of that dump, and cannot be exported";
+            for import in memory::dump::unfinished_imports(&*store).await.unwrap_or_default() {
+                findings.push(finding(
+                    Severity::Problem,
+                    UNFINISHED_IMPORT,
+                    import.to_string(),
+                    why,
+                    FINISH_IMPORT,
+                ));
+            }
+            (Summary { name: store.name().to_owned(), notes: Vec::new() }, store.check().await)
+        }
+        Err(StoreError::NotCreated { store }) if need == Need::Existing => {
+            return (None, vec![missing(format!("the store {store} does not exist"))]);
+        }
         Err(StoreError::NotCreated { store: name }) => match url.check_creation(prefix, &options).await {
             Ok(checked) => {
                 let note = "it does not exist yet; serve, mcp or the first write creates it".to_owned();
                 (Summary { name, notes: vec![note] }, Ok(checked))
             }
+            Err(error) if need == Need::Optional => return as_note(&not_creatable(url, &error)),
             Err(error) => return (None, vec![not_creatable(url, &error)]),
         },
+        Err(error) if is_unused(&error) => return as_note(&unusable(&error)),
         Err(error) => return (None, vec![unusable(&error)]),
     };
     let checked = match checked {
         Ok(checked) => checked,
+        Err(error) if is_unused(&error) => return as_note(&unusable(&error)),
         Err(error) => return (Some(summary), vec![unusable(&error)]),
     };
-    let mut findings = Vec::new();
     for found in checked {
         match found.severity {
             _ if found.code == "store-vector-index" => findings.push(Finding {
@@ -85,6 +121,13 @@ async fn examine(url: &StoreUrl, prefix: &str, options: StoreOptions) -> (Option
         }
     }
     (Some(summary), findings)
+}
+
+fn as_note(Finding { what, next, .. }: &Finding) -> (Option<Summary>, Vec<Finding>) {
+    let next = if next == CHECK_STORE { "grant this role the store's schema and tables" } else { next };
+    let notes =
+        vec![what.clone(), format!("locks do not need it; to run serve or mcp without --store, {next}")];
+    (Some(Summary { name: "this database".to_owned(), notes }), Vec::new())
 }
 
 fn not_creatable(url: &StoreUrl, error: &StoreError) -> Finding {

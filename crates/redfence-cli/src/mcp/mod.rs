@@ -18,9 +18,11 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::note;
+use crate::telemetry::probes::{self, State};
 use crate::{nodes, signals, telemetry};
 
 pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure> {
+    probes::set(State::NotReady);
     telemetry::serve_metrics(global)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     if global.nodes.is_none() && global.backend.is_none() && args.embedded.is_none() {
@@ -50,6 +52,8 @@ pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure>
         ),
         _ => {}
     }
+    crate::store::warn_of_imports(&*store).await;
+    probes::start(crate::health::of_server(&locks, None, &store, &store_url), State::Running);
     let terms = Terms { ttl: args.ttl, max_hold: args.max_hold };
     let tools: Vec<_> = args.tools.into_iter().map(Into::into).collect();
     let embedder = args.embeddings.shared_embedder(global, &*store).await?;

@@ -102,6 +102,8 @@ pub(super) enum Action {
         #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
         task_prefix: String,
     },
+    /// Repair: stop reporting interrupted imports. The records that they wrote stay.
+    AbandonImport,
     /// Repair: correct task counts, and list and forget the tasks that the store has lost.
     ///
     /// Stop the producers first. Forgotten tasks can be added again.

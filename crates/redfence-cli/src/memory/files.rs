@@ -16,6 +16,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::note;
+use crate::remedy::FINISH_IMPORT;
 
 /// Without a terminal, progress is one line for this many records.
 const PROGRESS_STEP: u64 = 10_000;
@@ -44,6 +45,9 @@ pub(super) async fn export(
         Err(DumpError::Store(error)) => return Err(error.into()),
         Err(DumpError::Io(error)) => {
             return Err(Failure::new(Exit::Output, format!("cannot write {}: {error}", path.display())));
+        }
+        Err(error @ DumpError::Unfinished(_)) => {
+            return Err(Failure::new(Exit::Configuration, error).next(FINISH_IMPORT));
         }
         Err(error) => return Err(Failure::new(Exit::Internal, error)),
     };
@@ -144,6 +148,7 @@ async fn write(
     let records =
         import.write(&**store, progress("written")).await.map_err(|error| not_imported(path, error))?;
     print::result(global, "import", json!({ "records": records }), &format!("records imported: {records}"))?;
+    crate::store::warn_of_imports(&**store).await;
     if merges_tasks {
         note!(
             "warning: imported tasks returned to their exported state and can run again with the same \
@@ -152,6 +157,15 @@ async fn write(
         super::repair(store).await?;
     }
     Ok(())
+}
+
+pub(super) async fn abandon_import(global: &Global, store: &dyn Store) -> Result<(), Failure> {
+    let imports = dump::unfinished_imports(store).await?;
+    for import in &imports {
+        import.abandon(store).await?;
+    }
+    let sentence = format!("imports abandoned: {}", imports.len());
+    print::result(global, "abandon-import", json!({ "imports": imports.len() }), &sentence)
 }
 
 pub(super) fn value(path: &Path) -> Result<Vec<u8>, Failure> {

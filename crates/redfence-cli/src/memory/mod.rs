@@ -62,6 +62,7 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
         Action::Export { file } => files::export(global, store, &prefix, &file).await,
         Action::Import { file, atomic: false } => files::import(global, &opened, &file).await,
         Action::Import { file, atomic: true } => files::import_atomically(global, &opened, &file).await,
+        Action::AbandonImport => files::abandon_import(global, store).await,
         Action::Purge => upkeep::purge(global, store).await,
         Action::VectorIndex(args) => upkeep::vector_index(global, store, args).await,
         Action::Upgrade => print::result(global, "upgrade", json!({}), "the store has the current schema"),

@@ -31,6 +31,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use redfence::DistributedLock;
+use redfence::health::HealthCheck;
 use redfence::lock::MinHold;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::AcquireError;
@@ -45,6 +46,7 @@ use crate::failure::Failure;
 use crate::global::Global;
 use crate::nodes;
 use crate::output::note;
+use crate::telemetry::probes;
 use crate::verbs::acquire::outage::OutageWait;
 use held::Held;
 use request::Request;
@@ -70,6 +72,7 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     }
     let outage = OutageWait::start(args.outage_timeout);
     let schedule = Schedule::new(&args)?;
+    probes::set(probes::State::NotReady);
     let busy_address = metrics::serve(global, &args).await?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let locks = nodes::lock_with(global, |mut builder| {
@@ -78,6 +81,10 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
         }
         OutageWait::observe(outage.as_ref(), builder.clock(Arc::clone(&clock)))
     })?;
+    if global.metrics.is_some() {
+        let state = if args.leader { probes::State::NotReady } else { probes::State::Running };
+        probes::start(HealthCheck::new(locks.clone()), state);
+    }
     let hold = MinHold::new(&locks, args.min_hold, args.ttl, outage.as_ref().map(OutageWait::deadline));
     waiting::refuse_deadlock(&locks, &args).await?;
     nested_read::resolve(&locks, &mut args).await?;
@@ -166,6 +173,9 @@ impl Run<'_> {
         };
         if let Some(address) = self.busy_address.take() {
             note!("warning: this run serves no metrics, because {address} was in use when it started");
+        }
+        if let Held::Term(term) = &guard {
+            probes::set(probes::State::Leading(term.clone()));
         }
         let state = State::new(&guard, &self.args.resource, self.locks.backend_id(), Arc::clone(&self.clock));
         let supervisor = Supervisor::new(guard, Arc::clone(&self.clock), self.schedule.clone(), state);

@@ -16,6 +16,9 @@ pub(crate) struct ServeArgs {
     /// requires --tokens and TLS.
     #[arg(long, default_value = "127.0.0.1:7420", value_name = "ADDRESS")]
     pub(super) listen: Address,
+    /// Permissions of the Unix socket, in octal. 660 admits the server's group [default: 600].
+    #[arg(long, value_parser = mode, value_name = "MODE")]
+    pub(super) socket_mode: Option<u32>,
     /// Start this many Redis nodes inside this process instead of using --nodes. Their locks are lost
     /// on exit. For testing and notebooks.
     #[arg(long, value_name = "N")]
@@ -40,6 +43,9 @@ pub(crate) struct ServeArgs {
     /// Private key of the certificate, in PEM.
     #[arg(long, value_name = "FILE", requires = "tls_certificate")]
     pub(super) tls_key: Option<PathBuf>,
+    /// Serve other machines without TLS, because a proxy or a service mesh encrypts their traffic. Requires --tokens.
+    #[arg(long, requires = "tokens", conflicts_with = "tls_certificate")]
+    pub(super) behind_tls_proxy: bool,
     /// An additional allowed Host header. IP addresses and localhost are always
     /// allowed.
     #[arg(long, value_name = "NAME")]
@@ -95,6 +101,11 @@ impl ServeArgs {
 
 fn positive(text: &str) -> Result<Duration, String> {
     Some(duration(text)?).filter(|span| span.as_millis() > 0).ok_or_else(|| "use at least 1ms".to_owned())
+}
+
+fn mode(text: &str) -> Result<u32, String> {
+    let mode = u32::from_str_radix(text, 8).ok().filter(|mode| (0o600..=0o777).contains(mode));
+    mode.ok_or_else(|| "use an octal mode from 600 to 777, such as 660".to_owned())
 }
 
 fn bytes(text: &str) -> Result<usize, String> {

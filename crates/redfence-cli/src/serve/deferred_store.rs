@@ -60,6 +60,7 @@ impl DeferredStore {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         note!("{} is available", self.name());
+        crate::store::warn_of_imports(&*self).await;
     }
 
     async fn opened(&self) -> Result<&dyn Store, StoreError> {

@@ -4,12 +4,13 @@ mod args;
 mod data_dir;
 mod deferred_store;
 mod durable_node;
+mod systemd;
 
 use std::sync::Arc;
 
 use redfence::lock::clock::{Clock, SystemClock};
-use redfence::memory::StoreUrl;
-use redfence_server::serve::{Options, Server, StartError};
+use redfence::memory::{Store, StoreUrl};
+use redfence_server::serve::{Address, BindOptions, Options, Server, StartError};
 use serde::Serialize;
 use tokio::io::AsyncReadExt;
 
@@ -20,6 +21,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::output::note;
+use crate::telemetry::probes::{self, State};
 use crate::{nodes, output, signals, telemetry};
 
 #[derive(Debug, Serialize)]
@@ -39,14 +41,15 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
         )?),
         None => None,
     };
-    let tls = args.tls_certificate.as_deref().zip(args.tls_key.as_deref());
-    let server = Server::bind(&args.listen, args.tokens.as_deref(), tls).await?;
+    let server = bind(&args).await?;
+    probes::set(State::NotReady);
     #[cfg(unix)]
     reload_on_hangup(server.reloader())?;
     let metrics = match global.metrics {
         Some(_) => telemetry::serve_metrics(global).map(|()| None)?,
         None => Some(telemetry::record_metrics(global)?),
     };
+    let manager = systemd::Manager::of(&args);
     #[cfg_attr(not(unix), allow(unused_variables))]
     let (locks, durable, embedded) = match &args.data_dir {
         Some(folder) => {
@@ -80,6 +83,10 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     options.join_trace.replace(telemetry::join_trace);
     options.hosts = args.allow_host;
     options.metrics = metrics;
+    let served: Arc<dyn Store> = Arc::<DeferredStore>::clone(&store);
+    let health = crate::health::of_server(&locks, args.data_dir.as_deref(), &served, &store_url);
+    options.health = Some(health.clone());
+    probes::start(health, State::Running);
     options.embedder = args.embeddings.shared_embedder(global, &*store).await?;
     #[cfg(unix)]
     let store_service =
@@ -99,7 +106,10 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
         supported?;
         match opened {
             // Only now is it known whether PostgreSQL has pgvector.
-            Ok(()) => drop(args.embeddings.embedder(&*store)?),
+            Ok(()) => {
+                args.embeddings.embedder(&*store)?;
+                crate::store::warn_of_imports(&*store).await;
+            }
             Err(error) if error.is_retryable() && outlasts_outage => {
                 note!("serving only locks until the store is available: {}", error.with_causes());
                 tokio::spawn(Arc::clone(&store).keep_trying());
@@ -117,6 +127,7 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
             true => output::json(&report)?,
             false => output::line(&report.url),
         }
+        manager.ready();
         match args.stop_with_stdin {
             true => stdin_ended().await,
             false => std::future::pending().await,
@@ -129,9 +140,22 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
             _ = stopped => {}
             ended = lifetime => outcome = ended,
         }
+        probes::set(State::NotReady);
+        manager.stopping();
     };
-    server.run(locks, Arc::<DeferredStore>::clone(&store), clock, options, shutdown).await;
+    server.run(locks, served, clock, options, shutdown).await;
     outcome
+}
+
+async fn bind(args: &ServeArgs) -> Result<Server, Failure> {
+    if args.socket_mode.is_some() && matches!(args.listen, Address::Tcp(_)) {
+        return Err(Failure::new(Exit::Usage, "--socket-mode needs --listen unix:PATH"));
+    }
+    let mut options = BindOptions::default();
+    options.socket_mode = args.socket_mode.unwrap_or(options.socket_mode);
+    options.behind_tls_proxy = args.behind_tls_proxy;
+    let tls = args.tls_certificate.as_deref().zip(args.tls_key.as_deref());
+    Ok(Server::bind_with(&args.listen, args.tokens.as_deref(), tls, options).await?)
 }
 
 #[cfg(unix)]
@@ -179,7 +203,8 @@ impl From<StartError> for Failure {
             StartError::Tls { .. } => "give the certificate chain and its private key, both in PEM",
             StartError::Listen { .. } => "use another --listen; port 0 chooses a free one",
             StartError::Unprotected(_) => {
-                "give --tokens and --tls-certificate, or listen on 127.0.0.1 or on a Unix socket"
+                "give --tokens and --tls-certificate, or listen on 127.0.0.1 or on a Unix socket; \
+                 behind a service mesh, --behind-tls-proxy replaces the certificate"
             }
             _ => "see redfence serve --help",
         };

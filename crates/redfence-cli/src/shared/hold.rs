@@ -162,6 +162,8 @@ impl Hold {
         if !settings.has_locks() {
             command.arg("--data-dir").arg(&place.directory);
         }
+        // Clients read this server's log.
+        command.env_remove(crate::global::LOG_FORMAT_VARIABLE);
         command.envs(settings.variables(&place.directory)).process_group(0);
         if let Some(name) = self.hidden_variable {
             command.env_remove(name);

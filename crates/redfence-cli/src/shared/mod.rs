@@ -28,6 +28,7 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
+use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::{Global, METRICS_VARIABLE, SharedUsage, StoreServer};
 use crate::nodes::Nodes;
@@ -48,6 +49,10 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(12);
 pub(crate) async fn enter(global: &mut Global, name: &str, usage: SharedUsage) -> Result<(), Failure> {
     let mut settings = Settings::of(global);
     let is_new = !settings.has_locks() && Place::find(name, &settings, false).is_err();
+    if is_new && usage.must_exist {
+        return Err(Failure::new(Exit::Command(2), "the shared directory does not exist")
+            .next("check the name after --shared"));
+    }
     let place = Place::find(name, &settings, true)?;
     if is_new && usage.only_reads {
         note!("warning: {} did not exist; check the name after --shared", place.directory.display());

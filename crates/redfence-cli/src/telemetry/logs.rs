@@ -8,7 +8,7 @@ use tracing_subscriber::filter::{EnvFilter, FilterExt, filter_fn};
 use tracing_subscriber::layer::Layer;
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::output::note;
+use crate::output::{LogFormat, note};
 
 /// One line an event, without the spans around it: the events name what they are about.
 pub(super) fn layer<S>(level: &str) -> impl Layer<S>
@@ -27,6 +27,10 @@ where
     let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let colors = stderr().is_terminal() && !plain;
     // A log line that nobody reads must not end the program.
-    let logs = tracing_subscriber::fmt::layer().with_ansi(colors).with_writer(stderr);
-    logs.log_internal_errors(false).with_filter(filter.and(events))
+    let logs = tracing_subscriber::fmt::layer().with_writer(stderr).log_internal_errors(false);
+    let logs = match LogFormat::current() {
+        LogFormat::Text => logs.with_ansi(colors).boxed(),
+        LogFormat::Json => logs.json().flatten_event(true).boxed(),
+    };
+    logs.with_filter(filter.and(events))
 }

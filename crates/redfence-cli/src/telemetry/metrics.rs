@@ -2,12 +2,11 @@
 
 use std::net::SocketAddr;
 
-#[cfg(feature = "serve")]
-use metrics_exporter_prometheus::PrometheusHandle;
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use redfence::metrics::{ALL, Kind, describe, label_classes};
 use tokio::process::Command;
 
+use super::listener;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::{Global, METRICS_VARIABLE};
@@ -26,18 +25,16 @@ pub(crate) fn serve_metrics(global: &Global) -> Result<(), Failure> {
 /// The same for a process that another one speaks for.
 pub(crate) fn serve_metrics_quietly(global: &Global) -> Result<(), Failure> {
     let Some(address) = global.metrics else { return Ok(()) };
-    builder()?.with_http_listener(address).install().map_err(|error| {
+    let socket = listener::bind(address).map_err(|error| {
         let what = format!("metrics cannot be served at {address}: {error}");
         Failure::new(Exit::Configuration, what).next("use another address with --metrics, or leave it out")
     })?;
-    label_classes(global.metrics_classes);
-    describe();
+    tokio::spawn(listener::serve(socket, record_metrics(global)?));
     Ok(())
 }
 
 /// The metrics of this process, for a server that shows them itself. It must call
 /// [`run_upkeep`](PrometheusHandle::run_upkeep) now and then.
-#[cfg(feature = "serve")]
 pub(crate) fn record_metrics(global: &Global) -> Result<PrometheusHandle, Failure> {
     let recorded = builder()?.install_recorder().map_err(|error| Failure::new(Exit::Internal, error))?;
     label_classes(global.metrics_classes);

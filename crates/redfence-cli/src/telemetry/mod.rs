@@ -1,8 +1,10 @@
 //! What a command lets others see of itself: logs on stderr, metrics for Prometheus, traces for
 //! OpenTelemetry.
 
+mod listener;
 mod logs;
 mod metrics;
+pub(crate) mod probes;
 #[cfg(feature = "otel")]
 mod traces;
 

@@ -48,11 +48,27 @@ fn wanted(variable: impl Fn(&str) -> Option<String>) -> bool {
 
 /// The HTTP client of the exporter. Reading all certificates of the machine takes longer than a short
 /// command, so it is done only for an endpoint that needs them.
-fn client() -> reqwest::Result<Client> {
+fn client() -> Result<Client, Box<dyn std::error::Error>> {
     let timeout = setting(variable, "TIMEOUT").and_then(|millis| millis.trim().parse().ok());
-    let builder = Client::builder().timeout(Duration::from_millis(timeout.unwrap_or(10_000)));
+    let mut builder = Client::builder().timeout(Duration::from_millis(timeout.unwrap_or(10_000)));
     let is_encrypted = setting(variable, "ENDPOINT").is_some_and(|url| url.trim().starts_with("https"));
-    if is_encrypted { builder.build() } else { builder.tls_certs_only([]).build() }
+    if !is_encrypted {
+        return Ok(builder.tls_certs_only([]).build()?);
+    }
+    if let Some(pem) = file("CERTIFICATE")? {
+        builder = builder.tls_certs_merge(reqwest::Certificate::from_pem_bundle(&pem)?);
+    }
+    if let Some(certificate) = file("CLIENT_CERTIFICATE")? {
+        let pem = [certificate, file("CLIENT_KEY")?.unwrap_or_default()].join(&b'\n');
+        builder = builder.identity(reqwest::Identity::from_pem(&pem)?);
+    }
+    Ok(builder.build()?)
+}
+
+/// Reads the file that a setting of the exporter names.
+fn file(name: &str) -> Result<Option<Vec<u8>>, String> {
+    let content = setting(variable, name).map(std::fs::read).transpose();
+    content.map_err(|error| format!("cannot read the file in OTEL_EXPORTER_OTLP_{name}: {error}"))
 }
 
 impl Traces {

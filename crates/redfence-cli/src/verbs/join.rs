@@ -39,6 +39,7 @@ pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
     let (addresses, clock) = (locks.addresses(), SystemClock::default());
     let (deadline, mut last) = (clock.now() + args.timeout, None);
+    let older = older_nodes(&locks).await?;
     let (mut awaited, mut awaited_until) = (Nodes::EMPTY, deadline);
     loop {
         let tell = |step| {
@@ -56,6 +57,10 @@ pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure
         if complete || hopeless || clock.now() >= deadline {
             finish_conversion(global, &locks).await;
             all_vote(&joined, Nodes::EMPTY, &addresses)?;
+            if !older.is_empty() && !global.json && joined.outcome == JoinOutcome::NotNeeded {
+                output::line(format_args!("converted {}; the nodes already vote", named(older, &addresses)));
+                return Ok(Exit::Ok);
+            }
             return report(global, &locks, &joined, None);
         }
         if !replaced.without(awaited).is_empty() {
@@ -102,6 +107,12 @@ pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<Exit, Failur
         );
     }
     report(global, &locks, &joined, Some(change))
+}
+
+async fn older_nodes(locks: &DistributedLock) -> Result<Nodes, Failure> {
+    let seen = locks.inspect("redfence-join").await?;
+    let older = seen.iter().filter(|node| node.answer.as_ref().is_ok_and(|node| node.older_format));
+    Ok(older.map(|node| node.node).collect())
 }
 
 /// The leases of an older release are converted in the background.

@@ -19,7 +19,7 @@ Examples:
 Exit codes: 0 ready, 69 not ready. It writes nothing, so it does not make a node rejoin: a running server, \
 any client or redfence join does that. A node in quarantine counts as not voting.")]
 pub(crate) struct ReadyArgs {
-    /// Also require this Redis node to vote with the quorum.
+    /// Also require this Redis node to vote with the quorum [default: REDFENCE_READY_NODE].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     node: Vec<String>,
     /// Also require every Redis node to vote with the quorum.
@@ -43,7 +43,11 @@ struct NodeReadiness {
     reason: Option<String>,
 }
 
-pub(crate) async fn run(global: &Global, args: ReadyArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &Global, mut args: ReadyArgs) -> Result<Exit, Failure> {
+    // Kubernetes can put a pod's name into a variable, but not into the arguments of a probe.
+    if args.node.is_empty() {
+        args.node.extend(std::env::var("REDFENCE_READY_NODE").ok().filter(|node| !node.is_empty()));
+    }
     if global.backend.is_some() && (args.all || !args.node.is_empty()) {
         let next = "omit them, or run redfence doctor to check each member";
         return Err(Failure::new(Exit::Usage, "--node and --all are for Redis nodes").next(next));

@@ -75,7 +75,7 @@ fn no_help_page_reveals_a_variable_or_the_file() {
     let documented = include_str!("../../README.md").split('`').filter(|word| {
         word.starts_with("REDFENCE_")
             && !word.contains([' ', '='])
-            && !["REDFENCE_METRICS", "REDFENCE_NO_UPGRADE_NODES"].contains(word)
+            && !["REDFENCE_METRICS", "REDFENCE_LOG_FORMAT", "REDFENCE_NO_UPGRADE_NODES"].contains(word)
             && !["REDFENCE_ALLOW_WEAK_QUORUM", "REDFENCE_RESTART_AFTER_TOTAL_LOSS"].contains(word)
     });
     for line in names.map(|name| format!("help {name}")).chain(others.map(str::to_owned)) {

@@ -124,7 +124,13 @@ fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
     server.sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC");
     server.sql("CREATE ROLE app LOGIN; GRANT ALL ON DATABASE postgres TO app");
     let run = |args: &str| on(&format!("postgres://app@{}/postgres", server.addr()), args);
-    let refused = run("doctor").expect(2).stdout;
+    // The first check must not create the tables.
+    for _ in 0..2 {
+        assert!(run("doctor --require-existing").expect(2).stdout.contains("no lock tables"));
+    }
+    let refused = run("doctor").expect(0).stdout;
+    run("doctor --require-existing").expect(0);
+    run(&format!("doctor --store postgres://app@{}/postgres", server.addr())).expect(2);
     assert!(
         refused.contains("permission denied") && refused.contains("CREATE ON SCHEMA public"),
         "{refused}"

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use metrics_exporter_prometheus::PrometheusHandle;
+use redfence::health::HealthCheck;
 use redfence::memory::{Fence, SharedMemory};
 
 use super::access::Access;
@@ -39,6 +40,7 @@ pub(super) struct Daemon {
     pub(super) portable: Arc<Registry>,
     pub(super) observers: Observers,
     pub(super) overview: crate::overview::Collector,
+    pub(super) health: HealthCheck,
     pub(super) parked: Parked,
     pub(super) limits: Limits,
     pub(super) capacity: Capacity,

@@ -66,6 +66,23 @@ impl FromStr for Address {
     }
 }
 
+/// Who can reach a server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct BindOptions {
+    /// The permissions of a Unix socket. Connecting needs write permission. Default: `0o600`.
+    pub socket_mode: u32,
+    /// A proxy or a service mesh encrypts the traffic from other machines, so the server needs tokens but no
+    /// certificate. Default: false.
+    pub behind_tls_proxy: bool,
+}
+
+impl Default for BindOptions {
+    fn default() -> Self {
+        Self { socket_mode: 0o600, behind_tls_proxy: false }
+    }
+}
+
 /// An open socket.
 pub(super) enum Listener {
     Tcp(TcpListener),
@@ -83,10 +100,10 @@ impl Drop for SocketFile {
 }
 
 impl Listener {
-    pub(super) async fn open(address: &Address) -> Result<Self, StartError> {
+    pub(super) async fn open(address: &Address, socket_mode: u32) -> Result<Self, StartError> {
         let opened = match address {
             Address::Tcp(address) => TcpListener::bind(address).await.map(Self::Tcp),
-            Address::Unix(path) => open_socket(path).await,
+            Address::Unix(path) => open_socket(path, socket_mode).await,
         };
         opened.map_err(|error| StartError::Listen { address: address.clone(), error })
     }
@@ -201,7 +218,7 @@ async fn connection(
 }
 
 #[cfg(unix)]
-async fn open_socket(path: &Path) -> std::io::Result<Listener> {
+async fn open_socket(path: &Path, mode: u32) -> std::io::Result<Listener> {
     use std::io::{Error, ErrorKind};
     use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 
@@ -215,13 +232,12 @@ async fn open_socket(path: &Path) -> std::io::Result<Listener> {
     }
     let listener = UnixListener::bind(path)?;
     let file = SocketFile(path.to_owned());
-    // Only its user may connect.
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
     Ok(Listener::Unix(listener, file))
 }
 
 #[cfg(not(unix))]
-async fn open_socket(_: &Path) -> std::io::Result<Listener> {
+async fn open_socket(_: &Path, _: u32) -> std::io::Result<Listener> {
     Err(std::io::Error::new(std::io::ErrorKind::Unsupported, "this system has no Unix sockets"))
 }
 

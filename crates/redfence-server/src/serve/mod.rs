@@ -32,12 +32,13 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use redfence::DistributedLock;
+use redfence::health::HealthCheck;
 use redfence::lock::clock::Clock;
 use redfence::memory::Store;
 use tokio_rustls::TlsAcceptor;
 
 pub use error::StartError;
-pub use listen::Address;
+pub use listen::{Address, BindOptions};
 pub use observe::{JoinTrace, REQUEST_DURATION};
 pub use reload::Reloader;
 
@@ -92,6 +93,8 @@ pub struct Options {
     pub embedder: Option<crate::Embedder>,
     /// Whether the overview includes the store, its queues and its budgets. Default: true.
     pub store_in_overview: bool,
+    /// The check behind `/readyz` and the availability metrics. Default: one of the server's locks and store.
+    pub health: Option<HealthCheck>,
 }
 
 impl Default for Options {
@@ -112,6 +115,7 @@ impl Default for Options {
             metrics: None,
             embedder: None,
             store_in_overview: true,
+            health: None,
         }
     }
 }
@@ -135,10 +139,24 @@ impl Server {
         tokens: Option<&Path>,
         tls: Option<(&Path, &Path)>,
     ) -> Result<Self, StartError> {
+        Self::bind_with(address, tokens, tls, BindOptions::default()).await
+    }
+
+    /// Like [`bind`](Self::bind), with options.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub async fn bind_with(
+        address: &Address,
+        tokens: Option<&Path>,
+        tls: Option<(&Path, &Path)>,
+        options: BindOptions,
+    ) -> Result<Self, StartError> {
         let reloader = Reloader::load(tokens, tls)?;
         let (access, tls) = (reloader.access(), reloader.acceptor());
-        let listener = Listener::open(address).await?;
-        if !listener.is_local() && (tls.is_none() || !access.asks_for_tokens()) {
+        let listener = Listener::open(address, options.socket_mode).await?;
+        let is_protected = (tls.is_some() || options.behind_tls_proxy) && access.asks_for_tokens();
+        if !is_protected && (options.behind_tls_proxy || !listener.is_local()) {
             return Err(StartError::Unprotected(address.clone()));
         }
         Ok(Self { access, tls, listener, reloader })
@@ -164,6 +182,7 @@ impl Server {
         options: Options,
         shutdown: impl Future<Output = ()>,
     ) {
+        let health = options.health.unwrap_or_else(|| HealthCheck::new(locks.clone()).with_store(&store));
         let service =
             Arc::new(Service::new(locks, store, clock, options.max_leases).embedding(options.embedder));
         let stop = service.stop.clone();
@@ -179,6 +198,7 @@ impl Server {
                 service.locks.clone(),
                 options.store_in_overview.then(|| Arc::clone(service.memory.store())),
             ),
+            health,
             parked: parked::Parked::default(),
             service: Arc::clone(&service),
             capacity: Capacity::new(max_connections, options.max_buffered),

@@ -19,6 +19,9 @@ pub(super) struct Ready {
     needed: usize,
     /// Whether the store accepts writes.
     store: bool,
+    /// Number of imports into the store that are running or were interrupted, if any. They do not affect `ready`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unfinished_imports: Option<usize>,
 }
 
 /// Liveness probe. Succeeds while the process is running, even without a quorum.
@@ -34,12 +37,12 @@ pub(super) async fn alive() -> &'static str {
     (status = 503, description = "Not ready", body = Ready),
 ))]
 pub(super) async fn ready(State(daemon): Shared) -> (StatusCode, Json<Ready>) {
-    let (seen, store) = tokio::join!(daemon.locks.readiness(), daemon.memory.store().ready());
-    let nodes = seen.count(Result::is_ok);
-    let (needed, store) = (daemon.locks.quorum().needed(), store.is_ok());
-    let ready = seen.is_ready() && store && !daemon.stop.is_cancelled();
+    let health = daemon.health.check().await;
+    let (nodes, needed, store) = (health.nodes, daemon.locks.quorum().needed(), health.store.is_ok());
+    let ready = health.is_ready() && !daemon.stop.is_cancelled();
+    let unfinished_imports = Some(health.unfinished_imports).filter(|imports| *imports > 0);
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(Ready { ready, nodes, needed, store }))
+    (status, Json(Ready { ready, nodes, needed, store, unfinished_imports }))
 }
 
 /// Returns Prometheus metrics.
@@ -54,5 +57,7 @@ pub(super) async fn metrics(State(daemon): Shared) -> Result<String, Problem> {
         let detail = "the metrics are served at the address of --metrics";
         Problem::new(StatusCode::NOT_FOUND, "no_such_call", detail)
     };
-    daemon.metrics.as_ref().map(|metrics| metrics.render()).ok_or_else(elsewhere)
+    let metrics = daemon.metrics.as_ref().ok_or_else(elsewhere)?;
+    daemon.health.refresh_metrics().await;
+    Ok(metrics.render())
 }

@@ -1,0 +1,45 @@
+//! What `/readyz` answers at the address of `--metrics`. Like the metrics, this belongs to the process.
+
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use redfence::health::HealthCheck;
+use redfence::primitives::Term;
+
+static HEALTH: OnceLock<HealthCheck> = OnceLock::new();
+static STATE: Mutex<State> = Mutex::new(State::Running);
+
+#[derive(Clone)]
+pub(crate) enum State {
+    /// Starting, stopping, or waiting for a term.
+    NotReady,
+    /// Ready if the health check, if any, passes.
+    Running,
+    /// Ready until the term ends.
+    #[cfg_attr(not(unix), allow(dead_code, reason = "only `run` leads"))]
+    Leading(Term),
+}
+
+pub(crate) fn start(health: HealthCheck, state: State) {
+    HEALTH.get_or_init(|| health);
+    set(state);
+}
+
+pub(crate) fn set(state: State) {
+    *STATE.lock().unwrap_or_else(PoisonError::into_inner) = state;
+}
+
+pub(super) async fn is_ready() -> bool {
+    let state = STATE.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    match (state, HEALTH.get()) {
+        (State::NotReady, _) => false,
+        (State::Running, Some(health)) => health.check().await.is_ready(),
+        (State::Running, None) => true,
+        (State::Leading(term), _) => term.is_leading(),
+    }
+}
+
+pub(super) async fn refresh_metrics() {
+    if let Some(health) = HEALTH.get() {
+        health.refresh_metrics().await;
+    }
+}
