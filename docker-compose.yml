@@ -15,7 +15,7 @@
 x-node: &node
   # Pinned: what a node promises must not change with a pull. The tests run the same settings on Debian's Redis 7.0.
   image: redis:7.4.2-alpine
-  # A node that comes back joins again by itself: it votes after the longest TTL granted, normally within 30 s, whatever it has kept.
+  # A node that comes back votes again once a client has copied the held locks to it, whatever it has kept.
   restart: unless-stopped
   command:
     - redis-server

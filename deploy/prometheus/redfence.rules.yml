@@ -6,18 +6,83 @@
 groups:
   - name: redfence
     rules:
+      # The second line is for programs that run no health check, such as release 0.4.0.
       - alert: RedfenceNoQuorum
-        expr: -redfence_quorum_margin > 0
+        expr: |
+          redfence_locks_available == 0
+            or (redfence_quorum_margin < 0 unless on (job, instance) redfence_locks_available)
         for: 30s
         labels:
           severity: critical
         annotations:
           summary: No lock can be acquired from {{ $labels.instance }}
-          description: 'Votes missing for a quorum: {{ $value }}. Programs that need a lock wait or fail.'
+          description: The lock service is unavailable. Programs that need a lock wait or fail.
           runbook_url: docs/operations.md#redfencenoquorum
 
+      - alert: RedfenceStoreUnavailable
+        expr: redfence_store_available == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: The store of {{ $labels.instance }} is unavailable
+          description: Values, budgets and tasks cannot be written.
+          runbook_url: docs/operations.md#redfencestoreunavailable
+
+      # Only `serve` has this gauge. Other commands are expected to end.
+      - alert: RedfenceServerDown
+        expr: |
+          up == 0
+            and on (job, instance) last_over_time(http_server_buffered_bytes[1d])
+            and on (job, instance) last_over_time(redfence_build_info[1d])
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The server {{ $labels.instance }} cannot be scraped
+          description: Unless its clients reach another server, they lose their leases.
+          runbook_url: docs/operations.md#redfenceserverdown
+
+      # Service discovery removes the target of a deleted pod, so `up` does not show this.
+      - alert: RedfenceNoServer
+        expr: |
+          group by (job, namespace) (
+            last_over_time(http_server_buffered_bytes[1d]) and on (job, instance) last_over_time(redfence_build_info[1d])
+          ) unless group by (job, namespace) (http_server_buffered_bytes and on (job, instance) redfence_build_info)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: No server of the job {{ $labels.job }} is running
+          description: HTTP clients lose their leases, and can acquire none.
+          runbook_url: docs/operations.md#redfencenoserver
+
+      - alert: RedfenceServerErrors
+        expr: |
+          sum by (job, instance, route) (rate(http_server_request_duration_seconds_count{route=~"/v1/.*", status=~"50[023]"}[2m]))
+            / sum by (job, instance, route) (rate(http_server_request_duration_seconds_count[2m])) > 0.1
+            and on (job, instance) redfence_build_info
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Requests to {{ $labels.instance }} are failing
+          description: '{{ $value | humanizePercentage }} of the requests to {{ $labels.route }} fail.'
+          runbook_url: docs/operations.md#redfenceservererrors
+
+      - alert: RedfenceUnfinishedImport
+        expr: redfence_unfinished_imports > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: An import into the store of {{ $labels.instance }} has not finished
+          description: The store may hold only a part of a dump, and cannot be exported.
+          runbook_url: docs/operations.md#redfenceunfinishedimport
+
+      # A deployment with one node never had a spare one.
       - alert: RedfenceNoSpareNode
-        expr: redfence_quorum_margin == 0
+        expr: redfence_quorum_margin == 0 and on (job, instance) redfence_node_votes == 0
         for: 2m
         labels:
           severity: warning
@@ -60,7 +125,7 @@ groups:
 
       - alert: RedfenceDeadlockSuspected
         expr: |
-          sum by (instance, backend) (redfence_waiters) > 0
+          sum by (instance, backend) (redfence_waiters{role!="candidate"}) > 0
             unless on (instance, backend)
               sum by (instance, backend) (increase(redfence_acquire_duration_seconds_count{outcome="acquired"}[5m])) > 0
         for: 5m
@@ -73,7 +138,7 @@ groups:
 
       - alert: RedfenceLongWaits
         expr: |
-          histogram_quantile(0.99, sum by (instance, backend, le) (rate(redfence_acquire_duration_seconds_bucket[5m]))) > 10
+          histogram_quantile(0.99, sum by (instance, backend, le) (rate(redfence_acquire_duration_seconds_bucket{role!="candidate"}[5m]))) > 10
         for: 5m
         labels:
           severity: warning

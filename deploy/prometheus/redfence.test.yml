@@ -35,7 +35,7 @@ tests:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
               summary: No lock can be acquired from a
-              description: 'Votes missing for a quorum: 1. Programs that need a lock wait or fail.'
+              description: The lock service is unavailable. Programs that need a lock wait or fail.
               runbook_url: docs/operations.md#redfencenoquorum
       - eval_time: 8m
         alertname: RedfenceNodeWithoutVote
@@ -131,3 +131,31 @@ tests:
               summary: The clocks of node 0 and a differ
               description: 'The node is 5s off. If a clock is stepped while locks are held, their keys expire early or late.'
               runbook_url: docs/operations.md#redfenceclockskew
+
+  - name: a server that stops is an outage, and a job that ends is not
+    interval: 30s
+    input_series:
+      - {series: 'up{instance="server"}', values: 1x3 0x40}
+      - {series: 'redfence_build_info{instance="server"}', values: 1x3 stale}
+      - {series: 'http_server_buffered_bytes{instance="server"}', values: 0x3 stale}
+      - {series: 'up{instance="job"}', values: 1x3 0x40}
+      - {series: 'redfence_build_info{instance="job"}', values: 1x3 stale}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RedfenceServerDown", instance="server"}', value: 1}
+          - {labels: '{alertname="RedfenceNoServer"}', value: 1}
+
+  - name: failing writes count, but neither a busy lock nor a candidate's long polls
+    interval: 30s
+    input_series:
+      - {series: 'redfence_build_info{instance="a"}', values: 1x40}
+      - {series: 'http_server_request_duration_seconds_count{instance="a", route="/v1/memory/{key}", status="502"}', values: 0+1x40}
+      - {series: 'http_server_request_duration_seconds_count{instance="a", route="/v1/leases", status="409"}', values: 0+99x40}
+      - {series: 'redfence_acquire_duration_seconds_bucket{instance="a", role="candidate", le="30"}', values: 0x40}
+      - {series: 'redfence_acquire_duration_seconds_bucket{instance="a", role="candidate", le="+Inf"}', values: 0+1x40}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="RedfenceServerErrors"}', value: 1}]

@@ -1,8 +1,8 @@
 //! A lock service and a store behind proxies, and their faults.
 
 use redfence_testing::{
-    Cluster, EtcdCluster, PostgresServer, Proxy, RedisServer, Restart, ZooKeeperEnsemble, require_etcd,
-    require_postgres, require_redis, require_zookeeper,
+    Cluster, EtcdCluster, Options, PostgresServer, Proxy, RedisCluster, RedisServer, Restart, SentinelGroup,
+    ZooKeeperEnsemble, require_etcd, require_postgres, require_redis, require_zookeeper,
 };
 use serde_json::json;
 
@@ -26,6 +26,18 @@ pub(crate) fn serve(kind: &str) {
             let locks = proxies.iter().map(Proxy::url).collect::<Vec<_>>().join(",");
             with_redis_store(&locks, proxies, |node| nodes[node].restart(Restart::Empty));
         }
+        "one-redis" => {
+            let server = RedisServer::start();
+            stoppable(&server.url(), std::slice::from_ref(&server));
+        }
+        "sentinel" => {
+            let group = SentinelGroup::start(1, 3);
+            stoppable(&group.url(), &group.servers);
+        }
+        "cluster" => {
+            let cluster = RedisCluster::start(&Options::new());
+            stoppable(&cluster.url(), &cluster.servers);
+        }
         "postgres" => {
             let database = PostgresServer::start();
             let proxy = Proxy::to(database.addr());
@@ -44,6 +56,18 @@ pub(crate) fn serve(kind: &str) {
             with_redis_store(&locks, proxies, |node| ensemble.restart(node));
         }
         _ => panic!("unknown back end {kind}"),
+    }
+}
+
+/// One deployment for the locks and the store, without proxies: clients learn the addresses from its servers.
+fn stoppable(url: &str, servers: &[RedisServer]) {
+    for request in Request::all() {
+        match request.text("op") {
+            "connect" => {}
+            "cut" => servers.iter().for_each(RedisServer::kill),
+            op => panic!("unknown operation {op}"),
+        }
+        request.answer(json!([url, url]));
     }
 }
 

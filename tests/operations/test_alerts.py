@@ -1,0 +1,114 @@
+"""The shipped alert rules and the probes, on the real output of each deployment."""
+
+import resource
+import signal
+import subprocess
+
+import pytest
+from host import BINARY, http, program, status, until
+
+OUTAGE = {"NoQuorum", "StoreUnavailable"}
+
+
+def assert_alerts(host, url, expected):
+    until(lambda: host.alerts(url) == expected)
+
+
+@pytest.mark.parametrize("kind", ["redis", "one-redis", "sentinel", "cluster", "postgres", "etcd", "zookeeper"])
+def test_a_healthy_deployment_fires_nothing_and_an_outage_of_an_idle_one_fires(host, kind):
+    cut, addresses = host.backend(kind), [f"127.0.0.1:{host.port()}" for _ in range(2)]
+    metrics, standby = (f"http://{address}" for address in addresses)
+    server = host.serve(f"--metrics={addresses[0]}")
+    term = {"resource": "leader", "mode": "leader", "value": "a", "ttl_ms": 300_000, "wait_ms": 60_000}
+    if kind == "zookeeper":
+        # Its sessions are shorter than the test may take.
+        host.start(BINARY, "run", "leader", "--leader", "-c", "touch leads; exec sleep 999")
+        until((host.folder / "leads").exists)
+    else:
+        http.post(f"{server.url}/v1/leases", json=term).raise_for_status()
+    host.start(BINARY, "run", "leader", "--leader", f"--metrics={addresses[1]}", "--", "true")
+    until(lambda: status(f"{standby}/healthz") == 200 and '"candidate"} 1' in http.get(f"{standby}/metrics").text)
+    assert [status(f"{url}/readyz") for url in (metrics, standby)] == [200, 503]
+    assert host.alerts(metrics) == host.alerts(standby) == set()
+
+    cut()
+    nodes = {"NodeWithoutVote"} if "REDFENCE_NODES" in host.environment else set()
+    assert_alerts(host, metrics, OUTAGE | nodes)
+    assert_alerts(host, standby, {"NoQuorum"} | nodes)
+    for url in (server.url, metrics):
+        assert [status(f"{url}/readyz"), status(f"{url}/healthz")] == [503, 200]
+
+
+def test_the_alerts_follow_frozen_nodes_and_a_frozen_store_and_end_with_them(host):
+    nodes, store = host.nodes(), host.node()
+    url = host.serve(f"--store={store.url}", "--node-timeout=1s").url
+    for frozen, expected in [
+        (nodes[:1], {"NoSpareNode", "NodeWithoutVote"}),
+        (nodes[:2], {"NoQuorum", "NodeWithoutVote"}),
+        ([store], {"StoreUnavailable"}),
+    ]:
+        for sent, alerts in [(signal.SIGSTOP, expected), (signal.SIGCONT, set())]:
+            for process in frozen:
+                process.send_signal(sent)
+            assert_alerts(host, url, alerts)
+
+
+def test_local_files_that_cannot_grow_are_an_outage(host):
+    wrapper = ["sh", "-c", 'trap "" XFSZ; exec "$@"', "sh"]
+    server = host.serve("--data-dir=data", "--store=sqlite:memory.db", wrapper=wrapper)
+    assert host.alerts(server.url) == set()
+    for limit, alerts, code in [(1, OUTAGE, 503), (resource.RLIM_INFINITY, set(), 200)]:
+        resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
+        assert_alerts(host, server.url, alerts)
+        assert status(f"{server.url}/readyz") == code
+
+
+@pytest.mark.parametrize("setting", ["default_transaction_read_only = on", "synchronous_standby_names = 'gone'"])
+def test_a_database_that_answers_only_reads_is_an_outage(host, setting):
+    host.backend("postgres")
+    host.redfence("run", "job", "--", "true")
+    url = host.serve().url
+    psql = [program("psql"), "-X", host.environment["REDFENCE_BACKEND"]]
+    subprocess.run([*psql, "-c", f"ALTER SYSTEM SET {setting}", "-c", "SELECT pg_reload_conf()"], check=True)
+    assert_alerts(host, url, OUTAGE)
+
+
+def test_a_user_that_may_no_longer_write_is_an_outage_for_its_server_only(host):
+    host.environment["REDFENCE_NODES"] = node = host.node().url
+    url = host.serve().url
+    subprocess.run(["redis-cli", "-u", node, "ACL", "SETUSER", "default", "-set"], check=True)
+    assert_alerts(host, url, {"NoQuorum", "NodeWithoutVote"})
+    host.redfence("ready")
+
+
+def test_a_full_etcd_is_an_outage(host):
+    client, peer = (f"http://127.0.0.1:{host.port()}" for _ in range(2))
+    urls = [f"--{name}-client-urls={client}" for name in ("listen", "advertise")]
+    urls += [f"--{name}-peer-urls={peer}" for name in ("listen", "initial-advertise")]
+    host.spawn(program("etcd"), *urls, f"--initial-cluster=default={peer}", "--quota-backend-bytes=500000")
+    until(lambda: status(f"{client}/health") == 200)
+    url = host.serve(f"--backend={client.replace('http', 'etcd')}").url
+    assert "space exceeded" in http.post(f"{client}/v3/kv/put", json={"key": "AAAA", "value": "A" * 800_000}).text
+    assert_alerts(host, url, {"NoQuorum"})
+
+
+def test_an_interrupted_import_is_reported_until_it_is_abandoned(host):
+    store = host.environment["REDFENCE_STORE"] = host.node("--appendonly", "yes", "--appendfsync", "always").url
+    host.write("dump", "".join(f'{{"key": "{number:05}", "text": "{"x" * 500}"}}\n' for number in range(6000)))
+    host.write("backup", "the last good one")
+    limit = ["redis-cli", "-u", store, "CONFIG", "SET", "maxmemory"]
+    subprocess.run([*limit, "5mb"], check=True)
+    host.redfence("memory", "import", "dump", code=76)
+    subprocess.run([*limit, "0"], check=True)
+
+    assert "6000 records" in host.redfence("doctor", code=2).stdout
+    assert "6000 records" in host.redfence("memory", "export", "backup", code=78).stderr
+    assert host.read("backup") == "the last good one"
+    url = host.serve("--embedded=3").url
+    until(lambda: "6000 records" in host.read("log"))
+    assert http.get(f"{url}/readyz").json()["unfinished_imports"] == 1
+    assert host.alerts(url) == {"UnfinishedImport"}
+
+    host.redfence("memory", "abandon-import")
+    host.redfence("doctor")
+    assert_alerts(host, url, set())
