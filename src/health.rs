@@ -69,6 +69,9 @@ impl Health {
     }
 
     fn log_changes(&self, before: &Self) {
+        if self.unfinished_imports > before.unfinished_imports {
+            tracing::warn!("an import into the store is still running or was interrupted");
+        }
         for (part, now, before) in
             [("lock service", &self.locks, &before.locks), ("store", &self.store, &before.store)]
         {

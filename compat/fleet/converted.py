@@ -60,6 +60,15 @@ def test_no_ordinary_command_stops_an_old_holder(old: Client, new: Client, nodes
         lease(server, "free").raise_for_status()
 
 
+def test_a_job_runs_after_a_search_that_outlasts_its_ttl(old: Client, new: Client, nodes: list[Node]) -> None:
+    old.run("run", "job", "--", "true")
+    for node in nodes:
+        node.ask("EVAL", "for n = 1, 300000 do redis.call('SET', n, n) end", "0")
+    job = ("run", "job", "--nowait", "--ttl=3s", "-c", "echo ran")
+    with new.program.start(*job) as running:
+        assert running.communicate()[0] == "ran\n"
+
+
 def test_the_way_back_continues_the_tokens(old: Client, new: Client, nodes: list[Node]) -> None:
     old.run("run", "job", "--", "true")
     token = int(new.run("run", "job", "-c", 'echo "$REDFENCE_TOKEN"').stdout)

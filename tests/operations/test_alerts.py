@@ -81,6 +81,16 @@ def test_a_user_that_may_no_longer_write_is_an_outage_for_its_server_only(host):
     host.redfence("ready")
 
 
+def test_a_leader_that_an_outage_stops_counts_a_loss(host):
+    node, address = host.node(), f"127.0.0.1:{host.port()}"
+    job = ["--ttl=6s", "-c", "touch leads; exec sleep 999"]
+    host.start(BINARY, "run", "a", "--leader", f"--nodes={node.url}", f"--metrics={address}", *job)
+    until((host.folder / "leads").exists)
+    node.kill()
+    until(lambda: "campaigning again" in host.read("log"))
+    assert "LockLost" in host.alerts(f"http://{address}") and status(f"http://{address}/readyz") == 503
+
+
 def test_a_full_etcd_is_an_outage(host):
     client, peer = (f"http://127.0.0.1:{host.port()}" for _ in range(2))
     urls = [f"--{name}-client-urls={client}" for name in ("listen", "advertise")]

@@ -35,6 +35,7 @@ def test_logs_messages_and_errors_are_json_lines(host):
         ("NODE", "REDFENCE_NODES?"),
         ("NAMESAPCE", "REDFENCE_NAMESPACE?"),
         ("STORE_URL", "REDFENCE_STORE?"),
+        ("NO_UPGRADE", "REDFENCE_NO_UPGRADE_NODES?"),
         ("LOG_LEVEL", "RUST_LOG"),
     ],
 )

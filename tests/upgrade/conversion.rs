@@ -16,6 +16,8 @@ pub(crate) fn tests() -> Vec<Live> {
             the_first_write_converts_the_nodes_says_so_and_stops_old_clients,
             no_ordinary_call_converts_the_nodes_under_an_old_holder,
             a_holder_is_found_among_many_keys_and_by_a_limited_user,
+            an_old_holder_is_named_while_a_node_is_down,
+            an_idle_client_converts_nothing_when_a_node_restarts,
             a_leftover_key_does_not_postpone_the_conversion,
             an_old_lease_is_extended_and_released_by_its_owner_value,
             an_old_portable_lease_is_resumed,
@@ -94,6 +96,27 @@ async fn a_holder_is_found_among_many_keys_and_by_a_limited_user() {
 
     client.join(|_| {}).await.expect("Redis nodes");
     let _guard = client.acquire_timeout("new", SOON).await.expect("converted");
+}
+
+async fn an_old_holder_is_named_while_a_node_is_down() {
+    let (nodes, _) = with_an_old_lease();
+    nodes[0].kill();
+    assert_refused(&locks(&nodes), NAME).await;
+}
+
+async fn an_idle_client_converts_nothing_when_a_node_restarts() {
+    let nodes = old::start();
+    nodes[0].restart(Restart::Empty);
+    let (before, client) = (nodes.each(RedisServer::snapshot), locks(&nodes));
+    let probes = || {
+        let statistics: String = nodes[0].ask(&["INFO", "commandstats"]);
+        statistics.split_once("cmdstat_eval:calls=")?.1.split(',').next()?.parse::<u32>().ok()
+    };
+    tokio::select! {
+        () = client.monitor() => panic!("the monitor has ended"),
+        _ = eventually(SOON, || probes() > Some(5)) => {}
+    }
+    assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
 
 async fn a_leftover_key_does_not_postpone_the_conversion() {

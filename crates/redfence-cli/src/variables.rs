@@ -81,7 +81,11 @@ fn advice(name: &str, command: &Command, matches: &ArgMatches, file_keys: &[&str
     let variable = |arg: &Arg| Some(arg.get_long()?.to_ascii_uppercase().replace('-', "_"));
     let options = command.get_arguments().filter(|arg| !["help", "version"].contains(&arg.get_id().as_str()));
     let known = SETTINGS.map(str::to_owned).into_iter().chain(options.filter_map(variable));
-    let (distance, nearest) = known.map(|known| (strsim::osa_distance(name, &known), known)).min()?;
+    let distance = |known: &str| match name.contains('_') && known.starts_with(&format!("{name}_")) {
+        true => 1,
+        false => strsim::osa_distance(name, known),
+    };
+    let (distance, nearest) = known.map(|known| (distance(&known), known)).min()?;
     if distance > nearest.len().min(10) / 5 {
         return None;
     }

@@ -154,7 +154,7 @@ impl Run<'_> {
             }
             let resource = &self.args.resource;
             note!(
-                "the term as leader of {resource:?} has ended and the command has stopped; campaigning again"
+                "warning: the term as leader of {resource:?} has ended and the command has stopped; campaigning again"
             );
         }
     }
@@ -177,9 +177,15 @@ impl Run<'_> {
         if let Held::Term(term) = &guard {
             probes::set(probes::State::Leading(term.clone()));
         }
+        let lease = guard.weakest().clone();
         let state = State::new(&guard, &self.args.resource, self.locks.backend_id(), Arc::clone(&self.clock));
         let supervisor = Supervisor::new(guard, Arc::clone(&self.clock), self.schedule.clone(), state);
-        Ok(supervisor.run(self.args, self.hold, signals).await)
+        let ended = supervisor.run(self.args, self.hold, signals).await;
+        // The command is stopped while the term is still valid, so the library will see only a release.
+        if ended.can_restart && ended.gone && lease.is_held() {
+            redfence::metrics::count_expiry(self.locks.backend_name(), &self.args.resource);
+        }
+        Ok(ended)
     }
 }
 

@@ -128,7 +128,11 @@ impl Redlock {
         };
         let refusals = Refusals {
             not_a_lock: count(|error| matches!(error, NodeError::NotALock(_))),
-            permanent: count(NodeError::is_permanent),
+            // Such a holder is the result of a search of all nodes.
+            permanent: match count(|error| matches!(error, NodeError::OlderHolder(_))) {
+                0 => count(NodeError::is_permanent),
+                _ => nodes,
+            },
         };
         let (waited, attempts) = (elapsed, 1);
         match reason.diagnose(quorum, refusals) {

@@ -116,6 +116,16 @@ impl Cluster {
         self.survey_of(peeked.iter().map(|line| line.answer.as_ref().ok()))
     }
 
+    /// Whether an idle client should start a rejoin. It must not be the one that converts a cluster.
+    pub(crate) async fn needs_rejoin(&self) -> bool {
+        let peeked = self.each(|node| async move { node.peek().await }).await;
+        let nodes = || peeked.iter().map(|line| line.answer.as_ref().ok());
+        let converted = nodes().flatten().filter(|node| !node.was_old() && node.probe.record.high.is_some());
+        let would_convert =
+            nodes().flatten().any(Greeting::was_old) && !self.quorum.is_blocked_by(converted.count());
+        (!would_convert || self.conversion.is_allowed()) && self.survey_of(nodes()).needs_rejoin()
+    }
+
     /// Takes one item for each node: `None` if it did not respond.
     pub(super) fn survey_of<'a>(&self, greetings: impl Iterator<Item = Option<&'a Greeting>>) -> Survey {
         let greetings: Vec<_> = greetings.collect();
@@ -234,7 +244,7 @@ impl Cluster {
     /// Says which silent nodes are waiting for such a step.
     pub(crate) fn explain(&self, mut report: Report) -> Report {
         for id in report.nodes_with(&NodeAnswer::Silent).iter() {
-            if let Some(error) = self.nodes[id.index()].link.delay().or_else(|| self.conversion.delay()) {
+            if let Some(error) = self.nodes[id.index()].link.delay() {
                 report.set(id, NodeAnswer::Failed(error));
             }
         }
@@ -248,11 +258,7 @@ impl Cluster {
     /// Fails unless a wait whose time has come goes on.
     pub(crate) fn prolong(&self, wait: &mut Wait, node: &Node) -> Result<(), NodeError> {
         let goes_on = wait.prolong(self.clock.now(), |then| node.link.advanced_since(then));
-        if goes_on {
-            Ok(())
-        } else {
-            Err(node.link.delay().or_else(|| self.conversion.delay()).unwrap_or_else(|| self.timed_out()))
-        }
+        if goes_on { Ok(()) } else { Err(node.link.delay().unwrap_or_else(|| self.timed_out())) }
     }
 
     fn timed_out(&self) -> NodeError {

@@ -1,6 +1,8 @@
 //! Whether this client may convert older node records yet.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use crate::lease::report::NodeError;
 use crate::proto::{Owner, Timestamp};
@@ -8,15 +10,28 @@ use crate::proto::{Owner, Timestamp};
 pub(crate) struct Conversion {
     pub(super) is_forbidden: bool,
     is_allowed: AtomicBool,
-    /// The latest search for a holder of 0.3.0. Locked during a search.
-    pub(super) search: tokio::sync::Mutex<Option<Search>>,
+    /// A write has failed because of a holder of 0.3.0, or of the search for one.
+    pub(super) has_refused: AtomicBool,
+    /// The latest such search. Locked during a search.
+    pub(super) search: Arc<tokio::sync::Mutex<Option<Search>>>,
+}
+
+/// What needs the nodes to be converted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger {
+    Write,
+    /// A call on this owner's lease of 0.3.0, which continues after the conversion.
+    Owner(Owner),
+    /// It may be the cleanup of a refused attempt, which is repeated long after its caller has left.
+    Release,
+    /// A readiness probe, which only asks.
+    Probe,
 }
 
 pub(super) struct Search {
     pub(super) except: Option<Owner>,
     pub(super) ended: Timestamp,
-    /// Readiness probes reuse the result until then.
-    pub(super) reusable_until: Timestamp,
+    pub(super) duration: Duration,
     /// The key of the lease that it found.
     pub(super) key: Option<String>,
     pub(super) result: Result<(), NodeError>,
@@ -25,7 +40,12 @@ pub(super) struct Search {
 impl Conversion {
     pub(crate) fn new(setting: Option<bool>) -> Self {
         let is_allowed = AtomicBool::new(setting == Some(true));
-        Self { is_forbidden: setting == Some(false), is_allowed, search: Default::default() }
+        Self {
+            is_forbidden: setting == Some(false),
+            is_allowed,
+            has_refused: false.into(),
+            search: Default::default(),
+        }
     }
 
     pub(super) fn is_allowed(&self) -> bool {
@@ -41,13 +61,6 @@ impl Conversion {
         self.search
             .try_lock()
             .map_or(true, |search| search.as_ref().is_some_and(|search| search.ended >= since))
-    }
-
-    /// Why a node that has not answered may be waiting.
-    pub(super) fn delay(&self) -> Option<NodeError> {
-        let reason =
-            "still searching for the locks of 0.3.0; redfence join converts the nodes without that search";
-        self.search.try_lock().is_err().then(|| NodeError::NoAnswer(reason.into()))
     }
 
     pub(super) async fn searched(&self) {

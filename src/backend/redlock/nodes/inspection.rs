@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 
 use super::cluster::Cluster;
+use super::conversion::Trigger;
 use super::node::Node;
 use super::{labels, listing};
 use crate::backend::redlock::transport::{Connection, Fault};
@@ -43,7 +44,7 @@ impl Cluster {
         let fenced = self.layout.is_fenced;
         let has_older = answers.count(|answer| answer.as_ref().is_ok_and(|(node, _)| node.was_old())) > 0;
         let convertible = if writable && fenced && has_older {
-            self.nodes[0].check_conversion(None, true).await
+            self.nodes[0].check_conversion(Trigger::Probe).await.unwrap_or(Ok(()))
         } else {
             Ok(())
         };

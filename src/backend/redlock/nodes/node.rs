@@ -6,6 +6,7 @@ use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use redis::{FromRedisValue, ToRedisArgs, Value};
 
 use super::common::Common;
+use super::conversion::Trigger;
 use super::health::Health;
 use crate::backend::redlock::transport::{Connection, Dialer, Fault, Link, Observer};
 use crate::backend::redlock::wire::handshake::{self, Greeting};
@@ -100,6 +101,7 @@ impl Node {
         connection: &Connection,
         generation: u64,
         now: Timestamp,
+        trigger: Trigger,
     ) -> Result<(), Fault> {
         if !self.common.layout.is_fenced {
             self.audit_if_due(connection, None);
@@ -114,7 +116,7 @@ impl Node {
         match due {
             Due::No => {}
             Due::First => {
-                Box::pin(self.greet(connection)).await?;
+                Box::pin(self.handshake(connection, trigger)).await?;
                 self.link.advance();
             }
             Due::InPassing => {
@@ -132,7 +134,15 @@ impl Node {
 
     /// Performs the handshake, and notes what the node is.
     pub(super) async fn greet(self: &Arc<Self>, connection: &Connection) -> Result<Greeting, Fault> {
-        let greeting = self.converting_handshake(connection, None).await?;
+        self.handshake(connection, Trigger::Write).await
+    }
+
+    async fn handshake(
+        self: &Arc<Self>,
+        connection: &Connection,
+        trigger: Trigger,
+    ) -> Result<Greeting, Fault> {
+        let greeting = self.converting_handshake(connection, trigger).await?;
         self.observe(connection, &greeting)?;
         self.audit_if_due(connection, Some(&greeting));
         let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());

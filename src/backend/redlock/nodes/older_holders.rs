@@ -6,13 +6,15 @@
 //!
 //! Safety does not depend on the search. A holder that it misses is stopped by the conversion.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::RedisError;
 
-use super::conversion::Search;
+use super::conversion::{Search, Trigger};
 use super::listing::{self, Lock};
 use super::node::Node;
 use super::upgrade::{PAGE, is_unsearchable, with_readable};
@@ -26,64 +28,94 @@ use crate::proto::Owner;
 /// Readiness probes reuse a result for this many times as long as its search took, which bounds their load.
 const REUSE: u32 = 10;
 
+/// The least time for which a readiness probe waits for a search.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+const SEARCHING: &str =
+    "still searching for holders of 0.3.0; if no such client runs, redfence join converts the nodes";
+
 struct Holder {
     key: String,
     description: String,
 }
 
 impl Node {
-    /// Performs the handshake, and converts an older record unless that stops a holder other than `except`.
+    /// Performs the handshake, and converts an older record unless that stops a holder.
     pub(super) async fn converting_handshake(
-        &self,
+        self: &Arc<Self>,
         connection: &Connection,
-        except: Option<Owner>,
+        trigger: Trigger,
     ) -> Result<Greeting, Fault> {
         let conversion = &self.common.conversion;
         loop {
+            let is_cleanup = trigger == Trigger::Release && conversion.has_refused.load(Ordering::Relaxed);
             match handshake::greet(connection, &self.common.layout, conversion.is_allowed(), &self.address)
                 .await
             {
-                Err(fault) if handshake::is_older_format(&fault) && !conversion.is_forbidden => {}
+                Err(fault)
+                    if handshake::is_older_format(&fault) && !conversion.is_forbidden && !is_cleanup => {}
                 result => return result,
             }
-            self.check_conversion(except, false).await?;
+            let result = self
+                .check_conversion(trigger)
+                .await
+                .unwrap_or_else(|| Err(NodeError::Other(SEARCHING.into())));
+            conversion.has_refused.fetch_or(result.is_err(), Ordering::Relaxed);
+            result?;
             conversion.allow();
         }
     }
 
-    /// Fails unless a write would convert the nodes. Concurrent callers share one search.
+    /// Fails unless a write may convert the nodes. Concurrent callers share one search.
+    ///
+    /// Returns `None` if the search takes long, and lets it continue. A request that waited for it would be sent after
+    /// its session has stopped releasing its keys.
     pub(super) fn check_conversion(
-        &self,
-        except: Option<Owner>,
-        is_probe: bool,
-    ) -> BoxFuture<'_, Result<(), NodeError>> {
-        Box::pin(async move {
-            let (conversion, clock) = (&self.common.conversion, &self.common.clock);
+        self: &Arc<Self>,
+        trigger: Trigger,
+    ) -> BoxFuture<'_, Option<Result<(), NodeError>>> {
+        let (conversion, called) = (&self.common.conversion, self.common.clock.now());
+        let (node_timeout, is_probe) = (self.common.settings.node_timeout, trigger == Trigger::Probe);
+        let except = if let Trigger::Owner(owner) = trigger { Some(owner) } else { None };
+        let is_usable = move |search: &&Search| {
+            let reuse = match is_probe {
+                true => search.duration * REUSE,
+                // The write that started a long search has failed, and is repeated.
+                false if search.duration > node_timeout / 2 => search.duration + node_timeout,
+                false => Duration::ZERO,
+            };
+            search.except == except && called <= search.ended + reuse
+        };
+        let checking = async move {
             if conversion.is_forbidden {
                 return Err(NodeError::OlderFormat("node record before version 3".into()));
             }
-            let called = clock.now();
-            let mut latest = conversion.search.lock().await;
+            let mut latest = Arc::clone(&conversion.search).lock_owned().await;
             if conversion.is_allowed() {
                 return Ok(());
             }
-            if let Some(search) = latest.as_ref().filter(|search| search.except == except)
-                && called <= if is_probe { search.reusable_until } else { search.ended }
-            {
+            if let Some(search) = latest.as_ref().filter(is_usable) {
                 return search.result.clone();
             }
-            let (started, known) = (clock.now(), latest.take().and_then(|search| search.key));
-            let (key, result) = match self.older_holder(except, known.as_slice()).await {
-                Ok(Some(Holder { key, description })) => {
-                    (Some(key), Err(NodeError::OlderHolder(description)))
-                }
-                other => (None, other.map(drop)),
-            };
-            let ended = clock.now();
-            let reusable_until = ended + ended.since(started) * REUSE;
-            *latest = Some(Search { except, ended, reusable_until, key, result: result.clone() });
-            result
-        })
+            let node = Arc::clone(self);
+            let searching = self.common.executor.spawn(async move {
+                let search = node.run_search(except, latest.take().and_then(|search| search.key)).await;
+                latest.insert(search).result.clone()
+            });
+            searching.await.map_err(|error| NodeError::Other(error.to_string()))?
+        };
+        let limit = if is_probe { node_timeout.max(PROBE_TIMEOUT) } else { node_timeout };
+        Box::pin(async move { tokio::time::timeout(limit, checking).await.ok() })
+    }
+
+    async fn run_search(&self, except: Option<Owner>, known: Option<String>) -> Search {
+        let started = self.common.clock.now();
+        let (key, result) = match self.older_holder(except, known.as_slice()).await {
+            Ok(Some(Holder { key, description })) => (Some(key), Err(NodeError::OlderHolder(description))),
+            other => (None, other.map(drop)),
+        };
+        let ended = self.common.clock.now();
+        Search { except, ended, duration: ended.since(started), key, result }
     }
 
     /// Searches the nodes until their results decide.

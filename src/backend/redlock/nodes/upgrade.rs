@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use redis::{RedisError, ToRedisArgs, Value};
 
+use super::conversion::Trigger;
 use super::listing;
 use super::node::Node;
 use crate::backend::redis_error::explain;
@@ -50,7 +51,7 @@ impl Node {
     pub(crate) async fn convert_lease(self: &Arc<Self>, keys: &Keys, owner: Owner) -> Result<(), NodeError> {
         let converting = |connection, _| async move {
             if !self.common.conversion.is_allowed() {
-                self.converting_handshake(&connection, Some(owner)).await?;
+                self.converting_handshake(&connection, Trigger::Owner(owner)).await?;
             }
             self.greet(&connection).await?;
             self.convert_keys(&connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock)).await?;

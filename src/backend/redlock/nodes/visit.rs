@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::{BoxFuture, try_join_all};
 use redis::{RedisError, Value};
 
+use super::conversion::Trigger;
 use super::node::Node;
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::{Connection, Fault};
@@ -116,7 +117,8 @@ impl Visit {
     async fn ask_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
         let (node, first) = (&self.node, self.message.first());
         let asking = |connection: Connection, generation| async move {
-            node.greet_if_due(&connection, generation, self.began).await?;
+            let trigger = if first.is_release() { Trigger::Release } else { Trigger::Write };
+            node.greet_if_due(&connection, generation, self.began, trigger).await?;
             node.objection().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
             // Before the request, so that no key is left at a primary that cannot be confirmed.
             if let Some(replicas) = connection.replicas().filter(|_| first.is_for_a_lock()) {

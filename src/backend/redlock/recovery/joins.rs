@@ -128,7 +128,7 @@ impl Joins {
         Box::pin(async move {
             while self.may_run() {
                 let running = self.state.lock().schedule.is_running();
-                if !running && self.cluster.survey().await.needs_rejoin() {
+                if !running && self.cluster.needs_rejoin().await {
                     self.call();
                 }
                 self.cluster.clock.sleep(POLL).await;
