@@ -38,4 +38,6 @@ pub use runner::{
 #[cfg(feature = "servers")]
 pub use servers::*;
 #[cfg(feature = "servers")]
-pub use waiting::{Stopwatch, eventually, wait_until};
+pub use waiting::{
+    CheckResult, DEADLINE, Deadline, SHORT_DEADLINE, Stopwatch, eventually, eventually_async, wait_until,
+};

@@ -1,13 +1,18 @@
-//! Waiting for a condition, never for a while: bounded, and with the place of the caller in the
-//! failure.
+//! Waiting for a condition with a deadline, for tests that run in real time.
 
+use std::fmt::Debug;
 use std::panic::Location;
 use std::time::{Duration, Instant};
 
-const STEP: Duration = Duration::from_millis(5);
+/// How long a test waits for an event before it reports a hang. Whole workloads use a multiple.
+pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Time as a person with a stopwatch would take it. Tests judge real servers, so they may look at a
-/// real clock.
+/// The deadline for an event that must not be mistaken for the expiry of a TTL of 30 seconds or more.
+pub const SHORT_DEADLINE: Duration = Duration::from_secs(20);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Measures real time.
 #[derive(Clone, Copy, Debug)]
 pub struct Stopwatch(Instant);
 
@@ -22,36 +27,115 @@ impl Stopwatch {
     }
 }
 
-/// Blocks until `condition` holds. Panics after `limit`.
-///
-/// Not for the inside of a current-thread runtime: tasks in the background stand still meanwhile.
-/// See [`eventually`].
-#[track_caller]
-pub fn wait_until(limit: Duration, mut condition: impl FnMut() -> bool) {
-    let caller = Location::caller();
-    let watch = Stopwatch::start();
-    while !poll(watch, limit, caller, &mut condition) {
-        std::thread::sleep(STEP);
+/// The result of checking a condition. `true`, `Some` and `Ok` end the wait.
+pub trait CheckResult {
+    /// What the wait returns.
+    type Value;
+
+    /// The error is printed if the deadline has passed.
+    fn into_result(self) -> Result<Self::Value, impl Debug>;
+}
+
+impl CheckResult for bool {
+    type Value = ();
+
+    fn into_result(self) -> Result<(), impl Debug> {
+        self.then_some(()).ok_or(false)
     }
 }
 
-/// As [`wait_until`], for async tests: other tasks run on between two looks.
+impl<T> CheckResult for Option<T> {
+    type Value = T;
+
+    fn into_result(self) -> Result<T, impl Debug> {
+        self.ok_or(None::<()>)
+    }
+}
+
+impl<T, E: Debug> CheckResult for Result<T, E> {
+    type Value = T;
+
+    fn into_result(self) -> Result<T, impl Debug> {
+        self
+    }
+}
+
+/// Blocks until the condition holds, and returns its value. Panics after `limit`.
+///
+/// In a current-thread runtime this also blocks the background tasks; use [`eventually`] there.
 #[track_caller]
-pub fn eventually(limit: Duration, mut condition: impl FnMut() -> bool) -> impl Future<Output = ()> {
+pub fn wait_until<C: CheckResult>(limit: Duration, mut check: impl FnMut() -> C) -> C::Value {
+    let deadline = Deadline::new(limit, Location::caller());
+    loop {
+        if let Some(value) = deadline.evaluate(deadline.has_passed(), check()) {
+            return value;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Like [`wait_until`], but lets other tasks run between two checks.
+#[track_caller]
+pub fn eventually<C: CheckResult>(
+    limit: Duration,
+    mut check: impl FnMut() -> C,
+) -> impl Future<Output = C::Value> {
+    eventually_async(limit, move || std::future::ready(check()))
+}
+
+/// Like [`eventually`], for a check that awaits.
+#[track_caller]
+pub fn eventually_async<C: CheckResult, F: Future<Output = C>>(
+    limit: Duration,
+    mut check: impl FnMut() -> F,
+) -> impl Future<Output = C::Value> {
     let caller = Location::caller();
     async move {
-        let watch = Stopwatch::start();
-        while !poll(watch, limit, caller, &mut condition) {
-            tokio::time::sleep(STEP).await;
+        let deadline = Deadline::new(limit, caller);
+        loop {
+            if let Some(value) = deadline.evaluate(deadline.has_passed(), check().await) {
+                return value;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Panics only if a check that began after the limit fails. An earlier result may be stale after a stall.
-#[track_caller]
-fn poll(watch: Stopwatch, limit: Duration, caller: &Location<'_>, condition: impl FnOnce() -> bool) -> bool {
-    let in_time = watch.elapsed() < limit;
-    let holds = condition();
-    assert!(holds || in_time, "not so within {limit:?}: the condition at {caller}");
-    holds
+/// A limit on real time. Use it directly in a loop that does work between its checks.
+#[derive(Clone, Copy, Debug)]
+pub struct Deadline {
+    started: Stopwatch,
+    limit: Duration,
+    caller: &'static Location<'static>,
+}
+
+impl Deadline {
+    #[track_caller]
+    pub fn after(limit: Duration) -> Self {
+        Self::new(limit, Location::caller())
+    }
+
+    fn new(limit: Duration, caller: &'static Location<'static>) -> Self {
+        Self { started: Stopwatch::start(), limit, caller }
+    }
+
+    pub fn has_passed(self) -> bool {
+        self.started.elapsed() >= self.limit
+    }
+
+    /// Panics with `state` if the deadline has passed.
+    pub fn check(self, state: impl Debug) {
+        assert!(!self.has_passed(), "the wait at {} exceeded {:?}: {state:?}", self.caller, self.limit);
+    }
+
+    /// Panics only if a check that started late fails. An earlier result may be stale after a stall.
+    fn evaluate<C: CheckResult>(self, started_late: bool, condition: C) -> Option<C::Value> {
+        match condition.into_result() {
+            Err(state) if started_late => {
+                self.check(state);
+                None
+            }
+            result => result.ok(),
+        }
+    }
 }
