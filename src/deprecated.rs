@@ -17,13 +17,6 @@ pub(crate) mod root {
 }
 
 #[cfg(feature = "redis")]
-pub(crate) mod clock {
-    #[doc(hidden)]
-    #[deprecated(note = "use `SleepFuture`")]
-    pub type Sleeping = crate::lock::clock::SleepFuture;
-}
-
-#[cfg(feature = "redis")]
 pub(crate) mod lock {
     use std::time::Duration;
 

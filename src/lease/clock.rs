@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-pub use crate::deprecated::clock::*;
 use crate::proto::{Owner, Timestamp};
 
 /// A monotonic clock that, where the platform allows, also counts the time for which the machine is
@@ -49,6 +48,10 @@ pub(crate) async fn until(clock: &dyn Clock, deadline: Option<Timestamp>) {
 
 /// The future that [`Clock::sleep`] returns.
 pub type SleepFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+#[doc(hidden)]
+#[deprecated(note = "use `SleepFuture`")]
+pub type Sleeping = SleepFuture;
 
 /// A source of owner values and jitter. The default is [`SystemEntropy`]; a simulation supplies a
 /// seeded one.

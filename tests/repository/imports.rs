@@ -19,7 +19,8 @@ struct Module {
 /// Takes each file's path below `src`, and its text.
 pub(crate) fn graph(files: &[(String, String)]) -> Graph {
     let module = |(file, text): &(String, String)| {
-        let parts = file.trim_end_matches(".rs").split('/').filter(|part| !["mod", "lib"].contains(part));
+        let parts =
+            file.trim_end_matches(".rs").split('/').filter(|part| !["mod", "lib", "main"].contains(part));
         (parts.map(str::to_owned).collect(), Module { file: file.clone(), ..parse(&tokens(text)) })
     };
     let modules: BTreeMap<Path, Module> = files.iter().map(module).collect();
