@@ -46,17 +46,17 @@ def test_a_running_job_is_stopped_before_the_next_holder_starts(old: Client, new
 
 def test_no_ordinary_command_stops_an_old_holder(old: Client, new: Client, nodes: list[Node]) -> None:
     held = ("backup", "--owner", old.acquire("backup", "--label=nightly")["owner"])
-    other = ("other", "--owner", old.acquire("other", "--label=nightly")["owner"])
+    ended = ("ended", "--owner", old.acquire("ended")["owner"])
+    old.run("release", *ended)
     writes = [node.writes() for node in nodes]
-    for args in (["acquire", "free"], ["run", "free", "--", "true"], ["extend", *other], ["release", *other]):
+    for args in (["acquire", "free"], ["run", "free", "--", "true"], ["extend", *ended]):
         said = new.run(*args, code=CONFIGURATION).stderr
         assert "(nightly)" in said and "redfence join" in said, said
     with new.serve() as server:
         assert "0.3.0 holds" in lease(server, "free").text
         assert [node.writes() for node in nodes] == writes
         old.run("extend", *held, "--ttl=1h")
-        for owned in (held, other):
-            old.run("release", *owned)
+        old.run("release", *held)
         lease(server, "free").raise_for_status()
 
 
@@ -111,13 +111,14 @@ def test_a_running_server_stops_granting_and_a_new_one_continues_its_leases(old:
 @pytest.mark.parametrize("first", ["heartbeat", "release"])
 def test_an_old_lease_id_can_be_the_first_write(old: Client, new: Client, first: str) -> None:
     with old.serve() as before:
-        held = lease(before, "held").raise_for_status().json()
+        held, other = (lease(before, name).raise_for_status().json() for name in ("held", "other"))
     path = f"/v1/leases/{held['lease_id']}"
     with new.serve() as after:
         if first == "heartbeat":
             after.post(f"{path}/heartbeat").raise_for_status()
         assert after.delete(path).raise_for_status().json()["outcome"] == "released"
         assert lease(after, "held").raise_for_status().json()["token"] > held["token"]
+        after.post(f"/v1/leases/{other['lease_id']}/heartbeat").raise_for_status()
 
 
 def test_an_old_handle_extends_and_releases_through_the_loss_of_every_node(
@@ -125,8 +126,7 @@ def test_an_old_handle_extends_and_releases_through_the_loss_of_every_node(
 ) -> None:
     handle, untouched = old.acquire("held"), old.acquire("untouched")
     owned = ("held", "--owner", handle["owner"])
-    assert CONVERTED in new.run("join").stderr
-    new.run("extend", *owned, "--ttl=2h")
+    assert CONVERTED in new.run("extend", *owned, "--ttl=2h").stderr
     assert all(int(node.ask("PTTL", "held")) > 3_600_000 for node in nodes)
     for node in nodes:
         node.crash()

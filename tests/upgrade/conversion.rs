@@ -69,7 +69,9 @@ async fn no_ordinary_call_converts_the_nodes_under_an_old_holder() {
     let client = locks(&nodes);
     assert_refused(&client, NAME).await;
 
+    // A lease that has lost its quorum.
     old::acquire(&nodes, "own", old::owner(3)).expect("free");
+    nodes.iter().skip(1).for_each(|node| node.ask::<()>(&["DEL", "own"]));
     let before = nodes.each(RedisServer::snapshot);
     let extended = client.extend_owner("own", old::owner(3), TTL).await.expect("a name");
     assert_eq!(extended.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::OlderHolder(_)))), 3);
@@ -158,6 +160,7 @@ async fn the_first_write_converts_the_nodes_says_so_and_stops_old_clients() {
 async fn an_old_lease_is_extended_and_released_by_its_owner_value() {
     for extensions in [0, 2] {
         let (nodes, token) = with_an_old_lease();
+        old::acquire(&nodes, "another", old::owner(2)).expect("free");
         let client = locks(&nodes);
         for _ in 0..extensions {
             let report = client.extend_owner(NAME, old::owner(1), TTL * 2).await.expect("a name");
@@ -259,7 +262,7 @@ async fn an_old_dump_is_converted_when_it_returns() {
     let (nodes, _) = with_an_old_lease();
     old::acquire(&nodes, "released", old::owner(2)).expect("free");
     nodes[0].keep_snapshot();
-    let client = converting(&nodes);
+    let client = locks(&nodes);
     client.release_owner("released", old::owner(2)).await.expect("a name");
     let guard = client.acquire_timeout("released", SOON).await.expect("free");
     let token = guard.token();

@@ -96,6 +96,7 @@
 pub mod acquisition;
 pub mod attempt;
 pub mod batch;
+pub mod conversion;
 mod deprecated;
 pub mod diagnosis;
 mod display;

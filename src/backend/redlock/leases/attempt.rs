@@ -128,12 +128,10 @@ impl Redlock {
         };
         let refusals = Refusals {
             not_a_lock: count(|error| matches!(error, NodeError::NotALock(_))),
-            // Such a holder is the result of a search of all nodes.
-            permanent: match count(|error| matches!(error, NodeError::OlderHolder(_))) {
-                0 => count(NodeError::is_permanent),
-                _ => nodes,
-            },
+            permanent: count(NodeError::is_permanent),
         };
+        let refusals =
+            refusals.with_older_holders(quorum, count(|error| matches!(error, NodeError::OlderHolder(_))));
         let (waited, attempts) = (elapsed, 1);
         match reason.diagnose(quorum, refusals) {
             Diagnosis::NotALock => AcquireError::NotALock { resource, report },

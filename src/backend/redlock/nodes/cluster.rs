@@ -13,6 +13,7 @@ use super::node::Node;
 use crate::backend::redlock::wire::handshake::Greeting;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
+use crate::proto::conversion::rejoin_stops_older_clients;
 use crate::proto::join::{Plan, Start};
 use crate::proto::message::MAX_NUMBER;
 use crate::proto::patience::Wait;
@@ -121,8 +122,8 @@ impl Cluster {
         let peeked = self.each(|node| async move { node.peek().await }).await;
         let nodes = || peeked.iter().map(|line| line.answer.as_ref().ok());
         let converted = nodes().flatten().filter(|node| !node.was_old() && node.probe.record.high.is_some());
-        let would_convert =
-            nodes().flatten().any(Greeting::was_old) && !self.quorum.is_blocked_by(converted.count());
+        let older = nodes().flatten().filter(|node| node.was_old());
+        let would_convert = rejoin_stops_older_clients(self.quorum, older.count(), converted.count());
         (!would_convert || self.conversion.is_allowed()) && self.survey_of(nodes()).needs_rejoin()
     }
 

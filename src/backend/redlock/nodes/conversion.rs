@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::lease::report::NodeError;
-use crate::proto::{Owner, Timestamp};
+use crate::proto::Timestamp;
 
 pub(crate) struct Conversion {
     pub(super) is_forbidden: bool,
@@ -20,8 +20,6 @@ pub(crate) struct Conversion {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trigger {
     Write,
-    /// A call on this owner's lease of 0.3.0, which continues after the conversion.
-    Owner(Owner),
     /// It may be the cleanup of a refused attempt, which is repeated long after its caller has left.
     Release,
     /// A readiness probe, which only asks.
@@ -29,7 +27,6 @@ pub(super) enum Trigger {
 }
 
 pub(super) struct Search {
-    pub(super) except: Option<Owner>,
     pub(super) ended: Timestamp,
     pub(super) duration: Duration,
     /// The key of the lease that it found.

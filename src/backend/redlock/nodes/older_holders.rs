@@ -1,10 +1,4 @@
-//! Postpones the conversion of older nodes while a client of 0.3.0 holds a lock.
-//!
-//! A conversion stops every such holder. Deciding node by node would fail twice: a node that lacks the holder's key
-//! would be converted alone, and one that returns to a converted cluster with an old dump would stay out. So all
-//! nodes are searched, and a holder counts only if it can still have a quorum.
-//!
-//! Safety does not depend on the search. A holder that it misses is stopped by the conversion.
+//! Searches the nodes for the leases of 0.3.0 that postpone a conversion. [`crate::proto::conversion`] decides.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -24,6 +18,7 @@ use crate::backend::redlock::wire::reply::text;
 use crate::lease::Label;
 use crate::lease::report::NodeError;
 use crate::proto::Owner;
+use crate::proto::conversion::OlderLease;
 
 /// Readiness probes reuse a result for this many times as long as its search took, which bounds their load.
 const REUSE: u32 = 10;
@@ -76,7 +71,6 @@ impl Node {
     ) -> BoxFuture<'_, Option<Result<(), NodeError>>> {
         let (conversion, called) = (&self.common.conversion, self.common.clock.now());
         let (node_timeout, is_probe) = (self.common.settings.node_timeout, trigger == Trigger::Probe);
-        let except = if let Trigger::Owner(owner) = trigger { Some(owner) } else { None };
         let is_usable = move |search: &&Search| {
             let reuse = match is_probe {
                 true => search.duration * REUSE,
@@ -84,7 +78,7 @@ impl Node {
                 false if search.duration > node_timeout / 2 => search.duration + node_timeout,
                 false => Duration::ZERO,
             };
-            search.except == except && called <= search.ended + reuse
+            called <= search.ended + reuse
         };
         let checking = async move {
             if conversion.is_forbidden {
@@ -99,7 +93,7 @@ impl Node {
             }
             let node = Arc::clone(self);
             let searching = self.common.executor.spawn(async move {
-                let search = node.run_search(except, latest.take().and_then(|search| search.key)).await;
+                let search = node.run_search(latest.take().and_then(|search| search.key)).await;
                 latest.insert(search).result.clone()
             });
             searching.await.map_err(|error| NodeError::Other(error.to_string()))?
@@ -108,45 +102,58 @@ impl Node {
         Box::pin(async move { tokio::time::timeout(limit, checking).await.ok() })
     }
 
-    async fn run_search(&self, except: Option<Owner>, known: Option<String>) -> Search {
-        let started = self.common.clock.now();
-        let (key, result) = match self.older_holder(except, known.as_slice()).await {
+    /// Allows the conversion if this lease of 0.3.0 is still held. Its owner has moved to this client, which can
+    /// continue the lease only on converted nodes.
+    pub(super) async fn allow_conversion_for(&self, key: &str, owner: Owner) {
+        let has_lease = |node: Arc<Self>| async move {
+            let value: Option<String> = node.query(("GET", key)).await?;
+            Ok(value.filter(|value| *value == owner.to_string()))
+        };
+        if let Ok(Some(_)) = self.search_cluster(has_lease).await {
+            self.common.conversion.allow();
+        }
+    }
+
+    async fn run_search(&self, known: Option<String>) -> Search {
+        let (started, known) = (self.common.clock.now(), known.as_slice());
+        let (key, result) = match self.search_cluster(|node| async move { node.search(known).await }).await {
             Ok(Some(Holder { key, description })) => (Some(key), Err(NodeError::OlderHolder(description))),
             other => (None, other.map(drop)),
         };
         let ended = self.common.clock.now();
-        Search { except, ended, duration: ended.since(started), key, result }
+        Search { ended, duration: ended.since(started), key, result }
     }
 
-    /// Searches the nodes until their results decide.
-    async fn older_holder(
+    /// Runs `search` on all nodes until their results decide. Returns what one of them found.
+    async fn search_cluster<T, F: Future<Output = Result<Option<T>, Fault>>>(
         &self,
-        except: Option<Owner>,
-        known: &[String],
-    ) -> Result<Option<Holder>, NodeError> {
-        let nodes: Vec<Arc<Self>> =
-            self.peers.get().into_iter().flatten().filter_map(Weak::upgrade).collect();
-        let mut results: FuturesUnordered<_> = nodes.iter().map(|node| node.search(except, known)).collect();
-        let (quorum, mut holders, mut free) = (self.common.quorum, Vec::new(), 0);
-        while !quorum.is_reached_by(holders.len())
-            && let Some(result) = results.next().await
-        {
-            free += usize::from(matches!(result, Ok(None)));
-            holders.extend(result.ok().flatten());
-            if quorum.is_blocked_by(free) {
-                return Ok(None);
+        search: impl Fn(Arc<Self>) -> F,
+    ) -> Result<Option<T>, NodeError> {
+        let mut pending: FuturesUnordered<_> =
+            self.peers.get().into_iter().flatten().filter_map(Weak::upgrade).map(search).collect();
+        let (mut results, mut found) = (Vec::new(), None);
+        while let Some(result) = pending.next().await {
+            results.push(match result {
+                Ok(Some(_)) => OlderLease::Found,
+                Ok(None) => OlderLease::Absent,
+                Err(_) => OlderLease::Unknown,
+            });
+            found = result.ok().flatten().or(found);
+            match OlderLease::in_cluster(self.common.quorum, &results) {
+                Some(OlderLease::Found) => return Ok(found),
+                Some(OlderLease::Absent) => return Ok(None),
+                Some(OlderLease::Unknown) | None => {}
             }
         }
-        let unknown = "too few nodes respond to tell whether a client of 0.3.0 holds a lock";
-        holders.pop().map(Some).ok_or_else(|| NodeError::Other(unknown.into()))
+        Err(NodeError::Other("too few nodes respond to tell whether a client of 0.3.0 holds a lock".into()))
     }
 
-    async fn search(&self, except: Option<Owner>, known: &[String]) -> Result<Option<Holder>, Fault> {
+    async fn search(&self, known: &[String]) -> Result<Option<Holder>, Fault> {
         let searching = |connection, _| async move {
             if !handshake::peek(&connection, &self.common.layout).await?.was_old() {
                 return Ok(None);
             }
-            match self.scan_for_holder(&connection, except, known.to_vec()).await {
+            match self.scan_for_holder(&connection, known.to_vec()).await {
                 Err(error) if is_unsearchable(&error) => Ok(None),
                 found => Ok::<_, Fault>(found?),
             }
@@ -158,7 +165,6 @@ impl Node {
     async fn scan_for_holder(
         &self,
         connection: &Connection,
-        except: Option<Owner>,
         mut keys: Vec<String>,
     ) -> Result<Option<Holder>, RedisError> {
         let (layout, mut cursor) = (&self.common.layout, Some(0));
@@ -167,7 +173,7 @@ impl Node {
         };
         let older = |(key, value, ttl): Lock| {
             let owner: Owner = str::from_utf8(&value).ok()?.parse().ok()?;
-            (ttl >= 0 && owner.converted() != owner && Some(owner) != except).then_some((key, owner))
+            (ttl >= 0 && owner.converted() != owner).then_some((key, owner))
         };
         loop {
             if let Some((key, owner)) =

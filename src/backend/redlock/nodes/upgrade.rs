@@ -8,11 +8,11 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use redis::{RedisError, ToRedisArgs, Value};
 
-use super::conversion::Trigger;
 use super::listing;
 use super::node::Node;
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::{Connection, Fault};
+use crate::backend::redlock::wire::handshake;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::report::NodeError;
 use crate::proto::Owner;
@@ -50,8 +50,12 @@ impl Node {
     /// Converts one lease ahead of the scan, if the node has it.
     pub(crate) async fn convert_lease(self: &Arc<Self>, keys: &Keys, owner: Owner) -> Result<(), NodeError> {
         let converting = |connection, _| async move {
-            if !self.common.conversion.is_allowed() {
-                self.converting_handshake(&connection, Trigger::Owner(owner)).await?;
+            if !self.common.conversion.is_allowed()
+                && handshake::peek(&connection, &self.common.layout).await?.was_old()
+            {
+                self.link.advance();
+                self.allow_conversion_for(&keys.lock, owner).await;
+                self.link.advance();
             }
             self.greet(&connection).await?;
             self.convert_keys(&connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock)).await?;
