@@ -293,6 +293,12 @@ impl Lease {
 
 #[cfg(feature = "metrics")]
 impl Lease {
+    /// Counts the hold as lost, because its holder had to stop just before the expiry. The lease stays valid.
+    #[doc(hidden)]
+    pub fn count_as_expired(&self) {
+        self.measured(|hold| hold.end(LostReason::Expired, self.state.clock.now(), self.valid_until()));
+    }
+
     /// A caller has the lock: from now on its hold is measured.
     pub(crate) fn measure(&self, backend: &'static str) {
         let hold =

@@ -52,12 +52,6 @@ pub(crate) fn extension(backend: &'static str, outcome: &'static str) {
     EXTENSIONS.count(&[backend, outcome], None);
 }
 
-/// Counts the loss of a lock whose holder has stopped its work just before the expiry.
-#[doc(hidden)]
-pub fn count_expiry(backend: &'static str, resource: &str) {
-    LOCKS_LOST.count(&[backend, "expired"], class(resource).as_deref());
-}
-
 /// A lock that is held. Its end is counted once, whoever notices it first.
 #[derive(Debug)]
 pub(crate) struct Hold {

@@ -34,7 +34,6 @@ pub use class::{MAX_CLASSES, label_classes};
 pub(crate) use health::locks_checked;
 #[cfg(feature = "memory")]
 pub(crate) use health::store_checked;
-pub use lock::count_expiry;
 pub(crate) use lock::{Hold, Waiting, acquired, extension, handed_off};
 #[cfg(feature = "memory")]
 pub(crate) use memory::{conflicted, duplicate, fenced, retried, updated};

@@ -183,7 +183,7 @@ impl Run<'_> {
         let ended = supervisor.run(self.args, self.hold, signals).await;
         // The command is stopped while the term is still valid, so the library will see only a release.
         if ended.can_restart && ended.gone && lease.is_held() {
-            redfence::metrics::count_expiry(self.locks.backend_name(), &self.args.resource);
+            lease.count_as_expired();
         }
         Ok(ended)
     }
