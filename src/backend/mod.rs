@@ -23,6 +23,7 @@ mod etcd;
 pub(crate) mod failover;
 #[cfg(feature = "memory")]
 pub(crate) mod fault;
+mod options;
 mod portable;
 #[cfg(feature = "postgres-no-provider")]
 pub(crate) mod postgres;
@@ -40,7 +41,7 @@ mod write_check;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -49,14 +50,15 @@ pub(crate) use self::config::{BackendConfig, Endpoint};
 pub use self::connector::{ByteStream, ConnectFuture, Connector};
 #[cfg(feature = "etcd")]
 use self::etcd::Etcd;
+pub(crate) use self::options::{AcquireOptions, LatestError, Wait};
 #[cfg(feature = "postgres-no-provider")]
 use self::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
 use self::queue::Queue;
 pub use self::redlock::JoinStep;
-use self::redlock::{Patience, Precedence, Redlock};
-pub(crate) use self::redlock::{Standing, Wish};
-pub(crate) use self::waiting::{Terms, Waiting};
+use self::redlock::{Patience, Redlock};
+pub(crate) use self::redlock::{Precedence, Standing, Wish};
+pub(crate) use self::waiting::{WaitFor, Waiting};
 #[cfg(feature = "zookeeper")]
 use self::zookeeper::ZooKeeper;
 use crate::lease::clock::{Clock, Entropy};
@@ -64,82 +66,9 @@ use crate::lease::error::{AcquireError, ConfigError};
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::lease::{Capabilities, Inspection, Label, LeaseHandle};
 use crate::proto::memory::BackendId;
-use crate::proto::role::Role;
 use crate::proto::semaphore::{Size, Survey};
-use crate::proto::session::AutoExtend;
-use crate::proto::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
+use crate::proto::{Drift, NodeId, Owner, Quorum, Ttl};
 pub(crate) use write_check::WriteCheck;
-
-/// What one attempt asks for.
-#[derive(Clone, Debug)]
-pub(crate) struct Wanted {
-    pub(crate) resource: String,
-    pub(crate) ttl: Ttl,
-    pub(crate) extend: Option<AutoExtend>,
-    /// Nobody waits for it after this.
-    pub(crate) deadline: Option<Timestamp>,
-    /// Who waits behind this attempt reads there what is known of it.
-    pub(crate) news: News,
-    /// Who holds the lock then, for people.
-    pub(crate) label: Option<Arc<str>>,
-    /// A leader's label also has its token.
-    pub(crate) role: Option<Role>,
-    /// Its relation to the wait list of Redis nodes.
-    pub(crate) precedence: Precedence,
-    /// The semaphore that this lock belongs to has this size.
-    pub(crate) size: Option<Size>,
-    /// On Redis nodes, a shorter TTL that applies until the holder first extends the lease by `ttl`.
-    pub(crate) initial_ttl: Option<Ttl>,
-}
-
-impl Wanted {
-    /// A fresh owner value for one attempt.
-    pub(crate) fn owner(&self, entropy: &dyn Entropy) -> Owner {
-        let owner = entropy.owner();
-        let owner = self.role.map_or(owner, |role| role.record(owner));
-        self.size.map_or(owner, |size| size.record(owner))
-    }
-}
-
-/// The latest reason why a lock cannot be acquired. Clones share it. The default value records nothing.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct News(Option<Arc<Mutex<Option<AcquireError>>>>);
-
-impl News {
-    pub(crate) fn new() -> Self {
-        Self(Some(Arc::default()))
-    }
-
-    fn error(&self) -> Option<MutexGuard<'_, Option<AcquireError>>> {
-        self.0.as_ref().map(|shared| shared.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(crate) fn tell(&self, error: AcquireError) {
-        if let Some(mut latest) = self.error() {
-            *latest = Some(error);
-        }
-    }
-
-    pub(crate) fn latest(&self) -> Option<AcquireError> {
-        self.error()?.clone()
-    }
-
-    /// For reuse with another lock.
-    pub(crate) fn cleared(self) -> Self {
-        if let Some(mut latest) = self.error() {
-            *latest = None;
-        }
-        self
-    }
-}
-
-/// How long an attempt may stand in a queue, where there is one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wait {
-    No,
-    AtMost(Duration),
-    ForEver,
-}
 
 /// The locks that one node knows of.
 type Listed = Result<Vec<(String, Inspection)>, NodeError>;
@@ -272,24 +201,31 @@ impl Backend {
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.addresses().join(","), answer }])
     }
 
-    pub(crate) async fn attempt(&self, wanted: &Wanted, wait: Wait) -> Result<LeaseHandle, AcquireError> {
-        // On Redis the caller waits between attempts.
+    /// Makes one attempt. `precedence` applies on Redis nodes, and `wait` on a service with a queue.
+    pub(crate) async fn attempt(
+        &self,
+        options: &AcquireOptions,
+        precedence: &Precedence,
+        wait: Wait,
+    ) -> Result<LeaseHandle, AcquireError> {
         let _ = wait;
-        on!(self, redlock => redlock.attempt(wanted).await, _ => self.enqueue(wanted, wait).await)
+        on!(self, redlock => redlock.attempt(options, precedence, drop).await, _ => self.enqueue(options, wait).await)
     }
 
     #[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
     fn enqueue<'a>(
         &'a self,
-        wanted: &'a Wanted,
+        options: &'a AcquireOptions,
         wait: Wait,
     ) -> BoxFuture<'a, Result<LeaseHandle, AcquireError>> {
-        on!(self, redlock => Box::pin(redlock.attempt(wanted)), queue => Box::pin(queue.attempt(wanted, wait)))
+        on!(self,
+            redlock => Box::pin(redlock.attempt(options, &Precedence::Newcomer, drop)),
+            queue => Box::pin(queue.attempt(options, wait)))
     }
 
     /// Does not wait for a holder.
-    pub(crate) async fn try_once(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
-        on!(self, redlock => redlock.try_once(wanted).await, _ => self.enqueue(wanted, Wait::No).await)
+    pub(crate) async fn try_once(&self, options: &AcquireOptions) -> Result<LeaseHandle, AcquireError> {
+        on!(self, redlock => redlock.try_once(options).await, _ => self.enqueue(options, Wait::No).await)
     }
 
     pub(crate) fn inspect<'a>(

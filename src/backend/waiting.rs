@@ -6,37 +6,31 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::redlock::{Precedence, Queued, Redlock};
-use super::{Backend, News};
-use crate::lease::Lease;
+use super::{AcquireOptions, Backend};
 use crate::lease::clock::until;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeAnswer, Report};
+use crate::lease::{Lease, LeaseHandle};
 use crate::proto::Timestamp;
 use crate::proto::acquisition::{Acquisition, Config, Failure, Input, Output, Rank, Start, Step, Wakeup};
-use crate::proto::retry::Backoff;
 use crate::proto::waitlist::{Notice, Obstacle, Reply, Standing};
 
-/// What a caller waits for, and within which limits.
-pub(crate) struct Terms<'a> {
-    pub(crate) resource: &'a str,
-    /// The release of any permit of the same semaphore ends the wait, and no wait list is used.
-    pub(crate) any_permit: bool,
-    pub(crate) label: Option<&'a str>,
-    pub(crate) backoff: Backoff,
-    pub(crate) max_attempts: Option<u32>,
-    pub(crate) begun: Timestamp,
-    pub(crate) deadline: Option<Timestamp>,
-    /// Receives each new reason to wait.
-    pub(crate) news: News,
-    /// The lease of the previous waiter of this process.
-    pub(crate) holder: Option<Lease>,
+/// Which release ends a wait.
+pub(crate) enum WaitFor {
+    /// That of the lock. `local_holder` is the lease of the previous waiter in this client.
+    Lock { local_holder: Option<Lease> },
+    /// That of any permit of the same semaphore. No wait list is used.
+    AnyPermit,
 }
 
 /// The waits between the attempts of one acquisition. Dropping it leaves the wait lists.
 pub(crate) struct Waiting<'a> {
     backend: &'a Backend,
     redlock: Option<&'a Redlock>,
-    terms: Terms<'a>,
+    options: &'a AcquireOptions,
+    /// When the acquisition started.
+    begun: Timestamp,
+    local_holder: Option<Lease>,
     config: Config,
     machine: Acquisition,
     step: Option<Step>,
@@ -53,28 +47,37 @@ pub(crate) struct Waiting<'a> {
 }
 
 impl<'a> Waiting<'a> {
-    pub(crate) fn new(backend: &'a Backend, mut terms: Terms<'a>, now: Timestamp) -> Self {
+    pub(crate) fn new(
+        backend: &'a Backend,
+        options: &'a AcquireOptions,
+        wait_for: WaitFor,
+        begun: Timestamp,
+        now: Timestamp,
+    ) -> Self {
         let redlock = backend.as_redlock();
-        // A service with a queue is asked for the next place at once.
-        terms.holder = terms.holder.take().filter(|_| redlock.is_some());
-        let (wakeup, busy) = match redlock {
-            Some(_) if terms.any_permit => (Wakeup::Release, false),
-            Some(redlock) => redlock.contention.lock().outlook(terms.resource, now),
-            None => (Wakeup::None, false),
+        let ((wakeup, busy), local_holder) = match (redlock, wait_for) {
+            (Some(redlock), WaitFor::Lock { local_holder }) => {
+                (redlock.contention.lock().outlook(&options.resource, now), local_holder)
+            }
+            (Some(_), WaitFor::AnyPermit) => ((Wakeup::Release, false), None),
+            // On a service with a queue, the next entry is created at once.
+            (None, _) => ((Wakeup::None, false), None),
         };
-        let follows = terms.holder.is_some();
+        let follows = local_holder.is_some();
         let config = Config {
             quorum: backend.quorum(),
-            backoff: terms.backoff,
+            backoff: options.backoff,
             node_timeout: redlock.map_or(Duration::ZERO, |redlock| redlock.cluster.settings.node_timeout),
-            deadline: terms.deadline,
-            max_attempts: terms.max_attempts,
+            deadline: options.deadline,
+            max_attempts: options.max_attempts,
         };
         let (machine, output) = Acquisition::new(&config, Start { wakeup, busy, follows }, now);
         let mut waiting = Self {
             backend,
             redlock,
-            terms,
+            options,
+            begun,
+            local_holder,
             config,
             machine,
             step: None,
@@ -89,18 +92,37 @@ impl<'a> Waiting<'a> {
         waiting
     }
 
+    /// Attempts and waits until the lock is acquired or the machine gives up.
+    pub(crate) async fn acquire(&mut self) -> Result<LeaseHandle, AcquireError> {
+        let (options, clock) = (self.options, self.backend.clock());
+        loop {
+            let precedence = self.next().await?;
+            let error = match self.backend.attempt(options, &precedence, options.queue_wait(clock)).await {
+                Ok(handle) => {
+                    self.won();
+                    return Ok(handle);
+                }
+                Err(error) => error,
+            };
+            // An attempt that too few nodes have answered says less than the failure before it.
+            let is_over = options.deadline.is_some_and(|at| at <= clock.now());
+            let is_vague = error.is_undecided() || (is_over && error.is_cut_short());
+            self.failed(options.latest_error.get().filter(|_| is_vague).unwrap_or(error))?;
+        }
+    }
+
     /// Waits until an attempt is due, or returns the latest error when the time is over.
     pub(crate) async fn next(&mut self) -> Result<Precedence, AcquireError> {
         if self.step.is_none() {
             self.wait().await;
         }
         let Some(Step::Attempt(rank)) = self.step.take() else {
-            let error = self.terms.news.latest().unwrap_or_else(|| {
+            let error = self.options.latest_error.get().unwrap_or_else(|| {
                 let report = self
                     .queued
                     .as_ref()
                     .map_or_else(|| self.backend.said(NodeAnswer::Silent), |queued| queued.report());
-                self.backend.no_quorum(self.terms.resource, report)
+                self.backend.no_quorum(&self.options.resource, report)
             });
             return Err(self.dated(error));
         };
@@ -128,7 +150,7 @@ impl<'a> Waiting<'a> {
         };
         // The waiters behind it in this process have lost nothing.
         if !matches!(error, AcquireError::PlaceLost { .. }) {
-            self.terms.news.tell(error.clone());
+            self.options.latest_error.set(error.clone());
         }
         self.handle(Input::Failed(failure));
         if self.step.is_none() {
@@ -138,8 +160,8 @@ impl<'a> Waiting<'a> {
     }
 
     /// Reports that the attempt has acquired the lock.
-    pub(crate) fn won(&mut self) {
-        let resource = self.terms.resource;
+    fn won(&mut self) {
+        let resource = self.options.resource.as_str();
         self.won = true;
         if let (Some(redlock), Some(_)) = (self.redlock, self.machine.waiter()) {
             redlock.contention.lock().set_busy(resource, self.is_busy);
@@ -161,7 +183,7 @@ impl<'a> Waiting<'a> {
                 if std::mem::replace(&mut armed, timeout) != timeout {
                     timer.set(until(clock, timeout));
                 }
-                let (queued, holder) = (&mut self.queued, &self.terms.holder);
+                let (queued, holder) = (&mut self.queued, &self.local_holder);
                 let input = tokio::select! {
                     biased;
                     Some(input) = async { queued.as_mut()?.inputs.recv().await } => input,
@@ -184,14 +206,14 @@ impl<'a> Waiting<'a> {
                 (self.freed, self.is_busy) = (Some(now), self.is_busy || !self.follows)
             }
             Input::Released(_) => self.freed = Some(now),
-            Input::Vacated => (self.freed, self.terms.holder) = (Some(now), None),
+            Input::Vacated => (self.freed, self.local_holder) = (Some(now), None),
             Input::Reply(node, reply) => {
                 if let Reply::Listed(Standing { position, obstacle, .. }) = reply {
                     self.is_busy |= position > 0 || matches!(obstacle, Some(Obstacle::Turn(_)));
                 }
                 if let Some(report) = self.queued.as_mut().and_then(|queued| queued.obstruction(node, reply))
                 {
-                    self.terms.news.tell(contended(self.terms.resource, report));
+                    self.options.latest_error.set(contended(&self.options.resource, report));
                 }
             }
             _ => {}
@@ -205,7 +227,7 @@ impl<'a> Waiting<'a> {
         let Some(redlock) = self.redlock.filter(|_| denied || !enter.union(subscribe).is_empty()) else {
             return;
         };
-        let Terms { resource, label, .. } = self.terms;
+        let (resource, label) = (&self.options.resource, self.options.label.as_deref());
         let open = || Box::new(Queued::new(&redlock.cluster, resource, self.config.list(), label));
         let queued = self.queued.get_or_insert_with(open);
         queued.enter(enter, ticket);
@@ -223,7 +245,7 @@ impl<'a> Waiting<'a> {
     }
 
     fn dated(&self, error: AcquireError) -> AcquireError {
-        error.after(self.backend.clock().now().since(self.terms.begun), self.attempts)
+        error.after(self.backend.clock().now().since(self.begun), self.attempts)
     }
 }
 

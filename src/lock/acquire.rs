@@ -15,11 +15,10 @@ use super::guard::LockGuard;
 use super::handle::DistributedLock;
 use super::portable::PortableLease;
 use super::turns::Place;
-use crate::backend::{News, Terms, Wait, Waiting, Wanted};
+use crate::backend::{AcquireOptions, LatestError, WaitFor, Waiting};
 use crate::lease::clock::until;
 use crate::lease::error::{AcquireError, ConfigError};
 use crate::lease::one_line;
-use crate::proto::Timestamp;
 use crate::proto::retry::Backoff;
 use crate::proto::role::Role;
 use crate::proto::semaphore::Size;
@@ -159,8 +158,8 @@ impl LockRequest {
         if let Some(permits) = self.permits {
             return self.permit(permits, false).await;
         }
-        let wanted = self.wanted()?;
-        self.locks.inner.backend.try_once(&wanted).await.map(LockGuard::new)
+        let options = self.options()?;
+        self.locks.inner.backend.try_once(&options).await.map(LockGuard::new)
     }
 
     /// Tries until it holds the lock, or the timeout or the attempts are used up.
@@ -209,65 +208,32 @@ impl LockRequest {
 
     async fn wait_at(&self, mut place: Option<&mut Place<'_>>) -> Result<LockGuard, AcquireError> {
         let (backend, clock) = (&self.locks.inner.backend, self.locks.inner.backend.clock());
-        let (begun, news) = (clock.now(), place.as_ref().map_or_else(News::new, |place| place.news.clone()));
+        let (begun, latest_error) =
+            (clock.now(), place.as_ref().map_or_else(LatestError::new, |place| place.latest_error.clone()));
         let deadline = self.timeout.map(|timeout| begun + timeout);
-        let mut wanted = Wanted { deadline, news, ..self.wanted()? };
-        let (mut terms, mut now) = (self.terms(&self.resource, &wanted, begun), begun);
+        let options = AcquireOptions { deadline, latest_error, ..self.options()? };
+        let (mut local_holder, mut now) = (None, begun);
         if let Some(place) = &mut place
             && let Some(turn) = place.turn.take()
         {
             tokio::select! {
                 biased;
-                _ = turn => (terms.holder, now) = (place.holder(), clock.now()),
+                _ = turn => (local_holder, now) = (place.holder(), clock.now()),
                 () = until(clock, deadline) => {
-                    let error = wanted.news.latest().unwrap_or_else(|| backend.unheard(&self.resource));
+                    let error = options.latest_error.get().unwrap_or_else(|| backend.unheard(&self.resource));
                     return Err(error.after(clock.now().since(begun), 0));
                 }
             }
         }
-        let mut waiting = Waiting::new(backend, terms, now);
-        let guard = loop {
-            wanted.precedence = waiting.next().await?;
-            let error = match backend.attempt(&wanted, self.queue_wait(deadline)).await {
-                Ok(hold) => break LockGuard::new(hold),
-                Err(error) => error,
-            };
-            // An attempt that too few nodes have answered says less than the failure before it.
-            let is_over = deadline.is_some_and(|at| at <= clock.now());
-            let is_vague = error.is_undecided() || (is_over && error.is_cut_short());
-            waiting.failed(wanted.news.latest().filter(|_| is_vague).unwrap_or(error))?;
-        };
-        waiting.won();
+        let mut waiting = Waiting::new(backend, &options, WaitFor::Lock { local_holder }, begun, now);
+        let guard = LockGuard::new(waiting.acquire().await?);
         if let Some(place) = &place {
             place.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
         }
         Ok(guard)
     }
 
-    fn terms<'a>(&'a self, resource: &'a str, wanted: &Wanted, begun: Timestamp) -> Terms<'a> {
-        Terms {
-            resource,
-            any_permit: self.permits.is_some(),
-            label: self.label.as_deref(),
-            backoff: self.defaults.backoff,
-            max_attempts: self.max_attempts,
-            begun,
-            deadline: wanted.deadline,
-            news: wanted.news.clone(),
-            holder: None,
-        }
-    }
-
-    /// How long one attempt may stand in a queue.
-    fn queue_wait(&self, deadline: Option<Timestamp>) -> Wait {
-        match deadline {
-            _ if self.max_attempts == Some(1) => Wait::No,
-            Some(at) => Wait::AtMost(at.since(self.locks.inner.backend.clock().now())),
-            None => Wait::ForEver,
-        }
-    }
-
-    fn wanted(&self) -> Result<Wanted, ConfigError> {
+    fn options(&self) -> Result<AcquireOptions, ConfigError> {
         let drift = self.locks.inner.backend.drift();
         let resource = self.locks.checked(&self.resource)?;
         self.defaults.check()?;
@@ -279,9 +245,18 @@ impl LockRequest {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(ConfigError::NoRuntime);
         }
-        let (label, precedence, size) = (self.label.clone(), Default::default(), self.size);
-        let (news, role) = (News::default(), self.role);
-        let initial_ttl = self.initial_ttl.map(|ttl| checked_ttl(ttl, drift)).transpose()?;
-        Ok(Wanted { resource, ttl, extend, deadline: None, news, label, role, precedence, size, initial_ttl })
+        Ok(AcquireOptions {
+            resource,
+            ttl,
+            initial_ttl: self.initial_ttl.map(|ttl| checked_ttl(ttl, drift)).transpose()?,
+            extend,
+            label: self.label.clone(),
+            role: self.role,
+            size: self.size,
+            deadline: None,
+            max_attempts: self.max_attempts,
+            backoff: self.defaults.backoff,
+            latest_error: LatestError::default(),
+        })
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use super::shared_guard::SharedGuard;
-use crate::backend::News;
+use crate::backend::LatestError;
 use crate::lease::Lease;
 use crate::lease::error::AcquireError;
 use crate::proto::semaphore::Size;
@@ -30,7 +30,7 @@ pub(super) struct Turns(Mutex<State>);
 struct State {
     lines: HashMap<Arc<str>, Line>,
     /// Taken from lines that have ended, so that an uncontended acquisition allocates nothing.
-    spare: Vec<News>,
+    spare: Vec<LatestError>,
 }
 
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ struct Line {
     /// Those that wait as readers of a read-write lock.
     readers: BTreeMap<u64, (Limits, Reader)>,
     /// The first waiter's latest error, which the others report too.
-    news: News,
+    latest_error: LatestError,
     /// The lease of the last waiter that acquired the lock.
     holder: Option<Lease>,
 }
@@ -56,7 +56,7 @@ pub(super) struct Place<'a> {
     ticket: u64,
     /// `None` if the line was empty.
     pub(super) turn: Option<oneshot::Receiver<()>>,
-    pub(super) news: News,
+    pub(super) latest_error: LatestError,
 }
 
 impl Turns {
@@ -68,9 +68,13 @@ impl Turns {
     pub(super) fn queue<'a>(&'a self, resource: &'a Arc<str>) -> Place<'a> {
         let State { lines, spare } = &mut *self.0.lock();
         let (line, turn) = match lines.entry(Arc::clone(resource)) {
-            Entry::Vacant(entry) => {
-                (entry.insert(Line { news: spare.pop().unwrap_or_else(News::new), ..Line::default() }), None)
-            }
+            Entry::Vacant(entry) => (
+                entry.insert(Line {
+                    latest_error: spare.pop().unwrap_or_else(LatestError::new),
+                    ..Line::default()
+                }),
+                None,
+            ),
             Entry::Occupied(entry) => {
                 let (line, (call, turn)) = (entry.into_mut(), oneshot::channel());
                 line.last += 1;
@@ -78,7 +82,7 @@ impl Turns {
                 (line, Some(turn))
             }
         };
-        Place { turns: self, resource, ticket: line.last, turn, news: line.news.clone() }
+        Place { turns: self, resource, ticket: line.last, turn, latest_error: line.latest_error.clone() }
     }
 
     /// Offers one free permit to each of the earliest waiters for a semaphore's `queue`. They would
@@ -129,7 +133,7 @@ impl Place<'_> {
     pub(super) fn acquired(&self, lease: &Lease, held: impl FnOnce() -> AcquireError) {
         let tell = |line: &mut Line| (!line.behind.is_empty()).then(|| line.holder.replace(lease.clone()));
         if self.line(tell).flatten().is_some() {
-            self.news.tell(held());
+            self.latest_error.set(held());
         }
     }
 }
@@ -143,7 +147,7 @@ impl Drop for Place<'_> {
         let had_the_turn = line.behind.remove(&self.ticket).is_none();
         if had_the_turn && line.behind.pop_first().is_none() {
             let ended = lines.remove(self.resource).filter(|_| spare.len() < MAX_SPARE);
-            spare.extend(ended.map(|line| line.news.cleared()));
+            spare.extend(ended.map(|line| line.latest_error.cleared()));
         }
     }
 }
@@ -160,14 +164,14 @@ mod tests {
         let waits =
             |place: &mut Place<'_>| place.turn.as_mut().unwrap().try_recv() == Err(TryRecvError::Empty);
         let [a, mut b, c, mut d] = [(); 4].map(|()| turns.queue(&name));
-        a.news.tell(AcquireError::Shutdown);
+        a.latest_error.set(AcquireError::Shutdown);
         drop(c);
         assert!(a.turn.is_none() && waits(&mut b) && waits(&mut d));
         drop(a);
         assert!(!waits(&mut b) && waits(&mut d));
         drop(b);
-        assert!(!waits(&mut d) && d.news.latest().is_some());
+        assert!(!waits(&mut d) && d.latest_error.get().is_some());
         drop(d);
-        assert!(turns.is_empty("a") && turns.queue(&name).news.latest().is_none());
+        assert!(turns.is_empty("a") && turns.queue(&name).latest_error.get().is_none());
     }
 }

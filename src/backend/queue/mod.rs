@@ -32,7 +32,7 @@ use futures_util::future::{FutureExt, try_join_all};
 use tokio_util::task::TaskTracker;
 
 use self::driver::{Driver, Failed, Params, Running};
-use super::{Wait, Wanted};
+use super::{AcquireOptions, Wait};
 use crate::backend::write_check::WriteCheck;
 use crate::lease::LeaseHandle;
 use crate::lease::clock::{Clock, Entropy};
@@ -192,57 +192,61 @@ impl<S: Service> Queue<S> {
     }
 
     /// Lines up, and waits for its turn for at most `wait`, if it may wait at all.
-    pub(crate) async fn attempt(&self, wanted: &Wanted, wait: Wait) -> Result<LeaseHandle, AcquireError> {
+    pub(crate) async fn attempt(
+        &self,
+        options: &AcquireOptions,
+        wait: Wait,
+    ) -> Result<LeaseHandle, AcquireError> {
         let clock = Arc::clone(&self.settings.clock);
         let start = clock.now();
         let limit = match wait {
             Wait::AtMost(span) => span,
             Wait::No | Wait::ForEver => {
-                wanted.deadline.map_or(Duration::MAX, |deadline| deadline.since(start))
+                options.deadline.map_or(Duration::MAX, |deadline| deadline.since(start))
             }
         };
-        if let Err(report) = self.service.connect(Some(wanted.ttl), limit).await {
+        if let Err(report) = self.service.connect(Some(options.ttl), limit).await {
             let failed = Failed { reason: AcquireFailure::Unavailable, report };
-            return Err(self.error(wanted, failed, clock.now().since(start)));
+            return Err(self.error(options, failed, clock.now().since(start)));
         }
-        let owner = wanted.owner(self.settings.entropy.as_ref());
-        let contender = self.service.contender(&self.queue(&wanted.resource), owner, wanted.ttl);
+        let owner = options.owner(self.settings.entropy.as_ref());
+        let contender = self.service.contender(&self.queue(&options.resource), owner, options.ttl);
         let params = Params {
-            resource: wanted.resource.clone(),
+            resource: options.resource.clone(),
             owner,
-            config: self.config(wanted, wait, start),
+            config: self.config(options, wait, start),
             clock: Arc::clone(&clock),
             recorder: self.settings.recorder.clone(),
-            label: wanted.label.clone(),
+            label: options.label.clone(),
         };
         let (driver, running) = Driver::start(contender, params);
         self.tasks.spawn(driver.run());
-        let Running { commands, mut verdict, mut news } = running;
+        let Running { commands, mut verdict, mut latest_error } = running;
         let verdict = loop {
             tokio::select! {
                 biased;
                 verdict = &mut verdict => break verdict,
-                Some(failed) = news.recv() => {
-                    wanted.news.tell(self.error(wanted, failed, clock.now().since(start)));
+                Some(failed) = latest_error.recv() => {
+                    options.latest_error.set(self.error(options, failed, clock.now().since(start)));
                 }
             }
         };
         match verdict {
             Ok(Ok(lease)) => Ok(LeaseHandle { lease, commands: Box::new(commands), releases: None }),
-            Ok(Err(failed)) => Err(self.error(wanted, failed, clock.now().since(start))),
+            Ok(Err(failed)) => Err(self.error(options, failed, clock.now().since(start))),
             Err(_) => Err(AcquireError::Shutdown),
         }
     }
 
-    fn config(&self, wanted: &Wanted, wait: Wait, start: Timestamp) -> Config {
-        let rounds = wanted.ttl.as_duration().as_millis() / RETRY.max.as_millis();
+    fn config(&self, options: &AcquireOptions, wait: Wait, start: Timestamp) -> Config {
+        let rounds = options.ttl.as_duration().as_millis() / RETRY.max.as_millis();
         Config {
             wait: if wait == Wait::No { WaitMode::OnlyIfFree } else { WaitMode::Queue },
             until: match wait {
                 Wait::AtMost(span) => Some(start + span),
                 Wait::No | Wait::ForEver => None,
             },
-            extend: wanted.extend,
+            extend: options.extend,
             liveness: S::Contender::LIVENESS,
             drift: self.settings.drift,
             retry: RETRY,
@@ -355,8 +359,8 @@ impl<S: Service> Queue<S> {
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.address(), answer }])
     }
 
-    fn error(&self, wanted: &Wanted, failed: Failed, waited: Duration) -> AcquireError {
-        let resource = wanted.resource.clone();
+    fn error(&self, options: &AcquireOptions, failed: Failed, waited: Duration) -> AcquireError {
+        let resource = options.resource.clone();
         let quorum = Quorum::of(self.service.endpoints().len());
         let (needed, nodes, attempts) = (quorum.needed(), quorum.nodes(), 1);
         let Failed { reason, report } = failed;

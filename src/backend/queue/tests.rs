@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::backend::{News, Wanted};
+use crate::backend::{AcquireOptions, LatestError};
 use crate::lease::clock::{SleepFuture, SystemEntropy};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::{QueueStep, Step};
@@ -212,19 +212,20 @@ impl Stage {
     async fn acquire(&self, extend: bool, wait: Wait) -> Result<LockGuard, AcquireError> {
         let auto = AutoExtend { interval: TTL / 3, max_hold: TTL * 10 };
         let ttl = Ttl::from_duration(TTL).unwrap();
-        let wanted = Wanted {
-            precedence: Default::default(),
+        let options = AcquireOptions {
+            max_attempts: None,
+            backoff: super::RETRY,
             size: None,
             initial_ttl: None,
             resource: "a".to_owned(),
             ttl,
             extend: extend.then_some(auto),
             deadline: None,
-            news: News::default(),
+            latest_error: LatestError::default(),
             label: None,
             role: None,
         };
-        self.locks.attempt(&wanted, wait).await.map(LockGuard::new)
+        self.locks.attempt(&options, wait).await.map(LockGuard::new)
     }
 
     fn silence(&self, on: bool) {

@@ -65,12 +65,12 @@ impl LockRequest {
         place: &mut Place<'_>,
         refusal: impl Future<Output = ()>,
     ) -> Result<LockGuard, AcquireError> {
-        let (backend, news) = (&self.locks.inner.backend, place.news.clone());
+        let (backend, latest_error) = (&self.locks.inner.backend, place.latest_error.clone());
         let begun = backend.clock().now();
         // A wait would also last through an outage, which a single attempt reports at once.
         if place.turn.is_none() {
             match self.once().await {
-                Err(held @ AcquireError::Contended { .. }) => news.tell(held),
+                Err(held @ AcquireError::Contended { .. }) => latest_error.set(held),
                 Err(error) => return Err(error),
                 Ok(guard) => {
                     place.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
@@ -82,7 +82,7 @@ impl LockRequest {
             biased;
             guard = self.wait_at(Some(place)) => guard,
             () = refusal => {
-                let error = news.latest().unwrap_or_else(|| backend.unheard(&self.resource));
+                let error = latest_error.get().unwrap_or_else(|| backend.unheard(&self.resource));
                 Err(error.after(backend.clock().now().since(begun), 1))
             }
         }

@@ -6,7 +6,7 @@ use futures_util::future::{BoxFuture, select_all};
 use tokio::sync::mpsc;
 
 use super::LockRequest;
-use crate::backend::{Backend, News, Terms, Wait, Waiting, Wanted};
+use crate::backend::{AcquireOptions, Backend, LatestError, Precedence, Wait, WaitFor, Waiting};
 use crate::lease::clock::until;
 use crate::lease::error::{AcquireError, ConfigError};
 use crate::lock::guard::LockGuard;
@@ -54,7 +54,7 @@ struct Claim<'a> {
     backend: &'a Backend,
     size: Size,
     /// Its resource is the semaphore's name.
-    wanted: Wanted,
+    options: AcquireOptions,
     begun: Timestamp,
     reads: u32,
 }
@@ -67,8 +67,13 @@ impl LockRequest {
             let (begun, waits) = (backend.clock().now(), waits && self.max_attempts != Some(1));
             let deadline = self.timeout.filter(|_| waits).map(|timeout| begun + timeout);
             self.locks.check_derived(&self.resource, &queue_name(&self.resource))?;
-            let wanted = Wanted { deadline, news: News::new(), size: Some(size), ..self.wanted()? };
-            let mut claim = Claim { request: self, backend, size, wanted, begun, reads: 0 };
+            let options = AcquireOptions {
+                deadline,
+                latest_error: LatestError::new(),
+                size: Some(size),
+                ..self.options()?
+            };
+            let mut claim = Claim { request: self, backend, size, options, begun, reads: 0 };
             let acquired = if waits { claim.wait().await } else { claim.try_once().await };
             acquired.map_err(|error| claim.explain(error))
         })
@@ -99,13 +104,13 @@ impl Claim<'_> {
         let name = queue_name(&self.request.resource);
         while self.reads < DIRECT_TRIES && self.request.locks.inner.turns.is_empty(&name) {
             let (Advice::Take(index), _) = self.read(false).await? else {
-                self.wanted.news.tell(self.full());
+                self.options.latest_error.set(self.full());
                 break;
             };
-            match self.take(index).await {
-                Err(error @ AcquireError::Contended { .. }) => self.wanted.news.tell(error),
+            match self.take(index, Wait::No).await {
+                Err(error @ AcquireError::Contended { .. }) => self.options.latest_error.set(error),
                 Err(error) if error.is_retryable() => {
-                    self.wanted.news.tell(error);
+                    self.options.latest_error.set(error);
                     break;
                 }
                 taken => return taken,
@@ -118,7 +123,7 @@ impl Claim<'_> {
         let first = loop {
             tokio::select! {
                 biased;
-                Some(index) = offers.recv() => if let Ok(guard) = self.take(index).await {
+                Some(index) = offers.recv() => if let Ok(guard) = self.take(index, Wait::No).await {
                     return Ok(guard);
                 },
                 first = &mut queuing => break first,
@@ -133,17 +138,17 @@ impl Claim<'_> {
     }
 
     async fn wait_as_first(&mut self, queue: &str) -> Result<LockGuard, AcquireError> {
-        // All permits announce their releases on one channel.
-        let (request, watched) = (self.request, permit_name(&self.request.resource, 0));
+        let (request, now) = (self.request, self.backend.clock().now());
         let max_attempts = request.max_attempts.map(|max| max.saturating_sub(self.reads));
-        let terms = Terms { max_attempts, ..request.terms(&watched, &self.wanted, self.begun) };
-        let mut waiting = Waiting::new(self.backend, terms, self.backend.clock().now());
+        // All permits announce their releases on one channel, so watching the first is enough.
+        let options = AcquireOptions { max_attempts, ..self.permit(0) };
+        let mut waiting = Waiting::new(self.backend, &options, WaitFor::AnyPermit, self.begun, now);
         loop {
             waiting.next().await?;
             let taken = match self.read(true).await? {
                 (Advice::Take(index), survey) => {
                     request.locks.inner.turns.offer(queue, self.size, survey.spare(index));
-                    self.take(index).await
+                    self.take(index, Wait::No).await
                 }
                 _ if self.backend.queues_attempts() => self.race().await,
                 _ => Err(self.full()),
@@ -158,8 +163,8 @@ impl Claim<'_> {
         let survey = tokio::select! {
             biased;
             survey = self.backend.survey_permits(&self.request.resource, self.size) => survey,
-            () = until(self.backend.clock(), self.wanted.deadline) => {
-                return Err(self.wanted.news.latest().unwrap_or_else(|| self.backend.unheard(&self.request.resource)));
+            () = until(self.backend.clock(), self.options.deadline) => {
+                return Err(self.options.latest_error.get().unwrap_or_else(|| self.backend.unheard(&self.request.resource)));
             }
         };
         let chance = if self.reads == 0 { 0.0 } else { self.backend.entropy().chance() };
@@ -174,19 +179,18 @@ impl Claim<'_> {
         }
     }
 
-    async fn take(&self, index: u32) -> Result<LockGuard, AcquireError> {
-        self.backend.attempt(&self.permit(index), Wait::No).await.map(LockGuard::new)
+    async fn take(&self, index: u32, wait: Wait) -> Result<LockGuard, AcquireError> {
+        self.backend.attempt(&self.permit(index), &Precedence::Newcomer, wait).await.map(LockGuard::new)
     }
 
     /// On etcd and ZooKeeper: waits for every permit at once, and withdraws from the rest.
     async fn race(&self) -> Result<LockGuard, AcquireError> {
-        let wait = self.request.queue_wait(self.wanted.deadline);
-        let attempt = |index| Box::pin(async move { self.backend.attempt(&self.permit(index), wait).await });
-        select_all((0..self.size.get()).map(attempt)).await.0.map(LockGuard::new)
+        let wait = self.options.queue_wait(self.backend.clock());
+        select_all((0..self.size.get()).map(|index| Box::pin(self.take(index, wait)))).await.0
     }
 
-    fn permit(&self, index: u32) -> Wanted {
-        Wanted { resource: permit_name(&self.request.resource, index), ..self.wanted.clone() }
+    fn permit(&self, index: u32) -> AcquireOptions {
+        AcquireOptions { resource: permit_name(&self.request.resource, index), ..self.options.clone() }
     }
 
     /// The request for the lock that orders the waiters.
@@ -196,7 +200,7 @@ impl Claim<'_> {
             (name.into(), None, Some(self.size), false);
         queue.defaults.extend_interval = None;
         queue.defaults.ttl = queue.defaults.ttl.min(self.backend.semaphore_queue_ttl());
-        queue.timeout = self.wanted.deadline.map(|at| at.since(self.backend.clock().now()));
+        queue.timeout = self.options.deadline.map(|at| at.since(self.backend.clock().now()));
         queue
     }
 
@@ -206,8 +210,8 @@ impl Claim<'_> {
 
     /// An attempt that the deadline interrupted says less than the failure before it.
     fn unless_cut_short(&self, error: AcquireError) -> AcquireError {
-        let over = self.wanted.deadline.is_some_and(|at| at <= self.backend.clock().now());
-        let earlier = self.wanted.news.latest();
+        let over = self.options.deadline.is_some_and(|at| at <= self.backend.clock().now());
+        let earlier = self.options.latest_error.get();
         earlier.filter(|_| over && (error.is_undecided() || error.is_cut_short())).unwrap_or(error)
     }
 

@@ -31,7 +31,7 @@ use self::judge::Observer;
 use self::process::{Pace, Process};
 use self::service::{Cluster, Network, Simulated};
 use super::{Queue, Settings};
-use crate::backend::{News, Wait, Wanted};
+use crate::backend::{AcquireOptions, LatestError, Wait};
 use crate::lease::clock::Clock as _;
 use crate::lease::{Capabilities, Command};
 use crate::proto::memory::{Guarded, Operation, Read, Written};
@@ -75,11 +75,11 @@ impl<T: Copy + PartialEq> Observed<T> {
         self.changed.notify_waiters();
     }
 
-    async fn until(&self, wanted: T) {
+    async fn until(&self, options: T) {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
-            if self.get() == wanted {
+            if self.get() == options {
                 return;
             }
             changed.await;
@@ -196,22 +196,23 @@ async fn try_update<const SESSIONS: bool>(
         let dawdles = ttl.mul_f64(if rng.u8(0..8) == 0 { rng.f64() * 2.0 } else { 0.0 });
         (wait, rng.bool(), dawdles, holds, rng.u8(0..8))
     });
-    let wanted = Wanted {
-        precedence: Default::default(),
+    let options = AcquireOptions {
+        max_attempts: None,
+        backoff: super::RETRY,
         size: None,
         initial_ttl: None,
         resource: "a".to_owned(),
         ttl: Ttl::from_duration(ttl).expect("a TTL"),
         extend: extends.then_some(AutoExtend { interval: ttl / 3, max_hold: ttl * 3 }),
         deadline: None,
-        news: News::default(),
+        latest_error: LatestError::default(),
         label: None,
         role: None,
     };
     let gives_up = process.draw(|rng| (rng.u8(0..10) == 0).then(|| ttl.mul_f64(rng.f64())));
     let acquired = tokio::select! {
         biased;
-        acquired = locks.attempt(&wanted, wait) => acquired,
+        acquired = locks.attempt(&options, wait) => acquired,
         () = process.sleep(gives_up.unwrap_or(Duration::MAX / 4)) => {
             stage.cluster.mark("caller gone");
             return false;

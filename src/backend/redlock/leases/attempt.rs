@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::client::Redlock;
 use super::holder::{Failed, Holder};
-use crate::backend::Wanted;
+use crate::backend::AcquireOptions;
 use crate::backend::redlock::wire::Precedence;
 use crate::lease::LeaseHandle;
 use crate::lease::clock::until;
@@ -20,31 +20,28 @@ use crate::proto::session::{AcquireFailure, Config};
 use crate::proto::{Diagnosis, Owner, Refusals};
 
 impl Redlock {
-    /// Tries once; again if it may have met this client's own key, or if nodes had to join first and could do so at once.
-    pub(crate) async fn attempt(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
-        self.attempt_noting(wanted, |_| {}).await
-    }
-
-    /// The same; `note` receives each owner value that is used.
-    pub(super) async fn attempt_noting(
+    /// Makes one attempt, as the caller sees it. [`Retries`] repeats it after a failure that says nothing about the
+    /// lock. `on_owner` receives each owner value that is used.
+    pub(crate) async fn attempt(
         &self,
-        wanted: &Wanted,
-        mut note: impl FnMut(Owner),
+        options: &AcquireOptions,
+        precedence: &Precedence,
+        mut on_owner: impl FnMut(Owner),
     ) -> Result<LeaseHandle, AcquireError> {
         if self.cluster.needs_connections() {
             tokio::select! {
                 biased;
                 () = self.cluster.connect() => {}
-                () = until(&*self.cluster.clock, wanted.deadline) => return Err(self.error(wanted, self.given_up())),
+                () = until(&*self.cluster.clock, options.deadline) => return Err(self.error(options, self.given_up())),
             }
         }
         let (mut first, mut retries) =
-            (self.cluster.clock.now(), Retries::new(self.releases.is_pending(&wanted.resource)));
+            (self.cluster.clock.now(), Retries::new(self.releases.is_pending(&options.resource)));
         loop {
-            let (began, owner) = (self.cluster.clock.now(), wanted.owner(&*self.cluster.entropy));
+            let (began, owner) = (self.cluster.clock.now(), options.owner(&*self.cluster.entropy));
             let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
-            note(owner);
-            let failed = match self.vote(wanted, owner).await? {
+            on_owner(owner);
+            let failed = match self.run_session(options, precedence, owner).await? {
                 Ok(hold) => return Ok(hold),
                 Err(failed) => failed,
             };
@@ -56,13 +53,13 @@ impl Redlock {
                 non_voting: report.count(|answer| *answer == NodeAnswer::Empty),
                 unreachable: report
                     .count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Unreachable(_)))),
-                is_listed: matches!(wanted.precedence, Precedence::Listed(_)),
+                is_listed: matches!(precedence, Precedence::Listed(_)),
                 is_connecting: self.cluster.is_setting_up(),
                 is_converting: self.cluster.conversion.was_searching(began),
             };
             match retries.after(self.cluster.quorum, failure) {
                 Next::Repeat => {
-                    self.releases.have_left(&wanted.resource).await;
+                    self.releases.have_left(&options.resource).await;
                     continue;
                 }
                 Next::AwaitConnections => tokio::select! {
@@ -71,22 +68,29 @@ impl Redlock {
                         first = self.cluster.clock.now();
                         continue;
                     }
-                    () = until(&*self.cluster.clock, wanted.deadline) => {}
+                    () = until(&*self.cluster.clock, options.deadline) => {}
                 },
-                Next::AwaitRejoin if self.joins.settled(Goal::Grant, first, began, wanted.deadline).await => {
+                Next::AwaitRejoin
+                    if self.joins.settled(Goal::Grant, first, began, options.deadline).await =>
+                {
                     continue;
                 }
                 Next::StartRejoin => _ = self.joins.call(),
                 Next::AwaitRejoin | Next::Report => {}
             }
-            return Err(self.error(wanted, failed));
+            return Err(self.error(options, failed));
         }
     }
 
-    async fn vote(&self, wanted: &Wanted, owner: Owner) -> Result<Result<LeaseHandle, Failed>, AcquireError> {
-        let Wanted { extend, ttl, .. } = wanted;
+    async fn run_session(
+        &self,
+        options: &AcquireOptions,
+        precedence: &Precedence,
+        owner: Owner,
+    ) -> Result<Result<LeaseHandle, Failed>, AcquireError> {
+        let AcquireOptions { extend, ttl, .. } = options;
         let config = Config {
-            ttl: wanted.initial_ttl.unwrap_or(*ttl),
+            ttl: options.initial_ttl.unwrap_or(*ttl),
             extend: *extend,
             extend_slack: extend.map_or(Duration::ZERO, |auto| auto.interval / 16),
             // Often enough for the whole life of a key, once a second: a node that is heard again has its
@@ -94,14 +98,15 @@ impl Redlock {
             ..self.config(*ttl, u8::try_from(ttl.as_millis() / 1_000 + 8).unwrap_or(u8::MAX))
         };
         let (decided, mut verdict) = oneshot::channel();
-        let line = self.drivers.start(Holder::new(self, wanted, config, owner, decided), &self.cluster);
+        let line =
+            self.drivers.start(Holder::new(self, options, precedence, config, owner, decided), &self.cluster);
         tokio::select! {
             biased;
             verdict = &mut verdict => {
                 let hold = |lease| LeaseHandle { lease, commands: Box::new(line), releases: Some(Arc::clone(&self.releases)) };
                 return Ok(verdict.map_err(|_| AcquireError::Shutdown)?.map(hold));
             }
-            () = until(&*self.cluster.clock, wanted.deadline) => drop(line),
+            () = until(&*self.cluster.clock, options.deadline) => drop(line),
         }
         // The attempt is given up, and tells at once what the nodes have said. If it has won at this very
         // moment, it is being released.
@@ -118,9 +123,9 @@ impl Redlock {
         }
     }
 
-    fn error(&self, wanted: &Wanted, failed: Failed) -> AcquireError {
+    fn error(&self, options: &AcquireOptions, failed: Failed) -> AcquireError {
         let Failed { reason, elapsed, report, .. } = failed;
-        let (resource, report) = (wanted.resource.clone(), self.cluster.explain(self.joins.explain(report)));
+        let (resource, report) = (options.resource.clone(), self.cluster.explain(self.joins.explain(report)));
         let quorum = self.cluster.quorum;
         let (needed, nodes) = (quorum.needed(), quorum.nodes());
         let count = |test: fn(&NodeError) -> bool| {
@@ -142,7 +147,7 @@ impl Redlock {
                 AcquireError::NoQuorum { resource, needed, nodes, waited, attempts, report }
             }
             Diagnosis::ValidityExhausted => {
-                let ttl = wanted.initial_ttl.unwrap_or(wanted.ttl);
+                let ttl = options.initial_ttl.unwrap_or(options.ttl);
                 let drift = self.cluster.settings.drift.margin(ttl);
                 let ttl = ttl.as_duration();
                 AcquireError::ValidityExhausted { resource, ttl, elapsed, drift, report }

@@ -14,7 +14,7 @@ use super::client::Redlock;
 use super::exchange::Exchange;
 use super::table::{Entry, Outbox, Signal};
 use super::watch::{Watch, Watched};
-use crate::backend::Wanted;
+use crate::backend::AcquireOptions;
 use crate::backend::redlock::wire::{Answer, Delivery, Precedence};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::Step;
@@ -139,7 +139,8 @@ impl Entry for Holder {
 impl Holder {
     pub(super) fn new(
         Redlock { cluster, watch, .. }: &Redlock,
-        Wanted { resource, label, role, precedence, ttl, initial_ttl, .. }: &Wanted,
+        AcquireOptions { resource, label, role, ttl, initial_ttl, .. }: &AcquireOptions,
+        precedence: &Precedence,
         config: Config,
         owner: Owner,
         decided: oneshot::Sender<Verdict>,

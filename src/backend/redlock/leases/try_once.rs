@@ -7,8 +7,9 @@ use futures_util::future::{BoxFuture, try_join};
 use futures_util::stream::StreamExt;
 
 use super::client::Redlock;
-use crate::backend::Wanted;
+use crate::backend::AcquireOptions;
 use crate::backend::redlock::nodes::Node;
+use crate::backend::redlock::wire::Precedence;
 use crate::lease::LeaseHandle;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
@@ -16,7 +17,7 @@ use crate::proto::split::{Connections, Next, Shortfall, Sighting, TryOnce, Votes
 use crate::proto::{NodeSet, Owner};
 
 impl Redlock {
-    pub(crate) async fn try_once(&self, wanted: &Wanted) -> Result<LeaseHandle, AcquireError> {
+    pub(crate) async fn try_once(&self, options: &AcquireOptions) -> Result<LeaseHandle, AcquireError> {
         let (clock, quorum) = (&*self.cluster.clock, self.cluster.quorum);
         let (begun, mut call, mut owners, mut attempts) = (clock.now(), TryOnce::default(), Vec::new(), 0);
         let connections = Connections {
@@ -25,7 +26,7 @@ impl Redlock {
         };
         loop {
             attempts += 1;
-            let error = match self.attempt_noting(wanted, |owner| owners.push(owner)).await {
+            let error = match self.attempt(options, &Precedence::Newcomer, |owner| owners.push(owner)).await {
                 Ok(hold) => return Ok(hold),
                 Err(error) => error.after(clock.now().since(begun), attempts),
             };
@@ -51,7 +52,7 @@ impl Redlock {
                         Shortfall::Split { skipped } => (report.clone(), skipped),
                         Shortfall::Slow { skipped } => {
                             // Only to let the requests under way finish.
-                            self.sight(&wanted.resource, &owners, skipped).await;
+                            self.sight(&options.resource, &owners, skipped).await;
                             continue;
                         }
                     }
@@ -59,8 +60,8 @@ impl Redlock {
                 _ => return Err(error),
             };
             loop {
-                let (seen, round_trip) = self.sight(&wanted.resource, &owners, skipped).await;
-                let (resource, waited) = (wanted.resource.clone(), clock.now().since(begun));
+                let (seen, round_trip) = self.sight(&options.resource, &owners, skipped).await;
+                let (resource, waited) = (options.resource.clone(), clock.now().since(begun));
                 let (needed, nodes) = (quorum.needed(), quorum.nodes());
                 match call.judge(quorum, seen, round_trip, self.cluster.entropy.chance()) {
                     Next::Held => return Err(AcquireError::Contended { resource, waited, attempts, report }),

@@ -16,10 +16,9 @@ pub(crate) trait Listing: fmt::Debug + Send + Sync {
 }
 
 /// How an attempt relates to the wait list.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) enum Precedence {
     /// It is refused during a waiter's turn.
-    #[default]
     Newcomer,
     /// It belongs to this waiter.
     Listed(Arc<dyn Listing>),
