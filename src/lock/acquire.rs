@@ -13,8 +13,8 @@ use futures_util::future::BoxFuture;
 use super::check::{Defaults, checked_extend, checked_ttl};
 use super::guard::LockGuard;
 use super::handle::DistributedLock;
+use super::local_queues::LocalWaiter;
 use super::portable::PortableLease;
-use super::turns::Place;
 use crate::backend::{AcquireOptions, LatestError, WaitFor, Waiting};
 use crate::lease::clock::until;
 use crate::lease::error::{AcquireError, ConfigError};
@@ -202,11 +202,11 @@ impl LockRequest {
     }
 
     /// A request that limits its attempts makes them itself, and does not wait behind other tasks.
-    fn place(&self) -> Option<Place<'_>> {
-        self.max_attempts.is_none().then(|| self.locks.inner.turns.queue(&self.resource))
+    fn place(&self) -> Option<LocalWaiter<'_>> {
+        self.max_attempts.is_none().then(|| self.locks.inner.local_queues.queue(&self.resource))
     }
 
-    async fn wait_at(&self, mut place: Option<&mut Place<'_>>) -> Result<LockGuard, AcquireError> {
+    async fn wait_at(&self, mut place: Option<&mut LocalWaiter<'_>>) -> Result<LockGuard, AcquireError> {
         let (backend, clock) = (&self.locks.inner.backend, self.locks.inner.backend.clock());
         let (begun, latest_error) =
             (clock.now(), place.as_ref().map_or_else(LatestError::new, |place| place.latest_error.clone()));

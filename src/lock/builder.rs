@@ -382,7 +382,7 @@ impl LockBuilder {
         let mode = self.backend.mode;
         let backend = Backend::new(self.backend, clock, entropy)?;
         let id = self.backend_id.unwrap_or_else(|| backend.default_id());
-        let (defaults, label, turns) = (self.defaults, self.label, Default::default());
-        Ok(DistributedLock { inner: Arc::new(Inner { backend, defaults, id, label, turns, mode }) })
+        let (defaults, label, local_queues) = (self.defaults, self.label, Default::default());
+        Ok(DistributedLock { inner: Arc::new(Inner { backend, defaults, id, label, local_queues, mode }) })
     }
 }

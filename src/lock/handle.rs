@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::check::{self, Defaults};
-use super::turns::Turns;
+use super::local_queues::LocalQueues;
 use crate::backend::Backend;
 use crate::lease::clock::Clock;
 use crate::lease::error::ConfigError;
@@ -46,7 +46,7 @@ pub(super) struct Inner {
     pub(super) defaults: Defaults,
     pub(super) id: BackendId,
     pub(super) label: Option<Arc<str>>,
-    pub(super) turns: Turns,
+    pub(super) local_queues: LocalQueues,
     pub(super) mode: Mode,
 }
 

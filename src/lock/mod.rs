@@ -10,6 +10,7 @@ mod check;
 mod diagnosis;
 mod guard;
 mod handle;
+mod local_queues;
 mod min_hold;
 mod min_hold_request;
 mod overview;
@@ -18,7 +19,6 @@ mod portable;
 mod recovery;
 mod run;
 mod shared_guard;
-mod turns;
 
 use std::time::Duration;
 

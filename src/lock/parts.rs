@@ -18,7 +18,7 @@ impl DistributedLock {
 
     /// Whether a task of this client is waiting for the lock.
     pub(crate) fn has_waiters(&self, resource: &str) -> bool {
-        !self.inner.turns.is_empty(resource)
+        !self.inner.local_queues.is_empty(resource)
     }
 
     /// The longest useful TTL for a lock that is held only in passing.

@@ -221,12 +221,12 @@ impl<S: Service> Queue<S> {
         };
         let (driver, running) = Driver::start(contender, params);
         self.tasks.spawn(driver.run());
-        let Running { commands, mut verdict, mut latest_error } = running;
+        let Running { commands, mut verdict, mut news } = running;
         let verdict = loop {
             tokio::select! {
                 biased;
                 verdict = &mut verdict => break verdict,
-                Some(failed) = latest_error.recv() => {
+                Some(failed) = news.recv() => {
                     options.latest_error.set(self.error(options, failed, clock.now().since(start)));
                 }
             }

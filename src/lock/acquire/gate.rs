@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::LockRequest;
 use crate::lease::error::AcquireError;
 use crate::lock::guard::LockGuard;
+use crate::lock::local_queues::LocalWaiter;
 use crate::lock::shared_guard::SharedGuard;
-use crate::lock::turns::Place;
 use crate::proto::role::Role;
 use crate::proto::rwlock::MAX_READERS;
 
@@ -31,7 +31,7 @@ impl LockRequest {
     ) -> Result<Arc<SharedGuard>, AcquireError> {
         self.role = Some(Role::Reader);
         let waits = self.timeout.take_if(|timeout| *timeout == Duration::ZERO).is_none();
-        let mut place = self.locks.inner.turns.queue(&self.resource);
+        let mut place = self.locks.inner.local_queues.queue(&self.resource);
         let offer = place.accept_gate((self.defaults.ttl, self.defaults.max_hold));
         let acquiring = async {
             let queuing = async {
@@ -62,7 +62,7 @@ impl LockRequest {
 
     async fn queue_until(
         &self,
-        place: &mut Place<'_>,
+        place: &mut LocalWaiter<'_>,
         refusal: impl Future<Output = ()>,
     ) -> Result<LockGuard, AcquireError> {
         let (backend, latest_error) = (&self.locks.inner.backend, place.latest_error.clone());

@@ -102,7 +102,7 @@ impl Claim<'_> {
 
     async fn wait(&mut self) -> Result<LockGuard, AcquireError> {
         let name = queue_name(&self.request.resource);
-        while self.reads < DIRECT_TRIES && self.request.locks.inner.turns.is_empty(&name) {
+        while self.reads < DIRECT_TRIES && self.request.locks.inner.local_queues.is_empty(&name) {
             let (Advice::Take(index), _) = self.read(false).await? else {
                 self.options.latest_error.set(self.full());
                 break;
@@ -147,7 +147,7 @@ impl Claim<'_> {
             waiting.next().await?;
             let taken = match self.read(true).await? {
                 (Advice::Take(index), survey) => {
-                    request.locks.inner.turns.offer(queue, self.size, survey.spare(index));
+                    request.locks.inner.local_queues.offer(queue, self.size, survey.spare(index));
                     self.take(index, Wait::No).await
                 }
                 _ if self.backend.queues_attempts() => self.race().await,

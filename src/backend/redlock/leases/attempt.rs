@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::client::Redlock;
-use super::holder::{Failed, Holder};
+use super::lease_session::{Failed, LeaseSession};
 use crate::backend::AcquireOptions;
 use crate::backend::redlock::wire::Precedence;
 use crate::lease::LeaseHandle;
@@ -98,8 +98,9 @@ impl Redlock {
             ..self.config(*ttl, u8::try_from(ttl.as_millis() / 1_000 + 8).unwrap_or(u8::MAX))
         };
         let (decided, mut verdict) = oneshot::channel();
-        let line =
-            self.drivers.start(Holder::new(self, options, precedence, config, owner, decided), &self.cluster);
+        let line = self
+            .drivers
+            .start(LeaseSession::new(self, options, precedence, config, owner, decided), &self.cluster);
         tokio::select! {
             biased;
             verdict = &mut verdict => {

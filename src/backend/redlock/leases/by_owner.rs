@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::StreamExt;
 
-use super::call::{Decision, Patience, holder, stored};
 use super::client::Redlock;
+use super::owner_session::{Decision, Patience, holder, stored};
 use crate::backend::redlock::nodes::listing;
 use crate::backend::redlock::wire::ReleaseNotice;
 use crate::backend::redlock::wire::reply::text;

@@ -12,10 +12,10 @@ use std::task::{Context, Poll};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::table::{Entry, Errand, Signal, Table, ask, signals};
-use crate::backend::redlock::nodes::{Cluster, Visit};
+use super::table::{InputFuture, SessionHandler, SessionInput, SessionTable, ask, signals};
+use crate::backend::redlock::nodes::{Cluster, NodePipeline};
 use crate::backend::redlock::transport::Pump;
-use crate::backend::redlock::wire::{Call, Message};
+use crate::backend::redlock::wire::{Pipeline, PipelineCommand};
 use crate::lease::Command;
 use crate::lease::clock::{Clock, SleepFuture};
 use crate::proto::{NodeId, Timestamp};
@@ -24,9 +24,9 @@ use crate::proto::{NodeId, Timestamp};
 /// requests of the first callers while this process serves the others.
 const WAVE: usize = 32;
 
-pub(super) enum Post {
+pub(super) enum DriverMessage {
     /// A new session, and the nodes that it asks.
-    Session(u64, Box<dyn Entry>, Arc<Cluster>),
+    Session(u64, Box<dyn SessionHandler>, Arc<Cluster>),
     Command(u64, Option<Box<Command>>),
     /// A new connection, and its generation.
     Pump(NodeId, u64, Box<Pump>),
@@ -35,14 +35,14 @@ pub(super) enum Post {
 
 pub(super) struct Driver {
     /// The client, its sessions and its connections keep it open.
-    inbox: UnboundedReceiver<Post>,
-    posts: Vec<Post>,
+    inbox: UnboundedReceiver<DriverMessage>,
+    messages: Vec<DriverMessage>,
     clock: Arc<dyn Clock>,
     /// Sessions keep it alive. The connections end when it is dropped, and this task with them.
     cluster: Weak<Cluster>,
-    table: Table,
+    table: SessionTable,
     sockets: Vec<Socket>,
-    errands: FuturesUnordered<Errand>,
+    futures: FuturesUnordered<InputFuture>,
     timer: Option<(Timestamp, SleepFuture)>,
 }
 
@@ -51,7 +51,7 @@ struct Socket {
     generation: u64,
     pump: Box<Pump>,
     /// The commands that this task has written, until they are answered.
-    calls: VecDeque<(Arc<Visit>, Call)>,
+    commands: VecDeque<(Arc<NodePipeline>, PipelineCommand)>,
 }
 
 impl Future for Driver {
@@ -59,30 +59,30 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
-        while let Poll::Ready(count) = this.inbox.poll_recv_many(context, &mut this.posts, usize::MAX) {
+        while let Poll::Ready(count) = this.inbox.poll_recv_many(context, &mut this.messages, usize::MAX) {
             if count == 0 {
                 return Poll::Ready(());
             }
         }
         // Other callers that the last turn woke may be about to post. A lone request never waits.
         let woken = std::mem::take(&mut this.table.outbox.woken);
-        if (1..woken).contains(&this.posts.len()) {
+        if (1..woken).contains(&this.messages.len()) {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        this.take_posts();
+        this.handle_messages();
         let is_due = this.timer.take_if(|(_, sleep)| sleep.as_mut().poll(context).is_ready()).is_some();
         // A reply that has arrived is not late, so all are read before any timer.
         this.read(context, if is_due { usize::MAX } else { WAVE });
-        this.run_errands(context);
+        this.poll_futures(context);
         if is_due {
             let now = this.clock.now();
             this.sockets.iter_mut().for_each(|socket| socket.pump.expire(now));
             this.table.expire(now);
         }
-        while !this.table.outbox.questions.is_empty() || !this.table.outbox.errands.is_empty() {
+        while !this.table.outbox.requests.is_empty() || !this.table.outbox.futures.is_empty() {
             this.flush();
-            this.run_errands(context);
+            this.poll_futures(context);
         }
         this.sockets.iter_mut().for_each(|socket| socket.pump.write(context));
         this.sockets.retain(|socket| !socket.pump.is_over());
@@ -94,27 +94,27 @@ impl Future for Driver {
 }
 
 impl Driver {
-    pub(super) fn new(inbox: UnboundedReceiver<Post>, clock: Arc<dyn Clock>) -> Self {
-        let (posts, cluster, table, sockets, errands, timer) = Default::default();
-        Self { inbox, posts, clock, cluster, table, sockets, errands, timer }
+    pub(super) fn new(inbox: UnboundedReceiver<DriverMessage>, clock: Arc<dyn Clock>) -> Self {
+        let (messages, cluster, table, sockets, futures, timer) = Default::default();
+        Self { inbox, messages, clock, cluster, table, sockets, futures, timer }
     }
 
-    fn take_posts(&mut self) {
-        for post in self.posts.drain(..) {
-            match post {
-                Post::Session(id, entry, cluster) => {
+    fn handle_messages(&mut self) {
+        for message in self.messages.drain(..) {
+            match message {
+                DriverMessage::Session(id, entry, cluster) => {
                     if self.cluster.strong_count() == 0 {
                         self.cluster = Arc::downgrade(&cluster);
                     }
                     self.table.insert(id, entry);
                 }
-                Post::Command(id, command) => {
-                    self.table.signal(id, Signal::Command(command.map(|command| *command)))
+                DriverMessage::Command(id, command) => {
+                    self.table.signal(id, SessionInput::Command(command.map(|command| *command)))
                 }
-                Post::Pump(node, generation, pump) => {
-                    self.sockets.push(Socket { node, generation, pump, calls: VecDeque::new() });
+                DriverMessage::Pump(node, generation, pump) => {
+                    self.sockets.push(Socket { node, generation, pump, commands: VecDeque::new() });
                 }
-                Post::NodeReturned => self.table.node_returned(),
+                DriverMessage::NodeReturned => self.table.node_returned(),
             }
         }
     }
@@ -127,49 +127,53 @@ impl Driver {
     fn read(&mut self, context: &mut Context<'_>, most: usize) {
         self.sockets.iter_mut().for_each(|socket| socket.pump.read(context));
         while self.table.outbox.woken < most && self.has_replies() {
-            for Socket { node, pump, calls, .. } in &mut self.sockets {
+            for Socket { node, pump, commands, .. } in &mut self.sockets {
                 let Some(reply) = pump.replies.pop_front() else { continue };
-                let Some((visit, call)) = calls.pop_front() else { continue };
-                match visit.read(call, &reply) {
-                    Some(answers) => signals(*node, visit.message.members(call), answers)
+                let Some((node_pipeline, command)) = commands.pop_front() else { continue };
+                match node_pipeline.read(command, &reply) {
+                    Some(answers) => signals(*node, node_pipeline.pipeline.members(command), answers)
                         .for_each(|(id, signal)| self.table.signal(id, signal)),
                     None => {
-                        let answers = Arc::clone(&visit).conclude(call, pump.connection().clone(), reply);
-                        self.errands.push(ask(*node, visit.message.members(call), answers));
+                        let answers =
+                            Arc::clone(&node_pipeline).conclude(command, pump.connection().clone(), reply);
+                        self.futures.push(ask(*node, node_pipeline.pipeline.members(command), answers));
                     }
                 }
             }
         }
     }
 
-    fn run_errands(&mut self, context: &mut Context<'_>) {
-        self.errands.extend(self.table.outbox.errands.drain(..));
-        while !self.errands.is_empty()
-            && let Poll::Ready(Some(signals)) = self.errands.poll_next_unpin(context)
+    fn poll_futures(&mut self, context: &mut Context<'_>) {
+        self.futures.extend(self.table.outbox.futures.drain(..));
+        while !self.futures.is_empty()
+            && let Poll::Ready(Some(signals)) = self.futures.poll_next_unpin(context)
         {
             signals.into_iter().for_each(|(id, signal)| self.table.signal(id, signal));
         }
     }
 
     fn flush(&mut self) {
-        let (questions, now) = (&mut self.table.outbox.questions, self.clock.now());
-        let Some(cluster) = self.cluster.upgrade() else { return questions.clear() };
-        for (message, to) in Message::pack(questions) {
+        let (requests, now) = (&mut self.table.outbox.requests, self.clock.now());
+        let Some(cluster) = self.cluster.upgrade() else { return requests.clear() };
+        for (pipeline, to) in Pipeline::pack(requests) {
             for node in to.iter() {
-                let visit = Visit::new(&cluster.nodes[node.index()], &message, now);
+                let node_pipeline = NodePipeline::new(&cluster.nodes[node.index()], &pipeline, now);
                 let is_direct = |socket: &&mut Socket| {
-                    socket.node == node && visit.is_direct(socket.pump.connection(), socket.generation)
+                    socket.node == node
+                        && node_pipeline.is_direct(socket.pump.connection(), socket.generation)
                 };
                 if let Some(socket) = self.sockets.iter_mut().find(is_direct) {
-                    let (bytes, calls) = message.queue(node, socket.pump.connection(), socket.generation);
-                    socket.pump.send(bytes, calls.len(), now);
-                    socket.calls.extend(calls.iter().map(|call| (Arc::clone(&visit), *call)));
+                    let (bytes, commands) = pipeline.queue(node, socket.pump.connection(), socket.generation);
+                    socket.pump.send(bytes, commands.len(), now);
+                    socket
+                        .commands
+                        .extend(commands.iter().map(|command| (Arc::clone(&node_pipeline), *command)));
                 } else {
-                    self.errands.push(ask(node, &message.questions, visit.ask()));
+                    self.futures.push(ask(node, &pipeline.requests, node_pipeline.ask()));
                 }
             }
         }
-        questions.clear();
+        requests.clear();
     }
 
     /// Returns whether the time has come already.

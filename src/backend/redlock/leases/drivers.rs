@@ -10,8 +10,8 @@ use redis::PushInfo;
 use tokio::runtime::{Handle, Id, RuntimeFlavor};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::driver::{Driver, Post};
-use super::table::Entry;
+use super::driver::{Driver, DriverMessage};
+use super::table::SessionHandler;
 use crate::backend::redlock::nodes::{Cluster, Common};
 use crate::backend::redlock::transport::{Observer, Pump};
 use crate::lease::{Command, Commands};
@@ -20,7 +20,7 @@ use crate::sync::Mutex;
 
 pub(crate) struct Drivers {
     common: Arc<Common>,
-    inboxes: Mutex<Vec<(Id, UnboundedSender<Post>)>>,
+    inboxes: Mutex<Vec<(Id, UnboundedSender<DriverMessage>)>>,
     sessions: AtomicU64,
 }
 
@@ -29,35 +29,35 @@ impl Drivers {
         Arc::new(Self { common, inboxes: Mutex::default(), sessions: AtomicU64::new(0) })
     }
 
-    pub(super) fn start(&self, entry: Box<dyn Entry>, cluster: &Arc<Cluster>) -> Line {
+    pub(super) fn start(&self, entry: Box<dyn SessionHandler>, cluster: &Arc<Cluster>) -> SessionHandle {
         let (session, inbox) = (self.sessions.fetch_add(1, Ordering::Relaxed), self.inbox());
-        let _ = inbox.send(Post::Session(session, entry, Arc::clone(cluster)));
-        Line { inbox, session, is_closed: AtomicBool::new(false) }
+        let _ = inbox.send(DriverMessage::Session(session, entry, Arc::clone(cluster)));
+        SessionHandle { inbox, session, is_closed: AtomicBool::new(false) }
     }
 
     /// Tells every session that a node which was away votes again.
     pub(super) fn node_returned(&self) {
-        self.inboxes.lock().iter().for_each(|(_, inbox)| drop(inbox.send(Post::NodeReturned)));
+        self.inboxes.lock().iter().for_each(|(_, inbox)| drop(inbox.send(DriverMessage::NodeReturned)));
     }
 
     /// That of the current runtime's driver, which is started if need be.
-    fn inbox(&self) -> UnboundedSender<Post> {
+    fn inbox(&self) -> UnboundedSender<DriverMessage> {
         let (runtime, mut inboxes) = (Handle::current(), self.inboxes.lock());
         inboxes.retain(|(_, inbox)| !inbox.is_closed());
         if let Some((_, inbox)) = inboxes.iter().find(|(id, _)| *id == runtime.id()) {
             return inbox.clone();
         }
-        let (inbox, posts) = unbounded_channel();
+        let (inbox, messages) = unbounded_channel();
         inboxes.push((runtime.id(), inbox.clone()));
         drop(inboxes);
-        runtime.spawn(Driver::new(posts, Arc::clone(&self.common.clock)));
+        runtime.spawn(Driver::new(messages, Arc::clone(&self.common.clock)));
         inbox
     }
 }
 
 impl Observer for Drivers {
     fn opened(&self, node: NodeId, generation: u64, pump: Pump) {
-        let _ = self.inbox().send(Post::Pump(node, generation, Box::new(pump)));
+        let _ = self.inbox().send(DriverMessage::Pump(node, generation, Box::new(pump)));
         self.closed(node);
     }
 
@@ -71,20 +71,20 @@ impl Observer for Drivers {
 }
 
 /// A caller's line to its session. Dropping it gives up the attempt, or releases the lease.
-pub(super) struct Line {
-    inbox: UnboundedSender<Post>,
+pub(super) struct SessionHandle {
+    inbox: UnboundedSender<DriverMessage>,
     session: u64,
     /// The session takes no further command.
     is_closed: AtomicBool,
 }
 
-impl Commands for Line {
+impl Commands for SessionHandle {
     fn send(&self, command: Box<Command>) -> bool {
         let is_last = !matches!(*command, Command::Extend { .. });
         let is_awaited = matches!(*command, Command::Extend { .. } | Command::Release { .. });
         // A driver that ends during the send may leave the command in its inbox, unanswered.
         let is_sent = !self.is_closed.fetch_or(is_last, Ordering::Relaxed)
-            && self.inbox.send(Post::Command(self.session, Some(command))).is_ok()
+            && self.inbox.send(DriverMessage::Command(self.session, Some(command))).is_ok()
             && !self.inbox.is_closed();
         if !is_awaited {
             share_the_driver();
@@ -93,10 +93,10 @@ impl Commands for Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for SessionHandle {
     fn drop(&mut self) {
         if !*self.is_closed.get_mut() {
-            let _ = self.inbox.send(Post::Command(self.session, None));
+            let _ = self.inbox.send(DriverMessage::Command(self.session, None));
             share_the_driver();
         }
     }

@@ -7,7 +7,7 @@ use tracing::Span;
 use super::table::Outbox;
 use crate::backend::redlock::nodes::Cluster;
 use crate::backend::redlock::wire::layout::Keys;
-use crate::backend::redlock::wire::{Answer, Precedence, Question, ReleaseNotice, Tag};
+use crate::backend::redlock::wire::{Answer, Precedence, ReleaseNotice, RequestId, SessionRequest};
 use crate::lease::report::NodeAnswer;
 use crate::proto::lane::{Lane, Ordered};
 use crate::proto::servers::{Departures, begins_round};
@@ -25,7 +25,7 @@ pub(super) struct Exchange {
     pub(super) keys: Arc<Keys>,
     pub(super) lanes: Vec<Lane<Sent, Answer>>,
     /// That of the latest request.
-    pub(super) tag: Tag,
+    pub(super) latest_id: RequestId,
     /// Whether a release may be sent behind an unanswered request.
     pub(super) follows: bool,
     /// How its grants relate to the wait list.
@@ -40,7 +40,7 @@ pub(super) struct Exchange {
 pub(super) struct Sent {
     node: NodeId,
     round: Round,
-    pub(super) question: Arc<Question>,
+    pub(super) request: Arc<SessionRequest>,
     span: Span,
 }
 
@@ -59,7 +59,7 @@ impl Ordered for Sent {
     }
 
     fn connection(&self) -> Option<u64> {
-        self.question.queued(self.node)
+        self.request.queued(self.node)
     }
 }
 
@@ -78,7 +78,7 @@ impl Exchange {
             outputs,
             keys: Arc::new(keys),
             lanes: cluster.nodes.iter().map(|_| Lane::default()).collect(),
-            tag: Tag { session: 0, serial: 0 },
+            latest_id: RequestId { session: 0, serial: 0 },
             follows: true,
             precedence: Precedence::Unordered,
             told: None,
@@ -91,7 +91,7 @@ impl Exchange {
         &mut self,
         to: NodeSet,
         round: Round,
-        request: Request,
+        round_request: Request,
         span: &Span,
         outbox: &mut Outbox,
     ) {
@@ -103,11 +103,11 @@ impl Exchange {
             self.told.unwrap_or_else(|| ReleaseNotice { best: self.session.best(), process: process() });
         // A holder that restores its key does not queue.
         let precedence = if round == Round::Grant { self.precedence.clone() } else { Precedence::Unordered };
-        self.tag.serial = self.tag.serial.wrapping_add(1);
-        let operation = self.session.operation(&self.config, round, request);
-        let question = Arc::new(Question::new(self.tag, &self.keys, operation, told, precedence));
+        self.latest_id.serial = self.latest_id.serial.wrapping_add(1);
+        let operation = self.session.operation(&self.config, round, round_request);
+        let request = Arc::new(SessionRequest::new(self.latest_id, &self.keys, operation, told, precedence));
         for node in to.iter() {
-            let sent = Sent { node, round, question: Arc::clone(&question), span: Span::none() };
+            let sent = Sent { node, round, request: Arc::clone(&request), span: Span::none() };
             if let Some(sent) = self.lanes[node.index()].push(sent, self.follows) {
                 start(sent, &self.cluster, span, outbox);
             }
@@ -125,8 +125,7 @@ impl Exchange {
             answer.discount(&error);
         }
         let lane = &mut self.lanes[node.index()];
-        let round =
-            lane.answer(|sent| sent.question.tag.serial == serial, answer).map(|sent| sent.end(answer));
+        let round = lane.answer(|sent| sent.request.id.serial == serial, answer).map(|sent| sent.end(answer));
         let release = lane.early_release().inspect(|early| _ = early.0.end(&early.1));
         if let Some(sent) = lane.next(self.follows) {
             start(sent, &self.cluster, span, outbox);
@@ -142,10 +141,10 @@ impl Exchange {
 fn start(sent: &mut Sent, cluster: &Cluster, span: &Span, outbox: &mut Outbox) {
     if !span.is_none() {
         let address = &cluster.nodes[sent.node.index()].address;
-        sent.span = span.in_scope(|| spans::request("redis", address, sent.question.name()));
+        sent.span = span.in_scope(|| spans::request("redis", address, sent.request.name()));
     }
-    match outbox.questions.last_mut() {
-        Some((question, to)) if Arc::ptr_eq(question, &sent.question) => drop(to.insert(sent.node)),
-        _ => outbox.questions.push((Arc::clone(&sent.question), NodeSet::only(sent.node))),
+    match outbox.requests.last_mut() {
+        Some((request, to)) if Arc::ptr_eq(request, &sent.request) => drop(to.insert(sent.node)),
+        _ => outbox.requests.push((Arc::clone(&sent.request), NodeSet::only(sent.node))),
     }
 }

@@ -1,21 +1,21 @@
 //! Acquiring, extending and releasing leases.
 //!
-//! One [`driver`] task runs a [`table`] of sessions. An entry is a [`holder`] or a [`call`], and each sends
+//! One [`driver`] task runs a [`table`] of sessions. An entry is a [`lease_session`] or a [`owner_session`], and each sends
 //! its requests through an [`exchange`].
 
 mod attempt;
 mod by_owner;
-mod call;
 mod client;
 mod driver;
 mod drivers;
 mod exchange;
-mod holder;
+mod lease_session;
+mod owner_session;
 mod table;
 mod try_once;
 mod watch;
 
 pub(crate) use by_owner::Standing;
-pub(crate) use call::Patience;
 pub(crate) use client::Redlock;
 pub(crate) use drivers::Drivers;
+pub(crate) use owner_session::Patience;

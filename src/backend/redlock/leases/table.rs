@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
 
-use crate::backend::redlock::wire::{Answer, Question};
+use crate::backend::redlock::wire::{Answer, SessionRequest};
 use crate::lease::Command;
 use crate::lease::report::NodeError;
 use crate::proto::{NodeId, NodeSet, Reply, Timestamp};
 
 /// A session, and the caller whom it serves.
-pub(super) trait Entry: Send {
-    fn handle(&mut self, signal: Signal, outbox: &mut Outbox);
+pub(super) trait SessionHandler: Send {
+    fn handle(&mut self, signal: SessionInput, outbox: &mut Outbox);
 
-    /// When to send [`Signal::Time`].
+    /// When to send [`SessionInput::Time`].
     fn deadline(&self) -> Option<Timestamp>;
 
     fn is_over(&self) -> bool;
 }
 
-pub(super) enum Signal {
+pub(super) enum SessionInput {
     /// It is in the table, under this ID.
     Start(u64),
     /// To the request with this serial number.
@@ -36,65 +36,65 @@ pub(super) enum Signal {
 }
 
 /// Work that ends with signals for sessions.
-pub(super) type Errand = BoxFuture<'static, Vec<(u64, Signal)>>;
+pub(super) type InputFuture = BoxFuture<'static, Vec<(u64, SessionInput)>>;
 
 /// An errand that gets the answers of `node` to these questions. A user's connector or source of
 /// credentials runs in it, and its panic must not end the driver.
 pub(super) fn ask(
     node: NodeId,
-    questions: &[Arc<Question>],
+    requests: &[Arc<SessionRequest>],
     answers: BoxFuture<'static, Vec<Answer>>,
-) -> Errand {
-    let questions = questions.to_vec();
+) -> InputFuture {
+    let requests = requests.to_vec();
     Box::pin(AssertUnwindSafe(answers).catch_unwind().map(move |answers| {
         let panicked = |_| {
             // The request may still be on its way.
             let answer = Answer::failed(NodeError::Other("the request panicked".into()));
-            vec![Answer { reply: Reply::Unknown, ..answer }; questions.len()]
+            vec![Answer { reply: Reply::Unknown, ..answer }; requests.len()]
         };
-        signals(node, &questions, answers.unwrap_or_else(panicked)).collect()
+        signals(node, &requests, answers.unwrap_or_else(panicked)).collect()
     }))
 }
 
 pub(super) fn signals(
     node: NodeId,
-    questions: &[Arc<Question>],
+    requests: &[Arc<SessionRequest>],
     answers: Vec<Answer>,
-) -> impl Iterator<Item = (u64, Signal)> {
-    let signal = move |(question, answer): (&Arc<Question>, _)| {
-        (question.tag.session, Signal::Answer(node, question.tag.serial, answer))
+) -> impl Iterator<Item = (u64, SessionInput)> {
+    let signal = move |(request, answer): (&Arc<SessionRequest>, _)| {
+        (request.id.session, SessionInput::Answer(node, request.id.serial, answer))
     };
-    questions.iter().zip(answers).map(signal)
+    requests.iter().zip(answers).map(signal)
 }
 
 /// What the sessions ask of the driver.
 #[derive(Default)]
 pub(super) struct Outbox {
     /// The next flush.
-    pub(super) questions: Vec<(Arc<Question>, NodeSet)>,
-    pub(super) errands: Vec<Errand>,
+    pub(super) requests: Vec<(Arc<SessionRequest>, NodeSet)>,
+    pub(super) futures: Vec<InputFuture>,
     /// How many callers have been given a result.
     pub(super) woken: usize,
 }
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct SessionTable {
     /// With the time under which each stands in `timers`.
-    entries: BTreeMap<u64, (Box<dyn Entry>, Option<Timestamp>)>,
+    entries: BTreeMap<u64, (Box<dyn SessionHandler>, Option<Timestamp>)>,
     timers: BTreeSet<(Timestamp, u64)>,
     pub(super) outbox: Outbox,
 }
 
-impl Table {
-    pub(super) fn insert(&mut self, id: u64, entry: Box<dyn Entry>) {
+impl SessionTable {
+    pub(super) fn insert(&mut self, id: u64, entry: Box<dyn SessionHandler>) {
         self.entries.insert(id, (entry, None));
-        self.signal(id, Signal::Start(id));
+        self.signal(id, SessionInput::Start(id));
     }
 
     /// Does nothing if the session has ended.
-    pub(super) fn signal(&mut self, id: u64, signal: Signal) {
+    pub(super) fn signal(&mut self, id: u64, signal: SessionInput) {
         let Some((entry, timer)) = self.entries.get_mut(&id) else { return };
-        if matches!(signal, Signal::Time) {
+        if matches!(signal, SessionInput::Time) {
             *timer = None;
         }
         // A user's recorder or subscriber runs in here. Its panic must not end the other leases.
@@ -115,7 +115,7 @@ impl Table {
 
     pub(super) fn node_returned(&mut self) {
         let all: Vec<_> = self.entries.keys().copied().collect();
-        all.into_iter().for_each(|id| self.signal(id, Signal::NodeReturned));
+        all.into_iter().for_each(|id| self.signal(id, SessionInput::NodeReturned));
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
@@ -126,7 +126,7 @@ impl Table {
     pub(super) fn expire(&mut self, now: Timestamp) {
         let later = self.timers.split_off(&(now, u64::MAX));
         for (_, id) in std::mem::replace(&mut self.timers, later) {
-            self.signal(id, Signal::Time);
+            self.signal(id, SessionInput::Time);
         }
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use redis::{Cmd, Value};
 
 use super::precedence::Precedence;
-use super::question::{Question, Shown};
 use super::reply::{Answer, granted, text};
+use super::request::{SessionRequest, Shown};
 use crate::lease::report::NodeAnswer;
 use crate::proto::batch::{DECLINED, usual};
 use crate::proto::lua::Script;
@@ -32,16 +32,16 @@ pub(super) enum Outcome<'a> {
 
 impl Kind {
     /// `None` if the question is always sent singly.
-    pub(super) fn of(question: &Question) -> Option<Self> {
-        match (question.operation, &question.precedence) {
+    pub(super) fn of(request: &SessionRequest) -> Option<Self> {
+        match (request.operation, &request.precedence) {
             (Operation::Request(Request::Acquire { ttl, .. }), Precedence::Newcomer) => {
                 Some(Self::Acquire(ttl))
             }
-            (Operation::Renew { ttl, .. }, _) if !question.is_check() => Some(Self::Renew(ttl)),
-            (Operation::Request(Request::Release { .. }), _) if !question.keys.shares_channel => {
+            (Operation::Renew { ttl, .. }, _) if !request.is_check() => Some(Self::Renew(ttl)),
+            (Operation::Request(Request::Release { .. }), _) if !request.keys.shares_channel => {
                 Some(Self::Release(None))
             }
-            (Operation::End { tombstone, .. }, _) if !question.keys.shares_channel => {
+            (Operation::End { tombstone, .. }, _) if !request.keys.shares_channel => {
                 tombstone.unless.map(|epoch| Self::Release(Some(epoch)))
             }
             _ => None,
@@ -49,7 +49,7 @@ impl Kind {
     }
 
     /// The call, with the script's text if the node lacks it.
-    pub(super) fn command(self, members: &[Arc<Question>], loads: bool) -> Cmd {
+    pub(super) fn command(self, members: &[Arc<SessionRequest>], loads: bool) -> Cmd {
         let layout = &members[0].keys.layout;
         let script = layout.get(match self {
             Self::Release(_) => Script::ReleaseMany,
@@ -78,7 +78,7 @@ impl Kind {
 
 /// The outcome of each member. `None` if this is not the reply of a batch that ran.
 pub(super) fn outcomes<'a>(
-    members: &'a [Arc<Question>],
+    members: &'a [Arc<SessionRequest>],
     reply: &'a Value,
 ) -> Option<impl Iterator<Item = Outcome<'a>>> {
     let (epoch, listed) = reply.as_sequence()?.split_first()?;
@@ -90,7 +90,7 @@ pub(super) fn outcomes<'a>(
     };
     let last = usize::try_from(listed.iter().try_fold(0, in_order)?).ok()?;
     let number = hint(members);
-    let outcome = move |(index, member): (i64, &Arc<Question>)| match listed {
+    let outcome = move |(index, member): (i64, &Arc<SessionRequest>)| match listed {
         [[Value::Int(at), reply], later @ ..] if *at == index => {
             listed = later;
             if *reply == Value::Int(DECLINED) { Outcome::Declined } else { Outcome::Reply(reply) }
@@ -105,8 +105,8 @@ pub(super) fn outcomes<'a>(
 }
 
 /// The largest hint of the members.
-fn hint(members: &[Arc<Question>]) -> u64 {
-    let own = |member: &Arc<Question>| match member.operation {
+fn hint(members: &[Arc<SessionRequest>]) -> u64 {
+    let own = |member: &Arc<SessionRequest>| match member.operation {
         Operation::Request(Request::Acquire { hint, .. }) => hint,
         _ => 0,
     };
@@ -117,7 +117,7 @@ fn hint(members: &[Arc<Question>]) -> u64 {
 mod tests {
     use super::super::layout::Layout;
     use super::super::precedence::ReleaseNotice;
-    use super::super::question::Tag;
+    use super::super::request::RequestId;
     use super::*;
     use crate::proto::Owner;
     use crate::proto::namespace::Namespace;
@@ -127,8 +127,9 @@ mod tests {
         let keys = Arc::new(Arc::new(Layout::new(Namespace::default(), false, 3)).keys("", "lock"));
         let operation =
             Operation::Request(Request::Acquire { owner: Owner::from_bits(1), ttl: Ttl::MIN, hint: 5 });
-        let tag = Tag { session: 0, serial: 0 };
-        let member = Question::new(tag, &keys, operation, ReleaseNotice::default(), Precedence::Newcomer);
+        let id = RequestId { session: 0, serial: 0 };
+        let member =
+            SessionRequest::new(id, &keys, operation, ReleaseNotice::default(), Precedence::Newcomer);
         let members: Vec<_> = std::iter::repeat_n(Arc::new(member), 3).collect();
         let granted = |listed: &[i64]| {
             let epoch = Value::BulkString(b"7".to_vec());

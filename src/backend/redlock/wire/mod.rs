@@ -4,12 +4,12 @@ mod batch;
 pub(crate) mod handshake;
 pub(crate) mod layout;
 mod loadable;
-mod message;
+mod pipeline;
 mod precedence;
-mod question;
 pub(crate) mod reply;
+mod request;
 
-pub(crate) use message::{Call, Message};
+pub(crate) use pipeline::{Pipeline, PipelineCommand};
 pub(crate) use precedence::{Listing, Precedence, ReleaseNotice};
-pub(crate) use question::{Question, Tag};
 pub(crate) use reply::{Answer, Delivery};
+pub(crate) use request::{RequestId, SessionRequest};

@@ -7,8 +7,8 @@ use redis::{ErrorKind, RedisError, Value};
 
 use super::batch::{Kind, Outcome, outcomes};
 use super::loadable::lacks_script;
-use super::question::Question;
 use super::reply::{Answer, strange};
+use super::request::SessionRequest;
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::{Connection, Fault};
 use crate::lease::report::{NodeAnswer, NodeError};
@@ -17,8 +17,8 @@ use crate::proto::{NodeId, NodeSet};
 
 /// Releases, or extensions, or requests for a lock, that go to the same nodes at the same moment.
 #[derive(Debug)]
-pub(crate) struct Message {
-    pub(crate) questions: Vec<Arc<Question>>,
+pub(crate) struct Pipeline {
+    pub(crate) requests: Vec<Arc<SessionRequest>>,
     /// With batches, and without them where scripts cannot see the server's incarnation.
     encodings: [OnceLock<Encoding>; 2],
 }
@@ -26,70 +26,77 @@ pub(crate) struct Message {
 #[derive(Debug, Default)]
 struct Encoding {
     bytes: Vec<u8>,
-    calls: Vec<Call>,
+    commands: Vec<PipelineCommand>,
 }
 
 /// One command of a message: the questions that it asks.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Call {
+pub(crate) struct PipelineCommand {
     from: usize,
     to: usize,
     batch: Option<Kind>,
 }
 
-impl Message {
-    pub(crate) fn new(questions: Vec<Arc<Question>>) -> Arc<Self> {
-        Arc::new(Self { questions, encodings: Default::default() })
+impl Pipeline {
+    pub(crate) fn new(requests: Vec<Arc<SessionRequest>>) -> Arc<Self> {
+        Arc::new(Self { requests, encodings: Default::default() })
     }
 
     /// Sorts a flush into messages. Releases come first, so that an acquisition finds the lock free that
     /// its client has just given up.
-    pub(crate) fn pack(flush: &mut [(Arc<Question>, NodeSet)]) -> impl Iterator<Item = (Arc<Self>, NodeSet)> {
-        let class = |(question, to): &(Arc<Question>, NodeSet)| {
-            (question.is_for_a_lock(), question.is_extension(), *to)
+    pub(crate) fn pack(
+        flush: &mut [(Arc<SessionRequest>, NodeSet)],
+    ) -> impl Iterator<Item = (Arc<Self>, NodeSet)> {
+        let class = |(request, to): &(Arc<SessionRequest>, NodeSet)| {
+            (request.is_for_a_lock(), request.is_extension(), *to)
         };
         flush.sort_by_key(|request| (class(request), Kind::of(&request.0)));
         flush.chunk_by(move |one, other| class(one) == class(other)).map(|requests| {
-            (Self::new(requests.iter().map(|(question, _)| Arc::clone(question)).collect()), requests[0].1)
+            (Self::new(requests.iter().map(|(request, _)| Arc::clone(request)).collect()), requests[0].1)
         })
     }
 
     /// A question of the same class as all others.
-    pub(crate) fn first(&self) -> &Question {
-        &self.questions[0]
+    pub(crate) fn first(&self) -> &SessionRequest {
+        &self.requests[0]
     }
 
-    pub(crate) fn members(&self, call: Call) -> &[Arc<Question>] {
-        &self.questions[call.from..call.to]
+    pub(crate) fn members(&self, command: PipelineCommand) -> &[Arc<SessionRequest>] {
+        &self.requests[command.from..command.to]
     }
 
     /// The commands for this connection, to which the caller writes them at once.
-    pub(crate) fn queue(&self, node: NodeId, connection: &Connection, generation: u64) -> (&[u8], &[Call]) {
-        self.questions.iter().for_each(|question| question.queue(node, generation));
+    pub(crate) fn queue(
+        &self,
+        node: NodeId,
+        connection: &Connection,
+        generation: u64,
+    ) -> (&[u8], &[PipelineCommand]) {
+        self.requests.iter().for_each(|request| request.queue(node, generation));
         // The bound by the server's clock exists only for single grants.
         let blind = connection.sight().is_blind() && self.first().keys.layout.is_bounded_by_clock();
         let encoding = self.encodings[usize::from(blind)].get_or_init(|| {
             let (mut encoding, mut from) = (Encoding::default(), 0);
-            let together = |one: &Arc<Question>, other: &Arc<Question>| {
+            let together = |one: &Arc<SessionRequest>, other: &Arc<SessionRequest>| {
                 !blind && Kind::of(one).is_some_and(|kind| Some(kind) == Kind::of(other))
             };
-            for members in self.questions.chunk_by(together).flat_map(|run| run.chunks(MAX_MEMBERS)) {
+            for members in self.requests.chunk_by(together).flat_map(|run| run.chunks(MAX_MEMBERS)) {
                 let batch = Kind::of(&members[0]).filter(|_| members.len() > 1);
-                let command = batch
+                let encoded = batch
                     .map_or_else(|| members[0].command(blind, false), |kind| kind.command(members, false));
-                command.write_packed_command(&mut encoding.bytes);
-                encoding.calls.push(Call { from, to: from + members.len(), batch });
+                encoded.write_packed_command(&mut encoding.bytes);
+                encoding.commands.push(PipelineCommand { from, to: from + members.len(), batch });
                 from += members.len();
             }
             encoding
         });
-        (&encoding.bytes, &encoding.calls)
+        (&encoding.bytes, &encoding.commands)
     }
 
     /// The answers in the reply to one call, unless finding them takes further commands.
-    pub(crate) fn read(&self, call: Call, reply: &Value) -> Option<Vec<Answer>> {
-        let members = self.members(call);
-        if call.batch.is_none() {
+    pub(crate) fn read(&self, command: PipelineCommand, reply: &Value) -> Option<Vec<Answer>> {
+        let members = self.members(command);
+        if command.batch.is_none() {
             return Some(vec![members[0].read(reply, false)?]);
         }
         let mut answers = Vec::with_capacity(members.len());
@@ -107,15 +114,15 @@ impl Message {
     /// `again`: the node was asked before.
     pub(crate) async fn conclude(
         &self,
-        call: Call,
+        command: PipelineCommand,
         (node, connection): (NodeId, &Connection),
         mut reply: Value,
         again: bool,
     ) -> Result<Vec<Answer>, RedisError> {
-        let members = self.members(call);
+        let members = self.members(command);
         let conclude =
             |member, outcome, failure| conclude(member, (node, connection), outcome, failure, again);
-        let Some(kind) = call.batch else {
+        let Some(kind) = command.batch else {
             return Ok(vec![conclude(&members[0], Outcome::Reply(&reply), None).await?]);
         };
         if lacks_script(&reply) {
@@ -143,7 +150,7 @@ impl Message {
 
 /// `failure`: the error of the member's batch.
 async fn conclude(
-    member: &Question,
+    member: &SessionRequest,
     (node, connection): (NodeId, &Connection),
     outcome: Outcome<'_>,
     failure: Option<&RedisError>,

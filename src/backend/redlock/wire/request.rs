@@ -20,15 +20,15 @@ use crate::proto::{NodeId, Operation, Reply, Request, Stand, Ttl};
 
 /// Names a request: its session, and its number there.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tag {
+pub(crate) struct RequestId {
     pub(crate) session: u64,
     pub(crate) serial: u32,
 }
 
 /// One request, shared by all nodes that receive it.
 #[derive(Debug)]
-pub(crate) struct Question {
-    pub(crate) tag: Tag,
+pub(crate) struct SessionRequest {
+    pub(crate) id: RequestId,
     pub(crate) operation: Operation,
     pub(crate) keys: Arc<Keys>,
     /// A release passes this on to whoever waits.
@@ -38,15 +38,15 @@ pub(crate) struct Question {
     queued: [AtomicU64; MAX_NODES],
 }
 
-impl Question {
+impl SessionRequest {
     pub(crate) fn new(
-        tag: Tag,
+        id: RequestId,
         keys: &Arc<Keys>,
         operation: Operation,
         told: ReleaseNotice,
         precedence: Precedence,
     ) -> Self {
-        Self { tag, operation, keys: Arc::clone(keys), told, precedence, queued: Default::default() }
+        Self { id, operation, keys: Arc::clone(keys), told, precedence, queued: Default::default() }
     }
 
     pub(crate) const fn is_extension(&self) -> bool {

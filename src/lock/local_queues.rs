@@ -24,7 +24,7 @@ type Limits = (Duration, Option<Duration>);
 type Reader = oneshot::Sender<Arc<SharedGuard>>;
 
 #[derive(Debug, Default)]
-pub(super) struct Turns(Mutex<State>);
+pub(super) struct LocalQueues(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -50,8 +50,8 @@ struct Line {
 }
 
 /// A place in a line. Dropping it leaves the line, and passes the turn on.
-pub(super) struct Place<'a> {
-    turns: &'a Turns,
+pub(super) struct LocalWaiter<'a> {
+    local_queues: &'a LocalQueues,
     resource: &'a str,
     ticket: u64,
     /// `None` if the line was empty.
@@ -59,13 +59,13 @@ pub(super) struct Place<'a> {
     pub(super) latest_error: LatestError,
 }
 
-impl Turns {
+impl LocalQueues {
     pub(super) fn is_empty(&self, resource: &str) -> bool {
         !self.0.lock().lines.contains_key(resource)
     }
 
     /// Goes to the end of the line.
-    pub(super) fn queue<'a>(&'a self, resource: &'a Arc<str>) -> Place<'a> {
+    pub(super) fn queue<'a>(&'a self, resource: &'a Arc<str>) -> LocalWaiter<'a> {
         let State { lines, spare } = &mut *self.0.lock();
         let (line, turn) = match lines.entry(Arc::clone(resource)) {
             Entry::Vacant(entry) => (
@@ -82,7 +82,13 @@ impl Turns {
                 (line, Some(turn))
             }
         };
-        Place { turns: self, resource, ticket: line.last, turn, latest_error: line.latest_error.clone() }
+        LocalWaiter {
+            local_queues: self,
+            resource,
+            ticket: line.last,
+            turn,
+            latest_error: line.latest_error.clone(),
+        }
     }
 
     /// Offers one free permit to each of the earliest waiters for a semaphore's `queue`. They would
@@ -97,9 +103,9 @@ impl Turns {
     }
 }
 
-impl Place<'_> {
+impl LocalWaiter<'_> {
     fn line<T>(&self, visit: impl FnOnce(&mut Line) -> T) -> Option<T> {
-        self.turns.0.lock().lines.get_mut(self.resource).map(visit)
+        self.local_queues.0.lock().lines.get_mut(self.resource).map(visit)
     }
 
     pub(super) fn accept_offers(&self, size: Size, offers: mpsc::Sender<u32>) {
@@ -138,9 +144,9 @@ impl Place<'_> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for LocalWaiter<'_> {
     fn drop(&mut self) {
-        let State { lines, spare } = &mut *self.turns.0.lock();
+        let State { lines, spare } = &mut *self.local_queues.0.lock();
         let Some(line) = lines.get_mut(self.resource) else { return };
         line.offers.remove(&self.ticket);
         line.readers.remove(&self.ticket);
@@ -160,10 +166,10 @@ mod tests {
 
     #[test]
     fn turns_come_in_order_and_a_waiter_that_leaves_is_passed_over() {
-        let (turns, name) = (Turns::default(), Arc::from("a"));
+        let (local_queues, name) = (LocalQueues::default(), Arc::from("a"));
         let waits =
-            |place: &mut Place<'_>| place.turn.as_mut().unwrap().try_recv() == Err(TryRecvError::Empty);
-        let [a, mut b, c, mut d] = [(); 4].map(|()| turns.queue(&name));
+            |place: &mut LocalWaiter<'_>| place.turn.as_mut().unwrap().try_recv() == Err(TryRecvError::Empty);
+        let [a, mut b, c, mut d] = [(); 4].map(|()| local_queues.queue(&name));
         a.latest_error.set(AcquireError::Shutdown);
         drop(c);
         assert!(a.turn.is_none() && waits(&mut b) && waits(&mut d));
@@ -172,6 +178,6 @@ mod tests {
         drop(b);
         assert!(!waits(&mut d) && d.latest_error.get().is_some());
         drop(d);
-        assert!(turns.is_empty("a") && turns.queue(&name).latest_error.get().is_none());
+        assert!(local_queues.is_empty("a") && local_queues.queue(&name).latest_error.get().is_none());
     }
 }

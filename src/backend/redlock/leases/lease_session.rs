@@ -12,7 +12,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::client::Redlock;
 use super::exchange::Exchange;
-use super::table::{Entry, Outbox, Signal};
+use super::table::{Outbox, SessionHandler, SessionInput};
 use super::watch::{Watch, Watched};
 use crate::backend::AcquireOptions;
 use crate::backend::redlock::wire::{Answer, Delivery, Precedence};
@@ -40,7 +40,7 @@ pub(super) struct Failed {
 
 pub(super) type Verdict = Result<Lease, Failed>;
 
-pub(super) struct Holder {
+pub(super) struct LeaseSession {
     watch: Arc<Watch>,
     resource: String,
     /// Who holds the lock then, for people.
@@ -91,15 +91,15 @@ struct Extending {
     /// When its first round began, and when this one did.
     first: Timestamp,
     began: Timestamp,
-    /// The round has failed, and [`Signal::Joined`] tells whether to repeat it.
+    /// The round has failed, and [`SessionInput::Joined`] tells whether to repeat it.
     is_joining: bool,
 }
 
-impl Entry for Holder {
-    fn handle(&mut self, signal: Signal, outbox: &mut Outbox) {
+impl SessionHandler for LeaseSession {
+    fn handle(&mut self, signal: SessionInput, outbox: &mut Outbox) {
         match signal {
-            Signal::Start(id) => self.exchange.tag.session = id,
-            Signal::Answer(node, serial, mut answer) => {
+            SessionInput::Start(id) => self.exchange.latest_id.session = id,
+            SessionInput::Answer(node, serial, mut answer) => {
                 let (round, release) =
                     self.exchange.heard((node, serial, &mut answer), self.work.span(), outbox);
                 if let Some(round) = round {
@@ -111,10 +111,10 @@ impl Entry for Holder {
                 }
             }
             _ if self.kept => {}
-            Signal::Command(command) => self.command(command),
-            Signal::Time => self.input(Input::Wake),
-            Signal::Joined(round, joined) => self.extend_again(round, joined, outbox),
-            Signal::NodeReturned => {
+            SessionInput::Command(command) => self.command(command),
+            SessionInput::Time => self.input(Input::Wake),
+            SessionInput::Joined(round, joined) => self.extend_again(round, joined, outbox),
+            SessionInput::NodeReturned => {
                 let is_joining = self.extending.is_some_and(|latest| latest.is_joining);
                 let is_extending = is_joining || self.exchange.session.extending().is_some();
                 if self.watched.is_some() && self.exchange.config.extend.is_some() && !is_extending {
@@ -136,7 +136,7 @@ impl Entry for Holder {
     }
 }
 
-impl Holder {
+impl LeaseSession {
     pub(super) fn new(
         Redlock { cluster, watch, .. }: &Redlock,
         AcquireOptions { resource, label, role, ttl, initial_ttl, .. }: &AcquireOptions,
@@ -455,9 +455,9 @@ impl Holder {
         let Some(Extending { first, began, is_joining, .. }) = latest else { return false };
         *is_joining = true;
         let (joins, id, first, began) =
-            (Arc::clone(&self.watch.joins), self.exchange.tag.session, *first, *began);
-        outbox.errands.push(Box::pin(async move {
-            vec![(id, Signal::Joined(round, joins.settled(Goal::Extend, first, began, None).await))]
+            (Arc::clone(&self.watch.joins), self.exchange.latest_id.session, *first, *began);
+        outbox.futures.push(Box::pin(async move {
+            vec![(id, SessionInput::Joined(round, joins.settled(Goal::Extend, first, began, None).await))]
         }));
         self.extension_ended(round, "no_quorum");
         true

@@ -9,12 +9,12 @@ use tracing::Span;
 
 use super::client::Redlock;
 use super::exchange::Exchange;
-use super::table::{Entry, Outbox, Signal, ask};
-use crate::backend::redlock::nodes::{Cluster, Node, Visit};
+use super::table::{Outbox, SessionHandler, SessionInput, ask};
+use crate::backend::redlock::nodes::{Cluster, Node, NodePipeline};
 use crate::backend::redlock::recovery::Joins;
 use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::layout::Keys;
-use crate::backend::redlock::wire::{Answer, Message, Question, ReleaseNotice};
+use crate::backend::redlock::wire::{Answer, Pipeline, ReleaseNotice, SessionRequest};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::Signs;
 use crate::proto::patience::Wait;
@@ -48,7 +48,7 @@ pub(super) struct Decision {
     pub(super) is_final: bool,
 }
 
-struct Call {
+struct OwnerSession {
     exchange: Exchange,
     joins: Arc<Joins>,
     /// The caller's owner value, if its keys may still have to be converted.
@@ -81,7 +81,7 @@ impl Redlock {
             Decision { outcome: None, report: cluster.silence(), signs: Signs::default(), is_final: false };
         let (keys, joins, known, span) =
             (cluster.keys(resource), Arc::clone(&self.joins), undecided.clone(), Span::current());
-        let call = move |cluster: &Arc<Cluster>| Call {
+        let call = move |cluster: &Arc<Cluster>| OwnerSession {
             // A request that timed out may be answered later, so none is sent twice under one serial number.
             exchange: Exchange {
                 follows: false,
@@ -115,16 +115,16 @@ impl Redlock {
     }
 }
 
-impl Entry for Call {
-    fn handle(&mut self, signal: Signal, outbox: &mut Outbox) {
+impl SessionHandler for OwnerSession {
+    fn handle(&mut self, signal: SessionInput, outbox: &mut Outbox) {
         let mut own = Outbox::default();
         match signal {
-            Signal::Start(id) => {
-                self.exchange.tag.session = id;
+            SessionInput::Start(id) => {
+                self.exchange.latest_id.session = id;
                 self.follow(&mut own);
             }
-            Signal::Answer(node, serial, answer) => self.heard((node, serial, answer), &mut own),
-            Signal::Time => {
+            SessionInput::Answer(node, serial, answer) => self.heard((node, serial, answer), &mut own),
+            SessionInput::Time => {
                 let cluster = Arc::clone(&self.exchange.cluster);
                 for node in cluster.nodes.iter() {
                     if let Some((serial, wait)) = &mut self.waits[node.id.index()]
@@ -140,12 +140,12 @@ impl Entry for Call {
             _ => return,
         }
         for (wait, lane) in self.waits.iter_mut().zip(&self.exchange.lanes) {
-            let open = lane.first().map(|sent| sent.question.tag.serial);
+            let open = lane.first().map(|sent| sent.request.id.serial);
             if open != wait.map(|(serial, _)| serial) {
                 *wait = open.map(|serial| (serial, self.exchange.cluster.wait()));
             }
         }
-        own.questions.into_iter().for_each(|(question, to)| self.route(question, to, outbox));
+        own.requests.into_iter().for_each(|(request, to)| self.route(request, to, outbox));
         let is_silent = self.known.report.count(|answer| *answer == NodeAnswer::Silent) > 0;
         let waits = self.known.outcome.is_none() || self.patience == Patience::Everybody && is_silent;
         let is_due = !waits || self.is_over();
@@ -169,7 +169,7 @@ impl Entry for Call {
     }
 }
 
-impl Call {
+impl OwnerSession {
     fn heard(&mut self, (node, serial, mut answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
         // No release of a call follows an unanswered request.
         if let (Some(round), _) = self.exchange.heard((node, serial, &mut answer), &self.span, outbox) {
@@ -217,35 +217,35 @@ impl Call {
     }
 
     /// Adds a request to the flush, unless it needs commands of its own.
-    fn route(&self, question: Arc<Question>, to: NodeSet, outbox: &mut Outbox) {
+    fn route(&self, request: Arc<SessionRequest>, to: NodeSet, outbox: &mut Outbox) {
         let is_classic_check =
-            matches!(question.operation, Operation::Request(Request::Extend { ttl: Ttl::MIN, .. }));
+            matches!(request.operation, Operation::Request(Request::Extend { ttl: Ttl::MIN, .. }));
         if self.unconverted.is_none() && !is_classic_check {
-            return outbox.questions.push((question, to));
+            return outbox.requests.push((request, to));
         }
         for id in to.iter() {
             let node = Arc::clone(&self.exchange.cluster.nodes[id.index()]);
-            let asking = ask_alone(node, Arc::clone(&question), self.unconverted);
+            let asking = ask_alone(node, Arc::clone(&request), self.unconverted);
             let answers = Box::pin(async { vec![asking.await.unwrap_or_else(Answer::failed)] });
-            outbox.errands.push(ask(id, std::slice::from_ref(&question), answers));
+            outbox.futures.push(ask(id, std::slice::from_ref(&request), answers));
         }
     }
 }
 
 async fn ask_alone(
     node: Arc<Node>,
-    question: Arc<Question>,
+    request: Arc<SessionRequest>,
     unconverted: Option<Owner>,
 ) -> Result<Answer, NodeError> {
     if let Some(owner) = unconverted {
-        node.convert_lease(&question.keys, owner).await?;
+        node.convert_lease(&request.keys, owner).await?;
     }
     // The classic extension does not return the key's life.
-    let Operation::Request(Request::Extend { owner, ttl: Ttl::MIN }) = question.operation else {
-        let visit = Visit::new(&node, &Message::new(vec![question]), node.common.clock.now());
-        return Ok(visit.ask().await.remove(0));
+    let Operation::Request(Request::Extend { owner, ttl: Ttl::MIN }) = request.operation else {
+        let node_pipeline = NodePipeline::new(&node, &Pipeline::new(vec![request]), node.common.clock.now());
+        return Ok(node_pipeline.ask().await.remove(0));
     };
-    Ok(match holder(node, Arc::clone(&question.keys)).await?.filter(|(holder, _)| *holder == owner) {
+    Ok(match holder(node, Arc::clone(&request.keys)).await?.filter(|(holder, _)| *holder == owner) {
         Some((_, life)) => Answer::new(Reply::Mine(Stand { number: life, epoch: 0 }), NodeAnswer::Ready),
         None => Answer::new(Reply::NotMine, NodeAnswer::NotMine),
     })

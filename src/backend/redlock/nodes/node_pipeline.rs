@@ -13,7 +13,7 @@ use super::conversion::Trigger;
 use super::node::Node;
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::{Connection, Fault};
-use crate::backend::redlock::wire::{Answer, Call, Message, Question};
+use crate::backend::redlock::wire::{Answer, Pipeline, PipelineCommand, SessionRequest};
 use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::lua::Script;
 use crate::proto::patience::Admission;
@@ -23,29 +23,29 @@ use crate::proto::{Reply, Timestamp, Ttl};
 /// Names that one sweep of the index looks at: twice as many as are added between two sweeps.
 const SWEEP: usize = 512;
 
-pub(crate) struct Visit {
+pub(crate) struct NodePipeline {
     node: Arc<Node>,
-    pub(crate) message: Arc<Message>,
+    pub(crate) pipeline: Arc<Pipeline>,
     began: Timestamp,
     admission: Admission,
 }
 
-impl Drop for Visit {
+impl Drop for NodePipeline {
     fn drop(&mut self) {
         self.node.traffic.lock().leave();
     }
 }
 
-impl Visit {
-    pub(crate) fn new(node: &Arc<Node>, message: &Arc<Message>, now: Timestamp) -> Arc<Self> {
-        let longest = message.questions.iter().filter_map(|question| question.ttl()).max();
+impl NodePipeline {
+    pub(crate) fn new(node: &Arc<Node>, pipeline: &Arc<Pipeline>, now: Timestamp) -> Arc<Self> {
+        let longest = pipeline.requests.iter().filter_map(|request| request.ttl()).max();
         node.common.longest.fetch_max(longest.map_or(0, Ttl::as_millis), Ordering::Relaxed);
         let admission = match node.traffic.lock().enter(now, node.common.limits.suspicion) {
             // A release is repeated by its session, which knows what the answers mean then.
-            Admission::AfterPause if message.first().is_release() => Admission::Send,
+            Admission::AfterPause if pipeline.first().is_release() => Admission::Send,
             admission => admission,
         };
-        Arc::new(Self { node: Arc::clone(node), message: Arc::clone(message), began: now, admission })
+        Arc::new(Self { node: Arc::clone(node), pipeline: Arc::clone(pipeline), began: now, admission })
     }
 
     /// Whether the message can be written to this connection at once.
@@ -59,24 +59,29 @@ impl Visit {
     }
 
     /// The answers to one call of a direct message, unless they need [`conclude`](Self::conclude).
-    pub(crate) fn read(&self, call: Call, reply: &Result<Value, RedisError>) -> Option<Vec<Answer>> {
-        let answers = self.message.read(call, reply.as_ref().ok()?)?;
+    pub(crate) fn read(
+        &self,
+        command: PipelineCommand,
+        reply: &Result<Value, RedisError>,
+    ) -> Option<Vec<Answer>> {
+        let answers = self.pipeline.read(command, reply.as_ref().ok()?)?;
         let epoch = self.node.epoch().get().unwrap_or(0);
         let is_plain = self.node.objection().is_none()
             && !answers.iter().any(|answer| self.is_unconfirmed(answer, epoch));
-        is_plain.then(|| self.noted(self.message.members(call), answers))
+        is_plain.then(|| self.noted(self.pipeline.members(command), answers))
     }
 
     pub(crate) fn conclude(
         self: Arc<Self>,
-        call: Call,
+        command: PipelineCommand,
         connection: Connection,
         reply: Result<Value, RedisError>,
     ) -> BoxFuture<'static, Vec<Answer>> {
         Box::pin(async move {
-            let members = self.message.members(call);
+            let members = self.pipeline.members(command);
             let answers = async {
-                let answers = self.message.conclude(call, (self.node.id, &connection), reply?, false).await?;
+                let answers =
+                    self.pipeline.conclude(command, (self.node.id, &connection), reply?, false).await?;
                 self.confirm(&connection, answers).await
             };
             let failed = |error| vec![Answer::failed(explain(&error, true)); members.len()];
@@ -95,12 +100,12 @@ impl Visit {
                 Admission::AfterPause => Box::pin(self.ask_after_a_pause()).await,
                 Admission::Send => self.ask_once(false).await.unwrap_or_else(|failure| self.failed(failure)),
             };
-            self.noted(&self.message.questions, answers)
+            self.noted(&self.pipeline.requests, answers)
         }))
     }
 
     fn failed(&self, error: impl Into<NodeError>) -> Vec<Answer> {
-        vec![Answer::failed(error.into()); self.message.questions.len()]
+        vec![Answer::failed(error.into()); self.pipeline.requests.len()]
     }
 
     /// The connection may have died while nobody used it. Its silence is not waited for in full.
@@ -108,14 +113,14 @@ impl Visit {
         let node = &self.node;
         let (answers, is_repeated) = node.link.after_idling(|again| Box::pin(self.ask_once(again))).await;
         let answers = answers.unwrap_or_else(|failure| self.failed(failure));
-        match is_repeated && self.message.first().was_sent(node.id) {
+        match is_repeated && self.pipeline.first().was_sent(node.id) {
             true => answers.into_iter().map(Answer::resent).collect(),
             false => answers,
         }
     }
 
     async fn ask_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
-        let (node, first) = (&self.node, self.message.first());
+        let (node, first) = (&self.node, self.pipeline.first());
         let asking = |connection: Connection, generation| async move {
             let trigger = if first.is_release() { Trigger::Release } else { Trigger::Write };
             node.greet_if_due(&connection, generation, self.began, trigger).await?;
@@ -124,10 +129,10 @@ impl Visit {
             if let Some(replicas) = connection.replicas().filter(|_| first.is_for_a_lock()) {
                 Box::pin(replicas.follow(&mut connection.clone())).await?;
             }
-            let (bytes, calls) = self.message.queue(node.id, &connection, generation);
-            let replies = calls.iter().zip(connection.ask_all(bytes, calls.len()).await?);
-            let conclude = |(call, reply): (&Call, _)| {
-                self.message.conclude(*call, (node.id, &connection), reply, again)
+            let (bytes, commands) = self.pipeline.queue(node.id, &connection, generation);
+            let replies = commands.iter().zip(connection.ask_all(bytes, commands.len()).await?);
+            let conclude = |(command, reply): (&PipelineCommand, _)| {
+                self.pipeline.conclude(*command, (node.id, &connection), reply, again)
             };
             let answers = try_join_all(replies.map(conclude).collect::<Vec<_>>()).await?.concat();
             let answers = self.confirm(&connection, answers).await?;
@@ -138,7 +143,7 @@ impl Visit {
 
     fn is_unconfirmed(&self, answer: &Answer, epoch: u64) -> bool {
         matches!(answer.reply, Reply::Mine(stand) if stand.epoch != epoch)
-            && self.message.first().is_for_a_lock()
+            && self.pipeline.first().is_for_a_lock()
     }
 
     /// An answer counts once its server is known to be no other node's (`R29`), and a grant once the node has
@@ -155,7 +160,7 @@ impl Visit {
         {
             answers.iter_mut().for_each(|answer| answer.discount(&error));
         }
-        if let Some(objection) = node.objection().filter(|_| !self.message.first().is_release()) {
+        if let Some(objection) = node.objection().filter(|_| !self.pipeline.first().is_release()) {
             void(&mut answers, &objection);
         }
         if !answers.iter().any(|answer| self.is_unconfirmed(answer, known)) {
@@ -186,9 +191,9 @@ impl Visit {
         };
         // Such an extension relies on a life that another connection wrote, and `WAIT` covers only this one's
         // writes and what precedes them.
-        let wrote_nothing = |(question, answer): (&Arc<Question>, &Answer)| matches!((answer.reply, question.ttl()), (Reply::Mine(key), Some(ttl)) if key.number > ttl.as_millis());
-        let writes = self.message.first().is_extension()
-            && self.message.questions.iter().zip(&answers).any(wrote_nothing);
+        let wrote_nothing = |(request, answer): (&Arc<SessionRequest>, &Answer)| matches!((answer.reply, request.ttl()), (Reply::Mine(key), Some(ttl)) if key.number > ttl.as_millis());
+        let writes = self.pipeline.first().is_extension()
+            && self.pipeline.requests.iter().zip(&answers).any(wrote_nothing);
         let acknowledged = async {
             if writes {
                 let key = self.node.common.layout.own(format_args!("replicated:{{{NODE_RECORD}}}"));
@@ -206,13 +211,13 @@ impl Visit {
     }
 
     /// Notes what the answers say about the node.
-    fn noted(&self, questions: &[Arc<Question>], answers: Vec<Answer>) -> Vec<Answer> {
+    fn noted(&self, requests: &[Arc<SessionRequest>], answers: Vec<Answer>) -> Vec<Answer> {
         let (node, now, mut answered, mut granted) = (&self.node, self.node.common.clock.now(), false, 0);
-        for (question, Answer { reply, answer, .. }) in questions.iter().zip(&answers) {
+        for (request, Answer { reply, answer, .. }) in requests.iter().zip(&answers) {
             #[cfg(feature = "metrics")]
             // A panic of the user's recorder must not end the driver.
             drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                self.measure(question, answer, now);
+                self.measure(request, answer, now);
             })));
             answered |=
                 !matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_) | NodeError::Unreachable(_)));
@@ -223,8 +228,8 @@ impl Visit {
                 node.greetings().handshakes.invalidate();
             }
             if matches!(reply, Reply::Mine(_)) {
-                granted = granted.max(question.ttl().map_or(0, Ttl::as_millis));
-                if question.sweeps() && node.common.layout.is_fenced {
+                granted = granted.max(request.ttl().map_or(0, Ttl::as_millis));
+                if request.sweeps() && node.common.layout.is_fenced {
                     node.common.tasks.spawn(sweep(Arc::clone(node)));
                 }
             }
@@ -236,7 +241,7 @@ impl Visit {
 
     /// Only a question for a lock tells whether the node votes; any silence tells that it does not.
     #[cfg(feature = "metrics")]
-    fn measure(&self, question: &Question, answer: &NodeAnswer, now: Timestamp) {
+    fn measure(&self, request: &SessionRequest, answer: &NodeAnswer, now: Timestamp) {
         use crate::metrics;
         let Node { id, common, .. } = &*self.node;
         match answer {
@@ -245,7 +250,7 @@ impl Visit {
                 metrics::failed("redlock", *id, error.kind());
                 return common.votes.note(*id, false);
             }
-            _ if question.is_for_a_lock() => common.votes.note(*id, *answer != NodeAnswer::Empty),
+            _ if request.is_for_a_lock() => common.votes.note(*id, *answer != NodeAnswer::Empty),
             _ => {}
         }
         metrics::answered("redlock", *id, now.since(self.began));
