@@ -39,7 +39,7 @@ pub struct HealthCheck {
     locks: DistributedLock,
     #[cfg(feature = "memory")]
     store: Option<std::sync::Weak<dyn Store>>,
-    /// Those of the locks and of the store.
+    /// The further tests of the locks and of the store.
     conditions: [Option<Condition>; 2],
     latest: Arc<Mutex<Option<Shared<BoxFuture<'static, Health>>>>>,
 }

@@ -84,7 +84,7 @@
 #[cfg(doctest)]
 mod manual;
 
-/// Tells `metrics` what has happened. Without that feature it is nothing at all.
+/// Calls a function of `metrics`. Without that feature it expands to nothing.
 #[cfg(feature = "redis")]
 macro_rules! metered {
     ($($call:tt)+) => {
@@ -136,7 +136,7 @@ pub use redfence_proto::{Drift, FencingToken, NodeId, Owner, Quorum, Timestamp};
 #[doc(hidden)]
 pub use redfence_proto as proto;
 
-/// What a user moves between tasks and threads stays movable.
+/// Asserts that the public types and futures can be sent between threads.
 #[cfg(feature = "redis")]
 const _: () = {
     const fn send_and_sync<T: Send + Sync + 'static>() {}

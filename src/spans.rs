@@ -1,14 +1,14 @@
-//! What a trace shows: every span of the library is made here.
+//! All tracing spans of the library.
 //!
 //! ```text
 //! lock.acquire          one call, with the pauses between its attempts
-//!   lock.attempt        one attempt, or one place in a queue
+//!   lock.attempt        one attempt, or one queue entry
 //!     lock.request      one request to one node
-//! lock.extend           one extension; those that nobody asked for begin a trace of their own
+//! lock.extend           one extension; an automatic one begins its own trace
 //!   lock.request
-//! lock.release          the same for releases: that of a dropped guard begins a trace of its own
+//! lock.release          one release; that of a dropped guard begins its own trace
 //!   lock.request
-//! lock.join             nodes without a vote come back
+//! lock.join             one rejoin of non-voting nodes
 //! memory.update         one update, with all its tries
 //! ```
 //!
@@ -80,8 +80,8 @@ pub(crate) fn update(store: &str, key: &str, strategy: &'static str) -> Span {
     )
 }
 
-/// One request to a server, as part of what is being done. Outside of any span it has none: late
-/// answers and requests in the background would each begin a trace.
+/// The span of one request to a server. Without a parent span there is none, because each background request
+/// would begin a trace.
 pub(crate) fn request(system: &'static str, address: &str, name: &'static str) -> Span {
     if Span::current().is_none() {
         return Span::none();
@@ -97,11 +97,11 @@ pub(crate) fn request(system: &'static str, address: &str, name: &'static str) -
     )
 }
 
-/// Outcomes that are nobody's fault.
+/// Outcomes that do not mark a span as failed.
 const FINE: [&str; 8] =
     ["acquired", "contended", "cancelled", "extended", "overtaken", "released", "updated", "kept"];
 
-/// Notes how something ended.
+/// Records a span's outcome.
 pub(crate) fn end(span: &Span, outcome: &'static str) {
     span.record("outcome", outcome);
     if !FINE.contains(&outcome) {
@@ -128,7 +128,7 @@ pub(crate) fn fail(span: &Span, error: &'static str) {
 #[derive(Debug)]
 pub(crate) struct Work {
     span: Span,
-    /// Of a caller who has just asked for something.
+    /// The span of a caller's extension or release that has not started yet.
     asked: Option<Span>,
     ended: bool,
 }
@@ -138,12 +138,12 @@ impl Work {
         Self { span, asked: None, ended: false }
     }
 
-    /// A caller asks for something; what begins next is that, if anything does.
+    /// Sets the span for the next [`begin`](Self::begin).
     pub(crate) fn ask(&mut self, span: Span) {
         self.asked = Some(span);
     }
 
-    /// Something begins that a caller has asked for, or that is due.
+    /// Starts an extension or a release, in the caller's span if there is one, and otherwise in a new one.
     pub(crate) fn begin(&mut self, due: impl FnOnce() -> Span) {
         (self.span, self.ended) = (self.asked.take().unwrap_or_else(due), false);
     }
@@ -153,7 +153,7 @@ impl Work {
         self.ended = true;
     }
 
-    /// What comes later does not belong to what has ended.
+    /// Closes the span if it has ended, so that later requests are not attributed to it.
     pub(crate) fn settle(&mut self) {
         if self.ended {
             self.span = Span::none();

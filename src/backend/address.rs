@@ -1,18 +1,17 @@
-//! Addresses that may hold a password: what is shown of them, and what is wrong with them.
+//! Validates addresses that may contain a password.
 //!
-//! Nothing of an address that cannot be read is shown: a parser that has lost its way takes a piece
-//! of the password for the host.
+//! An error never quotes an invalid address, because a parser can mistake part of the password for the host.
 
 use redis::{ConnectionInfo, IntoConnectionInfo, RedisError};
 
-/// Ends a user name or a password early, in every parser.
+/// Characters that end a user name or a password early in every URL parser.
 pub(crate) const ENDS_CREDENTIALS: &[char] = &['/', '?', '#'];
 
-/// Rejects a URL whose user name or password holds one of these characters as it is, or a `%` that
-/// begins no code.
+/// Rejects a URL whose user name or password contains an unencoded `special` character, or an invalid percent
+/// escape.
 pub(crate) fn check_credentials(url: &str, special: &[char]) -> Result<(), &'static str> {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    // The path of a socket begins at once, and may hold an `@`.
+    // A socket URL has no credentials before its path, which may contain `@`.
     let credentials = rest.rsplit_once('@').filter(|_| !rest.starts_with('/')).map(|(before, _)| before);
     match credentials {
         Some(text) if text.contains(special) || text.contains(char::is_control) || !is_encoded(text) => {
@@ -23,7 +22,7 @@ pub(crate) fn check_credentials(url: &str, special: &[char]) -> Result<(), &'sta
     }
 }
 
-/// Whether each `%` begins a code.
+/// Whether each `%` is followed by two hexadecimal digits.
 fn is_encoded(text: &str) -> bool {
     text.split('%').skip(1).all(|code| {
         let code = code.as_bytes();
@@ -34,7 +33,7 @@ fn is_encoded(text: &str) -> bool {
 /// Reads the URL of a Redis server. The error shows nothing of it.
 pub(crate) fn redis_url(url: &str) -> Result<ConnectionInfo, String> {
     check_credentials(url, ENDS_CREDENTIALS)?;
-    // After the dash come the client's name of the error, and parts of the URL.
+    // The text after the dash can quote the URL.
     let what = |error: RedisError| error.to_string().split(" - ").next().unwrap_or_default().to_owned();
     url.into_connection_info().map_err(what)
 }

@@ -1,4 +1,4 @@
-//! What the builder was given for its back end, before any of it is parsed.
+//! The builder's settings for the back end, before they are parsed.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -44,7 +44,7 @@ pub(crate) struct BackendConfig {
     pub(crate) recorder: Option<Arc<dyn Recorder>>,
     pub(crate) credentials: Option<Arc<dyn CredentialsProvider>>,
     pub(crate) tls: Tls,
-    /// None, as shipped.
+    /// Empty except in this repository's tests.
     pub(crate) mutants: Mutants,
 }
 
@@ -80,7 +80,7 @@ impl BackendConfig {
         !self.nodes.is_empty() || !self.node_infos.is_empty()
     }
 
-    /// Exactly one kind of back end.
+    /// Fails unless exactly one kind of back end is configured.
     pub(super) fn kind(&self) -> Result<Kind, ConfigError> {
         let given = [
             (self.has_nodes(), Kind::Redis),
@@ -153,7 +153,7 @@ impl Kind {
     }
 }
 
-/// Whom to trust and what to present over TLS, in PEM.
+/// The trusted authorities and the client certificate, in PEM.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Tls {
     /// Authorities to trust instead of the system's.
@@ -178,7 +178,7 @@ impl Tls {
     }
 }
 
-/// Shows that there is a key, and not the key.
+/// Omits the private key.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (authority, identity) = (self.authority.is_some(), self.identity.is_some());
@@ -186,7 +186,7 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// An address, which may hold a password: not shown.
+/// An address. `Debug` hides it, because it may contain a password.
 #[derive(Clone)]
 pub(crate) struct Endpoint<T = String>(pub(crate) T);
 

@@ -1,4 +1,4 @@
-//! A user's own way to reach Redis nodes.
+//! Custom transports to Redis nodes.
 
 use std::fmt;
 use std::io;

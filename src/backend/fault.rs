@@ -4,12 +4,12 @@ use std::error::Error;
 use std::sync::Arc;
 use std::{io, iter};
 
-/// Why nothing was done.
+/// The class of a request's failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// It may pass: trying again makes sense.
+    /// A retry may succeed.
     Later,
-    /// It stays as it is until somebody changes something.
+    /// A retry cannot succeed until the configuration changes.
     Never,
     /// A wrong password, or a missing permission.
     Denied,
@@ -18,10 +18,10 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    /// What a connection could not be made or kept for, if that does not pass by itself.
+    /// Classifies a connection error. `None` if it may be transient.
     pub(crate) fn of_connection(error: &(dyn Error + 'static)) -> Option<Self> {
         iter::successors(Some(error), |&error| error.source()).find_map(|error| {
-            // The Redis client shares its causes.
+            // The Redis client wraps its causes in an `Arc`.
             let error = match error.downcast_ref::<Arc<dyn Error + Send + Sync>>() {
                 Some(shared) => &**shared as &(dyn Error + 'static),
                 None => error,
@@ -30,7 +30,7 @@ impl Verdict {
             if io.is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
                 return Some(Self::Denied);
             }
-            // What an I/O error was made from is not among its sources.
+            // `source` skips the error that an I/O error wraps.
             let within = io.and_then(io::Error::get_ref).map(|error| error as &(dyn Error + 'static));
             (is_tls(error) || within.is_some_and(is_tls)).then_some(Self::Tls)
         })

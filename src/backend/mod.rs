@@ -1,9 +1,8 @@
-//! Back ends: each gives leases with tokens behind the face of `crate::lock`.
+//! The back ends, which grant the leases and tokens behind the public API in `crate::lock`.
 //!
-//! `redlock` counts grants of independent Redis nodes. etcd, ZooKeeper and PostgreSQL each keep a
-//! queue (`queue`). [`Backend`] is one of them: an enum and not a trait,
-//! since the set is closed, and only Redlock has nodes to join and to count. `config`
-//! is what the builder was given for them; each back end makes itself from it.
+//! `redlock` counts the grants of independent Redis nodes. etcd, ZooKeeper and PostgreSQL each keep a queue
+//! (`queue`). [`Backend`] is an enum and not a trait, because the set is closed, and only Redlock has nodes
+//! that vote and rejoin. Each back end is built from the settings in `config`.
 //!
 //! An `async fn` is compiled again in every crate that awaits it. Calls outside the acquisition path
 //! therefore return boxed futures, which are compiled once.
@@ -73,7 +72,7 @@ pub(crate) use write_check::WriteCheck;
 /// The locks that one node knows of.
 type Listed = Result<Vec<(String, Inspection)>, NodeError>;
 
-/// Where the locks are.
+/// The service that stores the locks.
 pub(crate) enum Backend {
     Redlock(Redlock),
     #[cfg(feature = "etcd")]
@@ -90,7 +89,7 @@ impl std::fmt::Debug for Backend {
     }
 }
 
-/// One answer for Redlock, one for every service with a queue.
+/// Evaluates the first expression for Redlock, and the second for any service with a queue.
 macro_rules! on {
     ($backend:expr, $redlock:pat => $one:expr, $queue:pat => $other:expr) => {
         match $backend {
@@ -106,7 +105,7 @@ macro_rules! on {
 }
 
 impl Backend {
-    /// The one kind of back end that the configuration names.
+    /// Builds the back end that the configuration names.
     pub(crate) fn new(
         mut config: BackendConfig,
         clock: Arc<dyn Clock>,
@@ -185,7 +184,7 @@ impl Backend {
         on!(self, redlock => &*redlock.cluster.entropy, queue => queue.settings.entropy.as_ref())
     }
 
-    /// A service votes within itself: from outside it is one.
+    /// PostgreSQL, etcd and ZooKeeper each count as one node.
     pub(crate) fn quorum(&self) -> Quorum {
         on!(self, redlock => redlock.cluster.quorum, _ => Quorum::of(1))
     }
@@ -196,7 +195,7 @@ impl Backend {
             queue => vec![queue.address()])
     }
 
-    /// All addresses as one, with this answer.
+    /// A report with one entry, which has all addresses and this answer.
     pub(crate) fn said(&self, answer: NodeAnswer) -> Report {
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.addresses().join(","), answer }])
     }
@@ -279,8 +278,8 @@ impl Backend {
         })
     }
 
-    /// Removes the places of these owners, whose keys live for at most `remaining`, and notes why. Fails if
-    /// too few Redis nodes have recorded it.
+    /// Breaks the leases of these owners, whose keys expire within `remaining`, and records the reason. Fails
+    /// if too few Redis nodes confirm it.
     pub(crate) fn evict<'a>(
         &'a self,
         resource: &'a str,
@@ -316,7 +315,7 @@ impl Backend {
         })
     }
 
-    /// Waits until nothing is left to clear up.
+    /// Waits for releases and other background work.
     pub(crate) fn drain(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             on!(self, redlock => redlock.cluster.tasks.wait().await, queue => queue.drain().await)

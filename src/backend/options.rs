@@ -83,7 +83,7 @@ impl LatestError {
         self.error()?.clone()
     }
 
-    /// For reuse with another lock.
+    /// Clears the error, so that the allocation can be reused for another lock.
     pub(crate) fn cleared(self) -> Self {
         if let Some(mut latest) = self.error() {
             *latest = None;

@@ -28,13 +28,13 @@ impl Backend {
         if !seen.holder.and_then(|holder| holder.parse().ok()).is_some_and(is_ours) {
             return (Standing::Lost, self.said(NodeAnswer::NotMine));
         }
-        // etcd rounds the remaining life down to seconds, so zero does not mean that it has ended.
+        // etcd rounds the remaining TTL down to seconds, so zero does not mean that the lease has ended.
         let life = seen.remaining.and_then(Ttl::from_duration);
         let until = life.map_or(start, |life| valid_until(start, life, self.drift()));
         (Standing::Held(until), self.said(NodeAnswer::Ready))
     }
 
-    /// The same for a known owner.
+    /// Like [`find`](Self::find), for a known owner value.
     pub(crate) async fn check(&self, resource: &str, owner: Owner, ttl: Ttl) -> (Standing, Report) {
         match self.as_redlock() {
             Some(redlock) => redlock.check(resource, owner, ttl).await,

@@ -8,7 +8,7 @@ use crate::lease::report::{NodeError, Report};
 use crate::proto::join::JoinOutcome;
 use crate::proto::rejoin::Survey;
 
-/// A valid resource name, for probes that are about the nodes.
+/// A valid lock name, for probes of the nodes themselves.
 const PROBE: &str = "readiness";
 
 impl Backend {

@@ -32,13 +32,13 @@ impl From<Fault> for NodeError {
     }
 }
 
-/// What a server says that lacks something: RESP3 (Redis 6), a command, a database.
+/// Whether the error means that the server lacks RESP3, a command or a database.
 fn is_unsupported(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     ["unknown command", "noproto", "db index", "invalid db"].iter().any(|words| text.contains(words))
 }
 
-/// What a Sentinel answers to the first command of a lock or a store.
+/// Whether this is a Sentinel's error for the first command of a lock or a store.
 fn is_sentinel(text: &str) -> bool {
     let unknown =
         text.split_once("unknown command ").map_or("", |(_, rest)| rest.trim_start_matches(['\'', '`']));
@@ -48,7 +48,7 @@ fn is_sentinel(text: &str) -> bool {
 /// Sorts a client error into what it means for the lock. `sent`: the request may have reached the
 /// node.
 pub(crate) fn explain(error: &RedisError, sent: bool) -> NodeError {
-    // On one line, whatever a server has said.
+    // Server messages can contain line breaks.
     let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
     let code = error.code().unwrap_or_default();
     match (error.kind(), code) {

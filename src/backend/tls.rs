@@ -34,12 +34,12 @@ impl Tls {
         Ok(loaded)
     }
 
-    /// `None`: the system's.
+    /// The trusted authorities; `None` for those of the system.
     pub(super) fn authorities(&self) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
         self.authority.as_deref().map(|pem| certificates("the TLS authority", pem)).transpose()
     }
 
-    /// What the client shows to servers that ask for it.
+    /// The client certificate and its key, if configured.
     pub(super) fn identity(&self) -> Result<Option<CertifiedKey>, String> {
         let Some((chain, key)) = &self.identity else { return Ok(None) };
         let chain = certificates("the TLS client certificate", chain)?;

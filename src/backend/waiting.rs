@@ -39,9 +39,9 @@ pub(crate) struct Waiting<'a> {
     attempts: u32,
     /// When a notice last said that the lock is free.
     freed: Option<Timestamp>,
-    /// It began behind a holder of its own process, whose release is no sign of other clients.
+    /// The wait began behind a holder in the same client, whose release does not indicate other clients.
     follows: bool,
-    /// It has waited behind other clients.
+    /// The caller has waited behind other clients.
     is_busy: bool,
     won: bool,
 }
@@ -148,7 +148,7 @@ impl<'a> Waiting<'a> {
             error if error.is_retryable() => Failure::Transient,
             _ => Failure::Final,
         };
-        // The waiters behind it in this process have lost nothing.
+        // A lost queue entry does not concern the other waiters of this client.
         if !matches!(error, AcquireError::PlaceLost { .. }) {
             self.options.latest_error.set(error.clone());
         }

@@ -2,10 +2,11 @@
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriteCheck {
-    /// It is not tested.
+    /// Writing is not tested.
     None,
-    /// It counts as failed, unless only this user may not write. A user who may only read can then check readiness.
+    /// The node counts as failed, unless only this user may not write. A user who may only read can then
+    /// check readiness.
     Service,
-    /// It counts as failed.
+    /// The node counts as failed, also if only this user may not write.
     User,
 }

@@ -115,21 +115,21 @@ impl Clock for SystemClock {
     }
 }
 
-/// How often the clock is looked at for a suspension.
+/// How often the clock is checked for a suspension.
 const LOOK: Duration = Duration::from_millis(800);
 
-/// A timer may be so late without one.
+/// A timer that is later than this indicates a suspension.
 const LATE: Duration = Duration::from_millis(10);
 
-/// The runtime's timers stand still while the machine is suspended, and this clock does not. One task
-/// looks for that, on behalf of all who wait for long.
+/// The runtime's timers stop while the machine is suspended, and this clock does not. One task detects that,
+/// and wakes all long sleeps.
 #[derive(Debug, Default)]
 struct Suspensions {
     watched: AtomicBool,
     over: Notify,
 }
 
-/// The task that looks. When it ends, with its runtime for instance, somebody else has to.
+/// Held by the detecting task. If that ends, as with its runtime, the sleepers wake and start another.
 struct Watch(Arc<Suspensions>);
 
 impl Drop for Watch {
@@ -146,7 +146,7 @@ impl Suspensions {
         }
         let watch = Watch(Arc::clone(self));
         tokio::spawn(async move {
-            // Until nobody waits, and the clock itself is gone.
+            // Run until the clock and all its sleeps are dropped.
             while Arc::strong_count(&watch.0) > 1 {
                 let before = read();
                 tokio::time::sleep(LOOK).await;
@@ -158,7 +158,7 @@ impl Suspensions {
     }
 }
 
-/// Waits as this clock counts: a suspension is noticed at the latest a second after its end.
+/// Sleeps by this clock. A suspension is noticed within a second after its end.
 async fn sleep(
     span: Duration,
     read: impl Fn() -> u64 + Clone + Send + 'static,
@@ -166,7 +166,7 @@ async fn sleep(
 ) {
     let until = read().saturating_add(u64::try_from(span.as_micros()).unwrap_or(u64::MAX));
     loop {
-        // Before the clock is read: none is missed.
+        // Register before reading the clock, so that no suspension is missed.
         let suspended = suspensions.over.notified();
         let left = Duration::from_micros(until.saturating_sub(read()));
         if left <= LOOK {
@@ -259,7 +259,7 @@ mod tests {
         assert!((Duration::from_secs(2)..=Duration::from_secs(3)).contains(&waited), "{waited:?}");
         sleep(Duration::from_millis(3), clock, Arc::clone(&suspensions)).await;
         assert!(begun.elapsed() <= waited + Duration::from_millis(5));
-        // The clock is gone, and nobody looks any more.
+        // The detecting task ends after the clock is dropped.
         let gone = Arc::downgrade(&suspensions);
         drop(suspensions);
         tokio::time::sleep(2 * LOOK).await;

@@ -390,15 +390,15 @@ impl AcquireError {
         report.count(|answer| matches!(answer, NodeAnswer::Silent)) > nodes - needed
     }
 
-    /// Whether they could have, together with those that granted it. So it looks if the time ends in the
-    /// middle of an attempt.
+    /// Whether the silent nodes and those that granted the lock make a quorum, as when the deadline
+    /// interrupts an attempt.
     pub(crate) fn is_cut_short(&self) -> bool {
         let Self::NoQuorum { needed, report, .. } = self else { return false };
         let silent = report.count(|answer| matches!(answer, NodeAnswer::Silent));
         silent > 0 && silent + report.count(|answer| matches!(answer, NodeAnswer::Granted { .. })) >= *needed
     }
 
-    /// Which error it is, in a word: for traces and metrics.
+    /// The error's name in spans and metrics.
     pub(crate) const fn kind(&self) -> &'static str {
         match self {
             Self::Contended { .. } => "contended",
@@ -413,7 +413,7 @@ impl AcquireError {
         }
     }
 
-    /// The same error, after this much waiting.
+    /// Sets the time waited and the number of attempts.
     pub(crate) fn after(mut self, spent: Duration, made: u32) -> Self {
         match &mut self {
             Self::Contended { waited, attempts, .. } | Self::NoQuorum { waited, attempts, .. } => {

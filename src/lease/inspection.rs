@@ -1,4 +1,4 @@
-//! What a node knows of a lock.
+//! The state of a lock on one node.
 
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ pub struct Waiter {
 }
 
 impl Inspection {
-    /// Nobody holds the lock, and of the node nothing is known.
+    /// A free lock, without information about the node.
     pub(crate) fn free() -> Self {
         let record = Record::default();
         Self {

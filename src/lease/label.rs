@@ -1,4 +1,4 @@
-//! Text at a lock for people.
+//! Notes for operators that are stored beside a lock.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -43,7 +43,7 @@ impl Label {
 
     /// `unix_micros`: the wall clock, in microseconds since 1970.
     pub(crate) fn new(text: &str, unix_micros: u64) -> Self {
-        // What is kept counts milliseconds.
+        // The stored form has a resolution of milliseconds.
         let since = Duration::from_millis(unix_micros / 1_000);
         Self { text: one_line(text), since: UNIX_EPOCH + since, token: None }
     }
@@ -52,14 +52,14 @@ impl Label {
         Self { token, ..self }
     }
 
-    /// As it is kept: milliseconds since 1970, a space, the text, and any token on a second line.
+    /// The stored form: milliseconds since 1970, a space, the text, and any token on a second line.
     pub(crate) fn written(&self) -> String {
         let since = self.since.duration_since(UNIX_EPOCH).unwrap_or_default();
         let token = self.token.map(|token| format!("\n{token}")).unwrap_or_default();
         format!("{} {}{token}", since.as_millis(), self.text)
     }
 
-    /// `None` if somebody else wrote it.
+    /// `None` if the text is not in the stored form.
     pub(crate) fn read(written: &str) -> Option<Self> {
         let (since, text) = written.split_once(' ')?;
         let signed = text.split_once('\n').and_then(|(text, token)| Some((text, token.parse().ok()?)));
@@ -68,7 +68,7 @@ impl Label {
     }
 }
 
-/// Others print it: no control characters, and not too much.
+/// Replaces control characters and truncates the text, so that it is safe to print.
 pub(crate) fn one_line(text: &str) -> String {
     let mut line: String =
         text.trim().chars().map(|char| if char.is_control() { ' ' } else { char }).collect();

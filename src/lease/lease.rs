@@ -1,4 +1,4 @@
-//! What a back end hands over when it has acquired: a lease to look at, and a way to ask for more.
+//! What a back end returns from an acquisition: the lease, and a channel for extending and releasing it.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -51,7 +51,7 @@ struct State {
     unconfirmed: AtomicBool,
     stop: CancellationToken,
     extended: Notify,
-    /// Once a caller has it.
+    /// Set when a caller receives the lease.
     #[cfg(feature = "metrics")]
     hold: OnceLock<crate::metrics::Hold>,
 }
@@ -232,7 +232,7 @@ impl Lease {
             if let Some(reason) = self.lost_reason() {
                 return reason;
             }
-            // A timer of its own: loss must not depend on the task that talks to the nodes.
+            // Use a separate timer, so that detecting the loss does not depend on the driver.
             tokio::select! {
                 biased;
                 () = self.state.stop.cancelled() => {}
@@ -303,7 +303,7 @@ impl Lease {
     pub(crate) fn measure(&self, backend: &'static str) {
         let hold =
             crate::metrics::Hold::new(backend, self.resource(), self.state.clock.now(), self.valid_until());
-        // It may have been lost before anybody could count that.
+        // Count a loss that happened before the measurement started.
         if self.state.hold.set(hold).is_ok()
             && let Some(reason) = self.state.lost.get()
         {
@@ -317,7 +317,7 @@ impl Lease {
         }
     }
 
-    /// It ends by its TTL, as its holder wants it.
+    /// Counts the hold as kept, so that its expiry is not counted as a loss.
     pub(crate) fn measure_no_more(&self) {
         self.measured(|hold| hold.kept(self.state.clock.now()));
     }
@@ -335,8 +335,8 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// A lease in the hands of the task that extends and releases it. When that task ends, by a panic or
-/// with its runtime, nobody does: the lease is lost then.
+/// The driver's reference to a lease. If the driver ends by a panic or with its runtime, dropping this marks
+/// the lease as lost.
 pub(crate) struct Attended {
     lease: Lease,
     left: bool,
@@ -347,7 +347,7 @@ impl Attended {
         Self { lease, left: false }
     }
 
-    /// From now on its validity ends by the clock alone.
+    /// Detaches the lease from the driver, so that it stays valid until its deadline.
     pub(crate) fn leave(mut self) -> Lease {
         self.left = true;
         self.lease.clone()
@@ -380,9 +380,9 @@ pub struct ReleaseReport {
     pub report: Report,
 }
 
-/// What a holder asks of the task that talks to the nodes.
+/// A holder's request to the driver.
 ///
-/// It is sent in a box: a channel keeps room for 32 messages, and a process may hold thousands of locks.
+/// It is boxed, because a channel allocates space for 32 messages, and a process may hold thousands of locks.
 pub(crate) enum Command {
     Extend {
         ttl: Ttl,
@@ -399,9 +399,9 @@ pub(crate) enum Command {
     Keep,
 }
 
-/// The line from a holder to that task. Dropping it asks for a release.
+/// The channel from a holder to the driver. Dropping it requests a release.
 pub(crate) trait Commands: Send + Sync {
-    /// Returns false if nobody receives the command.
+    /// Returns false if the session has ended.
     fn send(&self, command: Box<Command>) -> bool;
 }
 
@@ -411,11 +411,11 @@ impl Commands for mpsc::UnboundedSender<Box<Command>> {
     }
 }
 
-/// A lease and the line to its back end.
+/// A lease, and the channel to its driver.
 pub(crate) struct LeaseHandle {
     pub(crate) lease: Lease,
     pub(crate) commands: Box<dyn Commands>,
-    /// Where a release is noted until it has left, if later acquisitions heed it.
+    /// Records the release of a dropped guard, on back ends whose next acquisition could overtake it.
     pub(crate) releases: Option<Arc<Releases>>,
 }
 

@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-/// How long an acquisition waits for a release at most: nodes that say nothing must not stop it.
+/// The longest wait for a pending release, so that unresponsive nodes do not block an acquisition.
 const PATIENCE: Duration = Duration::from_millis(20);
 
-/// All such releases of one lock, by resource.
+/// The pending releases of one lock client, by lock name.
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
     by_resource: Mutex<HashMap<String, usize>>,
-    /// How many there are: none, mostly, and then nothing else is looked at.
+    /// The total. It is usually zero, which saves locking the map.
     all: AtomicUsize,
     left: Notify,
 }
 
-/// One of them. It is over when this is dropped.
+/// One release, which is pending until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Leaving {
     releases: Arc<Releases>,
@@ -35,7 +35,7 @@ impl Releases {
         self.by_resource.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A guard of this resource was dropped.
+    /// Records that a guard of this lock was dropped.
     pub(crate) fn begin(self: &Arc<Self>, resource: &str) -> Leaving {
         *self.by_resource().entry(resource.to_owned()).or_default() += 1;
         self.all.fetch_add(1, Ordering::Release);
@@ -46,7 +46,7 @@ impl Releases {
         self.all.load(Ordering::Acquire) > 0 && self.by_resource().contains_key(resource)
     }
 
-    /// Returns when no release of this resource is on its way to the first node.
+    /// Waits briefly until no release of this lock is pending.
     pub(crate) async fn have_left(&self, resource: &str) {
         let all = async {
             loop {

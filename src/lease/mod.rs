@@ -1,11 +1,9 @@
-//! The ground floor: what every back end builds on, and what the face of the lock hands to its
-//! user.
+//! The lowest layer: the types that every back end produces, and that the public API returns.
 //!
-//! `lease` is what a holder has, `report` what each node answered, `error` why an operation failed,
-//! `inspection` what a node knows of a lock, `label` what people write beside it, `capabilities` how back ends differ. `leaving`
-//! keeps an acquisition behind the release before it. `clock` is the only place that reads a clock or
-//! draws chance. `recorder` receives what the state machine did. `risk` judges a server's settings, and `cause`
-//! explains a loss.
+//! These are the `lease`, each node's reply (`report`), the `error`s, a lock's state on a node
+//! (`inspection`), its `label`, and a back end's `capabilities`. `pending_releases` orders an acquisition
+//! after a dropped guard's release. `clock` is the only source of time and randomness. `recorder` receives
+//! the state machine's steps, `risk` checks a server's settings, and `cause` explains a loss.
 //!
 //! **Nothing here imports from `lock`, `backend` or `memory`**; `tests/repository/rooms.rs` checks it.
 
@@ -15,7 +13,7 @@ pub mod clock;
 pub mod error;
 mod inspection;
 mod label;
-#[expect(clippy::module_inception, reason = "the room is named after what it is about")]
+#[expect(clippy::module_inception, reason = "the layer is named after its main type")]
 mod lease;
 mod leaving;
 pub mod recorder;

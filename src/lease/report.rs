@@ -101,7 +101,7 @@ impl NodeError {
         !matches!(self, Self::Unreachable(_) | Self::NoAnswer(_) | Self::Other(_))
     }
 
-    /// Which error it is, in a word: for traces and metrics.
+    /// The error's name in spans and metrics.
     pub(crate) const fn kind(&self) -> &'static str {
         match self {
             Self::Unreachable(_) => "unreachable",
@@ -309,7 +309,7 @@ impl<'a, A> IntoIterator for &'a Report<A> {
 }
 
 impl Report {
-    /// How long the keys of other owners live on, at the nodes that said so.
+    /// The remaining TTLs of other owners' keys, from the nodes that reported one.
     pub(crate) fn taken_for(&self) -> Vec<Duration> {
         let remaining = |report: &NodeReport| match report.answer {
             NodeAnswer::Taken { remaining } => remaining,
@@ -321,7 +321,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Nodes that say the same are named together: a long reason stands there once.
+        // Group nodes with the same answer, so that a long error is printed once.
         let mut said: Vec<(String, Vec<&str>)> = Vec::new();
         for report in self {
             let answer = report.answer.to_string();

@@ -38,7 +38,7 @@ impl Risk {
         tracing::warn!(target: TARGET, %node, check, advice = next, "{what}; {why}");
     }
 
-    /// Judges a clock that runs `faster` than ours, give or take `error`. Both are fractions: 0.01 is 1%.
+    /// Checks a clock that runs `faster` than ours, give or take `error`. Both are fractions: 0.01 is 1%.
     pub fn of_clock(faster: f64, error: f64) -> Option<Self> {
         let (certain, allowed) = (faster.abs() - error, f64::from(Drift::default().rate_ppm) / 1e6);
         let word = if faster > 0.0 { "faster" } else { "slower" };

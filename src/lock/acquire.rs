@@ -46,9 +46,9 @@ pub struct LockRequest {
     portable: bool,
     label: Option<Arc<str>>,
     role: Option<Role>,
-    /// The resource is a semaphore with this many permits.
+    /// The request is for a semaphore with this many permits.
     permits: Option<u32>,
-    /// The resource is the queue of a semaphore of this size.
+    /// The request is for the lock that orders the waiters of a semaphore of this size.
     size: Option<Size>,
     initial_ttl: Option<Duration>,
 }
@@ -192,7 +192,7 @@ impl LockRequest {
 
     async fn wait_for_lock(&self) -> Result<LockGuard, AcquireError> {
         if self.timeout == Some(Duration::ZERO) {
-            // Time to wait for a holder, and not for the nodes: they need a moment to answer.
+            // A timeout of zero excludes waiting for a holder, but not for the nodes' replies.
             return self.once().await;
         }
         if let Some(permits) = self.permits {

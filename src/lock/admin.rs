@@ -66,7 +66,7 @@ impl Admin<'_> {
             };
             return Ok(Broken { former, token: None, next: Some(error) });
         }
-        // Every grant raises the number, and so this token is above the old one.
+        // Every grant raises the counter, so this token is above the old one.
         match self.locks.try_acquire(resource).await {
             Ok(guard) => {
                 let token = guard.token();

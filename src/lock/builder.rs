@@ -1,4 +1,4 @@
-//! How to build a lock. Wrong settings are rejected here, before any node is asked.
+//! The builder of a lock client. It rejects invalid settings without connecting.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::proto::{Drift, Ttl};
 /// The longest resource name, in bytes.
 pub const MAX_RESOURCE_BYTES: usize = 1024;
 
-/// What an acquisition takes if it says nothing else.
+/// The client's settings that a request can override.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Defaults {
     pub(super) ttl: Duration,
@@ -31,7 +31,7 @@ pub(super) const YEAR: Duration = Duration::from_hours(24 * 365);
 /// A thousand years, which still fits a timestamp.
 const ENDLESS: Duration = Duration::from_hours(24 * 365 * 1000);
 
-/// A time of at least a millisecond, and not for ever.
+/// Fails unless `given` is between one millisecond and `max`.
 pub(super) fn in_range(what: &'static str, given: Duration, max: Duration) -> Result<(), ConfigError> {
     let min = Duration::from_millis(1);
     if given < min || given > max {
@@ -41,7 +41,7 @@ pub(super) fn in_range(what: &'static str, given: Duration, max: Duration) -> Re
 }
 
 impl Defaults {
-    /// Rejects what would spin, or never end.
+    /// Rejects durations that would cause a busy loop or an endless wait.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         in_range("the initial retry delay", self.backoff.initial, HOUR * 24)?;
         in_range("the maximum retry delay", self.backoff.max, HOUR * 24)?;
@@ -60,7 +60,7 @@ pub(super) fn checked_ttl(ttl: Duration, drift: Drift) -> Result<Ttl, ConfigErro
     Ok(valid)
 }
 
-/// Extension that comes in time even if one round is lost.
+/// Validates the interval of automatic extensions, which must leave time to repeat a failed round.
 pub(super) fn checked_extend(defaults: &Defaults, ttl: Ttl, drift: Drift) -> Result<AutoExtend, ConfigError> {
     let validity = ttl.as_duration().saturating_sub(drift.margin(ttl));
     let interval = defaults.extend_interval.unwrap_or(validity / 3);

@@ -1,4 +1,4 @@
-//! The live handle of a lock.
+//! The guard of a held lock.
 
 use std::fmt;
 use std::ops::Deref;
@@ -32,7 +32,7 @@ use crate::spans;
 /// the TTL. A panic in a task drops the guard, and so releases it. After `fork` without `exec` the child
 /// has no runtime, and must not use the guard.
 ///
-/// `guard.clone()` clones the [`Lease`], which looks at the lock and does not hold it.
+/// `guard.clone()` clones the [`Lease`], which observes the lock and does not hold it.
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     hold: LeaseHandle,
@@ -118,7 +118,7 @@ impl LockGuard {
 }
 
 impl Drop for LockGuard {
-    /// The closing channel asks for the release; copies of the lease must not go on believing.
+    /// Closing the channel requests the release. Clones of the lease must report the loss at once.
     fn drop(&mut self) {
         if self.settled {
             return;

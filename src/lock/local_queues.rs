@@ -29,7 +29,7 @@ pub(super) struct LocalQueues(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     lines: HashMap<Arc<str>, Line>,
-    /// Taken from lines that have ended, so that an uncontended acquisition allocates nothing.
+    /// Reused from queues that have ended, so that an uncontended acquisition allocates nothing.
     spare: Vec<LatestError>,
 }
 
@@ -37,7 +37,7 @@ struct State {
 struct Line {
     /// The latest ticket.
     last: u64,
-    /// The waiters whose turn has not come. Dropping a sender wakes its waiter.
+    /// All waiters but the first, by ticket. Dropping a sender wakes its waiter.
     behind: BTreeMap<u64, oneshot::Sender<()>>,
     /// Those that wait for a semaphore of this size.
     offers: BTreeMap<u64, (Size, mpsc::Sender<u32>)>,
@@ -49,12 +49,13 @@ struct Line {
     holder: Option<Lease>,
 }
 
-/// A place in a line. Dropping it leaves the line, and passes the turn on.
+/// One task's position in a queue. Dropping it leaves the queue, and wakes the next task if this was the
+/// first.
 pub(super) struct LocalWaiter<'a> {
     local_queues: &'a LocalQueues,
     resource: &'a str,
     ticket: u64,
-    /// `None` if the line was empty.
+    /// Resolves when this waiter becomes the first. `None` if the queue was empty.
     pub(super) turn: Option<oneshot::Receiver<()>>,
     pub(super) latest_error: LatestError,
 }
@@ -64,7 +65,7 @@ impl LocalQueues {
         !self.0.lock().lines.contains_key(resource)
     }
 
-    /// Goes to the end of the line.
+    /// Adds a waiter to the end of the lock's queue.
     pub(super) fn queue<'a>(&'a self, resource: &'a Arc<str>) -> LocalWaiter<'a> {
         let State { lines, spare } = &mut *self.0.lock();
         let (line, turn) = match lines.entry(Arc::clone(resource)) {

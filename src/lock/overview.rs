@@ -1,4 +1,4 @@
-//! What all nodes together say of a lock.
+//! Combines the nodes' replies into the state of a lock.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -99,7 +99,7 @@ impl Overview {
             _ if may_hold(&[]) || leftovers.len() < owners => LockState::Unknown,
             _ => LockState::Free,
         };
-        // The quorum is gone when the shortest of its lives ends.
+        // The lock ends when fewer than a quorum of its keys remain.
         let remaining = lives.get(quorum.needed() - 1).copied().filter(|left| *left < NO_TTL);
         // An attempt under way is no holder yet.
         let labelled = known().filter(|node| state == LockState::Held && node.holder.as_deref() == holder);

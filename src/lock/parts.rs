@@ -21,7 +21,7 @@ impl DistributedLock {
         !self.inner.local_queues.is_empty(resource)
     }
 
-    /// The longest useful TTL for a lock that is held only in passing.
+    /// The longest useful TTL for a lock that is held only during an acquisition.
     pub(crate) fn passing_ttl(&self) -> Duration {
         self.inner.backend.semaphore_queue_ttl()
     }
@@ -77,7 +77,8 @@ impl DistributedLock {
         Arc::ptr_eq(&self.inner, &other.inner)
     }
 
-    /// Returns what makes a guard with this TTL and label portable. It must not be extended automatically.
+    /// Returns a function that converts a guard with this TTL and label to a portable lease. The guard must
+    /// not be extended automatically.
     pub(crate) fn porter(
         &self,
         ttl: Duration,

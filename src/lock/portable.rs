@@ -92,7 +92,7 @@ impl PortableLease {
         label: Option<&str>,
         is_term: bool,
     ) -> Self {
-        // Ending the guard's own view lets its tasks end now, and not after the TTL.
+        // Marking the guard's lease as released ends its background tasks now, and not after the TTL.
         guard.lease().lose(LostReason::Released);
         let (lease, clock) = (guard.keep(), locks.inner.backend.clock());
         Self {
@@ -195,7 +195,7 @@ impl PortableLease {
         ReleaseReport { outcome, report }
     }
 
-    /// Until the service answers, or the entry has expired.
+    /// Repeats the release in the background until the service answers, or the queue entry has expired.
     fn keep_releasing(&self) {
         let (locks, resource, owner) = (self.locks.clone(), self.resource.clone(), self.owner);
         // etcd restarts the TTL of every lease when it elects a leader.

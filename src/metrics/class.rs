@@ -1,4 +1,4 @@
-//! The class of a resource: a label with few values, for those who want one.
+//! The optional label `class`, which groups lock names by their first part.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,7 @@ pub fn label_classes(on: bool) {
     ON.store(on, Ordering::Relaxed);
 }
 
-/// The class of this resource, if classes are wanted.
+/// The class of this lock name, if classes are enabled.
 pub(super) fn class(resource: &str) -> Option<String> {
     ON.load(Ordering::Relaxed).then(|| {
         // The Prometheus exporter renders one backslash and two alike, which would duplicate a series.

@@ -42,7 +42,7 @@ pub(crate) fn acquired(waiting: &Waiting, outcome: &'static str, after: Duration
     );
 }
 
-/// A waiter has the lock, so long after it heard that the lock was free.
+/// Records the time from a waiter's notice that the lock is free until its acquisition.
 pub(crate) fn handed_off(backend: &'static str, after: Duration) {
     HANDOFF_DURATION.record(after.as_secs_f64(), &[backend], None);
 }
@@ -108,7 +108,7 @@ impl Hold {
         self.over(now, "kept");
     }
 
-    /// Whether it was not over before.
+    /// Records the end of the hold. Returns false if it had already ended.
     fn over(&self, now: Timestamp, end: &'static str) -> bool {
         let first = !self.ended.swap(true, Ordering::Relaxed);
         if first {

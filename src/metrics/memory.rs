@@ -18,7 +18,7 @@ pub(crate) fn updated(store: &str, strategy: &'static str, outcome: &'static str
     UPDATES.count(&[kind(store), strategy, outcome], None);
 }
 
-/// The write of an update has found another write.
+/// An update's write has met a version conflict.
 pub(crate) fn conflicted(store: &str, strategy: &'static str) {
     UPDATE_CONFLICTS.count(&[kind(store), strategy], None);
 }
@@ -28,7 +28,7 @@ pub(crate) fn retried(store: &str, reason: &'static str) {
     UPDATE_RETRIES.count(&[kind(store), reason], None);
 }
 
-/// Work was done already.
+/// Counts a repeated operation that was recognized and skipped.
 pub(crate) fn duplicate(of: &'static str) {
     DUPLICATES.count(&[of], None);
 }

@@ -15,8 +15,8 @@
 //! repository explains the metrics, and
 //! `deploy/` there has alerts and a dashboard.
 //!
-//! `table` names all metrics. The other modules are what the rooms of the library call: `lock` about
-//! acquisitions and holds, `node` about nodes and services, `memory` about stores and updates.
+//! `table` names all metrics. The library calls the other modules: `lock` about acquisitions and holds,
+//! `node` about nodes and services, `memory` about stores and updates.
 
 mod class;
 mod health;
@@ -40,7 +40,7 @@ pub(crate) use memory::{conflicted, duplicate, fenced, retried, updated};
 pub(crate) use node::{Votes, answered, failed, joined, skewed};
 pub use table::{ALL, Kind, Metric};
 
-/// Whether somebody wants to see the metrics.
+/// Whether [`describe`] has been called.
 static DESCRIBED: AtomicBool = AtomicBool::new(false);
 
 /// Registers the unit and description of every metric with the installed recorder, and records this library's

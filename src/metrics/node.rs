@@ -8,7 +8,7 @@ use crate::proto::join::JoinOutcome;
 use crate::proto::tally::MAX_NODES;
 use crate::proto::{NodeId, NodeSet, Quorum};
 
-/// Places in the list of nodes, from 0, as in the log.
+/// The values of the label `node`: positions in the list of nodes, from 0, as in the log.
 const PLACES: [&str; MAX_NODES] =
     ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"];
 
@@ -48,7 +48,7 @@ pub(crate) fn joined(outcome: JoinOutcome) {
     JOINS.count(&[outcome], None);
 }
 
-/// Which nodes of one lock vote, as their last answers told.
+/// Which nodes of one lock client vote, according to their latest replies.
 #[derive(Debug)]
 pub(crate) struct Votes {
     quorum: Quorum,
@@ -58,7 +58,7 @@ pub(crate) struct Votes {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Nodes {
     heard: NodeSet,
-    /// Those that have said nothing yet are taken for good.
+    /// Includes the nodes that have not replied yet.
     voting: NodeSet,
 }
 
@@ -67,7 +67,7 @@ impl Votes {
         Self { quorum, nodes: Mutex::new(Nodes { heard: NodeSet::EMPTY, voting: quorum.all() }) }
     }
 
-    /// A node votes, or does not.
+    /// Records whether a node votes.
     pub(crate) fn note(&self, node: NodeId, votes: bool) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let before = *nodes;
@@ -77,7 +77,7 @@ impl Votes {
         } else {
             nodes.voting.remove(node);
         }
-        // Under the lock, so that the last change is what stays.
+        // Set the gauges under the mutex, so that they show the latest change.
         if *nodes != before {
             NODE_VOTES.set(f64::from(u8::from(votes)), &[place(node)], None);
             QUORUM_MARGIN.set(nodes.voting.len() as f64 - self.quorum.needed() as f64, &[], None);

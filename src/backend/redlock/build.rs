@@ -1,5 +1,4 @@
-//! From node URLs to nodes: everything that can be wrong with them is found here, before any is
-//! asked.
+//! Validates the node URLs, and builds the client from them without connecting.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -159,7 +158,7 @@ fn quorum(nodes: usize, allow_weak: bool) -> Result<Quorum, ConfigError> {
     Ok(quorum)
 }
 
-/// TLS for the nodes that want it. Reading the system's authorities takes a moment.
+/// The TLS client, if any node needs one. It is built once, because loading the system's authorities is slow.
 #[cfg(feature = "tls-no-provider")]
 fn tls_client(targets: &[Target], tls: &Tls) -> Result<Option<crate::backend::tls::Client>, ConfigError> {
     let mut client = None;

@@ -1,4 +1,4 @@
-//! An acquisition as it is seen from outside: its span, and what is measured.
+//! The span and the metrics of an acquisition.
 
 use tracing::{Instrument, Span};
 
@@ -8,7 +8,7 @@ use crate::lease::error::AcquireError;
 use crate::lock::guard::LockGuard;
 use crate::spans;
 
-/// An acquisition under way. It was cancelled, if nothing else is said before this is dropped.
+/// Records an acquisition's outcome when it is dropped. The default outcome is `cancelled`.
 struct Observation<'a> {
     #[cfg_attr(not(feature = "metrics"), expect(dead_code, reason = "only metrics read its clock"))]
     backend: &'a Backend,
@@ -19,7 +19,7 @@ struct Observation<'a> {
 }
 
 impl LockRequest {
-    /// Acquires, and lets others see it.
+    /// Runs an acquisition within its span, and records its metrics.
     pub(super) fn observed(
         &self,
         acquiring: impl Future<Output = Result<LockGuard, AcquireError>>,
@@ -27,7 +27,8 @@ impl LockRequest {
         self.observed_as(acquiring, |guard| Some(guard))
     }
 
-    /// The same for another result. `new_guard` finds its guard, unless an earlier acquisition has counted that.
+    /// Like [`observed`](Self::observed), for another result type. `new_guard` returns its guard, unless an
+    /// earlier acquisition has counted that.
     pub(super) async fn observed_as<T>(
         &self,
         acquiring: impl Future<Output = Result<T, AcquireError>>,

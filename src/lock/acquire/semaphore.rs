@@ -53,7 +53,7 @@ struct Claim<'a> {
     request: &'a LockRequest,
     backend: &'a Backend,
     size: Size,
-    /// Its resource is the semaphore's name.
+    /// Has the semaphore's name as its lock name.
     options: AcquireOptions,
     begun: Timestamp,
     reads: u32,

@@ -1,4 +1,4 @@
-//! Attempts: when one may be sent, what it begins from, and what its failure means.
+//! One attempt on Redis nodes: runs its sessions, and converts a failure to the caller's error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,8 +93,8 @@ impl Redlock {
             ttl: options.initial_ttl.unwrap_or(*ttl),
             extend: *extend,
             extend_slack: extend.map_or(Duration::ZERO, |auto| auto.interval / 16),
-            // Often enough for the whole life of a key, once a second: a node that is heard again has its
-            // release soon.
+            // A release is retried about once a second for the whole TTL, so that a node which becomes
+            // reachable again receives it soon.
             ..self.config(*ttl, u8::try_from(ttl.as_millis() / 1_000 + 8).unwrap_or(u8::MAX))
         };
         let (decided, mut verdict) = oneshot::channel();
@@ -109,8 +109,8 @@ impl Redlock {
             }
             () = until(&*self.cluster.clock, options.deadline) => drop(line),
         }
-        // The attempt is given up, and tells at once what the nodes have said. If it has won at this very
-        // moment, it is being released.
+        // The cancelled session reports the nodes' replies at once. If it has just acquired the lock, it
+        // releases it.
         Ok(Err(verdict.await.map_err(|_| AcquireError::Shutdown)?.err().unwrap_or_else(|| self.given_up())))
     }
 
@@ -143,7 +143,7 @@ impl Redlock {
             Diagnosis::NotALock => AcquireError::NotALock { resource, report },
             Diagnosis::Contended => AcquireError::Contended { resource, waited, attempts, report },
             Diagnosis::Unusable => AcquireError::Unusable { resource, needed, nodes, report },
-            // Given up: the caller's time was over before enough nodes had answered.
+            // `GivenUp` means that the deadline passed before enough nodes had replied.
             Diagnosis::NoQuorum | Diagnosis::GivenUp => {
                 AcquireError::NoQuorum { resource, needed, nodes, waited, attempts, report }
             }

@@ -58,7 +58,7 @@ impl Redlock {
         self.round(Session::check, resource, owner, ttl, Patience::Quorum).await
     }
 
-    /// The same for the first owner on any node that `is_ours`.
+    /// Like [`check`](Self::check), for the first owner value on any node that `is_ours` accepts.
     pub(crate) async fn find(
         &self,
         resource: &str,
@@ -150,7 +150,8 @@ impl Redlock {
         }
     }
 
-    /// Breaks the leases of these key values, and writes down why. Fails if one of them may go on.
+    /// Breaks the leases with these owner values, and records the reason. Fails if one of them may still be
+    /// extended.
     pub(crate) async fn evict(
         &self,
         resource: &str,
@@ -237,7 +238,8 @@ impl Redlock {
         }
     }
 
-    /// Callers count the answers in a report, so one of a failed round must not show a quorum.
+    /// Callers count the answers in a report, so the report of a failed round must not show a quorum of
+    /// `done`.
     fn uncounted(&self, mut report: Report, done: &NodeAnswer, instead: NodeAnswer) -> Report {
         let nodes = report.nodes_with(done);
         if self.cluster.quorum.is_reached_by(nodes.len()) {

@@ -1,7 +1,8 @@
 //! The task that runs the connections and the sessions of one lock client.
 //!
-//! Each turn takes the callers' posts, the nodes' replies and the timers that are due, and passes them to the
-//! sessions. Everything that the sessions then ask for is one flush: it is encoded once, and leaves in one
+//! With a task for each request, every lock would cost its own wake-ups and system calls. Instead, each
+//! iteration of this task passes the callers' messages, the nodes' replies and the expired timers to the
+//! sessions. All requests that the sessions then make are one flush: it is encoded once, and sent in one
 //! write for each node.
 
 use std::collections::VecDeque;
@@ -20,8 +21,8 @@ use crate::lease::Command;
 use crate::lease::clock::{Clock, SleepFuture};
 use crate::proto::{NodeId, Timestamp};
 
-/// Callers that one turn wakes before it leaves the remaining replies to the next. The nodes then work on the
-/// requests of the first callers while this process serves the others.
+/// How many callers one iteration wakes before it leaves the remaining replies to the next. The nodes then
+/// work on the requests of the first callers while this process serves the others.
 const WAVE: usize = 32;
 
 pub(super) enum DriverMessage {
@@ -34,7 +35,7 @@ pub(super) enum DriverMessage {
 }
 
 pub(super) struct Driver {
-    /// The client, its sessions and its connections keep it open.
+    /// Stays open while the client, a session or a connection exists.
     inbox: UnboundedReceiver<DriverMessage>,
     messages: Vec<DriverMessage>,
     clock: Arc<dyn Clock>,
@@ -64,7 +65,8 @@ impl Future for Driver {
                 return Poll::Ready(());
             }
         }
-        // Other callers that the last turn woke may be about to post. A lone request never waits.
+        // Other callers that the last iteration woke may be about to send, so yield once to batch their
+        // requests. A lone request never waits.
         let woken = std::mem::take(&mut this.table.outbox.woken);
         if (1..woken).contains(&this.messages.len()) {
             context.waker().wake_by_ref();
@@ -176,10 +178,11 @@ impl Driver {
         requests.clear();
     }
 
-    /// Returns whether the time has come already.
+    /// Sets the timer to the earliest deadline. Returns whether that has already passed.
     fn set_timer(&mut self, context: &mut Context<'_>) -> bool {
         let deadlines = self.sockets.iter().filter_map(|socket| socket.pump.deadline());
-        // An earlier timer is kept: setting one costs more than waking in vain now and then.
+        // Reuse the timer when the deadline moves later: resetting it costs more than an occasional spurious
+        // wake-up.
         let Some(at) = deadlines.chain(self.table.deadline()).min() else { return false };
         if self.timer.as_ref().is_some_and(|(set, _)| *set <= at) {
             return false;

@@ -40,7 +40,7 @@ impl Drivers {
         self.inboxes.lock().iter().for_each(|(_, inbox)| drop(inbox.send(DriverMessage::NodeReturned)));
     }
 
-    /// That of the current runtime's driver, which is started if need be.
+    /// Returns the inbox of the current runtime's driver, and starts that driver if necessary.
     fn inbox(&self) -> UnboundedSender<DriverMessage> {
         let (runtime, mut inboxes) = (Handle::current(), self.inboxes.lock());
         inboxes.retain(|(_, inbox)| !inbox.is_closed());
@@ -70,7 +70,7 @@ impl Observer for Drivers {
     }
 }
 
-/// A caller's line to its session. Dropping it gives up the attempt, or releases the lease.
+/// A caller's handle to its session. Dropping it cancels the attempt, or releases the lease.
 pub(super) struct SessionHandle {
     inbox: UnboundedSender<DriverMessage>,
     session: u64,

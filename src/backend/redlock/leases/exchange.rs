@@ -18,19 +18,19 @@ use crate::spans;
 pub(super) struct Exchange {
     pub(super) cluster: Arc<Cluster>,
     pub(super) config: Config,
-    /// In a box of its own: allocators are slow with more than a kilobyte.
+    /// Boxed separately, because allocations above a kilobyte are slow.
     pub(super) session: Box<Session>,
-    /// What the session has asked for, and is not done yet.
+    /// Outputs of the session that have not been performed yet.
     pub(super) outputs: Vec<Output>,
     pub(super) keys: Arc<Keys>,
     pub(super) lanes: Vec<Lane<Sent, Answer>>,
-    /// That of the latest request.
     pub(super) latest_id: RequestId,
     /// Whether a release may be sent behind an unanswered request.
     pub(super) follows: bool,
     /// How its grants relate to the wait list.
     pub(super) precedence: Precedence,
-    /// What its releases tell the waiters, if that is not what the session has heard.
+    /// The notice for waiters that a release carries. By default it has the largest counter that the session
+    /// has seen.
     pub(super) told: Option<ReleaseNotice>,
     /// The round that is being counted, and the departures before it (`R29`).
     pub(super) counting: (Round, Departures),
@@ -86,7 +86,7 @@ impl Exchange {
         }
     }
 
-    /// Carries out an [`Output::Send`], as part of the work `span`.
+    /// Performs an [`Output::Send`]. The requests' spans are children of `span`.
     pub(super) fn send(
         &mut self,
         to: NodeSet,
@@ -114,7 +114,8 @@ impl Exchange {
         }
     }
 
-    /// Returns the answer's round if the session hears it now, and a release that it hears next.
+    /// Puts a reply in order. Returns its round if the session may receive it now, and the reply to a
+    /// pipelined release if that had arrived first and is now due.
     pub(super) fn heard(
         &mut self,
         (node, serial, answer): (NodeId, u32, &mut Answer),

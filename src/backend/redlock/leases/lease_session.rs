@@ -43,7 +43,7 @@ pub(super) type Verdict = Result<Lease, Failed>;
 pub(super) struct LeaseSession {
     watch: Arc<Watch>,
     resource: String,
-    /// Who holds the lock then, for people.
+    /// The label to write after the acquisition.
     label_text: Option<Arc<str>>,
     is_term: bool,
     /// The requested TTL, and whether the lease still has a shorter initial one.
@@ -51,32 +51,32 @@ pub(super) struct LeaseSession {
     has_initial_ttl: bool,
     exchange: Exchange,
     start: Timestamp,
-    /// What each node said last.
+    /// Each node's latest reply.
     said: Vec<NodeAnswer>,
-    /// Since the attempt or the latest extension began.
+    /// What the replies show of the nodes' epochs, since the attempt or the latest extension began.
     signs: Signs,
     lost_a_reply: bool,
     /// Nodes that answered the first request without granting it.
     ungranted: NodeSet,
-    /// Nodes that have not answered it.
+    /// Nodes that have not answered the first request.
     unheard: NodeSet,
-    /// Where the verdict goes, until it is there.
+    /// Receives the result of the attempt. `None` once that is sent.
     decided: Option<oneshot::Sender<Verdict>>,
     lease: Option<Attended>,
-    /// While the lease is held.
+    /// Keeps the restart monitor running while the lease is held.
     watched: Option<Watched>,
     extending: Option<Extending>,
     /// Callers of `extend`, by round.
     extensions: Vec<(u32, oneshot::Sender<Result<(), ExtendError>>)>,
     released: Option<oneshot::Sender<ReleaseReport>>,
-    /// Until a node has answered a release: then it stands before whatever is asked next.
+    /// Set from the drop of the guard until the first node answers the release.
     leaving: Option<Leaving>,
-    /// The caller has left the keys at the nodes: nothing is asked of them any more.
+    /// The caller has called `keep`, so the keys are left to expire and no further request is sent.
     kept: bool,
     work: Work,
-    /// What the work is about.
+    /// The round that the current span covers.
     round: Round,
-    /// What stands at the nodes about the holder.
+    /// The label as it is stored on the nodes.
     label: Option<Box<Label>>,
     signing: Option<JoinHandle<()>>,
     /// A drain waits for this session.
@@ -130,7 +130,8 @@ impl SessionHandler for LeaseSession {
     }
 
     fn is_over(&self) -> bool {
-        // Releases also go to nodes that can have at most a copy, for which the session does not wait.
+        // The session does not wait for releases at nodes that can have only a copied key, but they must
+        // still be delivered.
         self.kept && self.exchange.is_idle()
             || self.exchange.session.is_done() && !self.exchange.lanes.iter().any(Lane::is_releasing)
     }
@@ -194,7 +195,7 @@ impl LeaseSession {
         }
     }
 
-    /// Does everything the machine has asked for.
+    /// Performs the session's outputs.
     fn follow(&mut self, outbox: &mut Outbox) {
         if self.exchange.outputs.is_empty() {
             return self.work.settle();
@@ -213,8 +214,8 @@ impl LeaseSession {
         self.work.settle();
     }
 
-    /// An extension or the release begins with the first request for it. What a failed attempt leaves
-    /// behind belongs to the attempt.
+    /// Starts the bookkeeping and the span of an extension or a release, at its first request. The cleanup of
+    /// a failed attempt stays in the attempt's span.
     fn begin(&mut self, round: Round, request: Request) {
         if let (Round::Extend(round), Request::Extend { ttl, .. }) = (round, request) {
             self.stop_waiting_for_join(ExtendFailure::NoQuorum);
@@ -252,7 +253,7 @@ impl LeaseSession {
             answer = %answer.answer,
             "node answered"
         );
-        // Asking a node again for a tombstone takes nothing back.
+        // A repeated release finds no key, which must not overwrite the first success.
         if !matches!((&self.said[node.index()], &answer.answer), (NodeAnswer::Released, NodeAnswer::NotMine))
         {
             self.said[node.index()] = answer.answer;
@@ -330,7 +331,7 @@ impl LeaseSession {
         self.input(Input::Release);
     }
 
-    /// Leaves the lease to its own clock. Requests that are under way are still awaited.
+    /// Lets the lease expire instead of releasing it. Requests in flight are still awaited.
     fn keep(&mut self) {
         self.kept = true;
         // The holder's program may end right after a drain.
@@ -343,10 +344,10 @@ impl LeaseSession {
         }
     }
 
-    /// Tells the caller, and the log: each event once.
+    /// Reports an event to the caller and to the log.
     fn tell(&mut self, event: Event, outbox: &mut Outbox) {
         let (resource, clock) = (self.resource.as_str(), &self.exchange.cluster.clock);
-        // What is only logged is found out where somebody reads the log.
+        // Closures, so that these are computed only if the event is logged.
         let owner = || self.exchange.session.owner().short();
         let elapsed = || clock.now().since(self.start);
         match event {
@@ -435,9 +436,9 @@ impl LeaseSession {
         let Exchange { cluster, config, session, .. } = &self.exchange;
         let cause = match self.lease.as_ref().and_then(|lease| lease.cause(reason)) {
             Some(Cause::Unreachable) => Some(Cause::of_no_quorum(report)),
-            // A process that was running would have tried.
+            // With automatic extension, only a pause explains that no extension was tried.
             Some(Cause::NotExtended) if config.extend.is_some() => Some(Cause::Paused),
-            // The nodes know more.
+            // `explain_loss` asks the nodes, and logs a more precise cause.
             Some(Cause::Removed) => None,
             cause => cause,
         };
@@ -504,7 +505,7 @@ impl LeaseSession {
     }
 
     fn extension_ended(&mut self, round: u32, outcome: &'static str) {
-        // A newer one may have begun.
+        // The span may already belong to a later extension.
         if self.round == Round::Extend(round) {
             self.work.end(outcome);
         }
@@ -523,7 +524,7 @@ impl LeaseSession {
         if let Some(lost) = self.lease.as_ref().and_then(|lease| lease.lost_reason()) {
             return ExtendError::Lost(lost);
         }
-        // The event that marks the lease comes next; a caller that hears of it now must find it lost already.
+        // `Event::Lost` comes next, but a caller that receives this error must already find the lease lost.
         if let Some(proof) = reason.proven_loss() {
             return ExtendError::Lost(self.lease.as_ref().map_or(proof, |lease| lease.lose(proof)));
         }
@@ -531,7 +532,7 @@ impl LeaseSession {
         ExtendError::NoQuorum { remaining, report: self.report() }
     }
 
-    /// Writes down who holds the lock. Nobody waits for it.
+    /// Writes the holder's label in the background.
     fn sign(&mut self, valid_until: Timestamp) {
         let Some(label) = self.label.clone() else { return };
         let Exchange { cluster, session, .. } = &self.exchange;
@@ -549,7 +550,7 @@ impl LeaseSession {
         } else {
             common.numbers.learn_from_rival(slot, best);
         }
-        // A caller that is gone has dropped its line, which releases the lease.
+        // If the caller is gone, it has dropped its handle, which releases the lease.
         outbox.woken += usize::from(self.decided.take().is_some_and(|decided| decided.send(verdict).is_ok()));
     }
 

@@ -1,7 +1,8 @@
 //! Acquiring, extending and releasing leases.
 //!
-//! One [`driver`] task runs a [`table`] of sessions. An entry is a [`lease_session`] or a [`owner_session`], and each sends
-//! its requests through an [`exchange`].
+//! One [`driver`] task runs a [`table`] of sessions. Each is a [`lease_session`], which acquires and holds a
+//! lock, or an [`owner_session`], which makes one call by owner value. Both send their requests through an
+//! [`exchange`].
 
 mod attempt;
 mod by_owner;

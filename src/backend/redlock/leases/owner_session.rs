@@ -30,16 +30,16 @@ const RELEASE_ROUNDS: u8 = 16;
 /// Node timeouts for which a release waits, so that connections can be set up and nodes can rejoin.
 const RELEASE_PATIENCE: u32 = 4;
 
-/// Whose answers a call waits for.
+/// Which replies a call waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Patience {
-    /// As many as decide it.
+    /// Only those that are needed for the outcome.
     Quorum,
-    /// All, so that its report is complete.
+    /// Those of all nodes, so that the report is complete.
     Everybody,
 }
 
-/// What a call knows when its caller stops waiting.
+/// The result of a call, as far as it is known when the caller stops waiting.
 #[derive(Clone)]
 pub(super) struct Decision {
     pub(super) outcome: Option<Event>,
@@ -65,7 +65,8 @@ struct OwnerSession {
 }
 
 impl Redlock {
-    /// Returns once the outcome is known. The rest goes on, also if the caller is cancelled.
+    /// Runs a session, and returns once its outcome is known. The session finishes in the background, even if
+    /// the caller is cancelled.
     pub(super) async fn call(
         &self,
         (resource, owner, ttl): (&str, Owner, Ttl),
@@ -171,7 +172,7 @@ impl SessionHandler for OwnerSession {
 
 impl OwnerSession {
     fn heard(&mut self, (node, serial, mut answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
-        // No release of a call follows an unanswered request.
+        // This session never pipelines a release, so there is no second reply to handle.
         if let (Some(round), _) = self.exchange.heard((node, serial, &mut answer), &self.span, outbox) {
             let Answer { reply, answer, .. } = answer;
             if Some(round) == self.round {
@@ -180,12 +181,13 @@ impl OwnerSession {
                 if self.exchange.config.mode == Mode::Fenced && self.known.signs.note(node, sign) {
                     self.joins.call();
                 }
-                // Callers count the answers in a report, as the session counts only voters.
+                // The session ignores a non-voting node, so the report must not show it as a vote against the
+                // lease.
                 let Config { mode, quorum, .. } = self.exchange.config;
                 let is_non_voter = sign == Reply::Empty && mode == Mode::Fenced && quorum.nodes() > 1;
                 let answer =
                     if is_non_voter && answer == NodeAnswer::NotMine { NodeAnswer::Empty } else { answer };
-                // Repeating a release takes nothing back.
+                // The reply to a repeated release must not overwrite the first success.
                 if self.known.report.answer(node) != Some(&NodeAnswer::Released) {
                     self.known.report.set(node, answer);
                 }
@@ -240,7 +242,7 @@ async fn ask_alone(
     if let Some(owner) = unconverted {
         node.convert_lease(&request.keys, owner).await?;
     }
-    // The classic extension does not return the key's life.
+    // The classic extension does not return the remaining TTL, so a classic check reads the key instead.
     let Operation::Request(Request::Extend { owner, ttl: Ttl::MIN }) = request.operation else {
         let node_pipeline = NodePipeline::new(&node, &Pipeline::new(vec![request]), node.common.clock.now());
         return Ok(node_pipeline.ask().await.remove(0));
@@ -256,7 +258,7 @@ pub(super) fn stored(cluster: &Cluster, owner: Owner) -> Owner {
     if cluster.settings.mode == Mode::Fenced { owner.converted() } else { owner }
 }
 
-/// The owner of a lock key, and its remaining life in milliseconds.
+/// Reads the owner of a lock key, and its remaining TTL in milliseconds.
 pub(super) async fn holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(Owner, u64)>, NodeError> {
     let (node, keys) = (&node, &keys);
     // The second read shows that the TTL was this owner's.

@@ -11,7 +11,7 @@ use crate::lease::Command;
 use crate::lease::report::NodeError;
 use crate::proto::{NodeId, NodeSet, Reply, Timestamp};
 
-/// A session, and the caller whom it serves.
+/// Runs one session in the driver, and reports its results to the caller.
 pub(super) trait SessionHandler: Send {
     fn handle(&mut self, signal: SessionInput, outbox: &mut Outbox);
 
@@ -22,9 +22,9 @@ pub(super) trait SessionHandler: Send {
 }
 
 pub(super) enum SessionInput {
-    /// It is in the table, under this ID.
+    /// The session was added to the table with this ID.
     Start(u64),
-    /// To the request with this serial number.
+    /// A node's reply to the request with this serial number.
     Answer(NodeId, u32, Answer),
     /// `None`: the caller has gone.
     Command(Option<Command>),
@@ -35,11 +35,11 @@ pub(super) enum SessionInput {
     NodeReturned,
 }
 
-/// Work that ends with signals for sessions.
+/// Work that the driver polls in its own task. It yields inputs, each with the ID of its session.
 pub(super) type InputFuture = BoxFuture<'static, Vec<(u64, SessionInput)>>;
 
-/// An errand that gets the answers of `node` to these questions. A user's connector or source of
-/// credentials runs in it, and its panic must not end the driver.
+/// Turns the replies of `node` to these requests into inputs. A user's connector or credentials provider runs
+/// in the future, and its panic must not end the driver.
 pub(super) fn ask(
     node: NodeId,
     requests: &[Arc<SessionRequest>],
@@ -79,7 +79,7 @@ pub(super) struct Outbox {
 
 #[derive(Default)]
 pub(super) struct SessionTable {
-    /// With the time under which each stands in `timers`.
+    /// Each session, with the time of its entry in `timers`.
     entries: BTreeMap<u64, (Box<dyn SessionHandler>, Option<Timestamp>)>,
     timers: BTreeSet<(Timestamp, u64)>,
     pub(super) outbox: Outbox,
@@ -101,7 +101,7 @@ impl SessionTable {
         let handled = catch_unwind(AssertUnwindSafe(|| entry.handle(signal, &mut self.outbox)));
         let is_over = handled.is_err() || entry.is_over();
         let deadline = if is_over { None } else { entry.deadline() };
-        // An earlier timer is kept, because most locks are released before it.
+        // Reuse the timer when the deadline moves later, because most locks are released before it fires.
         if timer.is_none_or(|at| deadline.is_none_or(|deadline| deadline < at)) {
             if let Some(at) = std::mem::replace(timer, deadline) {
                 self.timers.remove(&(at, id));
@@ -122,7 +122,7 @@ impl SessionTable {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Wakes the sessions whose time has come.
+    /// Wakes the sessions whose deadline has passed.
     pub(super) fn expire(&mut self, now: Timestamp) {
         let later = self.timers.split_off(&(now, u64::MAX));
         for (_, id) in std::mem::replace(&mut self.timers, later) {

@@ -51,7 +51,7 @@ impl Redlock {
                         Shortfall::Final => return Err(error),
                         Shortfall::Split { skipped } => (report.clone(), skipped),
                         Shortfall::Slow { skipped } => {
-                            // Only to let the requests under way finish.
+                            // The result is unused: the read only waits for the requests in flight.
                             self.sight(&options.resource, &owners, skipped).await;
                             continue;
                         }

@@ -15,7 +15,7 @@ use crate::backend::redlock::nodes::Node;
 use crate::backend::redlock::recovery::Joins;
 use crate::proto::rejoin::POLL;
 
-/// The held leases of one lock client.
+/// Counts the held leases of one lock client, and probes the nodes while there are any.
 pub(super) struct Watch {
     pub(super) joins: Arc<Joins>,
     drivers: Arc<Drivers>,
@@ -49,7 +49,7 @@ impl Drop for Watched {
     }
 }
 
-/// The task. It also ends with its runtime.
+/// Marks the task as stopped when it ends, also by the shutdown of its runtime.
 struct Running(Arc<Watch>);
 
 impl Drop for Running {
@@ -81,7 +81,7 @@ fn run(running: Running) -> BoxFuture<'static, ()> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Known {
-    /// On this connection, unless it was still being opened.
+    /// The node votes. Has the generation of its connection, unless that was still being opened.
     Voting(Option<u64>),
     Away,
 }

@@ -1,4 +1,4 @@
-//! All nodes of one lock: asking them, and waiting for their answers.
+//! Requests to all nodes of one lock client, and their timeouts.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ use crate::proto::rejoin::{self, Survey};
 use crate::proto::semaphore::{channel_name, parse_permit};
 use crate::proto::{NodeId, NodeSet, Ttl};
 
-/// The shortest pause of a rejoin is drawn from around this.
+/// The mean of the shortest pause in which a rejoin yields to another.
 const COURTESY: Duration = Duration::from_millis(60);
 
 type Answers<'a, T> = FuturesUnordered<BoxFuture<'a, (NodeId, Result<T, NodeError>)>>;
@@ -29,7 +29,7 @@ type Answers<'a, T> = FuturesUnordered<BoxFuture<'a, (NodeId, Result<T, NodeErro
 /// An operator's choices for a recovery.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wish {
-    /// Where new nodes start; `None` for the current time.
+    /// The token floor of new nodes; `None` for the current time.
     pub(crate) floor: Option<u64>,
     pub(crate) start: Start,
     pub(crate) trust_restarts: bool,
@@ -77,7 +77,7 @@ impl Cluster {
         (self.entropy.owner().to_bits() as u64 & MAX_NUMBER).max(1)
     }
 
-    /// What this client does without an operator.
+    /// The options of an automatic rejoin.
     pub(crate) fn wish(&self) -> Wish {
         Wish { floor: None, start: self.settings.start, trust_restarts: false, without: NodeSet::EMPTY }
     }
@@ -189,8 +189,8 @@ impl Cluster {
         })
     }
 
-    /// [Waits](Wait) for one node's answer. The question goes on when nobody waits any more: one that stays
-    /// unanswered is how a connection is found dead, and the node timeout is shorter than that takes.
+    /// [Waits](Wait) for one node's reply. The request continues after the timeout, because a dead connection
+    /// is detected by an unanswered request, and that takes longer than the node timeout.
     pub(crate) async fn within<T: Send + 'static>(
         &self,
         node: &Node,
@@ -213,7 +213,8 @@ impl Cluster {
             && !self.quorum.is_reached_by(links().filter(|link| link.current().is_some()).count())
     }
 
-    /// If so, waits until a quorum is connected or cannot be. Node timeouts and a lease's validity start later.
+    /// If connecting can be slow, waits until a quorum is connected or cannot be. Node timeouts and a lease's
+    /// validity start afterwards.
     pub(crate) async fn connect(&self) {
         if !self.needs_connections() {
             return;
@@ -230,8 +231,8 @@ impl Cluster {
         }
     }
 
-    /// For work that needs more than a quorum: waits for those steps at each of these nodes, and for any search that
-    /// delays their handshakes.
+    /// For work that needs more than a quorum: waits for the name lookups, TLS and credentials of each of
+    /// these nodes, and for any search for holders of 0.3.0 that delays their handshakes.
     pub(crate) fn connect_all(&self, nodes: NodeSet) -> BoxFuture<'_, ()> {
         let links = self.nodes.iter().filter(|node| nodes.contains(node.id) && node.link.has_slow_steps);
         let connecting = join_all(links.map(|node| node.link.connect()).collect::<Vec<_>>());
@@ -242,7 +243,7 @@ impl Cluster {
         self.nodes.iter().any(|node| node.link.is_setting_up())
     }
 
-    /// Says which silent nodes are waiting for such a step.
+    /// Adds the reason for each silent node whose connection is still being set up.
     pub(crate) fn explain(&self, mut report: Report) -> Report {
         for id in report.nodes_with(&NodeAnswer::Silent).iter() {
             if let Some(error) = self.nodes[id.index()].link.delay() {
@@ -256,7 +257,7 @@ impl Cluster {
         Wait::new(self.clock.now(), self.settings.node_timeout)
     }
 
-    /// Fails unless a wait whose time has come goes on.
+    /// Extends an expired wait if the node's connection has made progress, and otherwise fails.
     pub(crate) fn prolong(&self, wait: &mut Wait, node: &Node) -> Result<(), NodeError> {
         let goes_on = wait.prolong(self.clock.now(), |then| node.link.advanced_since(then));
         if goes_on { Ok(()) } else { Err(node.link.delay().unwrap_or_else(|| self.timed_out())) }
@@ -276,7 +277,7 @@ impl Cluster {
         self.nodes.iter().zip(answers).map(line).collect()
     }
 
-    /// What is known before any node has answered.
+    /// A report in which no node has answered.
     pub(crate) fn silence(&self) -> Report {
         self.report(std::iter::repeat(NodeAnswer::Silent))
     }

@@ -12,7 +12,7 @@ pub(crate) struct Conversion {
     is_allowed: AtomicBool,
     /// A write has failed because of a holder of 0.3.0, or of the search for one.
     pub(super) has_refused: AtomicBool,
-    /// The latest such search. Locked during a search.
+    /// The latest search for a holder of 0.3.0. Locked while one runs.
     pub(super) search: Arc<tokio::sync::Mutex<Option<Search>>>,
 }
 
@@ -20,9 +20,10 @@ pub(crate) struct Conversion {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trigger {
     Write,
-    /// It may be the cleanup of a refused attempt, which is repeated long after its caller has left.
+    /// A release. It may be the cleanup of a refused attempt, which is repeated long after its caller has
+    /// left.
     Release,
-    /// A readiness probe, which only asks.
+    /// A readiness probe, which checks whether a write could convert the nodes.
     Probe,
 }
 
@@ -49,7 +50,7 @@ impl Conversion {
         self.is_allowed.load(Ordering::Relaxed)
     }
 
-    /// Allows it from now on, unless the settings forbid it.
+    /// Allows the conversion from now on, unless the settings forbid it.
     pub(crate) fn allow(&self) {
         self.is_allowed.store(!self.is_forbidden, Ordering::Relaxed);
     }

@@ -9,7 +9,7 @@ use crate::proto::mutant::Mutants;
 use crate::proto::servers::{Departures, Identity, Servers};
 use crate::sync::Mutex;
 
-/// [`Servers`], with copies of the numbers that rounds read without its lock.
+/// [`Servers`], with atomic copies of its departure counts, which rounds read without the mutex.
 pub(crate) struct Identities {
     servers: Mutex<Servers<String>>,
     departures: AtomicU64,

@@ -1,4 +1,4 @@
-//! What the nodes know of one lock and of themselves. Nothing here writes.
+//! Reads the state of one lock, and of the nodes themselves.
 
 use std::sync::Arc;
 
@@ -108,7 +108,7 @@ impl Node {
     }
 }
 
-/// Nodes of another cluster than most others of the list are no nodes of this one.
+/// Marks as failed the nodes whose cluster ID differs from the most frequent one.
 fn name_strangers(all: &mut [NodeReport<Result<Inspection, NodeError>>]) {
     let cluster = |report: &NodeReport<Result<Inspection, NodeError>>| {
         report.answer.as_ref().ok()?.record.terms.map(|terms| terms.cluster)

@@ -1,6 +1,6 @@
-//! What stands at the nodes for people: who holds a lock, who waits for it, and why one was broken by hand.
+//! Information for operators: who holds a lock, who waits for it, and why it was broken.
 //!
-//! No decision depends on it. A node that cannot keep it is left out, and nobody waits for long.
+//! No lock decision depends on it, so a node that fails or is slow is skipped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,11 +31,11 @@ fn of_break(keys: &Keys) -> String {
 }
 
 impl Cluster {
-    /// Writes down who holds a lock, for as long as its keys live. Without a label, it prolongs the one
-    /// that another process has written, and copies it to the nodes that lack it.
+    /// Stores the holder's label for the TTL of its keys. Without `label`, it extends the one that another
+    /// process has written, and copies it to the nodes that lack it.
     pub(crate) async fn sign(&self, owner: Owner, label: Option<&Label>, validity: Duration) {
         let key = self.layout.label(owner);
-        // The keys live a little longer than the holder may rely on.
+        // The keys' TTL is slightly longer than the lease's validity.
         let life = millis(validity + validity / 50 + Duration::from_millis(100));
         if let Some(label) = label {
             self.tell(("SET", key, label.written(), "PX", label_life(owner, life))).await;
@@ -72,12 +72,12 @@ impl Cluster {
         self.tasks.spawn(tokio::time::timeout(self.limits.connect.max(PATIENCE) * 2, copying));
     }
 
-    /// Writes down why a lock was broken.
+    /// Records why a lock was broken.
     pub(crate) async fn note_break(&self, keys: &Keys, reason: &Label) {
         self.tell(("SET", of_break(keys), reason.written(), "PX", millis(REMEMBERED))).await;
     }
 
-    /// Returns the replies that arrived in time.
+    /// Sends a command to all nodes, and returns the replies that arrive in time.
     async fn tell(&self, words: impl ToRedisArgs) -> Vec<(NodeId, Value)> {
         let (words, limit) = (&words.to_redis_args(), self.limits.connect.max(PATIENCE));
         let mut answers = FuturesUnordered::new();
@@ -95,7 +95,7 @@ impl Cluster {
     }
 }
 
-/// Adds to what a node knows of a lock what stands there for people.
+/// Adds the holder's label and the reason for the last break to an inspection.
 pub(crate) async fn read(node: &Node, keys: &Keys, seen: &mut Inspection) {
     let holder = keys.layout.label(seen.holder.as_deref().unwrap_or_default());
     if let Ok([label, broken]) = node.get(&[holder, of_break(keys)]).await.as_deref() {
@@ -117,7 +117,8 @@ pub(crate) async fn waiters(node: &Node, keys: &Keys) -> Vec<Waiter> {
     listed.into_iter().filter_map(waiter).collect()
 }
 
-/// A process can die between the extension of a term and that of its value, which no other process may know.
+/// A leader's label outlasts its lock: the process can die after extending the lock and before extending the
+/// label, and no other process may know the leader's value.
 fn label_life(owner: Owner, lock_life: u64) -> u64 {
     if Role::Leader.is_recorded_in(owner) { lock_life.saturating_mul(3) } else { lock_life }
 }

@@ -1,7 +1,7 @@
-//! All locks of a node, found by looking at its keys.
+//! Lists all locks of a node by scanning its keys.
 //!
-//! The index is not used, because it lacks the locks of classic mode and of older releases. The keys are
-//! asked for in steps, so that no client of the node waits for long, whatever else it keeps.
+//! The index is not used, because it lacks the locks of classic mode and of older releases. The scan runs in
+//! small steps, so that it does not block the node's other clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,20 +19,20 @@ use crate::lease::{Inspection, Label};
 use crate::proto::Owner;
 use crate::proto::lua::Script;
 
-/// Keys looked at in one step: half a millisecond of a node, or less.
+/// Keys per step, which takes a node at most about half a millisecond.
 const STEP: usize = 250;
 
 type Found = BTreeMap<String, Inspection>;
 
-/// Key, value, and life in milliseconds.
+/// The key, its value, and its remaining TTL in milliseconds.
 pub(super) type Lock = (String, Vec<u8>, i64);
 
-/// Returns a [`Lock`] for each of its keys that can be one.
+/// A script that returns a [`Lock`] for each given key whose value has the length of an owner value.
 pub(super) const LOCKS: &str = include_str!("locks.lua");
 
-/// The locks behind this prefix, by resource.
+/// The locks with this prefix, by name.
 pub(crate) async fn locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String, Inspection)>, NodeError> {
-    // A key may be told twice.
+    // SCAN can return a key twice.
     let (mut found, mut cursor) = (Found::new(), 0_u64);
     let layout = &node.common.layout;
     if layout.is_clustered {

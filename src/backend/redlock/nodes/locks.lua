@@ -1,4 +1,4 @@
--- Which of these keys are locks: their values have the length of an owner value, and a life.
+-- Returns the name, value and remaining TTL of each key whose value has the length of an owner value.
 local locks = {}
 for _, key in ipairs(KEYS) do
   if redis.pcall('STRLEN', key) == 32 then

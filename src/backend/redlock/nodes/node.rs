@@ -35,7 +35,7 @@ pub(crate) struct Node {
     pub(super) refreshed: tokio::sync::Mutex<Timestamp>,
 }
 
-/// What is known from the last greeting.
+/// What is known from the latest handshake.
 #[derive(Default)]
 pub(super) struct Greetings {
     pub(super) handshakes: Handshakes,
@@ -43,9 +43,9 @@ pub(super) struct Greetings {
     epoch: KnownEpoch,
     /// Why the node cannot be asked for locks.
     objection: Option<NodeError>,
-    /// The log has told that restarts of the node cannot be seen.
+    /// The warning that this node's restarts cannot be detected has been logged.
     unseen: bool,
-    /// It has refused to tell the time. It is not asked again, because Redis logs every denial.
+    /// The node has denied `TIME`. It is not sent again, because Redis logs every denial.
     #[cfg(feature = "metrics")]
     pub(super) hides_time: bool,
 }
@@ -95,7 +95,8 @@ impl Node {
             .await?)
     }
 
-    /// A node is greeted first on every connection. Later it is greeted now and then, and nobody waits for it.
+    /// Performs the handshake before the first request on each connection, and periodically in the background
+    /// after that.
     pub(super) async fn greet_if_due(
         self: &Arc<Self>,
         connection: &Connection,
@@ -132,7 +133,7 @@ impl Node {
         Ok(())
     }
 
-    /// Performs the handshake, and notes what the node is.
+    /// Performs the handshake that precedes a write, and records its result.
     pub(super) async fn greet(self: &Arc<Self>, connection: &Connection) -> Result<Greeting, Fault> {
         self.handshake(connection, Trigger::Write).await
     }
@@ -156,7 +157,7 @@ impl Node {
         Ok(greeting)
     }
 
-    /// Notes what the node is, and whether it can be used.
+    /// Records the server's identity from a handshake, and whether the node can be used.
     pub(super) fn observe(
         self: &Arc<Self>,
         connection: &Connection,
@@ -203,7 +204,8 @@ impl Node {
         !self.common.layout.is_fenced || connection.counts()
     }
 
-    /// Fails unless they count. If the connection has had no handshake, performs one that writes nothing.
+    /// Fails unless replies on this connection count. If it has had no handshake, performs one that writes
+    /// nothing.
     pub(crate) async fn check_server(self: &Arc<Self>, connection: &Connection) -> Result<(), Fault> {
         if !self.counts(connection) && connection.identity() == Identity::Unknown {
             self.observe(connection, &Box::pin(handshake::peek(connection, &self.common.layout)).await?)?;

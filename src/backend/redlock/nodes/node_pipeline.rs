@@ -1,7 +1,7 @@
-//! One message on its way to one node.
+//! Sends one pipeline to one node, and checks which of the replies may count.
 //!
-//! Most messages need no step before or after their commands, and the driver writes them itself. The
-//! rest are futures: they connect, perform the handshake, repeat a message, or wait for replicas.
+//! Most pipelines need no step before or after their commands, and the driver writes them directly. The
+//! others run as futures, which connect, perform the handshake, resend the pipeline, or wait for replicas.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +20,7 @@ use crate::proto::patience::Admission;
 use crate::proto::scripts::NODE_RECORD;
 use crate::proto::{Reply, Timestamp, Ttl};
 
-/// Names that one sweep of the index looks at: twice as many as are added between two sweeps.
+/// Index entries that one sweep examines: twice as many as are added between two sweeps.
 const SWEEP: usize = 512;
 
 pub(crate) struct NodePipeline {
@@ -41,14 +41,14 @@ impl NodePipeline {
         let longest = pipeline.requests.iter().filter_map(|request| request.ttl()).max();
         node.common.longest.fetch_max(longest.map_or(0, Ttl::as_millis), Ordering::Relaxed);
         let admission = match node.traffic.lock().enter(now, node.common.limits.suspicion) {
-            // A release is repeated by its session, which knows what the answers mean then.
+            // A release is never resent here. Its session repeats it, and can interpret the second reply.
             Admission::AfterPause if pipeline.first().is_release() => Admission::Send,
             admission => admission,
         };
         Arc::new(Self { node: Arc::clone(node), pipeline: Arc::clone(pipeline), began: now, admission })
     }
 
-    /// Whether the message can be written to this connection at once.
+    /// Whether the pipeline can be written to this connection at once.
     pub(crate) fn is_direct(&self, connection: &Connection, generation: u64) -> bool {
         self.admission == Admission::Send
             && self.node.is_greeted(generation, self.began)
@@ -58,7 +58,7 @@ impl NodePipeline {
             && !connection.has_ended()
     }
 
-    /// The answers to one call of a direct message, unless they need [`conclude`](Self::conclude).
+    /// The answers to one command that was written directly, unless they need [`conclude`](Self::conclude).
     pub(crate) fn read(
         &self,
         command: PipelineCommand,
@@ -89,7 +89,7 @@ impl NodePipeline {
         })
     }
 
-    /// Sends the message, with all steps that it needs. What goes wrong is the answer.
+    /// Sends the pipeline, with all steps that it needs. An error becomes the answer to each request.
     pub(crate) fn ask(self: Arc<Self>) -> BoxFuture<'static, Vec<Answer>> {
         Arc::clone(&self.node.common.executor).run(Box::pin(async move {
             let answers = match self.admission {
@@ -108,7 +108,7 @@ impl NodePipeline {
         vec![Answer::failed(error.into()); self.pipeline.requests.len()]
     }
 
-    /// The connection may have died while nobody used it. Its silence is not waited for in full.
+    /// Sends on an idle connection, which may be dead. If no reply comes soon, sends again on a new one.
     async fn ask_after_a_pause(&self) -> Vec<Answer> {
         let node = &self.node;
         let (answers, is_repeated) = node.link.after_idling(|again| Box::pin(self.ask_once(again))).await;
@@ -189,8 +189,8 @@ impl NodePipeline {
         let Some(replicas) = connection.replicas().filter(|_| answers.iter().any(counts)) else {
             return answers;
         };
-        // Such an extension relies on a life that another connection wrote, and `WAIT` covers only this one's
-        // writes and what precedes them.
+        // An extension that found a longer TTL wrote nothing. Another connection wrote that TTL, and `WAIT`
+        // covers only this connection's writes and what precedes them, so a dummy write is needed.
         let wrote_nothing = |(request, answer): (&Arc<SessionRequest>, &Answer)| matches!((answer.reply, request.ttl()), (Reply::Mine(key), Some(ttl)) if key.number > ttl.as_millis());
         let writes = self.pipeline.first().is_extension()
             && self.pipeline.requests.iter().zip(&answers).any(wrote_nothing);
@@ -239,13 +239,14 @@ impl NodePipeline {
         answers
     }
 
-    /// Only a question for a lock tells whether the node votes; any silence tells that it does not.
+    /// Only the reply to a grant or a confirm round shows that the node votes. Any failure counts as a
+    /// missing vote.
     #[cfg(feature = "metrics")]
     fn measure(&self, request: &SessionRequest, answer: &NodeAnswer, now: Timestamp) {
         use crate::metrics;
         let Node { id, common, .. } = &*self.node;
         match answer {
-            // What a key holds is not the node's fault.
+            // A key that holds other data is not a failure of the node.
             NodeAnswer::Failed(error) if !matches!(error, NodeError::NotALock(_)) => {
                 metrics::failed("redlock", *id, error.kind());
                 return common.votes.note(*id, false);

@@ -24,7 +24,7 @@ use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
-    /// Clients of earlier releases count their rivals by this number.
+    /// The process ID in release notices. Clients of earlier releases count the competing processes by it.
     process: OnceLock<u32>,
     state: Mutex<State>,
     /// For each node, the connection on which this client's own channel is subscribed.
@@ -47,7 +47,7 @@ struct State {
 }
 
 impl Notifications {
-    /// Named by the first of its owners, which are unique.
+    /// The ID of this process in release notices, derived from its first owner value.
     pub(crate) fn process(&self, owner: Owner) -> u32 {
         *self.process.get_or_init(|| owner.to_bits() as u32)
     }

@@ -1,17 +1,18 @@
-//! The numbers that the nodes have told, as far as this process has heard.
+//! The largest token counters that this client has seen, from which it makes hints.
 //!
-//! An attempt that begins above all of them gets the same number from every node, and needs no second
-//! round trip. That is all they are for: nothing is decided by them.
+//! An attempt whose hint is above all counters gets the same counter from every node, and needs no confirm
+//! round. Safety does not depend on hints.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::proto::message::MAX_NUMBER;
 use crate::proto::scripts::Slot;
 
-/// With less, rivals that began at one moment get different numbers more often; more did not help.
+/// Added to a competing client's counter. With less, simultaneous attempts need a confirm round more often;
+/// more does not help.
 const LEAD: u64 = 16;
 
-/// The largest number heard of each slot.
+/// The largest counter seen for each hash slot.
 #[derive(Debug)]
 pub(crate) struct Numbers(Box<[AtomicU64]>);
 
@@ -22,7 +23,7 @@ impl Default for Numbers {
 }
 
 impl Numbers {
-    /// What to ask for next; 0 if nothing was heard yet.
+    /// The hint for the next attempt; 0 if no counter has been seen.
     pub(crate) fn hint(&self, slot: Slot) -> u64 {
         match self.0[slot.index()].load(Ordering::Relaxed) {
             0 => 0,
@@ -30,8 +31,8 @@ impl Numbers {
         }
     }
 
-    /// Others want locks of this slot, too. Each of them raises the number at the nodes that it reaches
-    /// first, so the next attempt begins well above.
+    /// Records a counter that other clients are using too. Each raises it at the nodes that it reaches first,
+    /// so the next hint is well above it.
     pub(crate) fn learn_from_rival(&self, slot: Slot, number: u64) {
         self.learn(slot, number.saturating_add(LEAD));
     }

@@ -1,4 +1,4 @@
-//! How far the wall clocks of nodes are off. Keys end by them: a clock that is set ends locks early, or
+//! Measures the skew of the nodes' wall clocks. Keys expire by those clocks, so a jump ends locks early or
 //! late.
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use crate::backend::redlock::transport::Connection;
 use crate::metrics;
 
 impl Node {
-    /// Asks the node for its time, if somebody wants to see that. Nobody waits for it.
+    /// Reads the node's time in the background, if metrics are exported.
     pub(super) fn measure_skew(self: &Arc<Self>, connection: &Connection) {
         if !metrics::wants_clocks() || self.greetings().hides_time {
             return;
@@ -18,7 +18,7 @@ impl Node {
             let before = node.common.clock.unix_micros();
             match connection.query::<(u64, u64)>("TIME").await {
                 Ok((seconds, micros)) => {
-                    // The node read its clock somewhere between: half-way is the best guess.
+                    // The node read its clock during the round trip, so compare it with the midpoint.
                     let ours = (before as f64 + node.common.clock.unix_micros() as f64) / 2.0;
                     metrics::skewed(node.id, ((seconds * 1_000_000 + micros) as f64 - ours) / 1e6);
                 }

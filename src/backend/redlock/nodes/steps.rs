@@ -20,7 +20,7 @@ use crate::spans;
 /// Names in one page: a few milliseconds of a node's time.
 const PAGE: usize = 1_000;
 
-/// Quarantine, next name, and the key, value and life of each entry.
+/// The remaining quarantine, the cursor, and the key, value and remaining TTL of each entry.
 type RawPage = (u64, Option<String>, Vec<(String, String, u64)>);
 
 impl Node {

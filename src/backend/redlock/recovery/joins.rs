@@ -1,7 +1,7 @@
-//! Nodes that do not vote are brought back by whoever notices them (`R10`).
+//! Runs rejoins in the background, whenever this client notices a non-voting node (`R10`).
 //!
-//! The machine of `proto` decides; here it is carried out in the background, once at a time for each
-//! lock, and its outcome is kept for those who want to know why nobody can win.
+//! Many requests can notice the same node at once, and concurrent rejoins interrupt each other. So a client
+//! runs one at a time, as [`Schedule`] decides, and keeps its outcome to explain failed attempts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use crate::proto::rejoin::{Availability, Goal, POLL, Schedule};
 use crate::proto::{NodeId, NodeSet, Timestamp};
 use crate::sync::Mutex;
 
-/// All joins of one lock.
+/// The rejoins of one lock client.
 pub(crate) struct Joins {
     pub(crate) cluster: Arc<Cluster>,
     state: Mutex<State>,
-    /// Tells when a run has ended, or has found a quorum that votes. It wakes in the order of waiting; a
-    /// `watch` draws the order, and no simulation could be repeated.
+    /// Notified when a run has ended, or has found a voting quorum. It wakes waiters in order; a `watch`
+    /// channel wakes them in random order, which would make simulations nondeterministic.
     news: Notify,
-    /// Nobody needs these nodes any more: a run that stops half-way does no harm.
+    /// Cancelled when the client is dropped. Interrupting a run is safe.
     stop: CancellationToken,
 }
 
@@ -36,12 +36,12 @@ struct State {
     refused: BTreeMap<NodeId, NodeError>,
 }
 
-/// A run in the background. It also ends with its runtime.
+/// Marks the background run as stopped when it ends, also by the shutdown of its runtime.
 struct Running(Arc<Joins>);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Together, or somebody would wait for the end of a run that has just ended.
+        // Notify under the mutex, or a caller could wait for a run that has just ended.
         let mut state = self.0.state.lock();
         state.schedule.stop();
         self.0.news.notify_waiters();
@@ -57,8 +57,8 @@ impl Joins {
         self.cluster.settings.auto_join && self.cluster.layout.is_fenced && !self.stop.is_cancelled()
     }
 
-    /// Some nodes must join: sees to it in the background, unless it is being done, or has just come
-    /// to nothing. Returns whether it is being done.
+    /// Starts a rejoin in the background, unless one is running or has just failed. Returns whether one is
+    /// running.
     pub(crate) fn call(self: &Arc<Self>) -> bool {
         let mut state = self.state.lock();
         if state.schedule.is_running() {
@@ -76,9 +76,9 @@ impl Joins {
         true
     }
 
-    /// The same for a round that began at `began` and could not win: returns whether the nodes meet its goal
-    /// now. It waits one node timeout from `first`, and longer only for a rejoin that is making requests.
-    /// Nobody waits here for a quarantine.
+    /// Starts a rejoin for a round that began at `began` and lacked voters. Returns whether the nodes now
+    /// meet its goal. It waits one node timeout from `first`, and longer only for a rejoin that is making
+    /// requests, never for a quarantine.
     pub(crate) async fn settled(
         self: &Arc<Self>,
         goal: Goal,
@@ -88,7 +88,7 @@ impl Joins {
     ) -> bool {
         let (clock, node_timeout) = (&*self.cluster.clock, self.cluster.settings.node_timeout);
         if goal == Goal::Extend && !self.may_run() {
-            // Another client's raise may have met the round.
+            // Another client may have changed the epoch during the round, so repeat it once.
             return first == began;
         }
         loop {
@@ -100,8 +100,8 @@ impl Joins {
                 return !limit.is_zero();
             }
             if !self.call() {
-                // Clients that start the same nodes at once stand in each other's way: the next look
-                // shows who was first.
+                // Clients that bootstrap the same nodes at once interrupt each other. The next probe shows
+                // which one succeeded.
                 let Some(at) = self.state.lock().schedule.again(goal, began).filter(|_| self.may_run())
                 else {
                     return false;
@@ -167,7 +167,7 @@ impl Joins {
         tell(outcome, is_new, &self.cluster);
     }
 
-    /// Runs a join by hand, and says what it does.
+    /// Runs a join for an operator, and reports each step.
     pub(crate) async fn by_hand(
         &self,
         wish: Option<Wish>,
@@ -184,8 +184,7 @@ impl Joins {
         (outcome, report)
     }
 
-    /// An empty node that could not join says why: a replica, a right that is missing, another
-    /// cluster.
+    /// Adds to a report why a node could not rejoin, such as a missing permission or another cluster ID.
     pub(crate) fn explain(&self, mut report: Report) -> Report {
         let State { schedule, refused } = &*self.state.lock();
         let lasting = refused.iter().filter(|(_, error)| schedule.has_failed() || error.is_permanent());
@@ -201,7 +200,7 @@ impl Joins {
     }
 }
 
-/// One line for each thing that happens, however often it is tried.
+/// Logs an outcome. A failure is logged once, however often it repeats.
 fn tell(outcome: JoinOutcome, is_new: bool, cluster: &Cluster) {
     // The outcome has only the indexes of nodes; the advice has their addresses.
     let advice = || cluster.silence().with_availability(Some(Availability::Blocked(outcome))).advice();

@@ -59,7 +59,7 @@ impl JoinStep {
     }
 }
 
-/// One call's series of runs.
+/// The runs of one rejoin, which are repeated until [`Series`] ends them.
 pub(crate) struct Runs<'a, F, G> {
     cluster: &'a Cluster,
     wish: Wish,
@@ -69,11 +69,11 @@ pub(crate) struct Runs<'a, F, G> {
     newcomers: Newcomers,
     /// The step that was reported last.
     reported: JoinStep,
-    /// Empty nodes that answer in place of those that the operator declared lost.
+    /// In-memory nodes without data, which answer in place of those that the operator declared lost.
     stand_ins: BTreeMap<NodeId, rejoin::node::Node>,
     /// Nodes whose latest request failed, or that were replaced.
     pub(crate) refused: BTreeMap<NodeId, NodeError>,
-    /// Voters that refused a raise.
+    /// Voters that refused to move to a new epoch.
     pub(crate) stragglers: NodeSet,
 }
 

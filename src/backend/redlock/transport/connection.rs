@@ -1,4 +1,4 @@
-//! One connection to a node, shared by all who ask it.
+//! One connection to a node, shared by all requests to it.
 //!
 //! Requests leave in the order in which they were queued, and their replies come in that order. The
 //! connection's [`Pump`](super::Pump) moves the bytes. The client library encodes commands and logs in.
@@ -21,7 +21,7 @@ use crate::proto::Timestamp;
 use crate::proto::servers::Identity;
 use crate::sync::Mutex;
 
-/// Where requests are queued.
+/// A handle on which requests are queued.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection(Arc<Shared>);
 
@@ -37,7 +37,7 @@ struct Shared {
     /// When the latest request with a reply was sent.
     activity: Activity,
     sight: Mutex<Sight>,
-    /// Only where failovers are expected.
+    /// `None` unless failovers are expected.
     replicas: Option<Replicas>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Queue {
     pub(super) waiting: VecDeque<Option<(Recipient, Timestamp)>>,
     /// Wakes the task that runs the pump.
     pub(super) pump: Option<Waker>,
-    /// Why nobody asks here any more. Who has asked before may have an answer yet.
+    /// Why the connection accepts no more requests. Earlier ones may still be answered.
     pub(super) end: Option<RedisError>,
 }
 
@@ -126,14 +126,14 @@ impl Connection {
         self.0.replicas.as_ref()
     }
 
-    /// Nobody asks here any more.
+    /// Stops accepting requests.
     pub(crate) fn end(&self) {
         let mut queue = self.queue();
         queue.end.get_or_insert_with(closed);
         wake(queue);
     }
 
-    /// Sends one command, and waits for its answer. An error of the server is an answer, too.
+    /// Sends one encoded command, and waits for the reply. A server error is returned as a value.
     pub(crate) async fn ask(&self, command: &[u8]) -> Result<Value, RedisError> {
         self.queue_one(command).await.map_err(|_| self.reason())
     }
@@ -162,7 +162,7 @@ impl Connection {
         self.ask_all(&commands, keys.len()).await
     }
 
-    /// Sends the command with these words. An error of the server is an error.
+    /// Encodes and sends a command. A server error is returned as `Err`.
     pub(crate) async fn query<T: FromRedisValue>(&self, words: impl ToRedisArgs) -> Result<T, RedisError> {
         let command = Cmd::new().arg(words).get_packed_command();
         Ok(redis::from_redis_value(self.ask(&command).await?.extract_error()?)?)
@@ -198,7 +198,7 @@ impl Connection {
     }
 }
 
-/// For questions that the client library words and understands.
+/// Lets the client library encode commands and parse replies on this connection.
 impl ConnectionLike for Connection {
     fn req_packed_command<'a>(&'a mut self, cmd: &'a Cmd) -> RedisFuture<'a, Value> {
         Box::pin(async move { self.ask(&cmd.get_packed_command()).await })

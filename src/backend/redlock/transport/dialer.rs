@@ -43,7 +43,7 @@ impl Dialer {
         };
         let explain = |error| tls_error(&error).unwrap_or_else(|| redis_error::explain(&error, false));
         let (stream, peer) = stream.map_err(RedisError::from).map_err(explain)?;
-        // RESP3: releases are heard on the same connection.
+        // With RESP3, release notices arrive on the same connection.
         let settings = self.access.login(&self.target, server).await?.set_protocol(ProtocolVersion::RESP3);
         // The client library logs in, and gives the stream back.
         let mut lent = Lent::new(stream);

@@ -1,4 +1,4 @@
-//! The connection to one node: opened when it is needed, opened again by itself.
+//! Opens the connection to one node on demand, and reconnects after a failure.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ const RECONNECT: Backoff = Backoff { initial: Duration::from_millis(20), max: Du
 /// The pause after a node has rejected the credentials or the TLS handshake. Requests wait it out.
 const AFTER_REJECTION: Duration = Duration::from_millis(100);
 
-/// The way to one node.
+/// The current connection to one node, and the means to replace it.
 pub(crate) struct Link {
     slot: Arc<Slot<Opener>>,
     /// How long a request waits for a connection.
@@ -63,7 +63,7 @@ impl Link {
         Server { topology, address, wait, incarnation: connection.sight().incarnation() }
     }
 
-    /// The number of the open connection, if there is one.
+    /// The generation of the open connection, if there is one.
     pub(crate) fn current(&self) -> Option<u64> {
         self.slot.current().map(|open| open.generation)
     }
@@ -73,7 +73,8 @@ impl Link {
         self.opener().advance();
     }
 
-    /// Whether one has since then: if so, a timeout means that the node is distant, not that it is down.
+    /// Whether a setup step has completed since `then`. If so, a timeout means that the node is distant, not
+    /// that it is down.
     pub(crate) fn advanced_since(&self, then: Timestamp) -> bool {
         self.opener().advanced.load(Ordering::Relaxed) > then.as_micros()
     }
@@ -83,19 +84,19 @@ impl Link {
         self.slot.network.setup.extends() && self.current().is_none()
     }
 
-    /// Says which of them, once it has taken a while.
+    /// An error that names the setup step which is delaying the connection, once it has taken a while.
     pub(crate) fn delay(&self) -> Option<NodeError> {
         let step = self.slot.network.setup.slow_step().filter(|_| self.current().is_none())?;
         Some(NodeError::Unreachable(with_tls_hint(step)))
     }
 
-    /// Connects, and waits for those steps. Returns whether there is a connection.
+    /// Connects, and waits for name lookups, TLS and credentials. Returns whether there is a connection.
     pub(crate) async fn connect(&self) -> bool {
         let is_pausing = self.slot.failure().is_some_and(|failure| !self.pause(&failure).is_zero());
         (!is_pausing || self.is_setting_up()) && self.slot.connect(self.patience).await.is_ok()
     }
 
-    /// Does some work on the connection. `work` receives its number, which is new when the connection is.
+    /// Runs `work` with the connection and its generation, which changes with every reconnect.
     pub(crate) async fn with_connection<T, E: Into<Fault>, F: Future<Output = Result<T, E>>>(
         &self,
         work: impl FnOnce(Connection, u64) -> F,
@@ -166,8 +167,8 @@ impl Link {
     async fn open(&self) -> Result<Arc<Open<Established>>, NodeError> {
         let is_older = self.slot.is_connecting();
         if let Some(failure) = self.slot.failure().filter(|failure| !self.pause(failure).is_zero()) {
-            // A permanent error ends the caller's retries, so it must not be older than the request. That of a
-            // slow attempt would then never be seen.
+            // A permanent error ends the caller's retries, so it must come from a connection attempt that is
+            // newer than the request. A slow attempt is exempt, or its error would never be seen.
             if !failure.error.is_permanent() || failure.is_slow {
                 return Err(failure.error);
             }

@@ -20,7 +20,7 @@ use crate::sync::Mutex;
 /// The minimum age at which a superseded connection is replaced. It limits the rate of reconnects.
 const REPLICA_RECONNECT: Duration = Duration::from_secs(1);
 
-/// The same where failovers are expected.
+/// That minimum age where failovers are expected.
 const FAILOVER_RECONNECT: Duration = Duration::from_millis(100);
 
 /// Bounds on waiting for one node.
@@ -28,9 +28,9 @@ const FAILOVER_RECONNECT: Duration = Duration::from_millis(100);
 pub(crate) struct Limits {
     /// How long a request waits for a connection.
     pub(crate) connect: Duration,
-    /// For one answer: after this the connection is taken for dead, and a new one is opened.
+    /// How long a reply may take before the connection is considered dead, and replaced.
     pub(crate) stall: Duration,
-    /// For the first answer after a pause: a connection may have died while nobody used it.
+    /// The shorter limit for the first reply on an idle connection, which may have died unnoticed.
     pub(crate) suspicion: Duration,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Opener {
 /// Dropping it ends the connection, once its requests are answered.
 pub(super) struct Established {
     pub(super) connection: Connection,
-    /// Until the observer takes it.
+    /// `None` once the observer has taken it.
     pump: Mutex<Option<Pump>>,
     observer: (NodeId, Arc<dyn Observer>),
 }

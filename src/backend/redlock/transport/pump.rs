@@ -26,10 +26,10 @@ pub(crate) struct Pump {
     /// Receives published messages, and the end of the connection.
     hear: Box<dyn Fn(PushInfo) + Send>,
     writing: Vec<u8>,
-    /// So much of it has left.
+    /// How many bytes of `writing` have been sent.
     written: usize,
     reading: Vec<u8>,
-    /// One for each of the host's own commands, in their order.
+    /// The replies to the commands queued with [`send`](Self::send), in order.
     pub(crate) replies: VecDeque<Result<Value, RedisError>>,
     /// A request that has waited so long ends the connection.
     stall: Duration,
@@ -129,12 +129,12 @@ impl Pump {
     }
 
     fn give_up(&mut self, requests: impl IntoIterator<Item = (Recipient, Timestamp)>, reason: RedisError) {
-        // Before anybody finds the end and has the connection replaced.
+        // Report the disconnection first, before a caller can notice it and reconnect.
         if !self.connection.has_ended() {
             (self.hear)(PushInfo { kind: PushKind::Disconnection, data: Vec::new() });
             self.connection.queue().end.get_or_insert(reason);
         }
-        // A caller whose channel closes asks the connection why.
+        // Other recipients see their channel close, and read the reason from the connection.
         let own = requests.into_iter().filter(|(recipient, _)| matches!(recipient, Recipient::Host));
         self.replies.extend(own.map(|_| Err(self.connection.reason())));
     }

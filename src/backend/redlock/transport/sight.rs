@@ -10,19 +10,20 @@ pub(crate) enum Sight {
     #[default]
     Unread,
     Scripts,
-    /// Scripts cannot. This prelude tells them what the client has read.
+    /// Scripts may not call `INFO`. This Lua prelude gives them what the client has read.
     Client(String),
-    /// The client cannot either. It does not ask again, because Redis logs every denial.
+    /// `INFO` is denied to the client too. It is not sent again, because Redis logs every denial.
     Hidden,
 }
 
 impl Sight {
-    /// Whether scripts cannot read it.
+    /// Whether scripts cannot read the incarnation.
     pub(crate) const fn is_blind(&self) -> bool {
         matches!(self, Self::Client(_) | Self::Hidden)
     }
 
-    /// Notes what a script has found, unless another handshake has already gone on to read it outside.
+    /// Records what a script has found, unless another handshake has already found that scripts may not call
+    /// `INFO`.
     pub(crate) fn note(&mut self, found: Self) {
         if !self.is_blind() {
             *self = found;

@@ -21,7 +21,7 @@ use crate::sync::Mutex;
 
 #[derive(Clone, Copy, Debug)]
 enum Request {
-    /// With this ticket; 0 asks for a new one.
+    /// Enter the list with this ticket; 0 asks for a new one.
     Enter(u64),
     Leave,
     /// Subscribe to the lock's releases, or unsubscribe after its last waiter.
@@ -131,7 +131,7 @@ impl Courier {
 fn is_denial(error: &RedisError) -> bool {
     const UNRELATED: [&str; 8] =
         ["NOTTL", "LOADING", "BUSY", "OOM", "READONLY", "MISCONF", "TRYAGAIN", "NOREPLICAS"];
-    // What a script says of a key that a slot migration has moved.
+    // A script fails with "non local key" if a slot migration has moved the key.
     error.code().is_some_and(|code| !UNRELATED.contains(&code))
         && !error.to_string().contains("non local key")
 }

@@ -15,7 +15,7 @@ use crate::proto::{Operation, Reply, Request, Stand, Ttl};
 /// What the members of a batch have in common.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Kind {
-    /// With the epoch in which its members need no tombstone.
+    /// Releases, with the epoch in which they need no tombstone.
     Release(Option<u64>),
     Renew(Ttl),
     Acquire(Ttl),
@@ -23,7 +23,7 @@ pub(super) enum Kind {
 
 /// What the reply to a batch says of one member.
 pub(super) enum Outcome<'a> {
-    /// The usual one, which the reply does not spell out.
+    /// Plain success, which the reply omits.
     Usual(Answer),
     /// The reply of the single script.
     Reply(&'a Value),
@@ -31,7 +31,7 @@ pub(super) enum Outcome<'a> {
 }
 
 impl Kind {
-    /// `None` if the question is always sent singly.
+    /// `None` if the request is always sent singly.
     pub(super) fn of(request: &SessionRequest) -> Option<Self> {
         match (request.operation, &request.precedence) {
             (Operation::Request(Request::Acquire { ttl, .. }), Precedence::Newcomer) => {

@@ -17,14 +17,14 @@ use crate::proto::message::{Record, Terms};
 use crate::proto::rejoin::{History, Probe};
 use crate::proto::scripts::info_prelude;
 
-/// What the node record says where a restart does not take the node's vote.
+/// The value in the node record of a node that keeps its vote through a restart.
 pub(crate) const TRUSTED: &str = "trusted";
 
-/// What a node says of itself, and which incarnation of its server says it.
+/// The reply to a handshake: the node's state, and the incarnation of its server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Greeting {
     pub(crate) probe: Probe,
-    /// Only a handshake asks for it.
+    /// Empty in the reply to any other step of a rejoin.
     pub(crate) history: History,
     /// `None` where INFO is denied: restarts of the node cannot be seen.
     pub(crate) life: Option<String>,
@@ -101,7 +101,7 @@ impl Greeting {
     }
 }
 
-/// Greets a node: first on every connection, before anything else is asked of it.
+/// Performs the handshake, which must precede all other requests on a connection.
 pub(crate) async fn greet(
     connection: &Connection,
     layout: &Arc<Layout>,
@@ -111,7 +111,7 @@ pub(crate) async fn greet(
     handshake(connection, layout, mode(converts), |greeting| greeting.log(node)).await
 }
 
-/// What a greeting would return, without its writes.
+/// Returns what a handshake would, without its writes.
 pub(crate) async fn peek(connection: &Connection, layout: &Arc<Layout>) -> Result<Greeting, Fault> {
     handshake(connection, layout, "peek", |_| {}).await
 }

@@ -81,7 +81,7 @@ impl Layout {
         self.namespace.lock(prefix.chars().flat_map(escape).chain(['*']).collect())
     }
 
-    /// Below the owner value, so that no holder writes over the label of another.
+    /// The key of a label. It includes the owner value, so that no holder overwrites another's label.
     pub(crate) fn label(&self, owner: impl std::fmt::Display) -> String {
         self.own(format_args!("label:{owner}"))
     }

@@ -15,7 +15,7 @@ use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::batch::{DECLINED, MAX_MEMBERS};
 use crate::proto::{NodeId, NodeSet};
 
-/// Releases, or extensions, or requests for a lock, that go to the same nodes at the same moment.
+/// Requests of one class (releases, extensions or grants) that go to the same nodes in one flush.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     pub(crate) requests: Vec<Arc<SessionRequest>>,
@@ -29,7 +29,7 @@ struct Encoding {
     commands: Vec<PipelineCommand>,
 }
 
-/// One command of a message: the questions that it asks.
+/// One Redis command of a pipeline, and the range of requests that it carries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PipelineCommand {
     from: usize,
@@ -42,8 +42,8 @@ impl Pipeline {
         Arc::new(Self { requests, encodings: Default::default() })
     }
 
-    /// Sorts a flush into messages. Releases come first, so that an acquisition finds the lock free that
-    /// its client has just given up.
+    /// Sorts a flush into pipelines. Releases come first, so that a client can acquire a lock that it has
+    /// just released.
     pub(crate) fn pack(
         flush: &mut [(Arc<SessionRequest>, NodeSet)],
     ) -> impl Iterator<Item = (Arc<Self>, NodeSet)> {
@@ -56,7 +56,7 @@ impl Pipeline {
         })
     }
 
-    /// A question of the same class as all others.
+    /// The first request. All others are of the same class.
     pub(crate) fn first(&self) -> &SessionRequest {
         &self.requests[0]
     }
@@ -93,7 +93,7 @@ impl Pipeline {
         (&encoding.bytes, &encoding.commands)
     }
 
-    /// The answers in the reply to one call, unless finding them takes further commands.
+    /// Decodes the reply to one command. `None` if that needs further commands.
     pub(crate) fn read(&self, command: PipelineCommand, reply: &Value) -> Option<Vec<Answer>> {
         let members = self.members(command);
         if command.batch.is_none() {
@@ -110,8 +110,8 @@ impl Pipeline {
         Some(answers)
     }
 
-    /// The answers to one call, by as many further commands as it takes. Fails only if the connection does.
-    /// `again`: the node was asked before.
+    /// Decodes the reply to one command, and sends any further commands that are needed. Fails only if the
+    /// connection does. `again`: the command was resent.
     pub(crate) async fn conclude(
         &self,
         command: PipelineCommand,
@@ -164,7 +164,7 @@ async fn conclude(
     let again = again && failure.is_none();
     let answer = member.conclude((node, connection), reply, again).await.or_else(refusal)?;
     Ok(match (failure, &answer.answer) {
-        // The batch stopped after it had set this key, and possibly before it had raised the number.
+        // The batch failed after it had set this key, and possibly before it had raised the counter.
         (Some(failure), NodeAnswer::Failed(NodeError::SameServer(None))) => {
             Answer::voided(explain(failure, true))
         }
@@ -172,7 +172,7 @@ async fn conclude(
     })
 }
 
-/// An error of the server is an answer. One of the connection stays an error.
+/// Converts a server error to a failed answer. A connection error stays an error.
 fn refusal(fault: Fault) -> Result<Answer, RedisError> {
     match fault {
         Fault::Redis(error) if matches!(error.kind(), ErrorKind::Io | ErrorKind::Parse) => Err(error),

@@ -18,11 +18,11 @@ pub(crate) trait Listing: fmt::Debug + Send + Sync {
 /// How an attempt relates to the wait list.
 #[derive(Clone, Debug)]
 pub(crate) enum Precedence {
-    /// It is refused during a waiter's turn.
+    /// The attempt is not in the list, and is refused during a waiter's turn.
     Newcomer,
-    /// It belongs to this waiter.
+    /// The attempt belongs to this waiter.
     Listed(Arc<dyn Listing>),
-    /// Its client cannot use the list, and ignores it.
+    /// The attempt ignores the list, for example because its client may not use it.
     Unordered,
 }
 
@@ -37,10 +37,10 @@ impl Precedence {
     }
 }
 
-/// What a release tells whoever waits.
+/// The message that a release publishes to waiters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct ReleaseNotice {
-    /// The largest number that its owner has heard of.
+    /// The largest counter that the releasing client has seen.
     pub(crate) best: u64,
     pub(crate) process: u32,
 }

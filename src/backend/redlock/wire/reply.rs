@@ -15,7 +15,7 @@ use crate::proto::lua::Script;
 use crate::proto::scripts::NODE_RECORD;
 use crate::proto::{Operation, Reply, Request, Stand, Ttl};
 
-/// What a node answered: for the state machine, and for people.
+/// A node's reply, in the forms for the state machine and for reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Answer {
     pub(crate) reply: Reply,
@@ -23,7 +23,7 @@ pub(crate) struct Answer {
     pub(crate) delivery: Delivery,
 }
 
-/// How often a request has left for its node.
+/// How often a request was sent to its node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Delivery {
     Once,
@@ -31,7 +31,7 @@ pub(crate) enum Delivery {
     Voided,
     /// On two connections. The node may execute the unanswered copy later.
     Twice,
-    /// The same, and the second copy of a grant found a key that the first may have set.
+    /// Twice, and the second copy of a grant found a key that the first may have set.
     ReplyLost,
 }
 
@@ -48,7 +48,7 @@ impl Answer {
         Self::new(reply, NodeAnswer::Failed(error))
     }
 
-    /// The node has done it, and that must not count. The key is there, and has to be released.
+    /// The answer to a request that was executed but must not count. Its key has to be released.
     pub(crate) fn voided(error: NodeError) -> Self {
         Self { reply: Reply::Unknown, answer: NodeAnswer::Failed(error), delivery: Delivery::Voided }
     }
@@ -111,13 +111,12 @@ pub(crate) async fn inspect(
     }))
 }
 
-/// Whether redfence drew this value, unlike a digest or a UUID of an application.
+/// Whether redfence generated this value, unlike a digest or a UUID of an application.
 pub(crate) fn is_marked(value: &str) -> bool {
     value.parse().is_ok_and(|owner: crate::proto::Owner| owner.mark().is_some())
 }
 
-/// Classic SET NX tells only "no". The reasons that waiting cannot cure are worth one more
-/// question.
+/// SET NX gives no reason for a refusal, so read the key to distinguish a held lock from other data.
 pub(super) async fn why_taken(connection: &Connection, keys: &Keys) -> Result<Answer, RedisError> {
     let (kind, left): (String, i64) =
         try_join(connection.query(("TYPE", &keys.lock)), connection.query(("PTTL", &keys.lock))).await?;
@@ -129,13 +128,12 @@ pub(super) async fn why_taken(connection: &Connection, keys: &Keys) -> Result<An
     })
 }
 
-/// By the text as well: inside a script, Redis 6 puts another code in front.
+/// Also checks the message, because Redis 6 gives an error inside a script another code.
 pub(crate) fn is_wrong_type(error: &RedisError) -> bool {
     error.code() == Some("WRONGTYPE") || error.to_string().contains("WRONGTYPE")
 }
 
-/// "Wrong type" does not say of which key, and the next step depends on it: that is worth one more
-/// question.
+/// WRONGTYPE does not name the key, so read both types to distinguish other data from a damaged node record.
 pub(crate) async fn which_key(connection: &Connection, keys: &Keys, error: &RedisError) -> NodeError {
     let kind = |key| connection.query::<String>(("TYPE", key));
     let kinds = try_join(kind(&keys.lock), kind(&keys.layout.record)).await;
@@ -165,7 +163,7 @@ fn taken(number: u64, left: i64) -> Answer {
     Answer::new(Reply::Taken { number }, NodeAnswer::Taken { remaining })
 }
 
-/// What an answer says; one that says nothing to us is a failure.
+/// Decodes a reply. An unexpected one becomes a failure.
 pub(super) fn understand(operation: &Operation, value: &Value) -> Answer {
     read(operation, value).unwrap_or_else(|| Answer::failed(strange(value)))
 }
@@ -193,7 +191,8 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
             (Reply::Extended, NodeAnswer::Extended)
         }
         Value::Int(0) => (Reply::NotMine, NodeAnswer::NotMine),
-        // The key is set under this very owner, which asks each server once.
+        // An attempt sends one grant to each node, so finding its own key means that two addresses reach this
+        // server.
         _ if has_own_key(value) => return Some(Answer::failed(NodeError::SameServer(None))),
         _ => match value.as_sequence()? {
             [Value::Int(0), _, _, _] if matches!(operation, Operation::Renew { .. }) => {

@@ -31,7 +31,7 @@ pub(crate) struct SessionRequest {
     pub(crate) id: RequestId,
     pub(crate) operation: Operation,
     pub(crate) keys: Arc<Keys>,
-    /// A release passes this on to whoever waits.
+    /// Published to waiters, if this is a release.
     pub(super) told: ReleaseNotice,
     pub(super) precedence: Precedence,
     /// On which connection to each node it was queued.
@@ -72,20 +72,21 @@ impl SessionRequest {
         owner.to_bits().to_le_bytes().into_iter().fold(0, |sum, byte| sum ^ byte) == 0
     }
 
-    /// Notes where it goes to. A connection does what it is sent in order, so what follows on the same
-    /// one cannot overtake it.
+    /// Records the connection that carries the request to `node`. A later request on the same connection
+    /// cannot overtake it.
     pub(crate) fn queue(&self, node: NodeId, connection: u64) {
         if self.queued[node.index()].swap(connection, Ordering::Relaxed) != 0 {
             self.scatter(node);
         }
     }
 
-    /// From now on it may be done at another moment than in its place on that connection.
+    /// Records that the request is sent again or needs further commands, so that later requests can overtake
+    /// it.
     pub(super) fn scatter(&self, node: NodeId) {
         self.queued[node.index()].store(u64::MAX, Ordering::Relaxed);
     }
 
-    /// The connection on which a node does it; `None` if it was not sent yet, or more than once.
+    /// The connection that carries the request to `node`; `None` if it was not sent yet, or more than once.
     pub(crate) fn queued(&self, node: NodeId) -> Option<u64> {
         let connection = self.queued[node.index()].load(Ordering::Relaxed);
         (connection != 0 && connection != u64::MAX).then_some(connection)
@@ -96,7 +97,7 @@ impl SessionRequest {
         self.queued[node.index()].load(Ordering::Relaxed) != 0
     }
 
-    /// What it asks for, in a word: for traces.
+    /// The operation's name in spans.
     pub(crate) const fn name(&self) -> &'static str {
         match self.operation {
             Operation::Request(Request::Confirm { .. }) => "confirm",
@@ -171,7 +172,7 @@ impl SessionRequest {
         cmd
     }
 
-    /// Sends it by itself, out of its place on the connection.
+    /// Sends the request singly, outside the order of its pipeline.
     pub(super) async fn ask(
         &self,
         node: NodeId,
@@ -183,7 +184,7 @@ impl SessionRequest {
         connection.ask(&command.get_packed_command()).await
     }
 
-    /// The answer in this reply, unless finding it takes another command. `again`: the node was asked before.
+    /// Decodes a reply. `None` if that needs another command. `again`: the request was resent.
     pub(super) fn read(&self, value: &Value, again: bool) -> Option<Answer> {
         let is_taken = *value == Value::Nil && self.is_for_a_lock();
         match self.operation {
@@ -197,7 +198,7 @@ impl SessionRequest {
         }
     }
 
-    /// The answer, by as many further commands as it takes.
+    /// Decodes a reply, and sends any further commands that are needed.
     pub(super) async fn conclude(
         &self,
         (node, connection): (NodeId, &Connection),
@@ -208,7 +209,7 @@ impl SessionRequest {
             return Ok(answer);
         }
         self.scatter(node);
-        // Script caches are flushed, and nodes are restarted (B74).
+        // A restart or SCRIPT FLUSH empties the script cache (B74).
         if lacks_script(&value) {
             self.greet_before_loading(node, connection).await?;
             value = self.ask(node, connection, true).await?;

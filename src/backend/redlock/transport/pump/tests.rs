@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use super::*;
 use crate::lease::clock::{Clock, RuntimeClock, until};
 
-/// The other end of a connection, and what was heard on it.
+/// A connection, the server's end of it, and the push messages that it has received.
 fn connected(stall: Duration) -> (Connection, DuplexStream, Arc<Mutex<Vec<PushKind>>>) {
     let (ours, theirs) = duplex(64);
     let heard = Arc::<Mutex<Vec<_>>>::default();
