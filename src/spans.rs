@@ -98,13 +98,13 @@ pub(crate) fn request(system: &'static str, address: &str, name: &'static str) -
 }
 
 /// Outcomes that do not mark a span as failed.
-const FINE: [&str; 8] =
+const NORMAL_OUTCOMES: [&str; 8] =
     ["acquired", "contended", "cancelled", "extended", "overtaken", "released", "updated", "kept"];
 
 /// Records a span's outcome.
 pub(crate) fn end(span: &Span, outcome: &'static str) {
     span.record("outcome", outcome);
-    if !FINE.contains(&outcome) {
+    if !NORMAL_OUTCOMES.contains(&outcome) {
         span.record("otel.status_code", "ERROR");
     }
 }

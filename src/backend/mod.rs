@@ -7,7 +7,7 @@
 //! An `async fn` is compiled again in every crate that awaits it. Calls outside the acquisition path
 //! therefore return boxed futures, which are compiled once.
 //!
-//! **Nothing here imports from `lock` or `memory`**; `tests/repository/rooms.rs` checks it.
+//! **Nothing here imports from `lock` or `memory`**; `tests/repository/layers.rs` checks it.
 
 pub(crate) mod address;
 pub(crate) mod config;
@@ -55,8 +55,8 @@ use self::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
 use self::queue::Queue;
 pub use self::redlock::JoinStep;
-use self::redlock::{Patience, Redlock};
-pub(crate) use self::redlock::{Precedence, Standing, Wish};
+use self::redlock::{AwaitedReplies, Redlock};
+pub(crate) use self::redlock::{JoinOptions, LeaseStatus, Precedence};
 pub(crate) use self::waiting::{WaitFor, Waiting};
 #[cfg(feature = "zookeeper")]
 use self::zookeeper::ZooKeeper;
@@ -70,7 +70,7 @@ use crate::proto::{Drift, NodeId, Owner, Quorum, Ttl};
 pub(crate) use write_check::WriteCheck;
 
 /// The locks that one node knows of.
-type Listed = Result<Vec<(String, Inspection)>, NodeError>;
+type NodeLocks = Result<Vec<(String, Inspection)>, NodeError>;
 
 /// The service that stores the locks.
 pub(crate) enum Backend {
@@ -90,7 +90,7 @@ impl std::fmt::Debug for Backend {
 }
 
 /// Evaluates the first expression for Redlock, and the second for any service with a queue.
-macro_rules! on {
+macro_rules! dispatch {
     ($backend:expr, $redlock:pat => $one:expr, $queue:pat => $other:expr) => {
         match $backend {
             Backend::Redlock($redlock) => $one,
@@ -152,7 +152,7 @@ impl Backend {
         allow(clippy::unnecessary_wraps, reason = "other features add other back ends")
     )]
     fn as_redlock(&self) -> Option<&Redlock> {
-        on!(self, redlock => Some(redlock), _ => None)
+        dispatch!(self, redlock => Some(redlock), _ => None)
     }
 
     /// Redlock, or the error that says that `what` is not supported by this back end.
@@ -161,42 +161,42 @@ impl Backend {
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {
-        on!(self, redlock => redlock.capabilities(), queue => queue.settings.capabilities)
+        dispatch!(self, redlock => redlock.capabilities(), queue => queue.settings.capabilities)
     }
 
     pub(crate) fn drift(&self) -> Drift {
-        on!(self, redlock => redlock.cluster.settings.drift, queue => queue.settings.drift)
+        dispatch!(self, redlock => redlock.cluster.settings.drift, queue => queue.settings.drift)
     }
 
     pub(crate) fn prefix(&self) -> &str {
-        on!(self, redlock => &redlock.cluster.settings.prefix, queue => &queue.settings.prefix)
+        dispatch!(self, redlock => &redlock.cluster.settings.prefix, queue => &queue.settings.prefix)
     }
 
     pub(crate) fn qualified_name(&self, resource: &str) -> String {
-        on!(self, redlock => redlock.cluster.keys(resource).lock, queue => format!("{}{resource}", queue.settings.prefix))
+        dispatch!(self, redlock => redlock.cluster.keys(resource).lock, queue => format!("{}{resource}", queue.settings.prefix))
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {
-        on!(self, redlock => &*redlock.cluster.clock, queue => queue.settings.clock.as_ref())
+        dispatch!(self, redlock => &*redlock.cluster.clock, queue => queue.settings.clock.as_ref())
     }
 
     pub(crate) fn entropy(&self) -> &dyn Entropy {
-        on!(self, redlock => &*redlock.cluster.entropy, queue => queue.settings.entropy.as_ref())
+        dispatch!(self, redlock => &*redlock.cluster.entropy, queue => queue.settings.entropy.as_ref())
     }
 
     /// PostgreSQL, etcd and ZooKeeper each count as one node.
     pub(crate) fn quorum(&self) -> Quorum {
-        on!(self, redlock => redlock.cluster.quorum, _ => Quorum::of(1))
+        dispatch!(self, redlock => redlock.cluster.quorum, _ => Quorum::of(1))
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
-        on!(self,
+        dispatch!(self,
             redlock => redlock.cluster.addresses(),
             queue => vec![queue.address()])
     }
 
     /// A report with one entry, which has all addresses and this answer.
-    pub(crate) fn said(&self, answer: NodeAnswer) -> Report {
+    pub(crate) fn single_report(&self, answer: NodeAnswer) -> Report {
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.addresses().join(","), answer }])
     }
 
@@ -208,7 +208,7 @@ impl Backend {
         wait: Wait,
     ) -> Result<LeaseHandle, AcquireError> {
         let _ = wait;
-        on!(self, redlock => redlock.attempt(options, precedence, drop).await, _ => self.enqueue(options, wait).await)
+        dispatch!(self, redlock => redlock.attempt(options, precedence, drop).await, _ => self.enqueue(options, wait).await)
     }
 
     #[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
@@ -217,14 +217,14 @@ impl Backend {
         options: &'a AcquireOptions,
         wait: Wait,
     ) -> BoxFuture<'a, Result<LeaseHandle, AcquireError>> {
-        on!(self,
+        dispatch!(self,
             redlock => Box::pin(redlock.attempt(options, &Precedence::Newcomer, drop)),
             queue => Box::pin(queue.attempt(options, wait)))
     }
 
     /// Does not wait for a holder.
     pub(crate) async fn try_once(&self, options: &AcquireOptions) -> Result<LeaseHandle, AcquireError> {
-        on!(self, redlock => redlock.try_once(options).await, _ => self.enqueue(options, Wait::No).await)
+        dispatch!(self, redlock => redlock.try_once(options).await, _ => self.enqueue(options, Wait::No).await)
     }
 
     pub(crate) fn inspect<'a>(
@@ -232,7 +232,7 @@ impl Backend {
         resource: &'a str,
     ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
         Box::pin(async move {
-            on!(self,
+            dispatch!(self,
                 redlock => redlock.cluster.inspect(resource, WriteCheck::None).await,
                 queue => queue.inspect(resource).await)
         })
@@ -245,7 +245,7 @@ impl Backend {
         check: WriteCheck,
     ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
         Box::pin(async move {
-            on!(self,
+            dispatch!(self,
                 redlock => redlock.cluster.inspect(resource, check).await,
                 queue => queue.inspect_for_writing(resource, check).await)
         })
@@ -253,7 +253,7 @@ impl Backend {
 
     /// Reads all locks of a semaphore at once.
     pub(crate) async fn survey_permits(&self, semaphore: &str, size: Size) -> Survey {
-        on!(self,
+        dispatch!(self,
             redlock => redlock.cluster.survey_permits(semaphore, size).await,
             queue => queue.survey_permits(semaphore, size).await)
     }
@@ -264,15 +264,15 @@ impl Backend {
     }
 
     /// The locks that each node knows of.
-    pub(crate) fn list(&self) -> BoxFuture<'_, Report<Listed>> {
-        Box::pin(
-            async move { on!(self, redlock => redlock.cluster.list().await, queue => queue.list().await) },
-        )
+    pub(crate) fn list(&self) -> BoxFuture<'_, Report<NodeLocks>> {
+        Box::pin(async move {
+            dispatch!(self, redlock => redlock.cluster.list().await, queue => queue.list().await)
+        })
     }
 
     pub(crate) fn release_owner<'a>(&'a self, resource: &'a str, owner: Owner) -> BoxFuture<'a, Report> {
         Box::pin(async move {
-            on!(self,
+            dispatch!(self,
                 redlock => redlock.release_owner(resource, owner).await,
                 queue => queue.evict(resource, owner).await)
         })
@@ -288,7 +288,7 @@ impl Backend {
         reason: &'a str,
     ) -> BoxFuture<'a, Result<(), Report>> {
         Box::pin(async move {
-            on!(self,
+            dispatch!(self,
             redlock => {
                 let reason = Label::new(reason, redlock.cluster.clock.unix_micros());
                 redlock.evict(resource, owners, remaining, &reason).await
@@ -309,8 +309,8 @@ impl Backend {
         ttl: Ttl,
     ) -> BoxFuture<'a, Result<Report, ConfigError>> {
         Box::pin(async move {
-            on!(self,
-                redlock => Ok(redlock.renew(resource, owner, ttl, None, Patience::Everybody).await.1),
+            dispatch!(self,
+                redlock => Ok(redlock.renew(resource, owner, ttl, None, AwaitedReplies::All).await.1),
                 queue => queue.prolong(resource, owner, ttl, self.name()).await)
         })
     }
@@ -318,7 +318,7 @@ impl Backend {
     /// Waits for releases and other background work.
     pub(crate) fn drain(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            on!(self, redlock => redlock.cluster.tasks.wait().await, queue => queue.drain().await)
+            dispatch!(self, redlock => redlock.cluster.tasks.wait().await, queue => queue.drain().await)
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Requests about a lease that is known only by its owner value.
 
 use super::Backend;
-use super::redlock::{Patience, Standing};
+use super::redlock::{AwaitedReplies, LeaseStatus};
 use crate::lease::Label;
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeAnswer, Report};
@@ -15,27 +15,27 @@ impl Backend {
         resource: &str,
         ttl: Ttl,
         is_ours: impl FnMut(Owner) -> bool,
-    ) -> (Standing, Report) {
+    ) -> (LeaseStatus, Report) {
         if let Some(redlock) = self.as_redlock() {
             return redlock.find(resource, ttl, is_ours).await;
         }
         let start = self.clock().now();
-        let seen = match self.inspect(resource).await.into_iter().next().map(|service| service.answer) {
-            Some(Ok(seen)) => seen,
-            Some(Err(error)) => return (Standing::Unknown, self.said(NodeAnswer::Failed(error))),
-            None => return (Standing::Unknown, self.said(NodeAnswer::Silent)),
+        let inspection = match self.inspect(resource).await.into_iter().next().map(|service| service.answer) {
+            Some(Ok(inspection)) => inspection,
+            Some(Err(error)) => return (LeaseStatus::Unknown, self.single_report(NodeAnswer::Failed(error))),
+            None => return (LeaseStatus::Unknown, self.single_report(NodeAnswer::Silent)),
         };
-        if !seen.holder.and_then(|holder| holder.parse().ok()).is_some_and(is_ours) {
-            return (Standing::Lost, self.said(NodeAnswer::NotMine));
+        if !inspection.holder.and_then(|holder| holder.parse().ok()).is_some_and(is_ours) {
+            return (LeaseStatus::Lost, self.single_report(NodeAnswer::NotMine));
         }
         // etcd rounds the remaining TTL down to seconds, so zero does not mean that the lease has ended.
-        let life = seen.remaining.and_then(Ttl::from_duration);
-        let until = life.map_or(start, |life| valid_until(start, life, self.drift()));
-        (Standing::Held(until), self.said(NodeAnswer::Ready))
+        let remaining = inspection.remaining.and_then(Ttl::from_duration);
+        let until = remaining.map_or(start, |remaining| valid_until(start, remaining, self.drift()));
+        (LeaseStatus::Held(until), self.single_report(NodeAnswer::Ready))
     }
 
     /// Like [`find`](Self::find), for a known owner value.
-    pub(crate) async fn check(&self, resource: &str, owner: Owner, ttl: Ttl) -> (Standing, Report) {
+    pub(crate) async fn check(&self, resource: &str, owner: Owner, ttl: Ttl) -> (LeaseStatus, Report) {
         match self.as_redlock() {
             Some(redlock) => redlock.check(resource, owner, ttl).await,
             None => self.find(resource, ttl, |found| found == owner).await,
@@ -49,22 +49,24 @@ impl Backend {
         owner: Owner,
         ttl: Ttl,
         label: Option<Label>,
-    ) -> Result<(Standing, Report), ConfigError> {
+    ) -> Result<(LeaseStatus, Report), ConfigError> {
         let start = self.clock().now();
         if let Some(redlock) = self.as_redlock() {
-            return Ok(redlock.renew(resource, owner, ttl, label, Patience::Quorum).await);
+            return Ok(redlock.renew(resource, owner, ttl, label, AwaitedReplies::Quorum).await);
         }
         let report = match self.extend_owner(resource, owner, ttl).await {
             // The etcd lease ended between two requests.
-            Err(ConfigError::TtlFixed { granted, .. }) if granted.is_zero() => self.said(NodeAnswer::NotMine),
+            Err(ConfigError::TtlFixed { granted, .. }) if granted.is_zero() => {
+                self.single_report(NodeAnswer::NotMine)
+            }
             report => report?,
         };
-        let standing = match self.verdict(&report, &NodeAnswer::Extended) {
-            Verdict::Won => Standing::Held(valid_until(start, ttl, self.drift())),
-            Verdict::Lost => Standing::Lost,
-            Verdict::Pending => Standing::Unknown,
+        let status = match self.verdict(&report, &NodeAnswer::Extended) {
+            Verdict::Won => LeaseStatus::Held(valid_until(start, ttl, self.drift())),
+            Verdict::Lost => LeaseStatus::Lost,
+            Verdict::Pending => LeaseStatus::Unknown,
         };
-        Ok((standing, report))
+        Ok((status, report))
     }
 
     /// Releases the lease. `token` is passed on to waiters as a hint.

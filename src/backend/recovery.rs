@@ -1,6 +1,6 @@
 //! Bootstrap, rejoin and readiness. Only Redis nodes need them: other services restore their own members.
 
-use super::redlock::{JoinStep, Wish};
+use super::redlock::{JoinOptions, JoinStep};
 use super::{Backend, WriteCheck};
 use crate::lease::Inspection;
 use crate::lease::error::ConfigError;
@@ -18,10 +18,10 @@ impl Backend {
 
     pub(crate) async fn join(
         &self,
-        wish: Option<Wish>,
+        join_options: Option<JoinOptions>,
         step: impl FnMut(JoinStep),
     ) -> Result<(JoinOutcome, Report), ConfigError> {
-        Ok(self.redlock("initializing or rejoining nodes")?.joins.by_hand(wish, step).await)
+        Ok(self.redlock("initializing or rejoining nodes")?.joins.run_manually(join_options, step).await)
     }
 
     pub(crate) async fn monitor(&self) {

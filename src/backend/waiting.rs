@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::redlock::{Precedence, Queued, Redlock};
+use super::redlock::{Precedence, Redlock, WaitListClient};
 use super::{AcquireOptions, Backend};
 use crate::lease::clock::until;
 use crate::lease::error::AcquireError;
@@ -29,13 +29,13 @@ pub(crate) struct Waiting<'a> {
     redlock: Option<&'a Redlock>,
     options: &'a AcquireOptions,
     /// When the acquisition started.
-    begun: Timestamp,
+    started: Timestamp,
     local_holder: Option<Lease>,
     config: Config,
     machine: Acquisition,
     step: Option<Step>,
     /// Boxed, because most acquisitions never wait.
-    queued: Option<Box<Queued>>,
+    wait_list: Option<Box<WaitListClient>>,
     attempts: u32,
     /// When a notice last said that the lock is free.
     freed: Option<Timestamp>,
@@ -51,7 +51,7 @@ impl<'a> Waiting<'a> {
         backend: &'a Backend,
         options: &'a AcquireOptions,
         wait_for: WaitFor,
-        begun: Timestamp,
+        started: Timestamp,
         now: Timestamp,
     ) -> Self {
         let redlock = backend.as_redlock();
@@ -76,19 +76,19 @@ impl<'a> Waiting<'a> {
             backend,
             redlock,
             options,
-            begun,
+            started,
             local_holder,
             config,
             machine,
             step: None,
-            queued: None,
+            wait_list: None,
             attempts: 0,
             freed: None,
             follows,
             is_busy: false,
             won: false,
         };
-        waiting.carry_out(output);
+        waiting.perform(output);
         waiting
     }
 
@@ -106,8 +106,8 @@ impl<'a> Waiting<'a> {
             };
             // An attempt that too few nodes have answered says less than the failure before it.
             let is_over = options.deadline.is_some_and(|at| at <= clock.now());
-            let is_vague = error.is_undecided() || (is_over && error.is_cut_short());
-            self.failed(options.latest_error.get().filter(|_| is_vague).unwrap_or(error))?;
+            let is_inconclusive = error.is_undecided() || (is_over && error.is_cut_short());
+            self.failed(options.latest_error.get().filter(|_| is_inconclusive).unwrap_or(error))?;
         }
     }
 
@@ -118,17 +118,17 @@ impl<'a> Waiting<'a> {
         }
         let Some(Step::Attempt(rank)) = self.step.take() else {
             let error = self.options.latest_error.get().unwrap_or_else(|| {
-                let report = self
-                    .queued
-                    .as_ref()
-                    .map_or_else(|| self.backend.said(NodeAnswer::Silent), |queued| queued.report());
+                let report = self.wait_list.as_ref().map_or_else(
+                    || self.backend.single_report(NodeAnswer::Silent),
+                    |wait_list| wait_list.report(),
+                );
                 self.backend.no_quorum(&self.options.resource, report)
             });
-            return Err(self.dated(error));
+            return Err(self.with_elapsed(error));
         };
         self.attempts = self.attempts.saturating_add(1);
-        Ok(match (rank, &self.queued) {
-            (Rank::Listed, Some(queued)) => queued.precedence(),
+        Ok(match (rank, &self.wait_list) {
+            (Rank::Listed, Some(wait_list)) => wait_list.precedence(),
             (Rank::Unordered, _) => Precedence::Unordered,
             _ => Precedence::Newcomer,
         })
@@ -136,13 +136,14 @@ impl<'a> Waiting<'a> {
 
     /// Reports a failed attempt. Returns the error if no other attempt follows.
     pub(crate) fn failed(&mut self, error: AcquireError) -> Result<(), AcquireError> {
-        while let Some(input) = self.queued.as_mut().and_then(|queued| queued.inputs.try_recv().ok()) {
+        while let Some(input) = self.wait_list.as_mut().and_then(|wait_list| wait_list.inputs.try_recv().ok())
+        {
             self.handle(input);
         }
-        let (error, quorum) = (self.dated(error), self.config.quorum);
+        let (error, quorum) = (self.with_elapsed(error), self.config.quorum);
         let failure = match &error {
             AcquireError::Contended { report, .. } => Failure::Contended {
-                free_in: quorum.free_after(&mut report.taken_for()),
+                free_in: quorum.free_after(&mut report.remaining_ttls()),
                 split: report.count(|answer| matches!(answer, NodeAnswer::Granted { .. })) > 0,
             },
             error if error.is_retryable() => Failure::Transient,
@@ -183,10 +184,10 @@ impl<'a> Waiting<'a> {
                 if std::mem::replace(&mut armed, timeout) != timeout {
                     timer.set(until(clock, timeout));
                 }
-                let (queued, holder) = (&mut self.queued, &self.local_holder);
+                let (wait_list, holder) = (&mut self.wait_list, &self.local_holder);
                 let input = tokio::select! {
                     biased;
-                    Some(input) = async { queued.as_mut()?.inputs.recv().await } => input,
+                    Some(input) = async { wait_list.as_mut()?.inputs.recv().await } => input,
                     Some(_) = async { Some(holder.as_ref()?.lost().await) } => Input::Vacated,
                     () = &mut timer => {
                         armed = None;
@@ -211,7 +212,8 @@ impl<'a> Waiting<'a> {
                 if let Reply::Listed(Standing { position, obstacle, .. }) = reply {
                     self.is_busy |= position > 0 || matches!(obstacle, Some(Obstacle::Turn(_)));
                 }
-                if let Some(report) = self.queued.as_mut().and_then(|queued| queued.obstruction(node, reply))
+                if let Some(report) =
+                    self.wait_list.as_mut().and_then(|wait_list| wait_list.obstruction(node, reply))
                 {
                     self.options.latest_error.set(contended(&self.options.resource, report));
                 }
@@ -219,21 +221,21 @@ impl<'a> Waiting<'a> {
             _ => {}
         }
         let output = self.machine.handle(&self.config, now, input, self.backend.entropy().chance());
-        self.carry_out(output);
+        self.perform(output);
     }
 
-    fn carry_out(&mut self, Output { enter, ticket, subscribe, denied, step }: Output) {
+    fn perform(&mut self, Output { enter, ticket, subscribe, denied, step }: Output) {
         self.step = step;
         let Some(redlock) = self.redlock.filter(|_| denied || !enter.union(subscribe).is_empty()) else {
             return;
         };
         let (resource, label) = (&self.options.resource, self.options.label.as_deref());
-        let open = || Box::new(Queued::new(&redlock.cluster, resource, self.config.list(), label));
-        let queued = self.queued.get_or_insert_with(open);
-        queued.enter(enter, ticket);
-        queued.subscribe(subscribe);
+        let open = || Box::new(WaitListClient::new(&redlock.cluster, resource, self.config.list(), label));
+        let wait_list = self.wait_list.get_or_insert_with(open);
+        wait_list.enter(enter, ticket);
+        wait_list.subscribe(subscribe);
         if denied {
-            queued.leave(self.config.quorum.all());
+            wait_list.leave(self.config.quorum.all());
             let now = self.backend.clock().now();
             if redlock.contention.lock().deny(now) {
                 tracing::warn!(
@@ -244,23 +246,23 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    fn dated(&self, error: AcquireError) -> AcquireError {
-        error.after(self.backend.clock().now().since(self.begun), self.attempts)
+    fn with_elapsed(&self, error: AcquireError) -> AcquireError {
+        error.after(self.backend.clock().now().since(self.started), self.attempts)
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if let Some(queued) = &self.queued {
-            queued.leave(self.machine.to_leave(&self.config, self.won));
+        if let Some(wait_list) = &self.wait_list {
+            wait_list.leave(self.machine.to_leave(&self.config, self.won));
         }
     }
 }
 
 impl Backend {
     /// The error of a waiter that has had no answer yet.
-    pub(crate) fn unheard(&self, resource: &str) -> AcquireError {
-        self.no_quorum(resource, self.said(NodeAnswer::Silent))
+    pub(crate) fn no_reply_error(&self, resource: &str) -> AcquireError {
+        self.no_quorum(resource, self.single_report(NodeAnswer::Silent))
     }
 
     /// The error for these replies, without the time and the attempts.
@@ -277,7 +279,7 @@ impl Backend {
 
     /// The error for a lock that is known to be held, without an attempt.
     pub(crate) fn held(&self, resource: &str, remaining: Option<Duration>) -> AcquireError {
-        contended(resource, self.said(NodeAnswer::Taken { remaining }))
+        contended(resource, self.single_report(NodeAnswer::Taken { remaining }))
     }
 
     /// Whether an attempt can wait in the service's queue. Otherwise the caller waits between attempts.

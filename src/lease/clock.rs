@@ -116,26 +116,26 @@ impl Clock for SystemClock {
 }
 
 /// How often the clock is checked for a suspension.
-const LOOK: Duration = Duration::from_millis(800);
+const CHECK_INTERVAL: Duration = Duration::from_millis(800);
 
 /// A timer that is later than this indicates a suspension.
-const LATE: Duration = Duration::from_millis(10);
+const TIMER_TOLERANCE: Duration = Duration::from_millis(10);
 
 /// The runtime's timers stop while the machine is suspended, and this clock does not. One task detects that,
 /// and wakes all long sleeps.
 #[derive(Debug, Default)]
 struct Suspensions {
     watched: AtomicBool,
-    over: Notify,
+    resumed: Notify,
 }
 
 /// Held by the detecting task. If that ends, as with its runtime, the sleepers wake and start another.
-struct Watch(Arc<Suspensions>);
+struct Detector(Arc<Suspensions>);
 
-impl Drop for Watch {
+impl Drop for Detector {
     fn drop(&mut self) {
         self.0.watched.store(false, Ordering::Release);
-        self.0.over.notify_waiters();
+        self.0.resumed.notify_waiters();
     }
 }
 
@@ -144,14 +144,14 @@ impl Suspensions {
         if self.watched.swap(true, Ordering::AcqRel) {
             return;
         }
-        let watch = Watch(Arc::clone(self));
+        let watch = Detector(Arc::clone(self));
         tokio::spawn(async move {
             // Run until the clock and all its sleeps are dropped.
             while Arc::strong_count(&watch.0) > 1 {
                 let before = read();
-                tokio::time::sleep(LOOK).await;
-                if Duration::from_micros(read().saturating_sub(before)) > LOOK + LATE {
-                    watch.0.over.notify_waiters();
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                if Duration::from_micros(read().saturating_sub(before)) > CHECK_INTERVAL + TIMER_TOLERANCE {
+                    watch.0.resumed.notify_waiters();
                 }
             }
         });
@@ -167,9 +167,9 @@ async fn sleep(
     let until = read().saturating_add(u64::try_from(span.as_micros()).unwrap_or(u64::MAX));
     loop {
         // Register before reading the clock, so that no suspension is missed.
-        let suspended = suspensions.over.notified();
+        let suspended = suspensions.resumed.notified();
         let left = Duration::from_micros(until.saturating_sub(read()));
-        if left <= LOOK {
+        if left <= CHECK_INTERVAL {
             return tokio::time::sleep(left).await;
         }
         suspensions.watch(read.clone());
@@ -249,28 +249,28 @@ mod tests {
     async fn a_wait_ends_soon_after_the_machine_wakes_up() {
         let second = 1_000_000;
         #[expect(clippy::disallowed_methods, reason = "virtual time")]
-        let begun = tokio::time::Instant::now();
-        let timer = move || u64::try_from(begun.elapsed().as_micros()).unwrap();
+        let started = tokio::time::Instant::now();
+        let timer = move || u64::try_from(started.elapsed().as_micros()).unwrap();
         // Suspended for 20 seconds after the first two: the timers do not count these.
         let clock = move || timer() + if timer() >= 2 * second { 20 * second } else { 0 };
         let suspensions = Arc::<Suspensions>::default();
         sleep(Duration::from_secs(10), clock, Arc::clone(&suspensions)).await;
-        let waited = begun.elapsed();
+        let waited = started.elapsed();
         assert!((Duration::from_secs(2)..=Duration::from_secs(3)).contains(&waited), "{waited:?}");
         sleep(Duration::from_millis(3), clock, Arc::clone(&suspensions)).await;
-        assert!(begun.elapsed() <= waited + Duration::from_millis(5));
+        assert!(started.elapsed() <= waited + Duration::from_millis(5));
         // The detecting task ends after the clock is dropped.
         let gone = Arc::downgrade(&suspensions);
         drop(suspensions);
-        tokio::time::sleep(2 * LOOK).await;
+        tokio::time::sleep(2 * CHECK_INTERVAL).await;
         assert_eq!(gone.strong_count(), 0);
     }
 
     #[test]
-    fn a_wait_is_looked_after_although_the_runtime_that_did_so_has_ended() {
+    fn suspensions_are_still_detected_after_the_first_runtime_has_ended() {
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let suspensions = Arc::<Suspensions>::default();
-        let wait = || sleep(LOOK * 100, read_micros, Arc::clone(&suspensions));
+        let wait = || sleep(CHECK_INTERVAL * 100, read_micros, Arc::clone(&suspensions));
         let first = runtime();
         first.block_on(async { tokio::time::timeout(Duration::from_millis(1), wait()).await.unwrap_err() });
         assert!(suspensions.watched.load(Ordering::Acquire));

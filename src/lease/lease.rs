@@ -13,7 +13,7 @@ use tracing::Span;
 use super::cause::Cause;
 use super::clock::Clock;
 use super::error::ExtendError;
-use super::leaving::{Leaving, Releases};
+use super::pending_releases::{PendingRelease, PendingReleases};
 use super::report::Report;
 use crate::proto::session::{LostReason, ReleaseOutcome};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
@@ -318,7 +318,7 @@ impl Lease {
     }
 
     /// Counts the hold as kept, so that its expiry is not counted as a loss.
-    pub(crate) fn measure_no_more(&self) {
+    pub(crate) fn count_as_kept(&self) {
         self.measured(|hold| hold.kept(self.state.clock.now()));
     }
 }
@@ -394,7 +394,7 @@ pub(crate) enum Command {
         span: Span,
     },
     /// The guard was dropped.
-    LetGo(Leaving),
+    LetGo(PendingRelease),
     /// Leave the keys at the nodes.
     Keep,
 }
@@ -416,7 +416,7 @@ pub(crate) struct LeaseHandle {
     pub(crate) lease: Lease,
     pub(crate) commands: Box<dyn Commands>,
     /// Records the release of a dropped guard, on back ends whose next acquisition could overtake it.
-    pub(crate) releases: Option<Arc<Releases>>,
+    pub(crate) releases: Option<Arc<PendingReleases>>,
 }
 
 #[cfg(test)]

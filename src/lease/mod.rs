@@ -5,7 +5,7 @@
 //! after a dropped guard's release. `clock` is the only source of time and randomness. `recorder` receives
 //! the state machine's steps, `risk` checks a server's settings, and `cause` explains a loss.
 //!
-//! **Nothing here imports from `lock`, `backend` or `memory`**; `tests/repository/rooms.rs` checks it.
+//! **Nothing here imports from `lock`, `backend` or `memory`**; `tests/repository/layers.rs` checks it.
 
 mod capabilities;
 mod cause;
@@ -15,7 +15,7 @@ mod inspection;
 mod label;
 #[expect(clippy::module_inception, reason = "the layer is named after its main type")]
 mod lease;
-mod leaving;
+mod pending_releases;
 pub mod recorder;
 pub mod report;
 pub mod risk;
@@ -27,4 +27,4 @@ pub use label::Label;
 pub(crate) use label::{MAX_BYTES as MAX_LABEL_BYTES, one_line};
 pub(crate) use lease::{Attended, Command, Commands, LeaseHandle};
 pub use lease::{Lease, ReleaseReport};
-pub(crate) use leaving::{Leaving, Releases};
+pub(crate) use pending_releases::{PendingRelease, PendingReleases};

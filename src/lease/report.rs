@@ -310,7 +310,7 @@ impl<'a, A> IntoIterator for &'a Report<A> {
 
 impl Report {
     /// The remaining TTLs of other owners' keys, from the nodes that reported one.
-    pub(crate) fn taken_for(&self) -> Vec<Duration> {
+    pub(crate) fn remaining_ttls(&self) -> Vec<Duration> {
         let remaining = |report: &NodeReport| match report.answer {
             NodeAnswer::Taken { remaining } => remaining,
             _ => None,
@@ -322,15 +322,15 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Group nodes with the same answer, so that a long error is printed once.
-        let mut said: Vec<(String, Vec<&str>)> = Vec::new();
+        let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
         for report in self {
             let answer = report.answer.to_string();
-            match said.iter_mut().find(|(other, _)| *other == answer) {
+            match groups.iter_mut().find(|(other, _)| *other == answer) {
                 Some((_, nodes)) => nodes.push(&report.address),
-                None => said.push((answer, vec![&report.address])),
+                None => groups.push((answer, vec![&report.address])),
             }
         }
-        for (i, (answer, nodes)) in said.iter().enumerate() {
+        for (i, (answer, nodes)) in groups.iter().enumerate() {
             let comma = if i == 0 { "" } else { "; " };
             write!(f, "{comma}{}: {answer}", nodes.join(", "))?;
         }
@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_nodes_that_told_a_remaining_time_count_as_taken_for_it() {
+    fn only_reported_ttls_are_listed() {
         let ten = Duration::from_millis(10);
         let answers = [
             NodeAnswer::Taken { remaining: Some(ten) },
@@ -353,6 +353,6 @@ mod tests {
         ];
         let line = |(i, answer)| NodeReport { node: NodeId::new(i), address: String::new(), answer };
         let report: Report = answers.into_iter().enumerate().map(line).collect();
-        assert_eq!(report.taken_for(), [ten]);
+        assert_eq!(report.remaining_ttls(), [ten]);
     }
 }

@@ -151,10 +151,10 @@ impl LockRequest {
     /// # Errors
     /// As [`DistributedLock::try_acquire`].
     pub async fn try_acquire(self) -> Result<LockGuard, AcquireError> {
-        self.observed(self.once()).await
+        self.observed(self.try_once()).await
     }
 
-    async fn once(&self) -> Result<LockGuard, AcquireError> {
+    async fn try_once(&self) -> Result<LockGuard, AcquireError> {
         if let Some(permits) = self.permits {
             return self.permit(permits, false).await;
         }
@@ -193,42 +193,47 @@ impl LockRequest {
     async fn wait_for_lock(&self) -> Result<LockGuard, AcquireError> {
         if self.timeout == Some(Duration::ZERO) {
             // A timeout of zero excludes waiting for a holder, but not for the nodes' replies.
-            return self.once().await;
+            return self.try_once().await;
         }
         if let Some(permits) = self.permits {
             return self.permit(permits, true).await;
         }
-        self.wait_at(self.place().as_mut()).await
+        self.wait_in_queue(self.waiter().as_mut()).await
     }
 
     /// A request that limits its attempts makes them itself, and does not wait behind other tasks.
-    fn place(&self) -> Option<LocalWaiter<'_>> {
+    fn waiter(&self) -> Option<LocalWaiter<'_>> {
         self.max_attempts.is_none().then(|| self.locks.inner.local_queues.queue(&self.resource))
     }
 
-    async fn wait_at(&self, mut place: Option<&mut LocalWaiter<'_>>) -> Result<LockGuard, AcquireError> {
+    async fn wait_in_queue(
+        &self,
+        mut waiter: Option<&mut LocalWaiter<'_>>,
+    ) -> Result<LockGuard, AcquireError> {
         let (backend, clock) = (&self.locks.inner.backend, self.locks.inner.backend.clock());
-        let (begun, latest_error) =
-            (clock.now(), place.as_ref().map_or_else(LatestError::new, |place| place.latest_error.clone()));
-        let deadline = self.timeout.map(|timeout| begun + timeout);
+        let (started, latest_error) = (
+            clock.now(),
+            waiter.as_ref().map_or_else(LatestError::new, |waiter| waiter.latest_error.clone()),
+        );
+        let deadline = self.timeout.map(|timeout| started + timeout);
         let options = AcquireOptions { deadline, latest_error, ..self.options()? };
-        let (mut local_holder, mut now) = (None, begun);
-        if let Some(place) = &mut place
-            && let Some(turn) = place.turn.take()
+        let (mut local_holder, mut now) = (None, started);
+        if let Some(waiter) = &mut waiter
+            && let Some(until_first) = waiter.until_first.take()
         {
             tokio::select! {
                 biased;
-                _ = turn => (local_holder, now) = (place.holder(), clock.now()),
+                _ = until_first => (local_holder, now) = (waiter.holder(), clock.now()),
                 () = until(clock, deadline) => {
-                    let error = options.latest_error.get().unwrap_or_else(|| backend.unheard(&self.resource));
-                    return Err(error.after(clock.now().since(begun), 0));
+                    let error = options.latest_error.get().unwrap_or_else(|| backend.no_reply_error(&self.resource));
+                    return Err(error.after(clock.now().since(started), 0));
                 }
             }
         }
-        let mut waiting = Waiting::new(backend, &options, WaitFor::Lock { local_holder }, begun, now);
+        let mut waiting = Waiting::new(backend, &options, WaitFor::Lock { local_holder }, started, now);
         let guard = LockGuard::new(waiting.acquire().await?);
-        if let Some(place) = &place {
-            place.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
+        if let Some(waiter) = &waiter {
+            waiter.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
         }
         Ok(guard)
     }

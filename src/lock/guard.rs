@@ -35,19 +35,19 @@ use crate::spans;
 /// `guard.clone()` clones the [`Lease`], which observes the lock and does not hold it.
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
-    hold: LeaseHandle,
+    handle: LeaseHandle,
     /// Dropping it has nothing to release: it was kept, or its release has ended.
     settled: bool,
 }
 
 impl LockGuard {
-    pub(crate) fn new(hold: LeaseHandle) -> Self {
-        Self { hold, settled: false }
+    pub(crate) fn new(handle: LeaseHandle) -> Self {
+        Self { handle, settled: false }
     }
 
     /// The lease, for other tasks. It does not keep the lock alive.
     pub fn lease(&self) -> &Lease {
-        &self.hold.lease
+        &self.handle.lease
     }
 
     /// Extends the lock to `ttl` from now, with the same token. Returns the remaining validity, which is
@@ -69,7 +69,7 @@ impl LockGuard {
         }
         let (done, outcome) = oneshot::channel();
         let span = spans::extend(self.resource(), self.owner());
-        if !self.hold.commands.send(Box::new(Command::Extend { ttl, done, span })) {
+        if !self.handle.commands.send(Box::new(Command::Extend { ttl, done, span })) {
             return Err(ExtendError::Shutdown);
         }
         // The deadline ends the wait as well: after it, no answer can matter.
@@ -92,8 +92,8 @@ impl LockGuard {
         let (done, outcome) = oneshot::channel();
         let gone = ReleaseReport { outcome: ReleaseOutcome::Unknown, report: Report::default() };
         let span = spans::release(self.resource(), self.owner());
-        if !self.hold.commands.send(Box::new(Command::Release { done, span })) {
-            self.hold.lease.lose(LostReason::Released);
+        if !self.handle.commands.send(Box::new(Command::Release { done, span })) {
+            self.handle.lease.lose(LostReason::Released);
             return gone;
         }
         let outcome = outcome.await;
@@ -110,10 +110,10 @@ impl LockGuard {
     /// The returned lease is lost at its deadline. [`DistributedLock::drain`](super::DistributedLock::drain)
     /// waits for grants that are still in flight.
     pub fn keep(mut self) -> Lease {
-        self.settled = self.hold.commands.send(Box::new(Command::Keep));
+        self.settled = self.handle.commands.send(Box::new(Command::Keep));
         #[cfg(feature = "metrics")]
-        self.hold.lease.measure_no_more();
-        self.hold.lease.clone()
+        self.handle.lease.count_as_kept();
+        self.handle.lease.clone()
     }
 }
 
@@ -125,10 +125,10 @@ impl Drop for LockGuard {
         }
         // Before the loss, which wakes the next waiter of this process. The driver also ends the lease
         // before it sends the release.
-        if let Some(releases) = &self.hold.releases {
-            self.hold.commands.send(Box::new(Command::LetGo(releases.begin(self.resource()))));
+        if let Some(releases) = &self.handle.releases {
+            self.handle.commands.send(Box::new(Command::LetGo(releases.begin(self.resource()))));
         }
-        self.hold.lease.lose(LostReason::Released);
+        self.handle.lease.lose(LostReason::Released);
     }
 }
 
@@ -136,12 +136,12 @@ impl Deref for LockGuard {
     type Target = Lease;
 
     fn deref(&self) -> &Lease {
-        &self.hold.lease
+        &self.handle.lease
     }
 }
 
 impl fmt::Debug for LockGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("LockGuard").field(&self.hold.lease).finish()
+        f.debug_tuple("LockGuard").field(&self.handle.lease).finish()
     }
 }

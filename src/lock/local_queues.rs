@@ -28,13 +28,13 @@ pub(super) struct LocalQueues(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    lines: HashMap<Arc<str>, Line>,
+    queues: HashMap<Arc<str>, Queue>,
     /// Reused from queues that have ended, so that an uncontended acquisition allocates nothing.
     spare: Vec<LatestError>,
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct Queue {
     /// The latest ticket.
     last: u64,
     /// All waiters but the first, by ticket. Dropping a sender wakes its waiter.
@@ -56,39 +56,39 @@ pub(super) struct LocalWaiter<'a> {
     resource: &'a str,
     ticket: u64,
     /// Resolves when this waiter becomes the first. `None` if the queue was empty.
-    pub(super) turn: Option<oneshot::Receiver<()>>,
+    pub(super) until_first: Option<oneshot::Receiver<()>>,
     pub(super) latest_error: LatestError,
 }
 
 impl LocalQueues {
     pub(super) fn is_empty(&self, resource: &str) -> bool {
-        !self.0.lock().lines.contains_key(resource)
+        !self.0.lock().queues.contains_key(resource)
     }
 
     /// Adds a waiter to the end of the lock's queue.
     pub(super) fn queue<'a>(&'a self, resource: &'a Arc<str>) -> LocalWaiter<'a> {
-        let State { lines, spare } = &mut *self.0.lock();
-        let (line, turn) = match lines.entry(Arc::clone(resource)) {
+        let State { queues, spare } = &mut *self.0.lock();
+        let (queue, until_first) = match queues.entry(Arc::clone(resource)) {
             Entry::Vacant(entry) => (
-                entry.insert(Line {
+                entry.insert(Queue {
                     latest_error: spare.pop().unwrap_or_else(LatestError::new),
-                    ..Line::default()
+                    ..Queue::default()
                 }),
                 None,
             ),
             Entry::Occupied(entry) => {
-                let (line, (call, turn)) = (entry.into_mut(), oneshot::channel());
-                line.last += 1;
-                line.behind.insert(line.last, call);
-                (line, Some(turn))
+                let (queue, (wake, until_first)) = (entry.into_mut(), oneshot::channel());
+                queue.last += 1;
+                queue.behind.insert(queue.last, wake);
+                (queue, Some(until_first))
             }
         };
         LocalWaiter {
             local_queues: self,
             resource,
-            ticket: line.last,
-            turn,
-            latest_error: line.latest_error.clone(),
+            ticket: queue.last,
+            until_first,
+            latest_error: queue.latest_error.clone(),
         }
     }
 
@@ -96,7 +96,7 @@ impl LocalQueues {
     /// otherwise pass through it one at a time, at several round trips each, however many permits are free.
     pub(super) fn offer(&self, queue: &str, size: Size, permits: impl Iterator<Item = u32>) {
         let state = self.0.lock();
-        let waiters = state.lines.get(queue).into_iter().flat_map(|line| line.offers.values());
+        let waiters = state.queues.get(queue).into_iter().flat_map(|queue| queue.offers.values());
         for ((_, waiter), permit) in waiters.filter(|(theirs, _)| *theirs == size).zip(permits) {
             // It may not have read its previous offer yet.
             let _ = waiter.try_send(permit);
@@ -105,41 +105,42 @@ impl LocalQueues {
 }
 
 impl LocalWaiter<'_> {
-    fn line<T>(&self, visit: impl FnOnce(&mut Line) -> T) -> Option<T> {
-        self.local_queues.0.lock().lines.get_mut(self.resource).map(visit)
+    fn queue<T>(&self, visit: impl FnOnce(&mut Queue) -> T) -> Option<T> {
+        self.local_queues.0.lock().queues.get_mut(self.resource).map(visit)
     }
 
     pub(super) fn accept_offers(&self, size: Size, offers: mpsc::Sender<u32>) {
-        self.line(|line| line.offers.insert(self.ticket, (size, offers)));
+        self.queue(|queue| queue.offers.insert(self.ticket, (size, offers)));
     }
 
     pub(super) fn accept_gate(&self, limits: Limits) -> oneshot::Receiver<Arc<SharedGuard>> {
         let (reader, offer) = oneshot::channel();
-        self.line(|line| line.readers.insert(self.ticket, (limits, reader)));
+        self.queue(|queue| queue.readers.insert(self.ticket, (limits, reader)));
         offer
     }
 
     /// The readers that follow this one, up to the next waiter of another kind or with other limits.
-    pub(super) fn next_readers(&self, most: usize) -> Vec<Reader> {
-        let take = |line: &mut Line| {
-            let (own, _) = line.readers.remove(&self.ticket)?;
+    pub(super) fn next_readers(&self, max_readers: usize) -> Vec<Reader> {
+        let take = |queue: &mut Queue| {
+            let (own, _) = queue.readers.remove(&self.ticket)?;
             let next = |ticket| {
-                line.readers.get(ticket).filter(|(limits, _)| *limits == own)?;
-                line.readers.remove(ticket).map(|(_, reader)| reader)
+                queue.readers.get(ticket).filter(|(limits, _)| *limits == own)?;
+                queue.readers.remove(ticket).map(|(_, reader)| reader)
             };
-            Some(line.behind.keys().map_while(next).take(most).collect())
+            Some(queue.behind.keys().map_while(next).take(max_readers).collect())
         };
-        self.line(take).flatten().unwrap_or_default()
+        self.queue(take).flatten().unwrap_or_default()
     }
 
     pub(super) fn holder(&self) -> Option<Lease> {
-        self.line(|line| line.holder.clone()).flatten()
+        self.queue(|queue| queue.holder.clone()).flatten()
     }
 
     /// Tells the other waiters, if there are any, that this one has acquired the lock.
     pub(super) fn acquired(&self, lease: &Lease, held: impl FnOnce() -> AcquireError) {
-        let tell = |line: &mut Line| (!line.behind.is_empty()).then(|| line.holder.replace(lease.clone()));
-        if self.line(tell).flatten().is_some() {
+        let set_holder =
+            |queue: &mut Queue| (!queue.behind.is_empty()).then(|| queue.holder.replace(lease.clone()));
+        if self.queue(set_holder).flatten().is_some() {
             self.latest_error.set(held());
         }
     }
@@ -147,14 +148,14 @@ impl LocalWaiter<'_> {
 
 impl Drop for LocalWaiter<'_> {
     fn drop(&mut self) {
-        let State { lines, spare } = &mut *self.local_queues.0.lock();
-        let Some(line) = lines.get_mut(self.resource) else { return };
-        line.offers.remove(&self.ticket);
-        line.readers.remove(&self.ticket);
-        let had_the_turn = line.behind.remove(&self.ticket).is_none();
-        if had_the_turn && line.behind.pop_first().is_none() {
-            let ended = lines.remove(self.resource).filter(|_| spare.len() < MAX_SPARE);
-            spare.extend(ended.map(|line| line.latest_error.cleared()));
+        let State { queues, spare } = &mut *self.local_queues.0.lock();
+        let Some(queue) = queues.get_mut(self.resource) else { return };
+        queue.offers.remove(&self.ticket);
+        queue.readers.remove(&self.ticket);
+        let was_first = queue.behind.remove(&self.ticket).is_none();
+        if was_first && queue.behind.pop_first().is_none() {
+            let ended = queues.remove(self.resource).filter(|_| spare.len() < MAX_SPARE);
+            spare.extend(ended.map(|queue| queue.latest_error.cleared()));
         }
     }
 }
@@ -166,14 +167,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn turns_come_in_order_and_a_waiter_that_leaves_is_passed_over() {
+    fn waiters_advance_in_order_and_one_that_leaves_is_skipped() {
         let (local_queues, name) = (LocalQueues::default(), Arc::from("a"));
-        let waits =
-            |place: &mut LocalWaiter<'_>| place.turn.as_mut().unwrap().try_recv() == Err(TryRecvError::Empty);
+        let waits = |waiter: &mut LocalWaiter<'_>| {
+            waiter.until_first.as_mut().unwrap().try_recv() == Err(TryRecvError::Empty)
+        };
         let [a, mut b, c, mut d] = [(); 4].map(|()| local_queues.queue(&name));
         a.latest_error.set(AcquireError::Shutdown);
         drop(c);
-        assert!(a.turn.is_none() && waits(&mut b) && waits(&mut d));
+        assert!(a.until_first.is_none() && waits(&mut b) && waits(&mut d));
         drop(a);
         assert!(!waits(&mut b) && waits(&mut d));
         drop(b);

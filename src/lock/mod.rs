@@ -202,8 +202,8 @@ impl DistributedLock {
     /// ```
     pub async fn list(&self) -> Listing {
         let backend = &self.inner.backend;
-        let (survey, told) = futures_util::future::join(backend.survey_votes(), backend.list()).await;
-        Listing::of(told, survey.as_ref(), self.quorum())
+        let (survey, node_locks) = futures_util::future::join(backend.survey_votes(), backend.list()).await;
+        Listing::of(node_locks, survey.as_ref(), self.quorum())
     }
 
     /// Releases a lock by its owner value: for scripts, and after a crash. Prefer

@@ -85,14 +85,14 @@ impl Overview {
         }
         let certain = |keys: &[&Inspection]| keys.iter().filter(|key| !key.may_lack_leases).count();
         let may_hold = |keys: &[&Inspection]| quorum.is_reached_by(unknown + certain(keys));
-        let hopeless = holders.iter().filter(|(_, keys)| !may_hold(keys));
-        let leftovers: Vec<_> = hopeless.map(|(owner, _)| (*owner).to_owned()).collect();
+        let without_quorum = holders.iter().filter(|(_, keys)| !may_hold(keys));
+        let leftovers: Vec<_> = without_quorum.map(|(owner, _)| (*owner).to_owned()).collect();
         let owners = holders.len();
         let most_keys = holders.into_iter().max_by_key(|(_, keys)| (keys.len(), certain(keys)));
         let (holder, keys) = most_keys.map_or((None, Vec::new()), |(owner, keys)| (Some(owner), keys));
         let held_on = keys.len();
-        let mut lives: Vec<_> = keys.iter().map(|key| key.remaining.unwrap_or(NO_TTL)).collect();
-        lives.sort_unstable_by(|a, b| b.cmp(a));
+        let mut ttls: Vec<_> = keys.iter().map(|key| key.remaining.unwrap_or(NO_TTL)).collect();
+        ttls.sort_unstable_by(|a, b| b.cmp(a));
         let state = match held_on {
             _ if others > quorum.spare() => LockState::NotALock,
             keys if quorum.is_reached_by(keys) => LockState::Held,
@@ -100,7 +100,7 @@ impl Overview {
             _ => LockState::Free,
         };
         // The lock ends when fewer than a quorum of its keys remain.
-        let remaining = lives.get(quorum.needed() - 1).copied().filter(|left| *left < NO_TTL);
+        let remaining = ttls.get(quorum.needed() - 1).copied().filter(|left| *left < NO_TTL);
         // An attempt under way is no holder yet.
         let labelled = known().filter(|node| state == LockState::Held && node.holder.as_deref() == holder);
         let label = labelled.filter_map(|node| node.label.clone()).max_by_key(|label| label.since);
@@ -141,14 +141,14 @@ pub struct Listing {
 
 impl Listing {
     pub(super) fn of(
-        told: Report<Result<Vec<(String, Inspection)>, NodeError>>,
+        node_locks: Report<Result<Vec<(String, Inspection)>, NodeError>>,
         survey: Option<&Survey>,
         quorum: Quorum,
     ) -> Self {
         let mut seen = BTreeMap::<String, Vec<(NodeId, Inspection)>>::new();
         let mut failed = Vec::new();
         let replaced = survey.map_or(NodeSet::EMPTY, |survey| survey.replaced().union(survey.superseded()));
-        for NodeReport { node, address, answer } in told {
+        for NodeReport { node, address, answer } in node_locks {
             match answer {
                 _ if replaced.contains(node) => {
                     failed.push(NodeReport { node, address, answer: NodeError::Replaced })
@@ -159,7 +159,7 @@ impl Listing {
                 Err(error) => failed.push(NodeReport { node, address, answer: error }),
             }
         }
-        let sum_up = |(resource, known): (String, Vec<(NodeId, Inspection)>)| {
+        let combine = |(resource, known): (String, Vec<(NodeId, Inspection)>)| {
             let covered: NodeSet =
                 known.iter().map(|(node, _)| *node).chain(failed.iter().map(|line| line.node)).collect();
             let free = quorum.all().without(covered).iter().map(|node| (node, Inspection::free()));
@@ -176,7 +176,7 @@ impl Listing {
             let line = |(node, answer)| NodeReport { node, address: String::new(), answer };
             (resource, Overview::of(&known.chain(silent).map(line).collect(), quorum))
         };
-        Self { locks: seen.into_iter().map(sum_up).collect(), failed: failed.into_iter().collect() }
+        Self { locks: seen.into_iter().map(combine).collect(), failed: failed.into_iter().collect() }
     }
 }
 
@@ -288,9 +288,10 @@ mod tests {
     #[test]
     fn a_listing_counts_the_nodes_that_could_not_say() {
         let lock = |owner| vec![("jobs/1".to_owned(), held(owner, 5).unwrap())];
-        let told = [Ok(lock("a")), Err(NodeError::Denied(String::new())), Ok(Vec::new())];
+        let node_locks = [Ok(lock("a")), Err(NodeError::Denied(String::new())), Ok(Vec::new())];
         let line = |(i, answer)| NodeReport { node: NodeId::new(i), address: i.to_string(), answer };
-        let listing = Listing::of(told.into_iter().enumerate().map(line).collect(), None, Quorum::of(3));
+        let listing =
+            Listing::of(node_locks.into_iter().enumerate().map(line).collect(), None, Quorum::of(3));
         assert_eq!(listing.locks["jobs/1"].state, LockState::Unknown);
         assert_eq!(listing.failed.len(), 1);
     }

@@ -53,7 +53,7 @@ impl DistributedLock {
         ttl: impl Fn() -> Duration,
         is_over: impl Fn() -> bool,
     ) -> Result<(), AcquireError> {
-        let (resource, begun, mut attempts) = (guard.resource().to_owned(), self.clock().now(), 0);
+        let (resource, started, mut attempts) = (guard.resource().to_owned(), self.clock().now(), 0);
         let report = loop {
             attempts += 1;
             match guard.extend(ttl()).await {
@@ -62,7 +62,7 @@ impl DistributedLock {
                     self.clock().sleep(RETRY_PAUSE).await;
                 }
                 Err(ExtendError::NoQuorum { report, .. }) => break report,
-                Err(ExtendError::Overtaken) => return Err(self.inner.backend.unheard(&resource)),
+                Err(ExtendError::Overtaken) => return Err(self.inner.backend.no_reply_error(&resource)),
                 Err(ExtendError::Lost(reason)) => {
                     return Err(AcquireError::LostWhileWaiting { resource, reason });
                 }
@@ -70,7 +70,11 @@ impl DistributedLock {
                 Err(ExtendError::Shutdown) => return Err(AcquireError::Shutdown),
             }
         };
-        Err(self.inner.backend.no_quorum(&resource, report).after(self.clock().now().since(begun), attempts))
+        Err(self
+            .inner
+            .backend
+            .no_quorum(&resource, report)
+            .after(self.clock().now().since(started), attempts))
     }
 
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {

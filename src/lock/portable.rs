@@ -9,7 +9,7 @@ use tracing::Instrument;
 use super::check::checked_ttl;
 use super::guard::LockGuard;
 use super::handle::DistributedLock;
-use crate::backend::Standing;
+use crate::backend::LeaseStatus;
 use crate::lease::error::ExtendError;
 use crate::lease::report::{NodeAnswer, Report};
 use crate::lease::{Cause, Label, ReleaseReport};
@@ -63,9 +63,9 @@ impl DistributedLock {
                 .or_else(|| [stored].into_iter().chain(stored.unconverted()).find(|owner| is_ours(*owner)));
             found.is_some_and(|owner| owner.converted() == stored.converted())
         };
-        let (standing, report) = self.inner.backend.find(&resource, ttl, recognise).await;
-        match (standing, found) {
-            (Standing::Held(until), Some(owner)) => Ok(PortableLease {
+        let (status, report) = self.inner.backend.find(&resource, ttl, recognise).await;
+        match (status, found) {
+            (LeaseStatus::Held(until), Some(owner)) => Ok(PortableLease {
                 locks: self.clone(),
                 resource,
                 owner,
@@ -78,7 +78,7 @@ impl DistributedLock {
                 #[cfg(feature = "metrics")]
                 hold: None,
             }),
-            (Standing::Unknown, _) => Err(ExtendError::NoQuorum { remaining: Duration::ZERO, report }),
+            (LeaseStatus::Unknown, _) => Err(ExtendError::NoQuorum { remaining: Duration::ZERO, report }),
             _ => Err(ExtendError::Lost(LostReason::QuorumGone)),
         }
     }
@@ -232,21 +232,21 @@ impl PortableLease {
         self.hold.iter().for_each(|hold| hold.end(reason, self.now(), self.valid_until()));
     }
 
-    async fn learn(&self, (standing, report): (Standing, Report)) -> Result<(), ExtendError> {
-        if standing != Standing::Lost {
-            self.unanswered.store(standing == Standing::Unknown, Ordering::Relaxed);
+    async fn learn(&self, (status, report): (LeaseStatus, Report)) -> Result<(), ExtendError> {
+        if status != LeaseStatus::Lost {
+            self.unanswered.store(status == LeaseStatus::Unknown, Ordering::Relaxed);
         }
-        match standing {
-            Standing::Held(until) => {
+        match status {
+            LeaseStatus::Held(until) => {
                 self.valid_until.fetch_max(until.as_micros(), Ordering::AcqRel);
                 Ok(())
             }
-            Standing::Lost if self.locks.inner.backend.was_released(self.owner, &report).await => {
+            LeaseStatus::Lost if self.locks.inner.backend.was_released(self.owner, &report).await => {
                 Err(ExtendError::Lost(LostReason::Released))
             }
-            Standing::Lost if self.remaining().is_zero() => Err(ExtendError::Lost(LostReason::Expired)),
-            Standing::Lost => Err(ExtendError::Lost(LostReason::QuorumGone)),
-            Standing::Unknown => Err(ExtendError::NoQuorum { remaining: self.remaining(), report }),
+            LeaseStatus::Lost if self.remaining().is_zero() => Err(ExtendError::Lost(LostReason::Expired)),
+            LeaseStatus::Lost => Err(ExtendError::Lost(LostReason::QuorumGone)),
+            LeaseStatus::Unknown => Err(ExtendError::NoQuorum { remaining: self.remaining(), report }),
         }
     }
 

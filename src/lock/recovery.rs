@@ -1,7 +1,7 @@
 //! What an operator or a server does about the nodes themselves: bootstrap, rejoin, readiness.
 
 use super::admin::Admin;
-use crate::backend::{JoinStep, Wish, WriteCheck};
+use crate::backend::{JoinOptions, JoinStep, WriteCheck};
 use crate::lease::Inspection;
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeError, Report};
@@ -66,8 +66,9 @@ impl Admin<'_> {
         if self.locks.quorum().is_blocked_by(lost.len()) {
             return Err(ConfigError::TooManyLost { lost: lost.len(), spare: self.locks.quorum().spare() });
         }
-        let wish = Wish { floor: Some(floor), start: Start::Always, trust_restarts, without: lost };
-        self.joined(Some(wish), step).await
+        let join_options =
+            JoinOptions { floor: Some(floor), start: Start::Always, trust_restarts, without: lost };
+        self.joined(Some(join_options), step).await
     }
 
     /// Applies `first` to the nodes that vote, without interrupting any lock. A floor is only ever
@@ -97,8 +98,12 @@ impl Admin<'_> {
         self.joined(None, step).await
     }
 
-    async fn joined(self, wish: Option<Wish>, step: impl FnMut(JoinStep)) -> Result<Joined, ConfigError> {
-        let (outcome, report) = self.locks.inner.backend.join(wish, step).await?;
+    async fn joined(
+        self,
+        join_options: Option<JoinOptions>,
+        step: impl FnMut(JoinStep),
+    ) -> Result<Joined, ConfigError> {
+        let (outcome, report) = self.locks.inner.backend.join(join_options, step).await?;
         Ok(Joined { outcome, report })
     }
 

@@ -18,7 +18,7 @@ pub enum RunError {
     /// The lock was lost, and the work was stopped. Its effects so far may mix with those of
     /// another holder, unless the resource checks fencing tokens. Work that blocked its thread may have
     /// run to its end.
-    #[error("the lock on {resource:?} was lost ({reason}) and the work was stopped{}", told(.report))]
+    #[error("the lock on {resource:?} was lost ({reason}) and the work was stopped{}", report_suffix(.report))]
     Lost {
         /// The lock name.
         resource: String,
@@ -114,7 +114,7 @@ impl LockRequest {
     }
 }
 
-fn told(report: &Report) -> String {
+fn report_suffix(report: &Report) -> String {
     if report.is_empty() { String::new() } else { format!(" [{report}]") }
 }
 

@@ -59,7 +59,7 @@ pub(crate) struct Hold {
     class: Option<String>,
     since: Timestamp,
     /// The validity that the last grant or extension gave, in microseconds.
-    given: AtomicU64,
+    validity_micros: AtomicU64,
     ended: AtomicBool,
 }
 
@@ -67,12 +67,12 @@ impl Hold {
     pub(crate) fn new(backend: &'static str, resource: &str, now: Timestamp, valid_until: Timestamp) -> Self {
         let class = class(resource);
         LOCKS_HELD.add(1.0, &[backend], class.as_deref());
-        let given = AtomicU64::new(micros(valid_until.since(now)));
-        Self { backend, class, since: now, given, ended: AtomicBool::new(false) }
+        let validity_micros = AtomicU64::new(micros(valid_until.since(now)));
+        Self { backend, class, since: now, validity_micros, ended: AtomicBool::new(false) }
     }
 
     pub(crate) fn extended(&self, now: Timestamp, valid_until: Timestamp) {
-        self.given.store(micros(valid_until.since(now)), Ordering::Relaxed);
+        self.validity_micros.store(micros(valid_until.since(now)), Ordering::Relaxed);
         EXTENSIONS.count(&[self.backend, "extended"], None);
     }
 
@@ -90,26 +90,26 @@ impl Hold {
             LostReason::Unattended => Some("unattended"),
             _ => Some("other"),
         };
-        if !self.over(now, if lost.is_some() { "lost" } else { "released" }) {
+        if !self.record_end(now, if lost.is_some() { "lost" } else { "released" }) {
             return;
         }
         match lost {
             Some(reason) => LOCKS_LOST.count(&[self.backend, reason], self.class.as_deref()),
             None => {
                 let left = micros(valid_until.since(now)) as f64;
-                let given = self.given.load(Ordering::Relaxed).max(1) as f64;
-                VALIDITY_LEFT.record((left / given).min(1.0), &[self.backend], None);
+                let validity_micros = self.validity_micros.load(Ordering::Relaxed).max(1) as f64;
+                VALIDITY_LEFT.record((left / validity_micros).min(1.0), &[self.backend], None);
             }
         }
     }
 
     /// The keys stay at the nodes until their TTL ends: that is no loss.
     pub(crate) fn kept(&self, now: Timestamp) {
-        self.over(now, "kept");
+        self.record_end(now, "kept");
     }
 
     /// Records the end of the hold. Returns false if it had already ended.
-    fn over(&self, now: Timestamp, end: &'static str) -> bool {
+    fn record_end(&self, now: Timestamp, end: &'static str) -> bool {
         let first = !self.ended.swap(true, Ordering::Relaxed);
         if first {
             LOCKS_HELD.add(-1.0, &[self.backend], self.class.as_deref());

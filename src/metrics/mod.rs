@@ -63,6 +63,6 @@ pub fn describe() {
 }
 
 /// Whether nodes are to be asked for their time.
-pub(crate) fn wants_clocks() -> bool {
+pub(crate) fn measures_skew() -> bool {
     DESCRIBED.load(Ordering::Relaxed)
 }

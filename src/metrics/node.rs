@@ -9,26 +9,26 @@ use crate::proto::tally::MAX_NODES;
 use crate::proto::{NodeId, NodeSet, Quorum};
 
 /// The values of the label `node`: positions in the list of nodes, from 0, as in the log.
-const PLACES: [&str; MAX_NODES] =
+const NODE_LABELS: [&str; MAX_NODES] =
     ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"];
 
-fn place(node: NodeId) -> &'static str {
-    PLACES[node.index()]
+fn node_label(node: NodeId) -> &'static str {
+    NODE_LABELS[node.index()]
 }
 
 /// A node has answered a request.
 pub(crate) fn answered(backend: &'static str, node: NodeId, after: Duration) {
-    NODE_REQUEST_DURATION.record(after.as_secs_f64(), &[backend, place(node)], None);
+    NODE_REQUEST_DURATION.record(after.as_secs_f64(), &[backend, node_label(node)], None);
 }
 
 /// A node has not answered a request, or has answered with an error.
 pub(crate) fn failed(backend: &'static str, node: NodeId, error: &'static str) {
-    NODE_ERRORS.count(&[backend, place(node), error], None);
+    NODE_ERRORS.count(&[backend, node_label(node), error], None);
 }
 
 /// The wall clock of a node is so many seconds ahead of ours.
 pub(crate) fn skewed(node: NodeId, ahead: f64) {
-    CLOCK_SKEW.set(ahead, &[place(node)], None);
+    CLOCK_SKEW.set(ahead, &[node_label(node)], None);
 }
 
 /// A join of nodes has ended.
@@ -57,21 +57,21 @@ pub(crate) struct Votes {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Nodes {
-    heard: NodeSet,
+    replied: NodeSet,
     /// Includes the nodes that have not replied yet.
     voting: NodeSet,
 }
 
 impl Votes {
     pub(crate) fn new(quorum: Quorum) -> Self {
-        Self { quorum, nodes: Mutex::new(Nodes { heard: NodeSet::EMPTY, voting: quorum.all() }) }
+        Self { quorum, nodes: Mutex::new(Nodes { replied: NodeSet::EMPTY, voting: quorum.all() }) }
     }
 
     /// Records whether a node votes.
     pub(crate) fn note(&self, node: NodeId, votes: bool) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let before = *nodes;
-        nodes.heard.insert(node);
+        nodes.replied.insert(node);
         if votes {
             nodes.voting.insert(node);
         } else {
@@ -79,7 +79,7 @@ impl Votes {
         }
         // Set the gauges under the mutex, so that they show the latest change.
         if *nodes != before {
-            NODE_VOTES.set(f64::from(u8::from(votes)), &[place(node)], None);
+            NODE_VOTES.set(f64::from(u8::from(votes)), &[node_label(node)], None);
             QUORUM_MARGIN.set(nodes.voting.len() as f64 - self.quorum.needed() as f64, &[], None);
         }
     }

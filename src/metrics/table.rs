@@ -1,4 +1,4 @@
-//! The one home of names, types, units, labels and meanings.
+//! The name, type, unit, labels and help text of every metric.
 
 use ::metrics::{Key, Label, Level, Metadata, with_recorder};
 
@@ -41,13 +41,13 @@ impl Kind {
     }
 }
 
-/// From a node on this machine to a waiter who gives up after a minute; in seconds.
+/// Buckets in seconds, from a local round trip to a wait of a minute.
 const WAITS: Kind = Kind::Histogram(&[
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
     30.0, 60.0,
 ]);
 
-/// From a counter that is raised to a job of an hour; in seconds.
+/// Buckets in seconds, from one short update to a job of an hour.
 const HOLDS: Kind =
     Kind::Histogram(&[0.001, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3600.0]);
 
@@ -292,7 +292,7 @@ impl Metric {
         with_recorder(|recorder| recorder.register_gauge(&key, &METADATA).set(value));
     }
 
-    /// Moves a gauge.
+    /// Adds to a gauge.
     pub(super) fn add(&self, by: f64, values: &[&'static str], class: Option<&str>) {
         let key = self.key(values, class);
         with_recorder(|recorder| recorder.register_gauge(&key, &METADATA).increment(by));

@@ -9,7 +9,7 @@ use redis::{ConnectionAddr, ConnectionInfo};
 use tokio_util::task::TaskTracker;
 
 use super::leases::{Drivers, Redlock};
-use super::nodes::{Cluster, Common, Conversion, Identities, Node};
+use super::nodes::{ClientContext, Cluster, Conversion, Identities, Node};
 use super::transport::{Dialer, Limits};
 use super::wire::layout::Layout;
 use crate::backend::config::{BackendConfig, Endpoint, Tls};
@@ -39,14 +39,14 @@ impl Redlock {
         let limits = Limits {
             connect: config.node_timeout.max(Duration::from_millis(200)),
             stall: (config.node_timeout * 2).max(Duration::from_secs(1)),
-            suspicion: config.node_timeout / 2,
+            idle_reply: config.node_timeout / 2,
         };
         let tasks = TaskTracker::new();
         tasks.close();
         #[cfg(feature = "tls-no-provider")]
         let tls = tls_client(&targets, &config.tls)?;
         let identities = Identities::new(targets.iter().map(Target::address).collect(), config.mutants);
-        let common = Arc::new(Common {
+        let context = Arc::new(ClientContext {
             conversion: Conversion::new(config.upgrade_nodes),
             settings: config,
             quorum,
@@ -55,36 +55,36 @@ impl Redlock {
             executor: Arc::default(),
             layout,
             notifications: Default::default(),
-            numbers: Default::default(),
+            counters: Default::default(),
             clock,
             entropy,
-            longest: AtomicU64::new(1),
-            highest: AtomicU64::new(0),
+            max_ttl_ms: AtomicU64::new(1),
+            max_counter: AtomicU64::new(0),
             identities,
             #[cfg(feature = "metrics")]
             votes: crate::metrics::Votes::new(quorum),
         });
-        let drivers = Drivers::new(Arc::clone(&common));
+        let drivers = Drivers::new(Arc::clone(&context));
         let node = |(index, target): (usize, Target)| {
             let access = Access {
                 network: Network::new(
                     limits.connect,
-                    Arc::clone(&common.executor),
-                    Arc::clone(&common.clock),
+                    Arc::clone(&context.executor),
+                    Arc::clone(&context.clock),
                 ),
-                credentials: common.settings.credentials.clone(),
+                credentials: context.settings.credentials.clone(),
                 #[cfg(feature = "tls-no-provider")]
                 tls: tls.clone(),
                 patience: limits.connect * 2,
                 confirmation: limits.connect * 3 / 4,
                 tcp_user_timeout: Some(Duration::from_secs(10)),
             };
-            let group = Group::new(&target, common.layout.namespace.as_str(), access.clone());
-            let dialer = Dialer { target, group, connector: common.settings.connector.clone(), access };
-            Node::new(NodeId::new(index), dialer, &common, drivers.clone())
+            let group = Group::new(&target, context.layout.namespace.as_str(), access.clone());
+            let dialer = Dialer { target, group, connector: context.settings.connector.clone(), access };
+            Node::new(NodeId::new(index), dialer, &context, drivers.clone())
         };
         let nodes = targets.into_iter().enumerate().map(node).collect();
-        Ok(Self::new(Cluster::new(common, nodes), drivers))
+        Ok(Self::new(Cluster::new(context, nodes), drivers))
     }
 }
 

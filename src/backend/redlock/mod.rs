@@ -11,8 +11,8 @@ mod transport;
 mod waiting;
 mod wire;
 
-pub(crate) use self::leases::{Patience, Redlock, Standing};
-pub(crate) use self::nodes::Wish;
+pub(crate) use self::leases::{AwaitedReplies, LeaseStatus, Redlock};
+pub(crate) use self::nodes::JoinOptions;
 pub use self::recovery::JoinStep;
-pub(crate) use self::waiting::waitlist::Queued;
+pub(crate) use self::waiting::waitlist::WaitListClient;
 pub(crate) use self::wire::Precedence;

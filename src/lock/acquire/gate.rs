@@ -31,14 +31,14 @@ impl LockRequest {
     ) -> Result<Arc<SharedGuard>, AcquireError> {
         self.role = Some(Role::Reader);
         let waits = self.timeout.take_if(|timeout| *timeout == Duration::ZERO).is_none();
-        let mut place = self.locks.inner.local_queues.queue(&self.resource);
-        let offer = place.accept_gate((self.defaults.ttl, self.defaults.max_hold));
+        let mut waiter = self.locks.inner.local_queues.queue(&self.resource);
+        let offer = waiter.accept_gate((self.defaults.ttl, self.defaults.max_hold));
         let acquiring = async {
             let queuing = async {
                 if waits {
-                    self.wait_at(Some(&mut place)).await
+                    self.wait_in_queue(Some(&mut waiter)).await
                 } else {
-                    self.queue_until(&mut place, refusal).await
+                    self.queue_until(&mut waiter, refusal).await
                 }
             };
             tokio::select! {
@@ -51,7 +51,7 @@ impl LockRequest {
             Gate::Received(gate) => gate,
             Gate::Acquired(guard) => {
                 let gate = SharedGuard::new(guard);
-                place
+                waiter
                     .next_readers(MAX_READERS as usize - 1)
                     .into_iter()
                     .for_each(|reader| _ = reader.send(Arc::clone(&gate)));
@@ -62,28 +62,28 @@ impl LockRequest {
 
     async fn queue_until(
         &self,
-        place: &mut LocalWaiter<'_>,
+        waiter: &mut LocalWaiter<'_>,
         refusal: impl Future<Output = ()>,
     ) -> Result<LockGuard, AcquireError> {
-        let (backend, latest_error) = (&self.locks.inner.backend, place.latest_error.clone());
-        let begun = backend.clock().now();
+        let (backend, latest_error) = (&self.locks.inner.backend, waiter.latest_error.clone());
+        let started = backend.clock().now();
         // A wait would also last through an outage, which a single attempt reports at once.
-        if place.turn.is_none() {
-            match self.once().await {
+        if waiter.until_first.is_none() {
+            match self.try_once().await {
                 Err(held @ AcquireError::Contended { .. }) => latest_error.set(held),
                 Err(error) => return Err(error),
                 Ok(guard) => {
-                    place.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
+                    waiter.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
                     return Ok(guard);
                 }
             }
         }
         tokio::select! {
             biased;
-            guard = self.wait_at(Some(place)) => guard,
+            guard = self.wait_in_queue(Some(waiter)) => guard,
             () = refusal => {
-                let error = latest_error.get().unwrap_or_else(|| backend.unheard(&self.resource));
-                Err(error.after(backend.clock().now().since(begun), 1))
+                let error = latest_error.get().unwrap_or_else(|| backend.no_reply_error(&self.resource));
+                Err(error.after(backend.clock().now().since(started), 1))
             }
         }
     }

@@ -19,10 +19,10 @@ use crate::proto::semaphore::{Advice, Size, Survey, permit_name, queue_name};
 const DIRECT_TRIES: u32 = 3;
 
 /// Reads after which a caller that does not wait stops yielding to a waiter, which may be paused.
-const YIELDS: u32 = 16;
+const MAX_YIELDS: u32 = 16;
 
 /// Reads after which it reports that the semaphore is full.
-const READS: u32 = 48;
+const MAX_READS: u32 = 48;
 
 /// Pauses between those reads.
 const PAUSE: Backoff = Backoff { initial: Duration::from_millis(2), max: Duration::from_millis(64) };
@@ -49,13 +49,13 @@ impl DistributedLock {
 }
 
 /// One acquisition of a permit.
-struct Claim<'a> {
+struct PermitAcquisition<'a> {
     request: &'a LockRequest,
     backend: &'a Backend,
     size: Size,
     /// Has the semaphore's name as its lock name.
     options: AcquireOptions,
-    begun: Timestamp,
+    started: Timestamp,
     reads: u32,
 }
 
@@ -64,8 +64,8 @@ impl LockRequest {
         Box::pin(async move {
             let size = Size::new(permits).ok_or(ConfigError::Permits { given: permits, max: Size::MAX })?;
             let backend = &self.locks.inner.backend;
-            let (begun, waits) = (backend.clock().now(), waits && self.max_attempts != Some(1));
-            let deadline = self.timeout.filter(|_| waits).map(|timeout| begun + timeout);
+            let (started, waits) = (backend.clock().now(), waits && self.max_attempts != Some(1));
+            let deadline = self.timeout.filter(|_| waits).map(|timeout| started + timeout);
             self.locks.check_derived(&self.resource, &queue_name(&self.resource))?;
             let options = AcquireOptions {
                 deadline,
@@ -73,17 +73,18 @@ impl LockRequest {
                 size: Some(size),
                 ..self.options()?
             };
-            let mut claim = Claim { request: self, backend, size, options, begun, reads: 0 };
-            let acquired = if waits { claim.wait().await } else { claim.try_once().await };
-            acquired.map_err(|error| claim.explain(error))
+            let mut acquisition =
+                PermitAcquisition { request: self, backend, size, options, started, reads: 0 };
+            let acquired = if waits { acquisition.wait().await } else { acquisition.try_once().await };
+            acquired.map_err(|error| acquisition.explain(error))
         })
     }
 }
 
-impl Claim<'_> {
+impl PermitAcquisition<'_> {
     async fn try_once(&mut self) -> Result<LockGuard, AcquireError> {
-        while self.reads < READS {
-            match self.read(self.reads >= YIELDS).await?.0 {
+        while self.reads < MAX_READS {
+            match self.read(self.reads >= MAX_YIELDS).await?.0 {
                 Advice::Take(index) => match self.backend.try_once(&self.permit(index)).await {
                     Err(AcquireError::Contended { .. }) => {}
                     taken => return taken.map(LockGuard::new),
@@ -117,9 +118,9 @@ impl Claim<'_> {
             }
         }
         let queue = self.queue(&name);
-        let (place, (sender, mut offers)) = (queue.place(), mpsc::channel(1));
-        place.iter().for_each(|place| place.accept_offers(self.size, sender.clone()));
-        let mut queuing = std::pin::pin!(async { queue.wait_at({ place }.as_mut()).await });
+        let (waiter, (sender, mut offers)) = (queue.waiter(), mpsc::channel(1));
+        waiter.iter().for_each(|waiter| waiter.accept_offers(self.size, sender.clone()));
+        let mut queuing = std::pin::pin!(async { queue.wait_in_queue({ waiter }.as_mut()).await });
         let first = loop {
             tokio::select! {
                 biased;
@@ -142,7 +143,7 @@ impl Claim<'_> {
         let max_attempts = request.max_attempts.map(|max| max.saturating_sub(self.reads));
         // All permits announce their releases on one channel, so watching the first is enough.
         let options = AcquireOptions { max_attempts, ..self.permit(0) };
-        let mut waiting = Waiting::new(self.backend, &options, WaitFor::AnyPermit, self.begun, now);
+        let mut waiting = Waiting::new(self.backend, &options, WaitFor::AnyPermit, self.started, now);
         loop {
             waiting.next().await?;
             let taken = match self.read(true).await? {
@@ -164,7 +165,7 @@ impl Claim<'_> {
             biased;
             survey = self.backend.survey_permits(&self.request.resource, self.size) => survey,
             () = until(self.backend.clock(), self.options.deadline) => {
-                return Err(self.options.latest_error.get().unwrap_or_else(|| self.backend.unheard(&self.request.resource)));
+                return Err(self.options.latest_error.get().unwrap_or_else(|| self.backend.no_reply_error(&self.request.resource)));
             }
         };
         let chance = if self.reads == 0 { 0.0 } else { self.backend.entropy().chance() };
@@ -223,6 +224,6 @@ impl Claim<'_> {
         {
             *resource = self.request.resource.to_string();
         }
-        error.after(self.backend.clock().now().since(self.begun), self.reads)
+        error.after(self.backend.clock().now().since(self.started), self.reads)
     }
 }

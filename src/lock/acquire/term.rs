@@ -12,7 +12,7 @@ use crate::lease::error::AcquireError;
 use crate::lock::guard::LockGuard;
 
 /// The longest wait for the value to appear.
-const PATIENCE: Duration = Duration::from_secs(3);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
@@ -21,7 +21,7 @@ impl LockRequest {
     pub(super) fn published_term(&self) -> BoxFuture<'_, Result<LockGuard, AcquireError>> {
         Box::pin(async move {
             let backend = &self.locks.inner.backend;
-            let (begun, mut request, mut terms) = (backend.clock().now(), self.clone(), 0);
+            let (started, mut request, mut terms) = (backend.clock().now(), self.clone(), 0);
             loop {
                 let term = request.wait_for_lock().await?;
                 if self.publish(&term).await {
@@ -29,10 +29,10 @@ impl LockRequest {
                 }
                 tracing::warn!(resource = &*self.resource, "the leader's value was not stored; resigning");
                 terms += 1;
-                let waited = backend.clock().now().since(begun);
+                let waited = backend.clock().now().since(started);
                 request.timeout = self.timeout.map(|timeout| timeout.saturating_sub(waited));
                 if request.timeout == Some(Duration::ZERO) || self.max_attempts == Some(terms) {
-                    return Err(backend.unheard(&self.resource).after(waited, terms));
+                    return Err(backend.no_reply_error(&self.resource).after(waited, terms));
                 }
             }
         })
@@ -41,7 +41,7 @@ impl LockRequest {
     /// Returns whether observers see the term.
     async fn publish(&self, term: &LockGuard) -> bool {
         let (backend, clock) = (&self.locks.inner.backend, self.locks.clock());
-        let (end, mut pause) = (clock.now() + PATIENCE, FIRST_PAUSE);
+        let (end, mut pause) = (clock.now() + PUBLISH_TIMEOUT, FIRST_PAUSE);
         loop {
             let is_last = clock.now() >= end;
             let seen = backend.inspect(&self.resource).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::client::Redlock;
-use super::lease_session::{Failed, LeaseSession};
+use super::lease_session::{AttemptFailure, LeaseSession};
 use crate::backend::AcquireOptions;
 use crate::backend::redlock::wire::Precedence;
 use crate::lease::LeaseHandle;
@@ -42,10 +42,10 @@ impl Redlock {
             let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
             on_owner(owner);
             let failed = match self.run_session(options, precedence, owner).await? {
-                Ok(hold) => return Ok(hold),
+                Ok(handle) => return Ok(handle),
                 Err(failed) => failed,
             };
-            let Failed { reason, signs, lost_a_reply, ref report, .. } = failed;
+            let AttemptFailure { reason, signs, lost_a_reply, ref report, .. } = failed;
             let failure = Failure {
                 reason,
                 signs,
@@ -59,7 +59,7 @@ impl Redlock {
             };
             match retries.after(self.cluster.quorum, failure) {
                 Next::Repeat => {
-                    self.releases.have_left(&options.resource).await;
+                    self.releases.wait_until_sent(&options.resource).await;
                     continue;
                 }
                 Next::AwaitConnections => tokio::select! {
@@ -71,11 +71,11 @@ impl Redlock {
                     () = until(&*self.cluster.clock, options.deadline) => {}
                 },
                 Next::AwaitRejoin
-                    if self.joins.settled(Goal::Grant, first, began, options.deadline).await =>
+                    if self.joins.wait_for_voters(Goal::Grant, first, began, options.deadline).await =>
                 {
                     continue;
                 }
-                Next::StartRejoin => _ = self.joins.call(),
+                Next::StartRejoin => _ = self.joins.start(),
                 Next::AwaitRejoin | Next::Report => {}
             }
             return Err(self.error(options, failed));
@@ -87,7 +87,7 @@ impl Redlock {
         options: &AcquireOptions,
         precedence: &Precedence,
         owner: Owner,
-    ) -> Result<Result<LeaseHandle, Failed>, AcquireError> {
+    ) -> Result<Result<LeaseHandle, AttemptFailure>, AcquireError> {
         let AcquireOptions { extend, ttl, .. } = options;
         let config = Config {
             ttl: options.initial_ttl.unwrap_or(*ttl),
@@ -97,35 +97,35 @@ impl Redlock {
             // reachable again receives it soon.
             ..self.config(*ttl, u8::try_from(ttl.as_millis() / 1_000 + 8).unwrap_or(u8::MAX))
         };
-        let (decided, mut verdict) = oneshot::channel();
-        let line = self
+        let (result_sender, mut result) = oneshot::channel();
+        let session = self
             .drivers
-            .start(LeaseSession::new(self, options, precedence, config, owner, decided), &self.cluster);
+            .start(LeaseSession::new(self, options, precedence, config, owner, result_sender), &self.cluster);
         tokio::select! {
             biased;
-            verdict = &mut verdict => {
-                let hold = |lease| LeaseHandle { lease, commands: Box::new(line), releases: Some(Arc::clone(&self.releases)) };
-                return Ok(verdict.map_err(|_| AcquireError::Shutdown)?.map(hold));
+            result = &mut result => {
+                let handle = |lease| LeaseHandle { lease, commands: Box::new(session), releases: Some(Arc::clone(&self.releases)) };
+                return Ok(result.map_err(|_| AcquireError::Shutdown)?.map(handle));
             }
-            () = until(&*self.cluster.clock, options.deadline) => drop(line),
+            () = until(&*self.cluster.clock, options.deadline) => drop(session),
         }
         // The cancelled session reports the nodes' replies at once. If it has just acquired the lock, it
         // releases it.
-        Ok(Err(verdict.await.map_err(|_| AcquireError::Shutdown)?.err().unwrap_or_else(|| self.given_up())))
+        Ok(Err(result.await.map_err(|_| AcquireError::Shutdown)?.err().unwrap_or_else(|| self.given_up())))
     }
 
-    fn given_up(&self) -> Failed {
-        Failed {
+    fn given_up(&self) -> AttemptFailure {
+        AttemptFailure {
             reason: AcquireFailure::GivenUp,
             elapsed: Duration::ZERO,
-            report: self.cluster.silence(),
+            report: self.cluster.silent_report(),
             signs: Signs::default(),
             lost_a_reply: false,
         }
     }
 
-    fn error(&self, options: &AcquireOptions, failed: Failed) -> AcquireError {
-        let Failed { reason, elapsed, report, .. } = failed;
+    fn error(&self, options: &AcquireOptions, failed: AttemptFailure) -> AcquireError {
+        let AttemptFailure { reason, elapsed, report, .. } = failed;
         let (resource, report) = (options.resource.clone(), self.cluster.explain(self.joins.explain(report)));
         let quorum = self.cluster.quorum;
         let (needed, nodes) = (quorum.needed(), quorum.nodes());

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use futures_util::stream::StreamExt;
 
 use super::client::Redlock;
-use super::owner_session::{Decision, Patience, holder, stored};
+use super::owner_session::{AwaitedReplies, OwnerCallResult, read_holder, stored_owner};
 use crate::backend::redlock::nodes::listing;
 use crate::backend::redlock::wire::ReleaseNotice;
 use crate::backend::redlock::wire::reply::text;
@@ -22,7 +22,7 @@ use crate::proto::{Event, NodeSet, Output, Owner, Session, Timestamp, Ttl};
 
 /// The result of an extension or a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum LeaseStatus {
     /// The lease is valid until this time, which a slow round may have passed.
     Held(Timestamp),
     Lost,
@@ -41,21 +41,21 @@ impl Redlock {
         owner: Owner,
         ttl: Ttl,
         label: Option<Label>,
-        patience: Patience,
-    ) -> (Standing, Report) {
-        let (standing, report) = self.round(Session::renew, resource, owner, ttl, patience).await;
-        if let Standing::Held(_) = standing {
-            let (cluster, owner) = (Arc::clone(&self.cluster), stored(&self.cluster, owner));
+        wait_for: AwaitedReplies,
+    ) -> (LeaseStatus, Report) {
+        let (status, report) = self.round(Session::renew, resource, owner, ttl, wait_for).await;
+        if let LeaseStatus::Held(_) = status {
+            let (cluster, owner) = (Arc::clone(&self.cluster), stored_owner(&self.cluster, owner));
             self.cluster
                 .tasks
-                .spawn(async move { cluster.sign(owner, label.as_ref(), ttl.as_duration()).await });
+                .spawn(async move { cluster.write_label(owner, label.as_ref(), ttl.as_duration()).await });
         }
-        (standing, report)
+        (status, report)
     }
 
     /// Asks for how long a lease that was granted with `ttl` is valid.
-    pub(crate) async fn check(&self, resource: &str, owner: Owner, ttl: Ttl) -> (Standing, Report) {
-        self.round(Session::check, resource, owner, ttl, Patience::Quorum).await
+    pub(crate) async fn check(&self, resource: &str, owner: Owner, ttl: Ttl) -> (LeaseStatus, Report) {
+        self.round(Session::check, resource, owner, ttl, AwaitedReplies::Quorum).await
     }
 
     /// Like [`check`](Self::check), for the first owner value on any node that `is_ours` accepts.
@@ -64,27 +64,27 @@ impl Redlock {
         resource: &str,
         ttl: Ttl,
         mut is_ours: impl FnMut(Owner) -> bool,
-    ) -> (Standing, Report) {
+    ) -> (LeaseStatus, Report) {
         let mut found =
-            self.search(self.cluster.quorum.all(), resource, &mut is_ours, Patience::Quorum).await;
+            self.search(self.cluster.quorum.all(), resource, &mut is_ours, AwaitedReplies::Quorum).await;
         if found.as_ref().is_err_and(|report| self.is_refuted(report)) {
             let voters = match self.voters(resource, ttl).await {
                 Ok(voters) => voters,
-                Err(report) => return (Standing::Unknown, report),
+                Err(report) => return (LeaseStatus::Unknown, report),
             };
-            found = self.search(voters, resource, is_ours, Patience::Quorum).await;
+            found = self.search(voters, resource, is_ours, AwaitedReplies::Quorum).await;
         }
         match found {
             Ok(owner) => self.check(resource, owner, ttl).await,
-            Err(report) if self.is_refuted(&report) => (Standing::Lost, report),
-            Err(report) => (Standing::Unknown, report),
+            Err(report) if self.is_refuted(&report) => (LeaseStatus::Lost, report),
+            Err(report) => (LeaseStatus::Unknown, report),
         }
     }
 
     /// Finds enough voters to refute a lease (`R27`), by checking an unused owner value.
     async fn voters(&self, resource: &str, ttl: Ttl) -> Result<NodeSet, Report> {
         match self.check(resource, Owner::from_bits(0), ttl).await {
-            (Standing::Lost, report) => Ok(report.nodes_with(&NodeAnswer::NotMine)),
+            (LeaseStatus::Lost, report) => Ok(report.nodes_with(&NodeAnswer::NotMine)),
             (_, report) => Err(report),
         }
     }
@@ -95,17 +95,17 @@ impl Redlock {
         nodes: NodeSet,
         resource: &str,
         mut is_ours: impl FnMut(Owner) -> bool,
-        patience: Patience,
+        wait_for: AwaitedReplies,
     ) -> Result<Owner, Report> {
-        let (keys, mut report) = (Arc::new(self.cluster.keys(resource)), self.cluster.silence());
-        let mut answers = self.cluster.ask(nodes, |node| holder(node, Arc::clone(&keys)));
+        let (keys, mut report) = (Arc::new(self.cluster.keys(resource)), self.cluster.silent_report());
+        let mut answers = self.cluster.request_each(nodes, |node| read_holder(node, Arc::clone(&keys)));
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(Some((owner, _))) if is_ours(owner) => return Ok(owner),
                 Ok(_) => report.set(node, NodeAnswer::NotMine),
                 Err(error) => report.set(node, NodeAnswer::Failed(error)),
             }
-            if patience == Patience::Quorum && self.is_refuted(&report) {
+            if wait_for == AwaitedReplies::Quorum && self.is_refuted(&report) {
                 break;
             }
         }
@@ -118,8 +118,8 @@ impl Redlock {
 
     /// Releases a portable lease. `token` is passed on to waiters as a hint.
     pub(crate) async fn release(&self, resource: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
-        let told = ReleaseNotice { best: token, process: self.cluster.notifications.process(owner) };
-        self.end(resource, owner, (Ending::Released, Some(ttl)), told, Patience::Quorum).await.0
+        let notice = ReleaseNotice { best: token, process: self.cluster.notifications.process(owner) };
+        self.end(resource, owner, (Ending::Released, Some(ttl)), notice, AwaitedReplies::Quorum).await.0
     }
 
     /// Releases the owner's lease if any node may have it under this name. A tombstone ends its owner on every
@@ -127,7 +127,7 @@ impl Redlock {
     pub(crate) async fn release_owner(&self, resource: &str, owner: Owner) -> Report {
         let is_ours = |found: Owner| found.converted() == owner.converted() || found == Owner::CONFLICT;
         let all = self.cluster.quorum.all();
-        let mut found = self.search(all, resource, is_ours, Patience::Everybody).await;
+        let mut found = self.search(all, resource, is_ours, AwaitedReplies::All).await;
         // A node that has not answered may have the only key of a valid lease.
         if let Err(report) = &found
             && self.is_refuted(report)
@@ -137,14 +137,14 @@ impl Redlock {
                 return report;
             }
             // A rejoin may have copied the lease meanwhile.
-            found = self.search(all, resource, is_ours, Patience::Everybody).await;
+            found = self.search(all, resource, is_ours, AwaitedReplies::All).await;
         }
         match found {
             Ok(found) => {
                 // Either value may be the one that some nodes have not converted yet.
                 let owner = if found == Owner::CONFLICT { owner } else { owner.min(found) };
-                let how = (Ending::Released, None);
-                self.end(resource, owner, how, ReleaseNotice::default(), Patience::Everybody).await.0
+                let ending = (Ending::Released, None);
+                self.end(resource, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await.0
             }
             Err(report) => report,
         }
@@ -160,7 +160,7 @@ impl Redlock {
         reason: &Label,
     ) -> Result<(), Report> {
         let (keys, nodes) = (self.cluster.keys(resource), &self.cluster.nodes);
-        let how = (Ending::Broken, u64::try_from(remaining.as_millis()).ok().and_then(Ttl::from_millis));
+        let ending = (Ending::Broken, u64::try_from(remaining.as_millis()).ok().and_then(Ttl::from_millis));
         let mut result = Ok(());
         for value in values {
             let Ok(owner) = value.parse() else {
@@ -168,7 +168,7 @@ impl Redlock {
                 continue;
             };
             let (report, is_final) =
-                self.end(resource, owner, how, ReleaseNotice::default(), Patience::Everybody).await;
+                self.end(resource, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await;
             for line in report.iter().filter(|line| matches!(line.answer, NodeAnswer::Failed(_))) {
                 tracing::warn!(node = %line.address, error = %line.answer, "the lock was not broken here");
             }
@@ -196,23 +196,30 @@ impl Redlock {
         resource: &str,
         owner: Owner,
         ttl: Ttl,
-        patience: Patience,
-    ) -> (Standing, Report) {
+        wait_for: AwaitedReplies,
+    ) -> (LeaseStatus, Report) {
         let first = self.cluster.clock.now();
         let mut began = first;
-        let lost = |report, said| (Standing::Lost, self.uncounted(report, said, NodeAnswer::NotMine));
+        let lost =
+            |report, answer| (LeaseStatus::Lost, self.without_quorum(report, answer, NodeAnswer::NotMine));
         loop {
-            let call = self.call((resource, owner, ttl), ReleaseNotice::default(), patience, begin);
-            let Decision { outcome, report, signs, .. } = call.await;
+            let call = self.call((resource, owner, ttl), ReleaseNotice::default(), wait_for, begin);
+            let OwnerCallResult { outcome, report, signs, .. } = call.await;
             match outcome {
-                Some(Event::Extended { valid_until, .. }) => return (Standing::Held(valid_until), report),
+                Some(Event::Extended { valid_until, .. }) => return (LeaseStatus::Held(valid_until), report),
                 // No node was asked.
                 _ if owner == Owner::CONFLICT => return lost(report, &NodeAnswer::Silent),
                 Some(Event::NotExtended { reason: ExtendFailure::Lost, .. }) => {
                     return lost(report, &NodeAnswer::Extended);
                 }
-                _ if signs.need_a_join() && self.joins.settled(Goal::Extend, first, began, None).await => {}
-                _ => return (Standing::Unknown, self.uncounted(report, &NodeAnswer::Extended, apart())),
+                _ if signs.need_a_join()
+                    && self.joins.wait_for_voters(Goal::Extend, first, began, None).await => {}
+                _ => {
+                    return (
+                        LeaseStatus::Unknown,
+                        self.without_quorum(report, &NodeAnswer::Extended, epoch_mismatch()),
+                    );
+                }
             }
             began = self.cluster.clock.now();
         }
@@ -224,23 +231,23 @@ impl Redlock {
         resource: &str,
         owner: Owner,
         (ending, ttl): (Ending, Option<Ttl>),
-        told: ReleaseNotice,
-        patience: Patience,
+        notice: ReleaseNotice,
+        wait_for: AwaitedReplies,
     ) -> (Report, bool) {
         let begin = move |config: &Config, owner, now, out: &mut Vec<Output>| {
             Session::end(config, owner, ending, now, out)
         };
-        let call = self.call((resource, owner, ttl.unwrap_or(Ttl::MIN)), told, patience, begin);
-        let Decision { outcome, report, is_final, .. } = call.await;
+        let call = self.call((resource, owner, ttl.unwrap_or(Ttl::MIN)), notice, wait_for, begin);
+        let OwnerCallResult { outcome, report, is_final, .. } = call.await;
         match outcome {
             Some(Event::Released(ReleaseOutcome::Released)) => (report, is_final),
-            _ => (self.uncounted(report, &NodeAnswer::Released, apart()), is_final),
+            _ => (self.without_quorum(report, &NodeAnswer::Released, epoch_mismatch()), is_final),
         }
     }
 
     /// Callers count the answers in a report, so the report of a failed round must not show a quorum of
     /// `done`.
-    fn uncounted(&self, mut report: Report, done: &NodeAnswer, instead: NodeAnswer) -> Report {
+    fn without_quorum(&self, mut report: Report, done: &NodeAnswer, instead: NodeAnswer) -> Report {
         let nodes = report.nodes_with(done);
         if self.cluster.quorum.is_reached_by(nodes.len()) {
             nodes.iter().for_each(|node| report.set(node, instead.clone()));
@@ -249,6 +256,6 @@ impl Redlock {
     }
 }
 
-fn apart() -> NodeAnswer {
+fn epoch_mismatch() -> NodeAnswer {
     NodeAnswer::Failed(NodeError::Other("it did not vote in one epoch with the other nodes".into()))
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::drivers::Drivers;
-use super::watch::Watch;
+use super::restart_monitor::RestartMonitor;
 use crate::backend::redlock::nodes::Cluster;
 use crate::backend::redlock::recovery::Joins;
-use crate::lease::{Capabilities, Releases};
+use crate::lease::{Capabilities, PendingReleases};
 use crate::proto::Ttl;
 use crate::proto::acquisition::Contention;
 use crate::proto::retry::Backoff;
@@ -22,18 +22,26 @@ pub(crate) struct Redlock {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) joins: Arc<Joins>,
     pub(crate) contention: Mutex<Contention>,
-    pub(super) watch: Arc<Watch>,
+    pub(super) restart_monitor: Arc<RestartMonitor>,
     pub(super) drivers: Arc<Drivers>,
-    pub(super) releases: Arc<Releases>,
+    pub(super) releases: Arc<PendingReleases>,
 }
 
 impl Redlock {
     pub(crate) fn new(cluster: Cluster, drivers: Arc<Drivers>) -> Self {
         let (cluster, stop) = (Arc::new(cluster), CancellationToken::new());
         let joins = Joins::new(Arc::clone(&cluster), stop.clone());
-        let watch = Watch::new(Arc::clone(&joins), Arc::clone(&drivers));
+        let restart_monitor = RestartMonitor::new(Arc::clone(&joins), Arc::clone(&drivers));
         let (contention, releases) = Default::default();
-        Self { _stops_joins: stop.drop_guard(), cluster, joins, contention, watch, drivers, releases }
+        Self {
+            _stops_joins: stop.drop_guard(),
+            cluster,
+            joins,
+            contention,
+            restart_monitor,
+            drivers,
+            releases,
+        }
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::table::{InputFuture, SessionHandler, SessionInput, SessionTable, ask, signals};
+use super::table::{InputFuture, SessionHandler, SessionInput, SessionTable, await_replies, reply_inputs};
 use crate::backend::redlock::nodes::{Cluster, NodePipeline};
 use crate::backend::redlock::transport::Pump;
 use crate::backend::redlock::wire::{Pipeline, PipelineCommand};
@@ -23,7 +23,7 @@ use crate::proto::{NodeId, Timestamp};
 
 /// How many callers one iteration wakes before it leaves the remaining replies to the next. The nodes then
 /// work on the requests of the first callers while this process serves the others.
-const WAVE: usize = 32;
+const MAX_WAKEUPS: usize = 32;
 
 pub(super) enum DriverMessage {
     /// A new session, and the nodes that it asks.
@@ -75,7 +75,7 @@ impl Future for Driver {
         this.handle_messages();
         let is_due = this.timer.take_if(|(_, sleep)| sleep.as_mut().poll(context).is_ready()).is_some();
         // A reply that has arrived is not late, so all are read before any timer.
-        this.read(context, if is_due { usize::MAX } else { WAVE });
+        this.read(context, if is_due { usize::MAX } else { MAX_WAKEUPS });
         this.poll_futures(context);
         if is_due {
             let now = this.clock.now();
@@ -104,14 +104,14 @@ impl Driver {
     fn handle_messages(&mut self) {
         for message in self.messages.drain(..) {
             match message {
-                DriverMessage::Session(id, entry, cluster) => {
+                DriverMessage::Session(id, session, cluster) => {
                     if self.cluster.strong_count() == 0 {
                         self.cluster = Arc::downgrade(&cluster);
                     }
-                    self.table.insert(id, entry);
+                    self.table.insert(id, session);
                 }
                 DriverMessage::Command(id, command) => {
-                    self.table.signal(id, SessionInput::Command(command.map(|command| *command)))
+                    self.table.deliver(id, SessionInput::Command(command.map(|command| *command)))
                 }
                 DriverMessage::Pump(node, generation, pump) => {
                     self.sockets.push(Socket { node, generation, pump, commands: VecDeque::new() });
@@ -125,20 +125,24 @@ impl Driver {
         self.sockets.iter().any(|socket| !socket.pump.replies.is_empty())
     }
 
-    /// Passes replies to their sessions, one from each node in turn. Stops once `most` callers are woken.
-    fn read(&mut self, context: &mut Context<'_>, most: usize) {
+    /// Passes replies to their sessions, one from each node in turn. Stops once `max_woken` callers are woken.
+    fn read(&mut self, context: &mut Context<'_>, max_woken: usize) {
         self.sockets.iter_mut().for_each(|socket| socket.pump.read(context));
-        while self.table.outbox.woken < most && self.has_replies() {
+        while self.table.outbox.woken < max_woken && self.has_replies() {
             for Socket { node, pump, commands, .. } in &mut self.sockets {
                 let Some(reply) = pump.replies.pop_front() else { continue };
                 let Some((node_pipeline, command)) = commands.pop_front() else { continue };
                 match node_pipeline.read(command, &reply) {
-                    Some(answers) => signals(*node, node_pipeline.pipeline.members(command), answers)
-                        .for_each(|(id, signal)| self.table.signal(id, signal)),
+                    Some(answers) => reply_inputs(*node, node_pipeline.pipeline.members(command), answers)
+                        .for_each(|(id, input)| self.table.deliver(id, input)),
                     None => {
                         let answers =
                             Arc::clone(&node_pipeline).conclude(command, pump.connection().clone(), reply);
-                        self.futures.push(ask(*node, node_pipeline.pipeline.members(command), answers));
+                        self.futures.push(await_replies(
+                            *node,
+                            node_pipeline.pipeline.members(command),
+                            answers,
+                        ));
                     }
                 }
             }
@@ -148,9 +152,9 @@ impl Driver {
     fn poll_futures(&mut self, context: &mut Context<'_>) {
         self.futures.extend(self.table.outbox.futures.drain(..));
         while !self.futures.is_empty()
-            && let Poll::Ready(Some(signals)) = self.futures.poll_next_unpin(context)
+            && let Poll::Ready(Some(reply_inputs)) = self.futures.poll_next_unpin(context)
         {
-            signals.into_iter().for_each(|(id, signal)| self.table.signal(id, signal));
+            reply_inputs.into_iter().for_each(|(id, input)| self.table.deliver(id, input));
         }
     }
 
@@ -171,7 +175,7 @@ impl Driver {
                         .commands
                         .extend(commands.iter().map(|command| (Arc::clone(&node_pipeline), *command)));
                 } else {
-                    self.futures.push(ask(node, &pipeline.requests, node_pipeline.ask()));
+                    self.futures.push(await_replies(node, &pipeline.requests, node_pipeline.send()));
                 }
             }
         }

@@ -12,21 +12,21 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::driver::{Driver, DriverMessage};
 use super::table::SessionHandler;
-use crate::backend::redlock::nodes::{Cluster, Common};
+use crate::backend::redlock::nodes::{ClientContext, Cluster};
 use crate::backend::redlock::transport::{Observer, Pump};
 use crate::lease::{Command, Commands};
 use crate::proto::NodeId;
 use crate::sync::Mutex;
 
 pub(crate) struct Drivers {
-    common: Arc<Common>,
+    context: Arc<ClientContext>,
     inboxes: Mutex<Vec<(Id, UnboundedSender<DriverMessage>)>>,
     sessions: AtomicU64,
 }
 
 impl Drivers {
-    pub(crate) fn new(common: Arc<Common>) -> Arc<Self> {
-        Arc::new(Self { common, inboxes: Mutex::default(), sessions: AtomicU64::new(0) })
+    pub(crate) fn new(context: Arc<ClientContext>) -> Arc<Self> {
+        Arc::new(Self { context, inboxes: Mutex::default(), sessions: AtomicU64::new(0) })
     }
 
     pub(super) fn start(&self, entry: Box<dyn SessionHandler>, cluster: &Arc<Cluster>) -> SessionHandle {
@@ -50,7 +50,7 @@ impl Drivers {
         let (inbox, messages) = unbounded_channel();
         inboxes.push((runtime.id(), inbox.clone()));
         drop(inboxes);
-        runtime.spawn(Driver::new(messages, Arc::clone(&self.common.clock)));
+        runtime.spawn(Driver::new(messages, Arc::clone(&self.context.clock)));
         inbox
     }
 }
@@ -62,11 +62,11 @@ impl Observer for Drivers {
     }
 
     fn pushed(&self, node: NodeId, push: &PushInfo) {
-        self.common.notifications.notify(node, push, &self.common.layout, &self.common.numbers);
+        self.context.notifications.notify(node, push, &self.context.layout, &self.context.counters);
     }
 
     fn closed(&self, node: NodeId) {
-        self.common.notifications.deaf(node);
+        self.context.notifications.disconnected(node);
     }
 }
 
@@ -87,7 +87,7 @@ impl Commands for SessionHandle {
             && self.inbox.send(DriverMessage::Command(self.session, Some(command))).is_ok()
             && !self.inbox.is_closed();
         if !is_awaited {
-            share_the_driver();
+            free_lifo_slot();
         }
         is_sent
     }
@@ -97,14 +97,14 @@ impl Drop for SessionHandle {
     fn drop(&mut self) {
         if !*self.is_closed.get_mut() {
             let _ = self.inbox.send(DriverMessage::Command(self.session, None));
-            share_the_driver();
+            free_lifo_slot();
         }
     }
 }
 
 /// Tokio reserves the task woken last for the thread that woke it. A caller that goes on to block that thread
 /// would stop every lease of the driver, so an empty task takes the reservation.
-fn share_the_driver() {
+fn free_lifo_slot() {
     if let Ok(runtime) = Handle::try_current()
         && runtime.runtime_flavor() == RuntimeFlavor::MultiThread
     {

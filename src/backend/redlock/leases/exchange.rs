@@ -23,28 +23,28 @@ pub(super) struct Exchange {
     /// Outputs of the session that have not been performed yet.
     pub(super) outputs: Vec<Output>,
     pub(super) keys: Arc<Keys>,
-    pub(super) lanes: Vec<Lane<Sent, Answer>>,
+    pub(super) lanes: Vec<Lane<NodeRequest, Answer>>,
     pub(super) latest_id: RequestId,
     /// Whether a release may be sent behind an unanswered request.
-    pub(super) follows: bool,
+    pub(super) pipelines_release: bool,
     /// How its grants relate to the wait list.
     pub(super) precedence: Precedence,
     /// The notice for waiters that a release carries. By default it has the largest counter that the session
     /// has seen.
-    pub(super) told: Option<ReleaseNotice>,
+    pub(super) notice: Option<ReleaseNotice>,
     /// The round that is being counted, and the departures before it (`R29`).
     pub(super) counting: (Round, Departures),
 }
 
 /// A request to one node.
-pub(super) struct Sent {
+pub(super) struct NodeRequest {
     node: NodeId,
     round: Round,
     pub(super) request: Arc<SessionRequest>,
     span: Span,
 }
 
-impl Sent {
+impl NodeRequest {
     fn end(&self, answer: &Answer) -> Round {
         if let NodeAnswer::Failed(error) = &answer.answer {
             spans::fail(&self.span, error.kind());
@@ -53,7 +53,7 @@ impl Sent {
     }
 }
 
-impl Ordered for Sent {
+impl Ordered for NodeRequest {
     fn round(&self) -> Round {
         self.round
     }
@@ -79,9 +79,9 @@ impl Exchange {
             keys: Arc::new(keys),
             lanes: cluster.nodes.iter().map(|_| Lane::default()).collect(),
             latest_id: RequestId { session: 0, serial: 0 },
-            follows: true,
+            pipelines_release: true,
             precedence: Precedence::Unordered,
-            told: None,
+            notice: None,
             counting: (Round::Grant, cluster.identities.departures()),
         }
     }
@@ -99,16 +99,17 @@ impl Exchange {
             self.counting = (round, self.cluster.identities.departures());
         }
         let process = || self.cluster.notifications.process(self.session.owner());
-        let told =
-            self.told.unwrap_or_else(|| ReleaseNotice { best: self.session.best(), process: process() });
+        let notice =
+            self.notice.unwrap_or_else(|| ReleaseNotice { best: self.session.best(), process: process() });
         // A holder that restores its key does not queue.
         let precedence = if round == Round::Grant { self.precedence.clone() } else { Precedence::Unordered };
         self.latest_id.serial = self.latest_id.serial.wrapping_add(1);
         let operation = self.session.operation(&self.config, round, round_request);
-        let request = Arc::new(SessionRequest::new(self.latest_id, &self.keys, operation, told, precedence));
+        let request =
+            Arc::new(SessionRequest::new(self.latest_id, &self.keys, operation, notice, precedence));
         for node in to.iter() {
-            let sent = Sent { node, round, request: Arc::clone(&request), span: Span::none() };
-            if let Some(sent) = self.lanes[node.index()].push(sent, self.follows) {
+            let sent = NodeRequest { node, round, request: Arc::clone(&request), span: Span::none() };
+            if let Some(sent) = self.lanes[node.index()].push(sent, self.pipelines_release) {
                 start(sent, &self.cluster, span, outbox);
             }
         }
@@ -116,19 +117,19 @@ impl Exchange {
 
     /// Puts a reply in order. Returns its round if the session may receive it now, and the reply to a
     /// pipelined release if that had arrived first and is now due.
-    pub(super) fn heard(
+    pub(super) fn receive(
         &mut self,
         (node, serial, answer): (NodeId, u32, &mut Answer),
         span: &Span,
         outbox: &mut Outbox,
-    ) -> (Option<Round>, Option<Box<(Sent, Answer)>>) {
+    ) -> (Option<Round>, Option<Box<(NodeRequest, Answer)>>) {
         if let Err(error) = self.cluster.identities.check_round(node, self.counting.1) {
             answer.discount(&error);
         }
         let lane = &mut self.lanes[node.index()];
         let round = lane.answer(|sent| sent.request.id.serial == serial, answer).map(|sent| sent.end(answer));
         let release = lane.early_release().inspect(|early| _ = early.0.end(&early.1));
-        if let Some(sent) = lane.next(self.follows) {
+        if let Some(sent) = lane.next(self.pipelines_release) {
             start(sent, &self.cluster, span, outbox);
         }
         (round, release)
@@ -139,7 +140,7 @@ impl Exchange {
     }
 }
 
-fn start(sent: &mut Sent, cluster: &Cluster, span: &Span, outbox: &mut Outbox) {
+fn start(sent: &mut NodeRequest, cluster: &Cluster, span: &Span, outbox: &mut Outbox) {
     if !span.is_none() {
         let address = &cluster.nodes[sent.node.index()].address;
         sent.span = span.in_scope(|| spans::request("redis", address, sent.request.name()));

@@ -12,14 +12,14 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::client::Redlock;
 use super::exchange::Exchange;
+use super::restart_monitor::{MonitoredLease, RestartMonitor};
 use super::table::{Outbox, SessionHandler, SessionInput};
-use super::watch::{Watch, Watched};
 use crate::backend::AcquireOptions;
 use crate::backend::redlock::wire::{Answer, Delivery, Precedence};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::Step;
 use crate::lease::report::{NodeAnswer, Report};
-use crate::lease::{Attended, Cause, Command, Label, Lease, Leaving, ReleaseReport};
+use crate::lease::{Attended, Cause, Command, Label, Lease, PendingRelease, ReleaseReport};
 use crate::proto::join::Signs;
 use crate::proto::lane::Lane;
 use crate::proto::rejoin::Goal;
@@ -29,7 +29,7 @@ use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Reply, Request, Session
 use crate::spans::{self, Work};
 
 /// Why an attempt failed, and what every node said.
-pub(super) struct Failed {
+pub(super) struct AttemptFailure {
     pub(super) reason: AcquireFailure,
     pub(super) elapsed: Duration,
     pub(super) report: Report,
@@ -38,10 +38,10 @@ pub(super) struct Failed {
     pub(super) lost_a_reply: bool,
 }
 
-pub(super) type Verdict = Result<Lease, Failed>;
+pub(super) type AttemptResult = Result<Lease, AttemptFailure>;
 
 pub(super) struct LeaseSession {
-    watch: Arc<Watch>,
+    restart_monitor: Arc<RestartMonitor>,
     resource: String,
     /// The label to write after the acquisition.
     label_text: Option<Arc<str>>,
@@ -52,25 +52,25 @@ pub(super) struct LeaseSession {
     exchange: Exchange,
     start: Timestamp,
     /// Each node's latest reply.
-    said: Vec<NodeAnswer>,
+    answers: Vec<NodeAnswer>,
     /// What the replies show of the nodes' epochs, since the attempt or the latest extension began.
     signs: Signs,
     lost_a_reply: bool,
     /// Nodes that answered the first request without granting it.
     ungranted: NodeSet,
     /// Nodes that have not answered the first request.
-    unheard: NodeSet,
+    unanswered: NodeSet,
     /// Receives the result of the attempt. `None` once that is sent.
-    decided: Option<oneshot::Sender<Verdict>>,
+    result_sender: Option<oneshot::Sender<AttemptResult>>,
     lease: Option<Attended>,
     /// Keeps the restart monitor running while the lease is held.
-    watched: Option<Watched>,
+    monitored: Option<MonitoredLease>,
     extending: Option<Extending>,
     /// Callers of `extend`, by round.
     extensions: Vec<(u32, oneshot::Sender<Result<(), ExtendError>>)>,
     released: Option<oneshot::Sender<ReleaseReport>>,
     /// Set from the drop of the guard until the first node answers the release.
-    leaving: Option<Leaving>,
+    pending_release: Option<PendingRelease>,
     /// The caller has called `keep`, so the keys are left to expire and no further request is sent.
     kept: bool,
     work: Work,
@@ -78,7 +78,7 @@ pub(super) struct LeaseSession {
     round: Round,
     /// The label as it is stored on the nodes.
     label: Option<Box<Label>>,
-    signing: Option<JoinHandle<()>>,
+    label_write: Option<JoinHandle<()>>,
     /// A drain waits for this session.
     _tracked: TaskTrackerToken,
 }
@@ -96,18 +96,18 @@ struct Extending {
 }
 
 impl SessionHandler for LeaseSession {
-    fn handle(&mut self, signal: SessionInput, outbox: &mut Outbox) {
-        match signal {
+    fn handle(&mut self, input: SessionInput, outbox: &mut Outbox) {
+        match input {
             SessionInput::Start(id) => self.exchange.latest_id.session = id,
             SessionInput::Answer(node, serial, mut answer) => {
                 let (round, release) =
-                    self.exchange.heard((node, serial, &mut answer), self.work.span(), outbox);
+                    self.exchange.receive((node, serial, &mut answer), self.work.span(), outbox);
                 if let Some(round) = round {
-                    self.answered(node, round, answer);
+                    self.handle_reply(node, round, answer);
                 }
                 if let Some(release) = release {
-                    self.follow(outbox);
-                    self.answered(node, Round::Release, release.1);
+                    self.perform_outputs(outbox);
+                    self.handle_reply(node, Round::Release, release.1);
                 }
             }
             _ if self.kept => {}
@@ -117,12 +117,12 @@ impl SessionHandler for LeaseSession {
             SessionInput::NodeReturned => {
                 let is_joining = self.extending.is_some_and(|latest| latest.is_joining);
                 let is_extending = is_joining || self.exchange.session.extending().is_some();
-                if self.watched.is_some() && self.exchange.config.extend.is_some() && !is_extending {
+                if self.monitored.is_some() && self.exchange.config.extend.is_some() && !is_extending {
                     self.input(Input::Extend { ttl: self.exchange.session.ttl(&self.exchange.config) });
                 }
             }
         }
-        self.follow(outbox);
+        self.perform_outputs(outbox);
     }
 
     fn deadline(&self) -> Option<Timestamp> {
@@ -139,15 +139,15 @@ impl SessionHandler for LeaseSession {
 
 impl LeaseSession {
     pub(super) fn new(
-        Redlock { cluster, watch, .. }: &Redlock,
+        Redlock { cluster, restart_monitor, .. }: &Redlock,
         AcquireOptions { resource, label, role, ttl, initial_ttl, .. }: &AcquireOptions,
         precedence: &Precedence,
         config: Config,
         owner: Owner,
-        decided: oneshot::Sender<Verdict>,
+        result_sender: oneshot::Sender<AttemptResult>,
     ) -> Box<Self> {
         let (keys, start) = (cluster.keys(resource), cluster.clock.now());
-        let hint = cluster.numbers.hint(keys.slot);
+        let hint = cluster.counters.hint(keys.slot);
         let exchange =
             Exchange::new(cluster, keys, config, |config, out| Session::new(config, owner, hint, start, out));
         if let Some(recorder) = &cluster.settings.recorder {
@@ -155,11 +155,11 @@ impl LeaseSession {
             recorder.record(owner, Step::Outputs(&exchange.outputs));
         }
         Box::new(Self {
-            said: vec![NodeAnswer::Silent; cluster.nodes.len()],
+            answers: vec![NodeAnswer::Silent; cluster.nodes.len()],
             work: Work::new(spans::attempt(resource, owner)),
             _tracked: cluster.tasks.token(),
-            unheard: cluster.quorum.all(),
-            watch: Arc::clone(watch),
+            unanswered: cluster.quorum.all(),
+            restart_monitor: Arc::clone(restart_monitor),
             resource: resource.clone(),
             label_text: label.clone(),
             is_term: *role == Some(Role::Leader),
@@ -170,17 +170,17 @@ impl LeaseSession {
             signs: Signs::default(),
             lost_a_reply: false,
             ungranted: NodeSet::EMPTY,
-            decided: Some(decided),
+            result_sender: Some(result_sender),
             lease: None,
-            watched: None,
+            monitored: None,
             extending: None,
             extensions: Vec::new(),
             released: None,
-            leaving: None,
+            pending_release: None,
             kept: false,
             round: Round::Grant,
             label: None,
-            signing: None,
+            label_write: None,
         })
     }
 
@@ -196,7 +196,7 @@ impl LeaseSession {
     }
 
     /// Performs the session's outputs.
-    fn follow(&mut self, outbox: &mut Outbox) {
+    fn perform_outputs(&mut self, outbox: &mut Outbox) {
         if self.exchange.outputs.is_empty() {
             return self.work.settle();
         }
@@ -207,7 +207,9 @@ impl LeaseSession {
                     self.begin(round, request);
                     self.exchange.send(to, round, request, self.work.span(), outbox);
                 }
-                Output::Event(event) => self.work.span().clone().in_scope(|| self.tell(event, outbox)),
+                Output::Event(event) => {
+                    self.work.span().clone().in_scope(|| self.handle_event(event, outbox))
+                }
             }
         }
         self.exchange.outputs = outputs;
@@ -240,11 +242,11 @@ impl LeaseSession {
     /// A report must not show an earlier grant or extension as the reply to a new round.
     fn forget_successes(&mut self) {
         let granted =
-            |said: &&mut NodeAnswer| matches!(said, NodeAnswer::Granted { .. } | NodeAnswer::Extended);
-        self.said.iter_mut().filter(granted).for_each(|said| *said = NodeAnswer::Silent);
+            |answer: &&mut NodeAnswer| matches!(answer, NodeAnswer::Granted { .. } | NodeAnswer::Extended);
+        self.answers.iter_mut().filter(granted).for_each(|answer| *answer = NodeAnswer::Silent);
     }
 
-    fn answered(&mut self, node: NodeId, round: Round, answer: Answer) {
+    fn handle_reply(&mut self, node: NodeId, round: Round, answer: Answer) {
         tracing::debug!(
             resource = self.resource,
             owner = self.exchange.session.owner().short(),
@@ -254,22 +256,24 @@ impl LeaseSession {
             "node answered"
         );
         // A repeated release finds no key, which must not overwrite the first success.
-        if !matches!((&self.said[node.index()], &answer.answer), (NodeAnswer::Released, NodeAnswer::NotMine))
-        {
-            self.said[node.index()] = answer.answer;
+        if !matches!(
+            (&self.answers[node.index()], &answer.answer),
+            (NodeAnswer::Released, NodeAnswer::NotMine)
+        ) {
+            self.answers[node.index()] = answer.answer;
         }
         if round == Round::Release {
-            self.leaving = None;
+            self.pending_release = None;
         }
         if round == Round::Grant && !matches!(answer.reply, Reply::Mine(_)) {
             self.ungranted.insert(node);
         }
         if round == Round::Grant {
-            self.unheard.remove(node);
+            self.unanswered.remove(node);
             self.leave_lists();
         }
         if round != Round::Release && self.signs.note(node, answer.reply) {
-            self.watch.joins.call();
+            self.restart_monitor.joins.start();
         }
         self.lost_a_reply |= answer.delivery == Delivery::ReplyLost;
         match answer.delivery {
@@ -292,7 +296,7 @@ impl LeaseSession {
     fn leave_lists(&mut self) {
         if let (Precedence::Listed(entry), Some(_)) = (&self.exchange.precedence, &self.lease) {
             entry.leave(std::mem::take(&mut self.ungranted));
-            if self.unheard.is_empty() {
+            if self.unanswered.is_empty() {
                 self.exchange.precedence = Precedence::Unordered;
             }
         }
@@ -318,10 +322,10 @@ impl LeaseSession {
                 self.released = Some(done);
                 self.work.ask(span);
             }
-            Some(Command::LetGo(leaving)) => self.leaving = Some(leaving),
+            Some(Command::LetGo(pending_release)) => self.pending_release = Some(pending_release),
             None => {}
         }
-        self.watched = None;
+        self.monitored = None;
         self.stop_waiting_for_join(ExtendFailure::Released);
         if let Some(lease) = &self.lease {
             lease.lose(LostReason::Released);
@@ -335,8 +339,8 @@ impl LeaseSession {
     fn keep(&mut self) {
         self.kept = true;
         // The holder's program may end right after a drain.
-        if let Some(signing) = self.signing.take() {
-            self.exchange.cluster.tasks.spawn(signing);
+        if let Some(label_write) = self.label_write.take() {
+            self.exchange.cluster.tasks.spawn(label_write);
         }
         if let Some(lease) = self.lease.take().map(Attended::leave) {
             tracing::info!(resource = self.resource, owner = lease.owner().short(), "kept");
@@ -345,7 +349,7 @@ impl LeaseSession {
     }
 
     /// Reports an event to the caller and to the log.
-    fn tell(&mut self, event: Event, outbox: &mut Outbox) {
+    fn handle_event(&mut self, event: Event, outbox: &mut Outbox) {
         let (resource, clock) = (self.resource.as_str(), &self.exchange.cluster.clock);
         // Closures, so that these are computed only if the event is logged.
         let owner = || self.exchange.session.owner().short();
@@ -365,13 +369,13 @@ impl LeaseSession {
                 let cap = self.exchange.config.extend.map(|auto| self.start + auto.max_hold);
                 let lease = Lease::new(resource.to_owned(), owner, token, valid_until, cap, clock);
                 self.lease = Some(Attended::new(lease.clone()));
-                self.watched = Some(self.watch.add());
+                self.monitored = Some(self.restart_monitor.add());
                 self.work.end("acquired");
-                self.decide(Ok(lease), outbox);
+                self.finish_attempt(Ok(lease), outbox);
                 let token = token.filter(|_| self.is_term);
                 let label = |text| Label::new(text, self.exchange.cluster.clock.unix_micros());
                 self.label = self.label_text.as_deref().map(|text| label(text).with_token(token).into());
-                self.sign(valid_until);
+                self.write_label(valid_until);
                 self.leave_lists();
             }
             Event::Failed(reason) => {
@@ -383,8 +387,8 @@ impl LeaseSession {
                     AcquireFailure::ValidityExhausted => "too_slow",
                     AcquireFailure::GivenUp => "cancelled",
                 });
-                self.decide(
-                    Err(Failed {
+                self.finish_attempt(
+                    Err(AttemptFailure {
                         reason,
                         elapsed,
                         report,
@@ -401,8 +405,8 @@ impl LeaseSession {
                 if let Some(lease) = &self.lease {
                     lease.prolong(valid_until);
                 }
-                self.sign(valid_until);
-                self.extension(round, Ok(()));
+                self.write_label(valid_until);
+                self.finish_extension(round, Ok(()));
                 self.extending = None;
             }
             Event::NotExtended { round, reason } => {
@@ -418,7 +422,7 @@ impl LeaseSession {
                     lease.refused(report);
                     lease.lose(reason);
                 }
-                self.watched = None;
+                self.monitored = None;
                 self.stop_waiting_for_join(ExtendFailure::Lost);
             }
             Event::Released(outcome) => {
@@ -456,9 +460,12 @@ impl LeaseSession {
         let Some(Extending { first, began, is_joining, .. }) = latest else { return false };
         *is_joining = true;
         let (joins, id, first, began) =
-            (Arc::clone(&self.watch.joins), self.exchange.latest_id.session, *first, *began);
+            (Arc::clone(&self.restart_monitor.joins), self.exchange.latest_id.session, *first, *began);
         outbox.futures.push(Box::pin(async move {
-            vec![(id, SessionInput::Joined(round, joins.settled(Goal::Extend, first, began, None).await))]
+            vec![(
+                id,
+                SessionInput::Joined(round, joins.wait_for_voters(Goal::Extend, first, began, None).await),
+            )]
         }));
         self.extension_ended(round, "no_quorum");
         true
@@ -475,7 +482,7 @@ impl LeaseSession {
         let Some(failed) = self.extending.take_if(|latest| latest.round == round) else { return };
         if joined {
             self.input(Input::Extend { ttl: failed.ttl });
-            self.follow(outbox);
+            self.perform_outputs(outbox);
         }
         let Some(again) = &mut self.extending else {
             return self.extension_failed(round, ExtendFailure::NoQuorum);
@@ -501,7 +508,7 @@ impl LeaseSession {
         #[cfg(feature = "metrics")]
         self.lease.iter().for_each(|lease| lease.measured(|hold| hold.not_extended(outcome)));
         let error = self.not_extended(reason);
-        self.extension(round, Err(error));
+        self.finish_extension(round, Err(error));
     }
 
     fn extension_ended(&mut self, round: u32, outcome: &'static str) {
@@ -511,7 +518,7 @@ impl LeaseSession {
         }
     }
 
-    fn extension(&mut self, round: u32, outcome: Result<(), ExtendError>) {
+    fn finish_extension(&mut self, round: u32, outcome: Result<(), ExtendError>) {
         if let Some(at) = self.extensions.iter().position(|(of, _)| *of == round) {
             let _ = self.extensions.swap_remove(at).1.send(outcome);
         }
@@ -533,28 +540,31 @@ impl LeaseSession {
     }
 
     /// Writes the holder's label in the background.
-    fn sign(&mut self, valid_until: Timestamp) {
+    fn write_label(&mut self, valid_until: Timestamp) {
         let Some(label) = self.label.clone() else { return };
         let Exchange { cluster, session, .. } = &self.exchange;
         let (cluster, owner, validity) =
             (Arc::clone(cluster), session.owner(), valid_until.since(cluster.clock.now()));
-        self.signing = Some(tokio::spawn(async move { cluster.sign(owner, Some(&label), validity).await }));
+        self.label_write =
+            Some(tokio::spawn(async move { cluster.write_label(owner, Some(&label), validity).await }));
     }
 
-    fn decide(&mut self, verdict: Verdict, outbox: &mut Outbox) {
-        let (common, slot, best) =
-            (&self.exchange.cluster.common, self.exchange.keys.slot, self.exchange.session.best());
-        if verdict.is_ok() {
-            common.numbers.learn(slot, best);
-            common.highest.fetch_max(best, Ordering::Relaxed);
+    fn finish_attempt(&mut self, result: AttemptResult, outbox: &mut Outbox) {
+        let (context, slot, best) =
+            (&self.exchange.cluster.context, self.exchange.keys.slot, self.exchange.session.best());
+        if result.is_ok() {
+            context.counters.learn(slot, best);
+            context.max_counter.fetch_max(best, Ordering::Relaxed);
         } else {
-            common.numbers.learn_from_rival(slot, best);
+            context.counters.learn_from_competitor(slot, best);
         }
         // If the caller is gone, it has dropped its handle, which releases the lease.
-        outbox.woken += usize::from(self.decided.take().is_some_and(|decided| decided.send(verdict).is_ok()));
+        outbox.woken += usize::from(
+            self.result_sender.take().is_some_and(|result_sender| result_sender.send(result).is_ok()),
+        );
     }
 
     fn report(&self) -> Report {
-        self.exchange.cluster.report(self.said.iter().cloned())
+        self.exchange.cluster.report(self.answers.iter().cloned())
     }
 }

@@ -12,11 +12,11 @@ mod drivers;
 mod exchange;
 mod lease_session;
 mod owner_session;
+mod restart_monitor;
 mod table;
 mod try_once;
-mod watch;
 
-pub(crate) use by_owner::Standing;
+pub(crate) use by_owner::LeaseStatus;
 pub(crate) use client::Redlock;
 pub(crate) use drivers::Drivers;
-pub(crate) use owner_session::Patience;
+pub(crate) use owner_session::AwaitedReplies;

@@ -9,7 +9,7 @@ use tracing::Span;
 
 use super::client::Redlock;
 use super::exchange::Exchange;
-use super::table::{Outbox, SessionHandler, SessionInput, ask};
+use super::table::{Outbox, SessionHandler, SessionInput, await_replies};
 use crate::backend::redlock::nodes::{Cluster, Node, NodePipeline};
 use crate::backend::redlock::recovery::Joins;
 use crate::backend::redlock::transport::{Connection, Fault};
@@ -28,20 +28,20 @@ use crate::proto::{
 const RELEASE_ROUNDS: u8 = 16;
 
 /// Node timeouts for which a release waits, so that connections can be set up and nodes can rejoin.
-const RELEASE_PATIENCE: u32 = 4;
+const RELEASE_TIMEOUT_FACTOR: u32 = 4;
 
 /// Which replies a call waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Patience {
+pub(crate) enum AwaitedReplies {
     /// Only those that are needed for the outcome.
     Quorum,
     /// Those of all nodes, so that the report is complete.
-    Everybody,
+    All,
 }
 
 /// The result of a call, as far as it is known when the caller stops waiting.
 #[derive(Clone)]
-pub(super) struct Decision {
+pub(super) struct OwnerCallResult {
     pub(super) outcome: Option<Event>,
     pub(super) report: Report,
     pub(super) signs: Signs,
@@ -53,13 +53,13 @@ struct OwnerSession {
     joins: Arc<Joins>,
     /// The caller's owner value, if its keys may still have to be converted.
     unconverted: Option<Owner>,
-    patience: Patience,
+    wait_for: AwaitedReplies,
     /// The request under way at each node, by serial number. The session itself sets no time limit.
     waits: Vec<Option<(u32, Wait)>>,
     /// The round whose answers the report shows.
     round: Option<Round>,
-    known: Decision,
-    decided: Option<oneshot::Sender<Decision>>,
+    result: OwnerCallResult,
+    result_sender: Option<oneshot::Sender<OwnerCallResult>>,
     span: Span,
     tracked: Option<TaskTrackerToken>,
 }
@@ -70,38 +70,42 @@ impl Redlock {
     pub(super) async fn call(
         &self,
         (resource, owner, ttl): (&str, Owner, Ttl),
-        told: ReleaseNotice,
-        patience: Patience,
+        notice: ReleaseNotice,
+        wait_for: AwaitedReplies,
         begin: impl FnOnce(&Config, Owner, Timestamp, &mut Vec<Output>) -> Session + Send + 'static,
-    ) -> Decision {
-        let (cluster, (decided, decision)) = (&self.cluster, oneshot::channel());
-        let node_timeout = cluster.settings.node_timeout * RELEASE_PATIENCE;
+    ) -> OwnerCallResult {
+        let (cluster, (result_sender, decision)) = (&self.cluster, oneshot::channel());
+        let node_timeout = cluster.settings.node_timeout * RELEASE_TIMEOUT_FACTOR;
         let rounds = u8::try_from(ttl.as_duration().as_secs()).unwrap_or(u8::MAX).max(RELEASE_ROUNDS);
         let config = Config { node_timeout, ..self.config(ttl, rounds) };
-        let undecided =
-            Decision { outcome: None, report: cluster.silence(), signs: Signs::default(), is_final: false };
-        let (keys, joins, known, span) =
+        let undecided = OwnerCallResult {
+            outcome: None,
+            report: cluster.silent_report(),
+            signs: Signs::default(),
+            is_final: false,
+        };
+        let (keys, joins, result, span) =
             (cluster.keys(resource), Arc::clone(&self.joins), undecided.clone(), Span::current());
         let call = move |cluster: &Arc<Cluster>| OwnerSession {
             // A request that timed out may be answered later, so none is sent twice under one serial number.
             exchange: Exchange {
-                follows: false,
-                told: Some(told),
+                pipelines_release: false,
+                notice: Some(notice),
                 ..Exchange::new(cluster, keys, config, |config, out| {
-                    begin(config, stored(cluster, owner), cluster.clock.now(), out)
+                    begin(config, stored_owner(cluster, owner), cluster.clock.now(), out)
                 })
             },
             joins,
-            unconverted: (stored(cluster, owner) != owner).then_some(owner),
-            patience,
+            unconverted: (stored_owner(cluster, owner) != owner).then_some(owner),
+            wait_for,
             waits: vec![None; cluster.nodes.len()],
             round: None,
-            known,
-            decided: Some(decided),
+            result,
+            result_sender: Some(result_sender),
             span,
             tracked: Some(cluster.tasks.token()),
         };
-        let _line = match cluster.needs_connections() {
+        let _handle = match cluster.needs_connections() {
             false => Some(self.drivers.start(Box::new(call(cluster)), cluster)),
             true => {
                 let (drivers, own) = (Arc::clone(&self.drivers), Arc::clone(cluster));
@@ -117,14 +121,14 @@ impl Redlock {
 }
 
 impl SessionHandler for OwnerSession {
-    fn handle(&mut self, signal: SessionInput, outbox: &mut Outbox) {
+    fn handle(&mut self, input: SessionInput, outbox: &mut Outbox) {
         let mut own = Outbox::default();
-        match signal {
+        match input {
             SessionInput::Start(id) => {
                 self.exchange.latest_id.session = id;
-                self.follow(&mut own);
+                self.perform_outputs(&mut own);
             }
-            SessionInput::Answer(node, serial, answer) => self.heard((node, serial, answer), &mut own),
+            SessionInput::Answer(node, serial, answer) => self.receive((node, serial, answer), &mut own),
             SessionInput::Time => {
                 let cluster = Arc::clone(&self.exchange.cluster);
                 for node in cluster.nodes.iter() {
@@ -133,7 +137,7 @@ impl SessionHandler for OwnerSession {
                         && let Err(error) = cluster.prolong(wait, node)
                     {
                         let timed_out = (node.id, *serial, Answer::failed(error));
-                        self.heard(timed_out, &mut own);
+                        self.receive(timed_out, &mut own);
                     }
                 }
                 self.input(Input::Wake, &mut own);
@@ -147,15 +151,15 @@ impl SessionHandler for OwnerSession {
             }
         }
         own.requests.into_iter().for_each(|(request, to)| self.route(request, to, outbox));
-        let is_silent = self.known.report.count(|answer| *answer == NodeAnswer::Silent) > 0;
-        let waits = self.known.outcome.is_none() || self.patience == Patience::Everybody && is_silent;
+        let is_silent = self.result.report.count(|answer| *answer == NodeAnswer::Silent) > 0;
+        let waits = self.result.outcome.is_none() || self.wait_for == AwaitedReplies::All && is_silent;
         let is_due = !waits || self.is_over();
-        if let Some(decided) = self.decided.take_if(|_| is_due) {
-            self.known.is_final = self.exchange.session.is_final();
-            outbox.woken += usize::from(decided.send(self.known.clone()).is_ok());
+        if let Some(result_sender) = self.result_sender.take_if(|_| is_due) {
+            self.result.is_final = self.exchange.session.is_final();
+            outbox.woken += usize::from(result_sender.send(self.result.clone()).is_ok());
         }
         // A drain waits for the requests under way, but not for repetitions.
-        if self.decided.is_none() && self.exchange.is_idle() {
+        if self.result_sender.is_none() && self.exchange.is_idle() {
             self.tracked = None;
         }
     }
@@ -171,25 +175,25 @@ impl SessionHandler for OwnerSession {
 }
 
 impl OwnerSession {
-    fn heard(&mut self, (node, serial, mut answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
+    fn receive(&mut self, (node, serial, mut answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
         // This session never pipelines a release, so there is no second reply to handle.
-        if let (Some(round), _) = self.exchange.heard((node, serial, &mut answer), &self.span, outbox) {
+        if let (Some(round), _) = self.exchange.receive((node, serial, &mut answer), &self.span, outbox) {
             let Answer { reply, answer, .. } = answer;
             if Some(round) == self.round {
-                let sign =
+                let epoch_reply =
                     if matches!(reply, Reply::Mine(Stand { epoch: 0, .. })) { Reply::Empty } else { reply };
-                if self.exchange.config.mode == Mode::Fenced && self.known.signs.note(node, sign) {
-                    self.joins.call();
+                if self.exchange.config.mode == Mode::Fenced && self.result.signs.note(node, epoch_reply) {
+                    self.joins.start();
                 }
                 // The session ignores a non-voting node, so the report must not show it as a vote against the
                 // lease.
                 let Config { mode, quorum, .. } = self.exchange.config;
-                let is_non_voter = sign == Reply::Empty && mode == Mode::Fenced && quorum.nodes() > 1;
+                let is_non_voter = epoch_reply == Reply::Empty && mode == Mode::Fenced && quorum.nodes() > 1;
                 let answer =
                     if is_non_voter && answer == NodeAnswer::NotMine { NodeAnswer::Empty } else { answer };
                 // The reply to a repeated release must not overwrite the first success.
-                if self.known.report.answer(node) != Some(&NodeAnswer::Released) {
-                    self.known.report.set(node, answer);
+                if self.result.report.answer(node) != Some(&NodeAnswer::Released) {
+                    self.result.report.set(node, answer);
                 }
             }
             self.input(Input::Reply { node, round, reply }, outbox);
@@ -199,21 +203,21 @@ impl OwnerSession {
     fn input(&mut self, input: Input, outbox: &mut Outbox) {
         let Exchange { cluster, config, session, outputs, .. } = &mut self.exchange;
         session.handle(config, cluster.clock.now(), input, outputs);
-        self.follow(outbox);
+        self.perform_outputs(outbox);
     }
 
-    fn follow(&mut self, outbox: &mut Outbox) {
+    fn perform_outputs(&mut self, outbox: &mut Outbox) {
         for output in std::mem::take(&mut self.exchange.outputs) {
             match output {
                 Output::Send { to, round, request } => {
                     if *self.round.get_or_insert(round) != round && round == Round::Release {
                         // The extension has met a tombstone, possibly after it had won.
-                        self.known.outcome =
+                        self.result.outcome =
                             Some(Event::NotExtended { round: 1, reason: ExtendFailure::Lost });
                     }
                     self.exchange.send(to, round, request, &self.span, outbox);
                 }
-                Output::Event(event) => self.known.outcome = self.known.outcome.or(Some(event)),
+                Output::Event(event) => self.result.outcome = self.result.outcome.or(Some(event)),
             }
         }
     }
@@ -227,14 +231,14 @@ impl OwnerSession {
         }
         for id in to.iter() {
             let node = Arc::clone(&self.exchange.cluster.nodes[id.index()]);
-            let asking = ask_alone(node, Arc::clone(&request), self.unconverted);
-            let answers = Box::pin(async { vec![asking.await.unwrap_or_else(Answer::failed)] });
-            outbox.futures.push(ask(id, std::slice::from_ref(&request), answers));
+            let pending_reply = send_singly(node, Arc::clone(&request), self.unconverted);
+            let answers = Box::pin(async { vec![pending_reply.await.unwrap_or_else(Answer::failed)] });
+            outbox.futures.push(await_replies(id, std::slice::from_ref(&request), answers));
         }
     }
 }
 
-async fn ask_alone(
+async fn send_singly(
     node: Arc<Node>,
     request: Arc<SessionRequest>,
     unconverted: Option<Owner>,
@@ -244,22 +248,22 @@ async fn ask_alone(
     }
     // The classic extension does not return the remaining TTL, so a classic check reads the key instead.
     let Operation::Request(Request::Extend { owner, ttl: Ttl::MIN }) = request.operation else {
-        let node_pipeline = NodePipeline::new(&node, &Pipeline::new(vec![request]), node.common.clock.now());
-        return Ok(node_pipeline.ask().await.remove(0));
+        let node_pipeline = NodePipeline::new(&node, &Pipeline::new(vec![request]), node.context.clock.now());
+        return Ok(node_pipeline.send().await.remove(0));
     };
-    Ok(match holder(node, Arc::clone(&request.keys)).await?.filter(|(holder, _)| *holder == owner) {
-        Some((_, life)) => Answer::new(Reply::Mine(Stand { number: life, epoch: 0 }), NodeAnswer::Ready),
+    Ok(match read_holder(node, Arc::clone(&request.keys)).await?.filter(|(holder, _)| *holder == owner) {
+        Some((_, ttl_ms)) => Answer::new(Reply::Mine(Stand { number: ttl_ms, epoch: 0 }), NodeAnswer::Ready),
         None => Answer::new(Reply::NotMine, NodeAnswer::NotMine),
     })
 }
 
 /// The value of the owner's key on the nodes.
-pub(super) fn stored(cluster: &Cluster, owner: Owner) -> Owner {
+pub(super) fn stored_owner(cluster: &Cluster, owner: Owner) -> Owner {
     if cluster.settings.mode == Mode::Fenced { owner.converted() } else { owner }
 }
 
 /// Reads the owner of a lock key, and its remaining TTL in milliseconds.
-pub(super) async fn holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(Owner, u64)>, NodeError> {
+pub(super) async fn read_holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(Owner, u64)>, NodeError> {
     let (node, keys) = (&node, &keys);
     // The second read shows that the TTL was this owner's.
     let reading = |connection: Connection, _| async move {
@@ -270,8 +274,8 @@ pub(super) async fn holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(O
         checked?;
         Ok::<_, Fault>(read)
     };
-    let (before, life, after) = node.link.repeatable(reading).await?;
+    let (before, ttl_ms, after) = node.link.repeatable(reading).await?;
     let value = before.filter(|before| after.as_ref() == Some(before));
     let owner = value.and_then(|value| String::from_utf8(value).ok()?.parse().ok());
-    Ok(owner.zip(u64::try_from(life).ok()))
+    Ok(owner.zip(u64::try_from(ttl_ms).ok()))
 }

@@ -13,7 +13,7 @@ use crate::proto::{NodeId, NodeSet, Reply, Timestamp};
 
 /// Runs one session in the driver, and reports its results to the caller.
 pub(super) trait SessionHandler: Send {
-    fn handle(&mut self, signal: SessionInput, outbox: &mut Outbox);
+    fn handle(&mut self, input: SessionInput, outbox: &mut Outbox);
 
     /// When to send [`SessionInput::Time`].
     fn deadline(&self) -> Option<Timestamp>;
@@ -40,7 +40,7 @@ pub(super) type InputFuture = BoxFuture<'static, Vec<(u64, SessionInput)>>;
 
 /// Turns the replies of `node` to these requests into inputs. A user's connector or credentials provider runs
 /// in the future, and its panic must not end the driver.
-pub(super) fn ask(
+pub(super) fn await_replies(
     node: NodeId,
     requests: &[Arc<SessionRequest>],
     answers: BoxFuture<'static, Vec<Answer>>,
@@ -52,19 +52,19 @@ pub(super) fn ask(
             let answer = Answer::failed(NodeError::Other("the request panicked".into()));
             vec![Answer { reply: Reply::Unknown, ..answer }; requests.len()]
         };
-        signals(node, &requests, answers.unwrap_or_else(panicked)).collect()
+        reply_inputs(node, &requests, answers.unwrap_or_else(panicked)).collect()
     }))
 }
 
-pub(super) fn signals(
+pub(super) fn reply_inputs(
     node: NodeId,
     requests: &[Arc<SessionRequest>],
     answers: Vec<Answer>,
 ) -> impl Iterator<Item = (u64, SessionInput)> {
-    let signal = move |(request, answer): (&Arc<SessionRequest>, _)| {
+    let input = move |(request, answer): (&Arc<SessionRequest>, _)| {
         (request.id.session, SessionInput::Answer(node, request.id.serial, answer))
     };
-    requests.iter().zip(answers).map(signal)
+    requests.iter().zip(answers).map(input)
 }
 
 /// What the sessions ask of the driver.
@@ -80,27 +80,27 @@ pub(super) struct Outbox {
 #[derive(Default)]
 pub(super) struct SessionTable {
     /// Each session, with the time of its entry in `timers`.
-    entries: BTreeMap<u64, (Box<dyn SessionHandler>, Option<Timestamp>)>,
+    sessions: BTreeMap<u64, (Box<dyn SessionHandler>, Option<Timestamp>)>,
     timers: BTreeSet<(Timestamp, u64)>,
     pub(super) outbox: Outbox,
 }
 
 impl SessionTable {
-    pub(super) fn insert(&mut self, id: u64, entry: Box<dyn SessionHandler>) {
-        self.entries.insert(id, (entry, None));
-        self.signal(id, SessionInput::Start(id));
+    pub(super) fn insert(&mut self, id: u64, session: Box<dyn SessionHandler>) {
+        self.sessions.insert(id, (session, None));
+        self.deliver(id, SessionInput::Start(id));
     }
 
     /// Does nothing if the session has ended.
-    pub(super) fn signal(&mut self, id: u64, signal: SessionInput) {
-        let Some((entry, timer)) = self.entries.get_mut(&id) else { return };
-        if matches!(signal, SessionInput::Time) {
+    pub(super) fn deliver(&mut self, id: u64, input: SessionInput) {
+        let Some((session, timer)) = self.sessions.get_mut(&id) else { return };
+        if matches!(input, SessionInput::Time) {
             *timer = None;
         }
         // A user's recorder or subscriber runs in here. Its panic must not end the other leases.
-        let handled = catch_unwind(AssertUnwindSafe(|| entry.handle(signal, &mut self.outbox)));
-        let is_over = handled.is_err() || entry.is_over();
-        let deadline = if is_over { None } else { entry.deadline() };
+        let handled = catch_unwind(AssertUnwindSafe(|| session.handle(input, &mut self.outbox)));
+        let is_over = handled.is_err() || session.is_over();
+        let deadline = if is_over { None } else { session.deadline() };
         // Reuse the timer when the deadline moves later, because most locks are released before it fires.
         if timer.is_none_or(|at| deadline.is_none_or(|deadline| deadline < at)) {
             if let Some(at) = std::mem::replace(timer, deadline) {
@@ -109,13 +109,13 @@ impl SessionTable {
             self.timers.extend(deadline.map(|at| (at, id)));
         }
         if is_over {
-            self.entries.remove(&id);
+            self.sessions.remove(&id);
         }
     }
 
     pub(super) fn node_returned(&mut self) {
-        let all: Vec<_> = self.entries.keys().copied().collect();
-        all.into_iter().for_each(|id| self.signal(id, SessionInput::NodeReturned));
+        let all: Vec<_> = self.sessions.keys().copied().collect();
+        all.into_iter().for_each(|id| self.deliver(id, SessionInput::NodeReturned));
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
@@ -126,7 +126,7 @@ impl SessionTable {
     pub(super) fn expire(&mut self, now: Timestamp) {
         let later = self.timers.split_off(&(now, u64::MAX));
         for (_, id) in std::mem::replace(&mut self.timers, later) {
-            self.signal(id, SessionInput::Time);
+            self.deliver(id, SessionInput::Time);
         }
     }
 }

@@ -19,7 +19,8 @@ use crate::proto::{NodeSet, Owner};
 impl Redlock {
     pub(crate) async fn try_once(&self, options: &AcquireOptions) -> Result<LeaseHandle, AcquireError> {
         let (clock, quorum) = (&*self.cluster.clock, self.cluster.quorum);
-        let (begun, mut call, mut owners, mut attempts) = (clock.now(), TryOnce::default(), Vec::new(), 0);
+        let (started, mut machine, mut owners, mut attempts) =
+            (clock.now(), TryOnce::default(), Vec::new(), 0);
         let connections = Connections {
             are_open: !self.cluster.needs_connections(),
             has_idle: self.cluster.nodes.iter().any(|node| node.link.is_idle()),
@@ -27,20 +28,25 @@ impl Redlock {
         loop {
             attempts += 1;
             let error = match self.attempt(options, &Precedence::Newcomer, |owner| owners.push(owner)).await {
-                Ok(hold) => return Ok(hold),
-                Err(error) => error.after(clock.now().since(begun), attempts),
+                Ok(handle) => return Ok(handle),
+                Err(error) => error.after(clock.now().since(started), attempts),
             };
             let (report, skipped) = match error {
                 AcquireError::Contended { report, .. } => (report, NodeSet::EMPTY),
                 AcquireError::NoQuorum { ref report, .. }
-                    if connections.were_dead(attempts, broken(report), self.cluster.is_setting_up()) =>
+                    if connections.were_dead(
+                        attempts,
+                        broken_connections(report),
+                        self.cluster.is_setting_up(),
+                    ) =>
                 {
                     continue;
                 }
                 AcquireError::NoQuorum { ref report, .. } => {
                     let silent = report.nodes_with(&NodeAnswer::Silent);
-                    let warming =
-                        silent.iter().filter(|id| self.cluster.nodes[id.index()].link.advanced_since(begun));
+                    let warming = silent
+                        .iter()
+                        .filter(|id| self.cluster.nodes[id.index()].link.advanced_since(started));
                     let votes = Votes {
                         granted: report.count(|answer| matches!(answer, NodeAnswer::Granted { .. })),
                         taken: report.count(|answer| matches!(answer, NodeAnswer::Taken { .. })),
@@ -52,7 +58,7 @@ impl Redlock {
                         Shortfall::Split { skipped } => (report.clone(), skipped),
                         Shortfall::Slow { skipped } => {
                             // The result is unused: the read only waits for the requests in flight.
-                            self.sight(&options.resource, &owners, skipped).await;
+                            self.read_keys(&options.resource, &owners, skipped).await;
                             continue;
                         }
                     }
@@ -60,10 +66,10 @@ impl Redlock {
                 _ => return Err(error),
             };
             loop {
-                let (seen, round_trip) = self.sight(&options.resource, &owners, skipped).await;
-                let (resource, waited) = (options.resource.clone(), clock.now().since(begun));
+                let (seen, round_trip) = self.read_keys(&options.resource, &owners, skipped).await;
+                let (resource, waited) = (options.resource.clone(), clock.now().since(started));
                 let (needed, nodes) = (quorum.needed(), quorum.nodes());
-                match call.judge(quorum, seen, round_trip, self.cluster.entropy.chance()) {
+                match machine.judge(quorum, seen, round_trip, self.cluster.entropy.chance()) {
                     Next::Held => return Err(AcquireError::Contended { resource, waited, attempts, report }),
                     Next::Blocked => {
                         let error =
@@ -78,7 +84,7 @@ impl Redlock {
     }
 
     /// Reads the lock key at every node but the skipped ones. Also returns how long a quorum took.
-    fn sight<'a>(
+    fn read_keys<'a>(
         &'a self,
         resource: &'a str,
         own: &'a [Owner],
@@ -86,22 +92,23 @@ impl Redlock {
     ) -> BoxFuture<'a, (Vec<Sighting>, Duration)> {
         Box::pin(async move {
             let cluster = &self.cluster;
-            let (quorum, begun) = (cluster.quorum, cluster.clock.now());
+            let (quorum, started) = (cluster.quorum, cluster.clock.now());
             let key = cluster.keys(resource).lock;
-            let mut open = cluster.ask(quorum.all().without(skipped), |node| look(node, key.clone()));
+            let mut pending =
+                cluster.request_each(quorum.all().without(skipped), |node| read_key(node, key.clone()));
             let (mut seen, mut answers, mut round_trip) =
                 (vec![Sighting::Unknown; quorum.nodes()], 0, Duration::ZERO);
             while !TryOnce::is_held(quorum, &seen)
-                && let Some((id, answer)) = open.next().await
+                && let Some((id, answer)) = pending.next().await
             {
                 let Ok((value, votes)) = answer else { continue };
                 answers += 1;
                 if answers <= quorum.needed() {
-                    round_trip = cluster.clock.now().since(begun);
+                    round_trip = cluster.clock.now().since(started);
                 }
                 seen[id.index()] = match value {
                     Some(value) if own.iter().any(|own| own.to_string().as_bytes() == value) => Sighting::Own,
-                    Some(value) => Sighting::Other(rival(&value)),
+                    Some(value) => Sighting::Other(normalized_owner(&value)),
                     None if votes => Sighting::Free,
                     None => Sighting::Unknown,
                 };
@@ -111,19 +118,19 @@ impl Redlock {
     }
 }
 
-fn broken(report: &Report) -> usize {
+fn broken_connections(report: &Report) -> usize {
     report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_))))
 }
 
 /// The value of a lock key, and whether the node votes.
-async fn look(node: Arc<Node>, key: String) -> Result<(Option<Vec<u8>>, bool), NodeError> {
-    let layout = &node.common.layout;
+async fn read_key(node: Arc<Node>, key: String) -> Result<(Option<Vec<u8>>, bool), NodeError> {
+    let layout = &node.context.layout;
     let vote = || node.query::<(Option<String>,)>(("HMGET", &layout.record, "vote"));
     try_join(node.query(("GET", key)), async { Ok(!layout.is_fenced || vote().await?.0.is_some()) }).await
 }
 
 /// While the nodes are upgraded, one lease has two values.
-fn rival(value: &[u8]) -> Vec<u8> {
+fn normalized_owner(value: &[u8]) -> Vec<u8> {
     let owner = std::str::from_utf8(value).ok().and_then(|value| value.parse::<Owner>().ok());
     owner.map_or_else(|| value.to_vec(), |owner| owner.converted().to_string().into_bytes())
 }

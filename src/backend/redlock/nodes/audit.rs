@@ -6,23 +6,27 @@ use std::sync::Arc;
 use redis::{FromRedisValue, RedisError};
 
 use super::node::Node;
-use crate::backend::redlock::transport::{Connection, Sight};
-use crate::backend::redlock::wire::handshake::Greeting;
+use crate::backend::redlock::transport::{Connection, InfoAccess};
+use crate::backend::redlock::wire::handshake::HandshakeReply;
 use crate::lease::risk::{RedisSettings, Risk};
 
 impl Node {
     /// Follows a handshake; classic mode has none. Only a drain waits for the check, so that a short program
     /// logs its result too.
-    pub(super) fn audit_if_due(self: &Arc<Self>, connection: &Connection, greeting: Option<&Greeting>) {
-        let (now, mut health) = (self.common.clock.now(), self.health.lock());
-        if let Some(greeting) = greeting {
-            health.note_handshake(greeting, now);
+    pub(super) fn audit_if_due(
+        self: &Arc<Self>,
+        connection: &Connection,
+        handshake: Option<&HandshakeReply>,
+    ) {
+        let (now, mut health) = (self.context.clock.now(), self.health.lock());
+        if let Some(handshake) = handshake {
+            health.note_handshake(handshake, now);
         }
         let is_due = health.begin_check(now);
         drop(health);
         if is_due && Risk::is_logged() {
             let (node, connection) = (Arc::clone(self), connection.clone());
-            self.common.tasks.spawn(async move {
+            self.context.tasks.spawn(async move {
                 if node.audit(&connection).await.is_err() {
                     node.health.lock().checked = None;
                 }
@@ -31,15 +35,15 @@ impl Node {
     }
 
     pub(super) async fn audit(&self, connection: &Connection) -> Result<(), RedisError> {
-        if *connection.sight() == Sight::Hidden {
+        if *connection.info_access() == InfoAccess::Hidden {
             return Ok(());
         }
-        let asked = self.common.clock.now();
+        let asked = self.context.clock.now();
         // The default sections, because some services reject the names of others.
         let Some(info) = self.if_permitted(connection, "INFO", &[]).await? else { return Ok(()) };
         let mut settings = RedisSettings { info: Some(info), config: None };
-        let round_trip = (asked, self.common.clock.now());
-        let clock = self.health.lock().note_info(&settings, round_trip, self.common.settings.drift);
+        let round_trip = (asked, self.context.clock.now());
+        let clock = self.health.lock().note_info(&settings, round_trip, self.context.settings.drift);
         let trusts_restarts = self.health.lock().trusts_restarts;
         if trusts_restarts {
             settings.config = match settings.field("aof_enabled") {

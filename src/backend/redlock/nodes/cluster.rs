@@ -8,9 +8,9 @@ use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::Value;
 
-use super::common::Common;
+use super::context::ClientContext;
 use super::node::Node;
-use crate::backend::redlock::wire::handshake::Greeting;
+use crate::backend::redlock::wire::handshake::HandshakeReply;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::conversion::rejoin_stops_older_clients;
@@ -22,13 +22,13 @@ use crate::proto::semaphore::{channel_name, parse_permit};
 use crate::proto::{NodeId, NodeSet, Ttl};
 
 /// The mean of the shortest pause in which a rejoin yields to another.
-const COURTESY: Duration = Duration::from_millis(60);
+const REJOIN_BACKOFF: Duration = Duration::from_millis(60);
 
 type Answers<'a, T> = FuturesUnordered<BoxFuture<'a, (NodeId, Result<T, NodeError>)>>;
 
 /// An operator's choices for a recovery.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct JoinOptions {
     /// The token floor of new nodes; `None` for the current time.
     pub(crate) floor: Option<u64>,
     pub(crate) start: Start,
@@ -38,24 +38,24 @@ pub(crate) struct Wish {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) common: Arc<Common>,
+    pub(crate) context: Arc<ClientContext>,
     pub(crate) nodes: Vec<Arc<Node>>,
 }
 
 impl std::ops::Deref for Cluster {
-    type Target = Common;
+    type Target = ClientContext;
 
-    fn deref(&self) -> &Common {
-        &self.common
+    fn deref(&self) -> &ClientContext {
+        &self.context
     }
 }
 
 impl Cluster {
-    pub(crate) fn new(common: Arc<Common>, nodes: Vec<Arc<Node>>) -> Self {
+    pub(crate) fn new(context: Arc<ClientContext>, nodes: Vec<Arc<Node>>) -> Self {
         for node in &nodes {
             node.peers.get_or_init(|| nodes.iter().map(Arc::downgrade).collect());
         }
-        Self { common, nodes }
+        Self { context, nodes }
     }
 
     /// The addresses of the nodes, without credentials.
@@ -78,20 +78,25 @@ impl Cluster {
     }
 
     /// The options of an automatic rejoin.
-    pub(crate) fn wish(&self) -> Wish {
-        Wish { floor: None, start: self.settings.start, trust_restarts: false, without: NodeSet::EMPTY }
+    pub(crate) fn join_options(&self) -> JoinOptions {
+        JoinOptions {
+            floor: None,
+            start: self.settings.start,
+            trust_restarts: false,
+            without: NodeSet::EMPTY,
+        }
     }
 
     /// The parameters of one run of a rejoin.
-    pub(crate) fn rejoin(&self, wish: Wish) -> rejoin::Settings {
+    pub(crate) fn rejoin(&self, join_options: JoinOptions) -> rejoin::Settings {
         let plan = Plan {
             epoch: self.fresh_id(),
-            longest: Ttl::from_millis(self.longest.load(Ordering::Relaxed)).unwrap_or(Ttl::MAX),
+            longest: Ttl::from_millis(self.max_ttl_ms.load(Ordering::Relaxed)).unwrap_or(Ttl::MAX),
             drift: self.settings.drift,
-            floor: wish.floor.unwrap_or(0),
-            courtesy: COURTESY.mul_f64(0.5 + self.entropy.chance()),
-            start: wish.start,
-            trust_restarts: wish.trust_restarts,
+            floor: join_options.floor.unwrap_or(0),
+            courtesy: REJOIN_BACKOFF.mul_f64(0.5 + self.entropy.chance()),
+            start: join_options.start,
+            trust_restarts: join_options.trust_restarts,
             mutants: self.settings.mutants,
         };
         rejoin::Settings {
@@ -104,64 +109,68 @@ impl Cluster {
             remembered: self
                 .nodes
                 .iter()
-                .map(|node| node.greetings().remembered.as_millis())
+                .map(|node| node.handshake_state().remembered.as_millis())
                 .max()
                 .unwrap_or(0),
-            exact_floor: wish.floor.is_some(),
+            exact_floor: join_options.floor.is_some(),
         }
     }
 
     /// Probes every node without writing anything.
     pub(crate) async fn survey(&self) -> Survey {
-        let peeked = self.each(|node| async move { node.peek().await }).await;
+        let peeked = self.request_all(|node| async move { node.peek().await }).await;
         self.survey_of(peeked.iter().map(|line| line.answer.as_ref().ok()))
     }
 
     /// Whether an idle client should start a rejoin. It must not be the one that converts a cluster.
     pub(crate) async fn needs_rejoin(&self) -> bool {
-        let peeked = self.each(|node| async move { node.peek().await }).await;
+        let peeked = self.request_all(|node| async move { node.peek().await }).await;
         let nodes = || peeked.iter().map(|line| line.answer.as_ref().ok());
-        let converted = nodes().flatten().filter(|node| !node.was_old() && node.probe.record.high.is_some());
-        let older = nodes().flatten().filter(|node| node.was_old());
+        let converted =
+            nodes().flatten().filter(|node| !node.had_older_record() && node.probe.record.high.is_some());
+        let older = nodes().flatten().filter(|node| node.had_older_record());
         let would_convert = rejoin_stops_older_clients(self.quorum, older.count(), converted.count());
         (!would_convert || self.conversion.is_allowed()) && self.survey_of(nodes()).needs_rejoin()
     }
 
     /// Takes one item for each node: `None` if it did not respond.
-    pub(super) fn survey_of<'a>(&self, greetings: impl Iterator<Item = Option<&'a Greeting>>) -> Survey {
-        let greetings: Vec<_> = greetings.collect();
-        let probes = greetings.iter().map(|greeting| greeting.map(|greeting| greeting.probe.clone()));
-        let history = |node: NodeId| Some((node, greetings[node.index()]?.history.clone()));
+    pub(super) fn survey_of<'a>(
+        &self,
+        handshakes: impl Iterator<Item = Option<&'a HandshakeReply>>,
+    ) -> Survey {
+        let handshakes: Vec<_> = handshakes.collect();
+        let probes = handshakes.iter().map(|handshake| handshake.map(|handshake| handshake.probe.clone()));
+        let history = |node: NodeId| Some((node, handshakes[node.index()]?.history.clone()));
         let histories = self.quorum.all().iter().filter_map(history).collect();
-        Survey::with_histories(self.rejoin(self.wish()), probes.collect(), histories)
+        Survey::with_histories(self.rejoin(self.join_options()), probes.collect(), histories)
     }
 
     /// Raises the token floor of the voting nodes, and can declare their restarts safe.
     pub(crate) async fn amend(&self, floor: u64, trust_restarts: bool) -> Report {
         self.conversion.allow();
-        let amended = self.each(|node| async move { node.amend(floor, trust_restarts).await }).await;
+        let amended = self.request_all(|node| async move { node.amend(floor, trust_restarts).await }).await;
         let voting = |votes| if votes { NodeAnswer::Ready } else { NodeAnswer::Empty };
         self.report(amended.iter().map(|line| line.answer.clone().map_or_else(NodeAnswer::Failed, voting)))
     }
 
     /// Asks all nodes at once, and waits for all answers.
-    pub(crate) async fn each<T: Send + 'static, F>(
+    pub(crate) async fn request_all<T: Send + 'static, F>(
         &self,
-        ask: impl Fn(Arc<Node>) -> F,
+        request: impl Fn(Arc<Node>) -> F,
     ) -> Report<Result<T, NodeError>>
     where
         F: Future<Output = Result<T, NodeError>> + Send + 'static,
     {
-        let mut answers: Vec<_> = self.ask(self.quorum.all(), ask).collect().await;
+        let mut answers: Vec<_> = self.request_each(self.quorum.all(), request).collect().await;
         answers.sort_by_key(|(node, _)| *node);
         self.report(answers.into_iter().map(|(_, answer)| answer))
     }
 
-    /// Asks these nodes at once, each [`within`](Self::within) its time. Yields the answers as they arrive.
-    pub(crate) fn ask<T: Send + 'static, F>(
+    /// Asks these nodes at once, each [`with_timeout`](Self::with_timeout) its time. Yields the answers as they arrive.
+    pub(crate) fn request_each<T: Send + 'static, F>(
         &self,
         nodes: NodeSet,
-        ask: impl Fn(Arc<Node>) -> F,
+        request: impl Fn(Arc<Node>) -> F,
     ) -> Answers<'_, T>
     where
         F: Future<Output = Result<T, NodeError>> + Send + 'static,
@@ -169,21 +178,22 @@ impl Cluster {
         let round = self.identities.departures();
         let one = |id: NodeId| {
             let node = &self.nodes[id.index()];
-            let asking = ask(Arc::clone(node)).boxed();
+            let pending_reply = request(Arc::clone(node)).boxed();
             let counted = move |answer| self.identities.check_round(id, round).map(|()| answer);
-            async move { (id, self.within(node, asking).await.flatten().and_then(counted)) }.boxed()
+            async move { (id, self.with_timeout(node, pending_reply).await.flatten().and_then(counted)) }
+                .boxed()
         };
         nodes.iter().map(one).collect()
     }
 
-    /// [Asks](Self::ask) these nodes for the values of some keys.
+    /// [Asks](Self::request_each) these nodes for the values of some keys.
     pub(crate) fn get(
         &self,
         nodes: NodeSet,
         keys: impl IntoIterator<Item = String>,
     ) -> Answers<'_, Vec<Value>> {
         let keys: Arc<[String]> = keys.into_iter().collect();
-        self.ask(nodes, |node| {
+        self.request_each(nodes, |node| {
             let keys = Arc::clone(&keys);
             async move { node.get(&keys).await }
         })
@@ -191,15 +201,15 @@ impl Cluster {
 
     /// [Waits](Wait) for one node's reply. The request continues after the timeout, because a dead connection
     /// is detected by an unanswered request, and that takes longer than the node timeout.
-    pub(crate) async fn within<T: Send + 'static>(
+    pub(crate) async fn with_timeout<T: Send + 'static>(
         &self,
         node: &Node,
-        asking: impl Future<Output = T> + Send + 'static,
+        pending_reply: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, NodeError> {
         self.connect().await;
-        let (mut asking, mut wait) = (self.executor.spawn(asking), self.wait());
+        let (mut pending_reply, mut wait) = (self.executor.spawn(pending_reply), self.wait());
         loop {
-            match tokio::time::timeout(self.settings.node_timeout, &mut asking).await {
+            match tokio::time::timeout(self.settings.node_timeout, &mut pending_reply).await {
                 Ok(answer) => return answer.map_err(|_| self.timed_out()),
                 Err(_) => self.prolong(&mut wait, node)?,
             }
@@ -227,7 +237,7 @@ impl Cluster {
         }
         // Nodes that are equally slow should not be reported as unreachable for being the last.
         if self.clock.now().since(started) > self.limits.connect {
-            let _ = tokio::time::timeout(self.limits.suspicion, open.count()).await;
+            let _ = tokio::time::timeout(self.limits.idle_reply, open.count()).await;
         }
     }
 
@@ -278,7 +288,7 @@ impl Cluster {
     }
 
     /// A report in which no node has answered.
-    pub(crate) fn silence(&self) -> Report {
+    pub(crate) fn silent_report(&self) -> Report {
         self.report(std::iter::repeat(NodeAnswer::Silent))
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::backend::redlock::wire::handshake::Greeting;
+use crate::backend::redlock::wire::handshake::HandshakeReply;
 use crate::lease::Cause;
 use crate::lease::risk::{RedisSettings, Risk};
 use crate::proto::{Drift, Timestamp};
@@ -36,14 +36,19 @@ struct Sample {
     evicted: Option<u64>,
     /// The server's clock, in microseconds.
     time: Option<u64>,
-    asked: Timestamp,
+    sent: Timestamp,
     answered: Timestamp,
 }
 
 impl Health {
-    pub(super) fn note_handshake(&mut self, Greeting { life, probe, .. }: &Greeting, now: Timestamp) {
+    pub(super) fn note_handshake(
+        &mut self,
+        HandshakeReply { incarnation, probe, .. }: &HandshakeReply,
+        now: Timestamp,
+    ) {
         let terms = probe.record.terms;
-        let before = std::mem::replace(&mut self.identity, (life.clone(), terms.map(|terms| terms.cluster)));
+        let before =
+            std::mem::replace(&mut self.identity, (incarnation.clone(), terms.map(|terms| terms.cluster)));
         if before.1.is_some() && before != self.identity {
             self.events.insert(Cause::DataLost, now);
             self.checked = None;
@@ -64,12 +69,12 @@ impl Health {
     pub(super) fn note_info(
         &mut self,
         settings: &RedisSettings,
-        (asked, answered): (Timestamp, Timestamp),
+        (sent, answered): (Timestamp, Timestamp),
         drift: Drift,
     ) -> Option<Risk> {
         let (evicted, time) = (settings.number("evicted_keys"), settings.number("server_time_usec"));
         let run_id = settings.field("run_id").map(str::to_owned);
-        let old = self.sample.replace(Sample { run_id, evicted, time, asked, answered })?;
+        let old = self.sample.replace(Sample { run_id, evicted, time, sent, answered })?;
         if old.run_id.as_deref() != settings.field("run_id") {
             self.events.insert(Cause::DataLost, answered);
             return None;
@@ -78,13 +83,13 @@ impl Health {
             self.events.insert(Cause::Evicted, answered);
         }
         // The server read its clock at some moment of each round trip.
-        let (least, most) =
-            (asked.since(old.answered).as_secs_f64(), answered.since(old.asked).as_secs_f64());
-        if least == 0.0 {
+        let (min_elapsed, max_elapsed) =
+            (sent.since(old.answered).as_secs_f64(), answered.since(old.sent).as_secs_f64());
+        if min_elapsed == 0.0 {
             return None;
         }
-        let (ours, theirs) = (least.midpoint(most), (time? as f64 - old.time? as f64) / 1e6);
-        let (faster, error) = (theirs / ours - 1.0, (most - ours + CACHED_TIME) / ours);
+        let (ours, theirs) = (min_elapsed.midpoint(max_elapsed), (time? as f64 - old.time? as f64) / 1e6);
+        let (faster, error) = (theirs / ours - 1.0, (max_elapsed - ours + CACHED_TIME) / ours);
         if faster.abs() - error < f64::from(drift.rate_ppm) / 1e6 {
             return None;
         }

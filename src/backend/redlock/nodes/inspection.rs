@@ -9,7 +9,7 @@ use super::conversion::Trigger;
 use super::node::Node;
 use super::{labels, listing};
 use crate::backend::redlock::transport::{Connection, Fault};
-use crate::backend::redlock::wire::handshake::Greeting;
+use crate::backend::redlock::wire::handshake::HandshakeReply;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::reply;
 use crate::backend::write_check::WriteCheck;
@@ -31,18 +31,19 @@ impl Cluster {
         check: WriteCheck,
     ) -> Report<Result<Inspection, NodeError>> {
         let (keys, writable) = (Arc::new(self.keys(resource)), check != WriteCheck::None);
-        let ask = |node: Arc<Node>| {
+        let request = |node: Arc<Node>| {
             let keys = Arc::clone(&keys);
             async move {
                 let check = async { if writable { node.check_writable(check).await } else { Ok(()) } };
-                let (seen, check) = join(node.inspect(&keys), check).await;
-                seen.and_then(|seen| check.map(|()| seen))
+                let (inspection, check) = join(node.inspect(&keys), check).await;
+                inspection.and_then(|inspection| check.map(|()| inspection))
             }
         };
-        let answers = self.each(ask).await;
+        let answers = self.request_all(request).await;
         let survey = self.survey_of(answers.iter().map(|report| Some(&report.answer.as_ref().ok()?.0)));
         let fenced = self.layout.is_fenced;
-        let has_older = answers.count(|answer| answer.as_ref().is_ok_and(|(node, _)| node.was_old())) > 0;
+        let has_older =
+            answers.count(|answer| answer.as_ref().is_ok_and(|(node, _)| node.had_older_record())) > 0;
         let convertible = if writable && fenced && has_older {
             self.nodes[0].check_conversion(Trigger::Probe).await.unwrap_or(Ok(()))
         } else {
@@ -51,24 +52,24 @@ impl Cluster {
         let mut all = Vec::new();
         for NodeReport { node, address, answer } in answers {
             let rejoin_in = survey.remaining(node).filter(|_| fenced);
-            let answer = answer.and_then(|(Greeting { probe, .. }, seen)| {
+            let answer = answer.and_then(|(HandshakeReply { probe, .. }, inspection)| {
                 if fenced && survey.replaced().union(survey.superseded()).contains(node) {
                     return Err(NodeError::Replaced);
                 }
-                let seen = seen?;
-                if seen.older_format {
+                let inspection = inspection?;
+                if inspection.older_format {
                     convertible.clone()?;
                 }
                 Ok(Inspection {
                     rejoin_in,
                     may_lack_leases: fenced && survey.may_lack_leases(node),
                     rejoining: probe.quarantine > 0 || probe.record.joining.is_some(),
-                    ..seen
+                    ..inspection
                 })
             });
             all.push(NodeReport { node, address, answer });
         }
-        name_strangers(&mut all);
+        mark_other_clusters(&mut all);
         Report::from_iter(all).with_availability(fenced.then(|| survey.availability()))
     }
 }
@@ -78,44 +79,47 @@ impl Node {
     async fn inspect(
         self: &Arc<Self>,
         keys: &Arc<Keys>,
-    ) -> Result<(Greeting, Result<Inspection, NodeError>), NodeError> {
-        let greeting = self.peek().await?;
+    ) -> Result<(HandshakeReply, Result<Inspection, NodeError>), NodeError> {
+        let handshake = self.peek().await?;
         let (record, restarts_seen, older_format) =
-            (greeting.probe.record, greeting.life.is_some(), greeting.was_old());
+            (handshake.probe.record, handshake.incarnation.is_some(), handshake.had_older_record());
         self.link.advance();
-        let looking = |connection: Connection, _| async move {
+        let inspecting = |connection: Connection, _| async move {
             self.check_server(&connection).await?;
-            let seen = reply::inspect(&connection, keys).await?;
+            let inspection = reply::inspect(&connection, keys).await?;
             let current = match connection.replicas() {
                 Some(replicas) => replicas.follow(&mut connection.clone()).await,
                 None => Ok(()),
             };
             let server = Some(self.link.server(&connection));
-            Ok::<_, Fault>(current.and(seen).map(|seen| Inspection {
+            Ok::<_, Fault>(current.and(inspection).map(|inspection| Inspection {
                 record,
                 restarts_seen,
                 older_format,
                 server,
-                ..seen
+                ..inspection
             }))
         };
-        let mut seen = self.link.with_connection(looking).await?;
-        if let Ok(seen) = &mut seen {
-            let ((), waiters) = join(labels::read(self, keys, seen), labels::waiters(self, keys)).await;
-            seen.waiters = waiters;
+        let mut inspection = self.link.with_connection(inspecting).await?;
+        if let Ok(inspection) = &mut inspection {
+            let ((), waiters) = join(labels::read(self, keys, inspection), labels::waiters(self, keys)).await;
+            inspection.waiters = waiters;
         }
-        Ok((greeting, seen))
+        Ok((handshake, inspection))
     }
 }
 
 /// Marks as failed the nodes whose cluster ID differs from the most frequent one.
-fn name_strangers(all: &mut [NodeReport<Result<Inspection, NodeError>>]) {
+fn mark_other_clusters(all: &mut [NodeReport<Result<Inspection, NodeError>>]) {
     let cluster = |report: &NodeReport<Result<Inspection, NodeError>>| {
         report.answer.as_ref().ok()?.record.terms.map(|terms| terms.cluster)
     };
-    let named: Vec<_> = all.iter().filter_map(cluster).collect();
-    let most = named.iter().max_by_key(|one| (named.iter().filter(|other| other == one).count(), **one));
-    for report in all.iter_mut().filter(|report| cluster(report).is_some_and(|own| Some(&own) != most)) {
+    let cluster_ids: Vec<_> = all.iter().filter_map(cluster).collect();
+    let most_frequent =
+        cluster_ids.iter().max_by_key(|one| (cluster_ids.iter().filter(|other| other == one).count(), **one));
+    for report in
+        all.iter_mut().filter(|report| cluster(report).is_some_and(|own| Some(&own) != most_frequent))
+    {
         report.answer = Err(NodeError::OtherCluster);
     }
 }

@@ -21,85 +21,86 @@ use crate::proto::{NodeId, NodeSet, Owner};
 const MAX_WAITERS: usize = 1_000;
 
 /// How long a broken lock is remembered.
-const REMEMBERED: Duration = Duration::from_secs(7 * 24 * 3600);
+const BREAK_RECORD_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// How long to wait for the other nodes once a majority has answered.
-const PATIENCE: Duration = Duration::from_millis(500);
+const MINORITY_TIMEOUT: Duration = Duration::from_millis(500);
 
-fn of_break(keys: &Keys) -> String {
+fn break_key(keys: &Keys) -> String {
     keys.layout.own(format_args!("broken:{}", keys.lock))
 }
 
 impl Cluster {
     /// Stores the holder's label for the TTL of its keys. Without `label`, it extends the one that another
     /// process has written, and copies it to the nodes that lack it.
-    pub(crate) async fn sign(&self, owner: Owner, label: Option<&Label>, validity: Duration) {
+    pub(crate) async fn write_label(&self, owner: Owner, label: Option<&Label>, validity: Duration) {
         let key = self.layout.label(owner);
         // The keys' TTL is slightly longer than the lease's validity.
-        let life = millis(validity + validity / 50 + Duration::from_millis(100));
+        let ttl_ms = millis(validity + validity / 50 + Duration::from_millis(100));
         if let Some(label) = label {
-            self.tell(("SET", key, label.written(), "PX", label_life(owner, life))).await;
+            self.broadcast(("SET", key, label.written(), "PX", label_ttl_ms(owner, ttl_ms))).await;
             return;
         }
-        let replies = self.tell(("PEXPIRE", &key, label_life(owner, life))).await;
-        let those = |found| {
+        let replies = self.broadcast(("PEXPIRE", &key, label_ttl_ms(owner, ttl_ms))).await;
+        let nodes_with = |found| {
             replies.iter().filter(move |(_, reply)| *reply == Value::Int(found)).map(|(node, _)| *node)
         };
-        self.copy_label(owner, life, those(1).collect(), those(0).collect());
+        self.copy_label(owner, ttl_ms, nodes_with(1).collect(), nodes_with(0).collect());
     }
 
     /// Copies a label in the background, for a lock that has this many milliseconds left.
-    pub(crate) fn copy_label(&self, owner: Owner, life: u64, sources: NodeSet, targets: NodeSet) {
+    pub(crate) fn copy_label(&self, owner: Owner, ttl_ms: u64, sources: NodeSet, targets: NodeSet) {
         if sources.is_empty() || targets.is_empty() {
             return;
         }
         let nodes =
             |set: NodeSet| set.iter().map(|id| Arc::clone(&self.nodes[id.index()])).collect::<Vec<_>>();
         let (key, sources, targets) = (self.layout.label(owner), nodes(sources), nodes(targets));
-        let life = label_life(owner, life);
+        let ttl_ms = label_ttl_ms(owner, ttl_ms);
         let copying = async move {
             let mut reads: FuturesUnordered<_> =
                 sources.iter().map(|node| node.query::<Option<String>>(("GET", &key))).collect();
             while let Some(read) = reads.next().await {
                 let Ok(Some(label)) = read else { continue };
                 join_all(
-                    targets.iter().map(|node| node.query::<Value>(("SET", &key, &label, "NX", "PX", life))),
+                    targets.iter().map(|node| node.query::<Value>(("SET", &key, &label, "NX", "PX", ttl_ms))),
                 )
                 .await;
                 break;
             }
         };
-        self.tasks.spawn(tokio::time::timeout(self.limits.connect.max(PATIENCE) * 2, copying));
+        self.tasks.spawn(tokio::time::timeout(self.limits.connect.max(MINORITY_TIMEOUT) * 2, copying));
     }
 
     /// Records why a lock was broken.
     pub(crate) async fn note_break(&self, keys: &Keys, reason: &Label) {
-        self.tell(("SET", of_break(keys), reason.written(), "PX", millis(REMEMBERED))).await;
+        self.broadcast(("SET", break_key(keys), reason.written(), "PX", millis(BREAK_RECORD_TTL))).await;
     }
 
     /// Sends a command to all nodes, and returns the replies that arrive in time.
-    async fn tell(&self, words: impl ToRedisArgs) -> Vec<(NodeId, Value)> {
-        let (words, limit) = (&words.to_redis_args(), self.limits.connect.max(PATIENCE));
+    async fn broadcast(&self, arguments: impl ToRedisArgs) -> Vec<(NodeId, Value)> {
+        let (arguments, limit) = (&arguments.to_redis_args(), self.limits.connect.max(MINORITY_TIMEOUT));
         let mut answers = FuturesUnordered::new();
         for node in &self.nodes {
             answers.push(async move {
-                let reply = tokio::time::timeout(limit, node.query::<Value>(words)).await.ok()?;
+                let reply = tokio::time::timeout(limit, node.query::<Value>(arguments)).await.ok()?;
                 let reply =
                     reply.inspect_err(|error| tracing::debug!(node = %node.address, %error, "no label"));
                 Some((node.id, reply.ok()?))
             });
         }
         let mut replies: Vec<_> = answers.by_ref().take(self.quorum.needed()).collect().await;
-        replies.extend(answers.take_until(tokio::time::sleep(PATIENCE)).collect::<Vec<_>>().await);
+        replies.extend(answers.take_until(tokio::time::sleep(MINORITY_TIMEOUT)).collect::<Vec<_>>().await);
         replies.into_iter().flatten().collect()
     }
 }
 
 /// Adds the holder's label and the reason for the last break to an inspection.
-pub(crate) async fn read(node: &Node, keys: &Keys, seen: &mut Inspection) {
-    let holder = keys.layout.label(seen.holder.as_deref().unwrap_or_default());
-    if let Ok([label, broken]) = node.get(&[holder, of_break(keys)]).await.as_deref() {
-        (seen.label, seen.broken) = (text(label).and_then(Label::read), text(broken).and_then(Label::read));
+pub(crate) async fn read(node: &Node, keys: &Keys, inspection: &mut Inspection) {
+    let holder = keys.layout.label(inspection.holder.as_deref().unwrap_or_default());
+    if let Ok([label, broken]) = node.get(&[holder, break_key(keys)]).await.as_deref() {
+        (inspection.label, inspection.broken) =
+            (text(label).and_then(Label::read), text(broken).and_then(Label::read));
     }
 }
 
@@ -119,10 +120,10 @@ pub(crate) async fn waiters(node: &Node, keys: &Keys) -> Vec<Waiter> {
 
 /// A leader's label outlasts its lock: the process can die after extending the lock and before extending the
 /// label, and no other process may know the leader's value.
-fn label_life(owner: Owner, lock_life: u64) -> u64 {
-    if Role::Leader.is_recorded_in(owner) { lock_life.saturating_mul(3) } else { lock_life }
+fn label_ttl_ms(owner: Owner, lock_ttl_ms: u64) -> u64 {
+    if Role::Leader.is_recorded_in(owner) { lock_ttl_ms.saturating_mul(3) } else { lock_ttl_ms }
 }
 
-fn millis(life: Duration) -> u64 {
-    u64::try_from(life.as_millis()).unwrap_or(u64::MAX).max(1)
+fn millis(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
 }

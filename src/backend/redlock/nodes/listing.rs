@@ -20,7 +20,7 @@ use crate::proto::Owner;
 use crate::proto::lua::Script;
 
 /// Keys per step, which takes a node at most about half a millisecond.
-const STEP: usize = 250;
+const SCAN_COUNT: usize = 250;
 
 type Found = BTreeMap<String, Inspection>;
 
@@ -34,24 +34,24 @@ pub(super) const LOCKS: &str = include_str!("locks.lua");
 pub(crate) async fn locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String, Inspection)>, NodeError> {
     // SCAN can return a key twice.
     let (mut found, mut cursor) = (Found::new(), 0_u64);
-    let layout = &node.common.layout;
+    let layout = &node.context.layout;
     if layout.is_clustered {
         // SCAN names no key, so a server that is losing or has lost the slot would answer it.
-        node.query::<Value>(("PTTL", layout.no_resource().lock)).await?;
+        node.query::<Value>(("PTTL", layout.placeholder_keys().lock)).await?;
     }
     loop {
         let scanning = |connection, _| async move {
             // A server that fails the handshake can still be listed.
             let check = async { if cursor == 0 { node.check_server(&connection).await } else { Ok(()) } };
-            match join(check, scan(&connection, layout, prefix, (cursor, STEP))).await {
+            match join(check, scan(&connection, layout, prefix, (cursor, SCAN_COUNT))).await {
                 (Err(fault @ Fault::Node(NodeError::SameServer(_))), _) => Err(fault),
                 (_, page) => Ok(page?),
             }
         };
         let (next, keys) = node.link.repeatable(scanning).await?;
         // COUNT is only a hint, and the embedded node returns all keys at once.
-        for keys in keys.chunks(2 * STEP) {
-            look(node, prefix, keys, &mut found).await?;
+        for keys in keys.chunks(2 * SCAN_COUNT) {
+            read_locks(node, prefix, keys, &mut found).await?;
         }
         if next == 0 {
             return Ok(found.into_iter().collect());
@@ -73,17 +73,17 @@ pub(super) async fn scan(
     Ok((next, keys.filter(|key| layout.namespace.lock_name(key).is_some()).collect()))
 }
 
-async fn look(node: &Node, prefix: &str, keys: &[String], found: &mut Found) -> Result<(), NodeError> {
-    let layout = &node.common.layout;
+async fn read_locks(node: &Node, prefix: &str, keys: &[String], found: &mut Found) -> Result<(), NodeError> {
+    let layout = &node.context.layout;
     let locks: Vec<Lock> = node.query(("EVAL", LOCKS, keys.len(), keys)).await?;
-    let held = locks.into_iter().filter_map(|(key, owner, left)| {
+    let held = locks.into_iter().filter_map(|(key, owner, ttl_ms)| {
         let owner = String::from_utf8(owner).ok()?;
-        (is_marked(&owner) || left >= 0 && owner.parse::<Owner>().is_ok()).then_some((key, owner, left))
+        (is_marked(&owner) || ttl_ms >= 0 && owner.parse::<Owner>().is_ok()).then_some((key, owner, ttl_ms))
     });
     let held: Vec<_> = held.collect();
     let names: Vec<_> = held.iter().map(|(_, owner, _)| layout.label(owner)).collect();
-    for ((key, owner, left), label) in held.into_iter().zip(node.get(&names).await?) {
-        let remaining = u64::try_from(left).ok().map(Duration::from_millis);
+    for ((key, owner, ttl_ms), label) in held.into_iter().zip(node.get(&names).await?) {
+        let remaining = u64::try_from(ttl_ms).ok().map(Duration::from_millis);
         let label = text(&label).and_then(Label::read);
         let name = layout.namespace.lock_name(&key).unwrap_or(&key);
         let resource = name.strip_prefix(prefix).unwrap_or(name).to_owned();

@@ -20,11 +20,11 @@ impl Cluster {
         }
         let (cluster, resource, lost) = (Arc::clone(self), resource.to_owned(), self.clock.now());
         self.tasks.spawn(async move {
-            let ask = |node: Arc<Node>| async move {
+            let request = |node: Arc<Node>| async move {
                 let (is_broken, ()) = join(node.has_broken(owner), node.refresh_health(lost)).await;
                 Ok(if is_broken { Some(Cause::Broken) } else { node.health.lock().cause(lost, window) })
             };
-            let causes = cluster.each(ask).await;
+            let causes = cluster.request_all(request).await;
             let cause = causes.iter().filter_map(|line| *line.answer.as_ref().ok()?).min();
             let witnesses = causes.iter().filter(|line| line.answer == Ok(cause));
             let nodes = cause.map(|_| witnesses.map(|line| &*line.address).collect::<Vec<_>>().join(", "));
@@ -36,7 +36,7 @@ impl Cluster {
 
 impl Node {
     async fn has_broken(&self, owner: Owner) -> bool {
-        let tombstones = [owner, owner.converted()].map(|owner| self.common.layout.tombstone(owner));
+        let tombstones = [owner, owner.converted()].map(|owner| self.context.layout.tombstone(owner));
         let endings = self.get(&tombstones).await.unwrap_or_default();
         endings.iter().any(|ending| text(ending) == Some(Ending::Broken.as_str()))
     }
@@ -47,8 +47,8 @@ impl Node {
         if *refreshed > lost {
             return;
         }
-        *refreshed = self.common.clock.now();
-        if !self.common.layout.is_fenced || self.peek().await.is_ok() {
+        *refreshed = self.context.clock.now();
+        if !self.context.layout.is_fenced || self.peek().await.is_ok() {
             let _ =
                 self.link.with_connection(|connection, _| async move { self.audit(&connection).await }).await;
         }

@@ -2,8 +2,9 @@
 
 mod audit;
 mod cluster;
-mod common;
+mod context;
 mod conversion;
+mod counters;
 mod health;
 mod identities;
 mod inspection;
@@ -14,7 +15,6 @@ mod moves;
 mod node;
 mod node_pipeline;
 mod notifications;
-mod numbers;
 mod older_holders;
 mod permits;
 #[cfg(feature = "metrics")]
@@ -22,8 +22,8 @@ mod skew;
 mod steps;
 mod upgrade;
 
-pub(crate) use cluster::{Cluster, Wish};
-pub(crate) use common::Common;
+pub(crate) use cluster::{Cluster, JoinOptions};
+pub(crate) use context::ClientContext;
 pub(crate) use conversion::Conversion;
 pub(crate) use identities::Identities;
 pub(crate) use node::Node;

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use super::node::Node;
 use crate::backend::connect::MovePolicy;
 use crate::backend::redlock::transport::{Connection, Fault};
-use crate::backend::redlock::wire::handshake::{self, Greeting};
+use crate::backend::redlock::wire::handshake::{self, HandshakeReply};
 use crate::proto::rejoin::Destination;
 
 impl Node {
@@ -20,12 +20,14 @@ impl Node {
     }
 
     async fn destination(&self) -> Destination {
-        let peek = |connection| async move { handshake::peek(&connection, &self.common.layout).await };
+        let peek = |connection| async move { handshake::peek(&connection, &self.context.layout).await };
         let is_taken =
-            |server: &String| self.common.identities.node_of(server).is_some_and(|node| node != self.id);
+            |server: &String| self.context.identities.node_of(server).is_some_and(|node| node != self.id);
         match self.link.with_new_connection(peek).await {
-            Some(Ok(Greeting { life: Some(server), .. })) if is_taken(&server) => Destination::OtherNode,
-            Some(Ok(greeting)) => Destination::Probed(greeting.probe.record),
+            Some(Ok(HandshakeReply { incarnation: Some(server), .. })) if is_taken(&server) => {
+                Destination::OtherNode
+            }
+            Some(Ok(handshake)) => Destination::Probed(handshake.probe.record),
             Some(Err(_)) | None => Destination::Unreachable,
         }
     }
@@ -41,14 +43,14 @@ impl MovePolicy for Policy {
     fn follows(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let Some(node) = self.node.upgrade() else { return true };
-            let (destination, layout) = (node.destination().await, &node.common.layout);
+            let (destination, layout) = (node.destination().await, &node.context.layout);
             let peek = |connection, _| async move { handshake::peek(&connection, layout).await };
-            let is_own = node.link.current().is_some() && !node.common.identities.is_disputed(node.id);
+            let is_own = node.link.current().is_some() && !node.context.identities.is_disputed(node.id);
             let present = match OptionFuture::from(is_own.then(|| node.link.with_connection(peek))).await {
                 Some(Err(Fault::Redis(error))) if error.code() == Some("BUSY") => return false,
                 peeked => peeked.and_then(Result::ok),
             };
-            let follows = destination.is_followed(node.common.quorum, present.map(|seen| seen.probe.record));
+            let follows = destination.is_followed(node.context.quorum, present.map(|seen| seen.probe.record));
             if !follows && !self.has_warned.swap(true, Ordering::Relaxed) {
                 let server = match destination {
                     Destination::Unreachable => "a server that cannot be used",

@@ -5,11 +5,11 @@ use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 
 use redis::{FromRedisValue, ToRedisArgs, Value};
 
-use super::common::Common;
+use super::context::ClientContext;
 use super::conversion::Trigger;
 use super::health::Health;
 use crate::backend::redlock::transport::{Connection, Dialer, Fault, Link, Observer};
-use crate::backend::redlock::wire::handshake::{self, Greeting};
+use crate::backend::redlock::wire::handshake::{self, HandshakeReply};
 use crate::lease::report::NodeError;
 use crate::proto::handshake::{Due, Handshakes};
 use crate::proto::patience::Traffic;
@@ -23,10 +23,10 @@ pub(crate) struct Node {
     /// Without credentials.
     pub(crate) address: String,
     pub(crate) link: Link,
-    pub(crate) common: Arc<Common>,
+    pub(crate) context: Arc<ClientContext>,
     /// All nodes of the cluster, including this one.
     pub(super) peers: OnceLock<Vec<Weak<Self>>>,
-    greetings: Mutex<Greetings>,
+    handshake_state: Mutex<HandshakeState>,
     /// Held while the leases of older clients are converted.
     pub(super) converting: tokio::sync::Mutex<()>,
     pub(super) traffic: Mutex<Traffic>,
@@ -37,14 +37,14 @@ pub(crate) struct Node {
 
 /// What is known from the latest handshake.
 #[derive(Default)]
-pub(super) struct Greetings {
+pub(super) struct HandshakeState {
     pub(super) handshakes: Handshakes,
     pub(super) remembered: LongestTtl,
     epoch: KnownEpoch,
     /// Why the node cannot be asked for locks.
-    objection: Option<NodeError>,
+    unusable_reason: Option<NodeError>,
     /// The warning that this node's restarts cannot be detected has been logged.
-    unseen: bool,
+    has_warned_of_hidden_restarts: bool,
     /// The node has denied `TIME`. It is not sent again, because Redis logs every denial.
     #[cfg(feature = "metrics")]
     pub(super) hides_time: bool,
@@ -54,77 +54,88 @@ impl Node {
     pub(crate) fn new(
         id: NodeId,
         dialer: Dialer,
-        common: &Arc<Common>,
+        context: &Arc<ClientContext>,
         observer: Arc<dyn Observer>,
     ) -> Arc<Self> {
-        let (peers, greetings, converting, traffic, health, refreshed) = Default::default();
-        let (address, common) = (dialer.target.address(), Arc::clone(common));
-        let link = Link::new(id, dialer, common.limits, Arc::clone(&common.clock), observer);
-        Arc::new(Self { id, address, link, common, peers, greetings, converting, traffic, health, refreshed })
+        let (peers, handshake_state, converting, traffic, health, refreshed) = Default::default();
+        let (address, context) = (dialer.target.address(), Arc::clone(context));
+        let link = Link::new(id, dialer, context.limits, Arc::clone(&context.clock), observer);
+        Arc::new(Self {
+            id,
+            address,
+            link,
+            context,
+            peers,
+            handshake_state,
+            converting,
+            traffic,
+            health,
+            refreshed,
+        })
     }
 
-    pub(super) fn greetings(&self) -> MutexGuard<'_, Greetings> {
-        self.greetings.lock()
+    pub(super) fn handshake_state(&self) -> MutexGuard<'_, HandshakeState> {
+        self.handshake_state.lock()
     }
 
     pub(crate) fn epoch(&self) -> KnownEpoch {
-        self.greetings().epoch
+        self.handshake_state().epoch
     }
 
-    pub(super) fn objection(&self) -> Option<NodeError> {
-        self.greetings().objection.clone()
+    pub(super) fn unusable_reason(&self) -> Option<NodeError> {
+        self.handshake_state().unusable_reason.clone()
     }
 
-    /// Whether [`greet_if_due`](Self::greet_if_due) would do nothing, and the node can be used.
-    pub(super) fn is_greeted(&self, on: u64, now: Timestamp) -> bool {
-        let Greetings { handshakes, objection, .. } = &*self.greetings();
-        !self.common.layout.is_fenced || handshakes.is_current(on, now) && objection.is_none()
+    /// Whether [`handshake_if_due`](Self::handshake_if_due) would do nothing, and the node can be used.
+    pub(super) fn has_current_handshake(&self, on: u64, now: Timestamp) -> bool {
+        let HandshakeState { handshakes, unusable_reason, .. } = &*self.handshake_state();
+        !self.context.layout.is_fenced || handshakes.is_current(on, now) && unusable_reason.is_none()
     }
 
     /// Sends a command that has nothing to do with a vote, and that may be done twice.
-    pub(crate) async fn query<T: FromRedisValue>(&self, words: impl ToRedisArgs) -> Result<T, NodeError> {
-        let words = &words.to_redis_args();
-        Ok(self.link.repeatable(|connection, _| async move { connection.query(words).await }).await?)
+    pub(crate) async fn query<T: FromRedisValue>(&self, arguments: impl ToRedisArgs) -> Result<T, NodeError> {
+        let arguments = &arguments.to_redis_args();
+        Ok(self.link.repeatable(|connection, _| async move { connection.query(arguments).await }).await?)
     }
 
     /// Reads these keys. One that cannot be read has an error as its value.
     pub(crate) async fn get(&self, keys: &[String]) -> Result<Vec<Value>, NodeError> {
         Ok(self
             .link
-            .repeatable(|connection, _| async move { connection.ask_each("GET", keys).await })
+            .repeatable(|connection, _| async move { connection.execute_each("GET", keys).await })
             .await?)
     }
 
     /// Performs the handshake before the first request on each connection, and periodically in the background
     /// after that.
-    pub(super) async fn greet_if_due(
+    pub(super) async fn handshake_if_due(
         self: &Arc<Self>,
         connection: &Connection,
         generation: u64,
         now: Timestamp,
         trigger: Trigger,
     ) -> Result<(), Fault> {
-        if !self.common.layout.is_fenced {
+        if !self.context.layout.is_fenced {
             self.audit_if_due(connection, None);
             return Ok(());
         }
         #[cfg(feature = "metrics")]
-        if self.greetings().handshakes.is_stale(generation, now) {
+        if self.handshake_state().handshakes.is_stale(generation, now) {
             self.measure_skew(connection);
         }
-        let unusable = self.objection().is_some();
-        let due = self.greetings().handshakes.request(generation, now, unusable);
+        let unusable = self.unusable_reason().is_some();
+        let due = self.handshake_state().handshakes.request(generation, now, unusable);
         match due {
             Due::No => {}
             Due::First => {
-                Box::pin(self.handshake(connection, trigger)).await?;
+                Box::pin(self.handshake_for(connection, trigger)).await?;
                 self.link.advance();
             }
             Due::InPassing => {
                 let (node, connection) = (Arc::clone(self), connection.clone());
                 tokio::spawn(async move {
-                    if node.greet(&connection).await.is_err() {
-                        node.greetings().handshakes.invalidate();
+                    if node.handshake(&connection).await.is_err() {
+                        node.handshake_state().handshakes.invalidate();
                     }
                 });
                 tokio::task::yield_now().await;
@@ -134,43 +145,49 @@ impl Node {
     }
 
     /// Performs the handshake that precedes a write, and records its result.
-    pub(super) async fn greet(self: &Arc<Self>, connection: &Connection) -> Result<Greeting, Fault> {
-        self.handshake(connection, Trigger::Write).await
+    pub(super) async fn handshake(
+        self: &Arc<Self>,
+        connection: &Connection,
+    ) -> Result<HandshakeReply, Fault> {
+        self.handshake_for(connection, Trigger::Write).await
     }
 
-    async fn handshake(
+    async fn handshake_for(
         self: &Arc<Self>,
         connection: &Connection,
         trigger: Trigger,
-    ) -> Result<Greeting, Fault> {
-        let greeting = self.converting_handshake(connection, trigger).await?;
-        self.observe(connection, &greeting)?;
-        self.audit_if_due(connection, Some(&greeting));
-        let (now, blind) = (self.common.clock.now(), connection.sight().is_blind());
-        let mut known = self.greetings();
-        known.handshakes.complete(now, blind);
-        known.epoch.note(greeting.probe.record.epoch, now);
+    ) -> Result<HandshakeReply, Fault> {
+        let handshake = self.converting_handshake(connection, trigger).await?;
+        self.observe(connection, &handshake)?;
+        self.audit_if_due(connection, Some(&handshake));
+        let (now, info_denied) = (self.context.clock.now(), connection.info_access().is_denied_to_scripts());
+        let mut known = self.handshake_state();
+        known.handshakes.complete(now, info_denied);
+        known.epoch.note(handshake.probe.record.epoch, now);
         drop(known);
-        if greeting.scan.is_some() && self.converting.try_lock().is_ok() {
-            self.common.tasks.spawn(Arc::clone(self).convert_in_background());
+        if handshake.scan.is_some() && self.converting.try_lock().is_ok() {
+            self.context.tasks.spawn(Arc::clone(self).convert_in_background());
         }
-        Ok(greeting)
+        Ok(handshake)
     }
 
     /// Records the server's identity from a handshake, and whether the node can be used.
     pub(super) fn observe(
         self: &Arc<Self>,
         connection: &Connection,
-        Greeting { probe, life, .. }: &Greeting,
+        HandshakeReply { probe, incarnation, .. }: &HandshakeReply,
     ) -> Result<(), NodeError> {
-        if !self.common.layout.is_fenced {
+        if !self.context.layout.is_fenced {
             return Ok(());
         }
-        let identity = self.common.identities.identify((self.id, &self.link), connection, life.clone())?;
-        let (record, ours) = (probe.record, self.common.quorum.nodes());
+        let identity =
+            self.context.identities.identify((self.id, &self.link), connection, incarnation.clone())?;
+        let (record, ours) = (probe.record, self.context.quorum.nodes());
         let theirs = record.terms.map_or(ours, |terms| usize::from(terms.nodes));
-        if life.is_none() && !std::mem::replace(&mut self.greetings().unseen, true) {
-            let bound = match self.common.layout.is_bounded_by_clock() {
+        if incarnation.is_none()
+            && !std::mem::replace(&mut self.handshake_state().has_warned_of_hidden_restarts, true)
+        {
+            let bound = match self.context.layout.is_bounded_by_clock() {
                 true => "; its tokens are kept above its clock, if scripts may call TIME",
                 false => "",
             };
@@ -180,39 +197,39 @@ impl Node {
                  data{bound}"
             );
         }
-        let objection = match identity.counts() {
+        let unusable_reason = match identity.counts() {
             true => (theirs != ours).then_some(NodeError::OtherSize { theirs, ours }),
-            false => Some(self.common.identities.error(identity)),
+            false => Some(self.context.identities.error(identity)),
         };
-        if objection.is_some() {
+        if unusable_reason.is_some() {
             connection.supersede();
         }
         self.check_moves(connection);
-        let before = std::mem::replace(&mut self.greetings().objection, objection.clone());
-        if let Some(objection) = objection.as_ref().filter(|_| before != objection) {
-            tracing::error!(node = %self.address, %objection, "this node cannot be used");
+        let before = std::mem::replace(&mut self.handshake_state().unusable_reason, unusable_reason.clone());
+        if let Some(unusable_reason) = unusable_reason.as_ref().filter(|_| before != unusable_reason) {
+            tracing::error!(node = %self.address, objection = %unusable_reason, "this node cannot be used");
         }
-        if let (None, Some(terms), Some(high)) = (&objection, record.terms, record.high) {
-            self.greetings().remembered.reported(terms.longest, self.common.settings.mutants);
-            self.common.highest.fetch_max(high, Ordering::Relaxed);
+        if let (None, Some(terms), Some(high)) = (&unusable_reason, record.terms, record.high) {
+            self.handshake_state().remembered.reported(terms.longest, self.context.settings.mutants);
+            self.context.max_counter.fetch_max(high, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Whether replies on this connection are known to count. Classic mode has no handshakes.
     pub(super) fn counts(&self, connection: &Connection) -> bool {
-        !self.common.layout.is_fenced || connection.counts()
+        !self.context.layout.is_fenced || connection.counts()
     }
 
     /// Fails unless replies on this connection count. If it has had no handshake, performs one that writes
     /// nothing.
     pub(crate) async fn check_server(self: &Arc<Self>, connection: &Connection) -> Result<(), Fault> {
         if !self.counts(connection) && connection.identity() == Identity::Unknown {
-            self.observe(connection, &Box::pin(handshake::peek(connection, &self.common.layout)).await?)?;
+            self.observe(connection, &Box::pin(handshake::peek(connection, &self.context.layout)).await?)?;
         }
         match self.counts(connection) {
             true => Ok(()),
-            false => Err(self.common.identities.error(connection.identity()).into()),
+            false => Err(self.context.identities.error(connection.identity()).into()),
         }
     }
 }

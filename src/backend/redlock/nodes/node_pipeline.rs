@@ -21,7 +21,7 @@ use crate::proto::scripts::NODE_RECORD;
 use crate::proto::{Reply, Timestamp, Ttl};
 
 /// Index entries that one sweep examines: twice as many as are added between two sweeps.
-const SWEEP: usize = 512;
+const SWEEP_SIZE: usize = 512;
 
 pub(crate) struct NodePipeline {
     node: Arc<Node>,
@@ -39,8 +39,8 @@ impl Drop for NodePipeline {
 impl NodePipeline {
     pub(crate) fn new(node: &Arc<Node>, pipeline: &Arc<Pipeline>, now: Timestamp) -> Arc<Self> {
         let longest = pipeline.requests.iter().filter_map(|request| request.ttl()).max();
-        node.common.longest.fetch_max(longest.map_or(0, Ttl::as_millis), Ordering::Relaxed);
-        let admission = match node.traffic.lock().enter(now, node.common.limits.suspicion) {
+        node.context.max_ttl_ms.fetch_max(longest.map_or(0, Ttl::as_millis), Ordering::Relaxed);
+        let admission = match node.traffic.lock().enter(now, node.context.limits.idle_reply) {
             // A release is never resent here. Its session repeats it, and can interpret the second reply.
             Admission::AfterPause if pipeline.first().is_release() => Admission::Send,
             admission => admission,
@@ -51,7 +51,7 @@ impl NodePipeline {
     /// Whether the pipeline can be written to this connection at once.
     pub(crate) fn is_direct(&self, connection: &Connection, generation: u64) -> bool {
         self.admission == Admission::Send
-            && self.node.is_greeted(generation, self.began)
+            && self.node.has_current_handshake(generation, self.began)
             && self.node.counts(connection)
             && connection.replicas().is_none()
             && !connection.is_superseded()
@@ -66,9 +66,9 @@ impl NodePipeline {
     ) -> Option<Vec<Answer>> {
         let answers = self.pipeline.read(command, reply.as_ref().ok()?)?;
         let epoch = self.node.epoch().get().unwrap_or(0);
-        let is_plain = self.node.objection().is_none()
+        let is_plain = self.node.unusable_reason().is_none()
             && !answers.iter().any(|answer| self.is_unconfirmed(answer, epoch));
-        is_plain.then(|| self.noted(self.pipeline.members(command), answers))
+        is_plain.then(|| self.record_answers(self.pipeline.members(command), answers))
     }
 
     pub(crate) fn conclude(
@@ -85,22 +85,22 @@ impl NodePipeline {
                 self.confirm(&connection, answers).await
             };
             let failed = |error| vec![Answer::failed(explain(&error, true)); members.len()];
-            self.noted(members, answers.await.unwrap_or_else(failed))
+            self.record_answers(members, answers.await.unwrap_or_else(failed))
         })
     }
 
     /// Sends the pipeline, with all steps that it needs. An error becomes the answer to each request.
-    pub(crate) fn ask(self: Arc<Self>) -> BoxFuture<'static, Vec<Answer>> {
-        Arc::clone(&self.node.common.executor).run(Box::pin(async move {
+    pub(crate) fn send(self: Arc<Self>) -> BoxFuture<'static, Vec<Answer>> {
+        Arc::clone(&self.node.context.executor).run(Box::pin(async move {
             let answers = match self.admission {
                 Admission::Refuse => {
                     let text = "unresponsive, with earlier requests still pending";
                     return self.failed(NodeError::Unreachable(text.into()));
                 }
-                Admission::AfterPause => Box::pin(self.ask_after_a_pause()).await,
-                Admission::Send => self.ask_once(false).await.unwrap_or_else(|failure| self.failed(failure)),
+                Admission::AfterPause => Box::pin(self.send_after_idle()).await,
+                Admission::Send => self.send_once(false).await.unwrap_or_else(|failure| self.failed(failure)),
             };
-            self.noted(&self.pipeline.requests, answers)
+            self.record_answers(&self.pipeline.requests, answers)
         }))
     }
 
@@ -109,9 +109,9 @@ impl NodePipeline {
     }
 
     /// Sends on an idle connection, which may be dead. If no reply comes soon, sends again on a new one.
-    async fn ask_after_a_pause(&self) -> Vec<Answer> {
+    async fn send_after_idle(&self) -> Vec<Answer> {
         let node = &self.node;
-        let (answers, is_repeated) = node.link.after_idling(|again| Box::pin(self.ask_once(again))).await;
+        let (answers, is_repeated) = node.link.after_idling(|again| Box::pin(self.send_once(again))).await;
         let answers = answers.unwrap_or_else(|failure| self.failed(failure));
         match is_repeated && self.pipeline.first().was_sent(node.id) {
             true => answers.into_iter().map(Answer::resent).collect(),
@@ -119,18 +119,18 @@ impl NodePipeline {
         }
     }
 
-    async fn ask_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
+    async fn send_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
         let (node, first) = (&self.node, self.pipeline.first());
-        let asking = |connection: Connection, generation| async move {
+        let pending_reply = |connection: Connection, generation| async move {
             let trigger = if first.is_release() { Trigger::Release } else { Trigger::Write };
-            node.greet_if_due(&connection, generation, self.began, trigger).await?;
-            node.objection().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
+            node.handshake_if_due(&connection, generation, self.began, trigger).await?;
+            node.unusable_reason().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
             // Before the request, so that no key is left at a primary that cannot be confirmed.
-            if let Some(replicas) = connection.replicas().filter(|_| first.is_for_a_lock()) {
+            if let Some(replicas) = connection.replicas().filter(|_| first.is_acquisition()) {
                 Box::pin(replicas.follow(&mut connection.clone())).await?;
             }
             let (bytes, commands) = self.pipeline.queue(node.id, &connection, generation);
-            let replies = commands.iter().zip(connection.ask_all(bytes, commands.len()).await?);
+            let replies = commands.iter().zip(connection.execute_all(bytes, commands.len()).await?);
             let conclude = |(command, reply): (&PipelineCommand, _)| {
                 self.pipeline.conclude(*command, (node.id, &connection), reply, again)
             };
@@ -138,12 +138,12 @@ impl NodePipeline {
             let answers = self.confirm(&connection, answers).await?;
             Ok::<_, Fault>(Box::pin(self.replicated(connection, answers)).await)
         };
-        node.link.with_connection(asking).await
+        node.link.with_connection(pending_reply).await
     }
 
     fn is_unconfirmed(&self, answer: &Answer, epoch: u64) -> bool {
-        matches!(answer.reply, Reply::Mine(stand) if stand.epoch != epoch)
-            && self.pipeline.first().is_for_a_lock()
+        matches!(answer.reply, Reply::Mine(vote) if vote.epoch != epoch)
+            && self.pipeline.first().is_acquisition()
     }
 
     /// An answer counts once its server is known to be no other node's (`R29`), and a grant once the node has
@@ -160,21 +160,22 @@ impl NodePipeline {
         {
             answers.iter_mut().for_each(|answer| answer.discount(&error));
         }
-        if let Some(objection) = node.objection().filter(|_| !self.pipeline.first().is_release()) {
-            void(&mut answers, &objection);
+        if let Some(unusable_reason) = node.unusable_reason().filter(|_| !self.pipeline.first().is_release())
+        {
+            void(&mut answers, &unusable_reason);
         }
         if !answers.iter().any(|answer| self.is_unconfirmed(answer, known)) {
             return Ok(answers);
         }
-        let greeting = match Box::pin(node.greet(connection)).await {
+        let handshake = match Box::pin(node.handshake(connection)).await {
             Err(Fault::Redis(error)) if error.code().is_none() => return Err(error),
-            greeting => greeting.map_err(NodeError::from),
+            handshake => handshake.map_err(NodeError::from),
         };
-        let empty_votes = node.common.settings.mutants.name() == Some("empty-votes");
+        let empty_votes = node.context.settings.mutants.name() == Some("empty-votes");
         for answer in answers.iter_mut().filter(|answer| self.is_unconfirmed(answer, known)) {
             let agrees = |epoch| empty_votes || !self.is_unconfirmed(answer, epoch);
-            let refused = match &greeting {
-                Ok(greeting) if agrees(greeting.probe.record.epoch.unwrap_or(0)) => node.objection(),
+            let refused = match &handshake {
+                Ok(handshake) if agrees(handshake.probe.record.epoch.unwrap_or(0)) => node.unusable_reason(),
                 Ok(_) => Some(NodeError::Other("the node changed its epoch during the grant".into())),
                 Err(error) => Some(error.clone()),
             };
@@ -196,7 +197,7 @@ impl NodePipeline {
             && self.pipeline.requests.iter().zip(&answers).any(wrote_nothing);
         let acknowledged = async {
             if writes {
-                let key = self.node.common.layout.own(format_args!("replicated:{{{NODE_RECORD}}}"));
+                let key = self.node.context.layout.own(format_args!("replicated:{{{NODE_RECORD}}}"));
                 connection
                     .query::<()>(("SET", key, 1, "PX", 1_000))
                     .await
@@ -211,8 +212,8 @@ impl NodePipeline {
     }
 
     /// Notes what the answers say about the node.
-    fn noted(&self, requests: &[Arc<SessionRequest>], answers: Vec<Answer>) -> Vec<Answer> {
-        let (node, now, mut answered, mut granted) = (&self.node, self.node.common.clock.now(), false, 0);
+    fn record_answers(&self, requests: &[Arc<SessionRequest>], answers: Vec<Answer>) -> Vec<Answer> {
+        let (node, now, mut answered, mut granted) = (&self.node, self.node.context.clock.now(), false, 0);
         for (request, Answer { reply, answer, .. }) in requests.iter().zip(&answers) {
             #[cfg(feature = "metrics")]
             // A panic of the user's recorder must not end the driver.
@@ -225,17 +226,17 @@ impl NodePipeline {
                 NodeError::Replica(_) | NodeError::NewerFormat(_) | NodeError::Other(_),
             ) = answer
             {
-                node.greetings().handshakes.invalidate();
+                node.handshake_state().handshakes.invalidate();
             }
             if matches!(reply, Reply::Mine(_)) {
                 granted = granted.max(request.ttl().map_or(0, Ttl::as_millis));
-                if request.sweeps() && node.common.layout.is_fenced {
-                    node.common.tasks.spawn(sweep(Arc::clone(node)));
+                if request.sweeps() && node.context.layout.is_fenced {
+                    node.context.tasks.spawn(sweep(Arc::clone(node)));
                 }
             }
         }
         node.traffic.lock().note(answered, now);
-        node.greetings().remembered.granted(granted);
+        node.handshake_state().remembered.granted(granted);
         answers
     }
 
@@ -244,14 +245,14 @@ impl NodePipeline {
     #[cfg(feature = "metrics")]
     fn measure(&self, request: &SessionRequest, answer: &NodeAnswer, now: Timestamp) {
         use crate::metrics;
-        let Node { id, common, .. } = &*self.node;
+        let Node { id, context, .. } = &*self.node;
         match answer {
             // A key that holds other data is not a failure of the node.
             NodeAnswer::Failed(error) if !matches!(error, NodeError::NotALock(_)) => {
                 metrics::failed("redlock", *id, error.kind());
-                return common.votes.note(*id, false);
+                return context.votes.note(*id, false);
             }
-            _ if request.is_for_a_lock() => common.votes.note(*id, *answer != NodeAnswer::Empty),
+            _ if request.is_acquisition() => context.votes.note(*id, *answer != NodeAnswer::Empty),
             _ => {}
         }
         metrics::answered("redlock", *id, now.since(self.began));
@@ -271,8 +272,8 @@ fn void(answers: &mut [Answer], error: &NodeError) {
 }
 
 async fn sweep(node: Arc<Node>) {
-    let layout = &node.common.layout;
-    let sweep = ("EVAL", &*layout.get(Script::Sweep).text, 1, &layout.record, SWEEP);
+    let layout = &node.context.layout;
+    let sweep = ("EVAL", &*layout.get(Script::Sweep).text, 1, &layout.record, SWEEP_SIZE);
     if let Err(error) = node.query::<Value>(sweep).await {
         tracing::debug!(node = %node.address, %error, "the index was not swept");
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use redis::{PushInfo, PushKind, RedisError, Value};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::numbers::Numbers;
+use super::counters::Counters;
 use crate::backend::redlock::transport::Connection;
 use crate::backend::redlock::wire::ReleaseNotice;
 use crate::backend::redlock::wire::layout::Layout;
@@ -120,14 +120,14 @@ impl Notifications {
     }
 
     /// The connection to a node has ended, and its subscriptions with it.
-    pub(crate) fn deaf(&self, node: NodeId) {
+    pub(crate) fn disconnected(&self, node: NodeId) {
         for (_, inputs) in self.state.lock().waiters.values() {
             let _ = inputs.send(Input::Disconnected(node));
         }
     }
 
     /// Takes a message from a node's connection.
-    pub(crate) fn notify(&self, node: NodeId, push: &PushInfo, layout: &Layout, numbers: &Numbers) {
+    pub(crate) fn notify(&self, node: NodeId, push: &PushInfo, layout: &Layout, counters: &Counters) {
         let (PushKind::Message, [Value::BulkString(channel), Value::BulkString(message)]) =
             (&push.kind, &push.data[..])
         else {
@@ -139,7 +139,7 @@ impl Notifications {
             let Some((slot, inputs)) = state.waiters.get(&serial) else { return };
             // Other clients publish something else, or nothing.
             if let Some(release) = ReleaseNotice::read(detail) {
-                numbers.learn_from_rival(*slot, release.best);
+                counters.learn_from_competitor(*slot, release.best);
             }
             let _ = inputs.send(input);
         };

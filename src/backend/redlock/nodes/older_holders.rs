@@ -13,7 +13,7 @@ use super::listing::{self, Lock};
 use super::node::Node;
 use super::upgrade::{PAGE, is_unsearchable, with_readable};
 use crate::backend::redlock::transport::{Connection, Fault};
-use crate::backend::redlock::wire::handshake::{self, Greeting};
+use crate::backend::redlock::wire::handshake::{self, HandshakeReply};
 use crate::backend::redlock::wire::reply::text;
 use crate::lease::Label;
 use crate::lease::report::NodeError;
@@ -21,7 +21,7 @@ use crate::proto::Owner;
 use crate::proto::conversion::OlderLease;
 
 /// Readiness probes reuse a result for this many times as long as its search took, which bounds their load.
-const REUSE: u32 = 10;
+const REUSE_FACTOR: u32 = 10;
 
 /// The least time for which a readiness probe waits for a search.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,11 +40,11 @@ impl Node {
         self: &Arc<Self>,
         connection: &Connection,
         trigger: Trigger,
-    ) -> Result<Greeting, Fault> {
-        let conversion = &self.common.conversion;
+    ) -> Result<HandshakeReply, Fault> {
+        let conversion = &self.context.conversion;
         loop {
             let is_cleanup = trigger == Trigger::Release && conversion.has_refused.load(Ordering::Relaxed);
-            match handshake::greet(connection, &self.common.layout, conversion.is_allowed(), &self.address)
+            match handshake::perform(connection, &self.context.layout, conversion.is_allowed(), &self.address)
                 .await
             {
                 Err(fault)
@@ -69,11 +69,11 @@ impl Node {
         self: &Arc<Self>,
         trigger: Trigger,
     ) -> BoxFuture<'_, Option<Result<(), NodeError>>> {
-        let (conversion, called) = (&self.common.conversion, self.common.clock.now());
-        let (node_timeout, is_probe) = (self.common.settings.node_timeout, trigger == Trigger::Probe);
+        let (conversion, called) = (&self.context.conversion, self.context.clock.now());
+        let (node_timeout, is_probe) = (self.context.settings.node_timeout, trigger == Trigger::Probe);
         let is_usable = move |search: &&Search| {
             let reuse = match is_probe {
-                true => search.duration * REUSE,
+                true => search.duration * REUSE_FACTOR,
                 // The write that started a long search has failed, and is repeated.
                 false if search.duration > node_timeout / 2 => search.duration + node_timeout,
                 false => Duration::ZERO,
@@ -92,7 +92,7 @@ impl Node {
                 return search.result.clone();
             }
             let node = Arc::clone(self);
-            let searching = self.common.executor.spawn(async move {
+            let searching = self.context.executor.spawn(async move {
                 let search = node.run_search(latest.take().and_then(|search| search.key)).await;
                 latest.insert(search).result.clone()
             });
@@ -110,17 +110,17 @@ impl Node {
             Ok(value.filter(|value| *value == owner.to_string()))
         };
         if let Ok(Some(_)) = self.search_cluster(has_lease).await {
-            self.common.conversion.allow();
+            self.context.conversion.allow();
         }
     }
 
     async fn run_search(&self, known: Option<String>) -> Search {
-        let (started, known) = (self.common.clock.now(), known.as_slice());
+        let (started, known) = (self.context.clock.now(), known.as_slice());
         let (key, result) = match self.search_cluster(|node| async move { node.search(known).await }).await {
             Ok(Some(Holder { key, description })) => (Some(key), Err(NodeError::OlderHolder(description))),
             other => (None, other.map(drop)),
         };
-        let ended = self.common.clock.now();
+        let ended = self.context.clock.now();
         Search { ended, duration: ended.since(started), key, result }
     }
 
@@ -139,7 +139,7 @@ impl Node {
                 Err(_) => OlderLease::Unknown,
             });
             found = result.ok().flatten().or(found);
-            match OlderLease::in_cluster(self.common.quorum, &results) {
+            match OlderLease::in_cluster(self.context.quorum, &results) {
                 Some(OlderLease::Found) => return Ok(found),
                 Some(OlderLease::Absent) => return Ok(None),
                 Some(OlderLease::Unknown) | None => {}
@@ -150,7 +150,7 @@ impl Node {
 
     async fn search(&self, known: &[String]) -> Result<Option<Holder>, Fault> {
         let searching = |connection, _| async move {
-            if !handshake::peek(&connection, &self.common.layout).await?.was_old() {
+            if !handshake::peek(&connection, &self.context.layout).await?.had_older_record() {
                 return Ok(None);
             }
             match self.scan_for_holder(&connection, known.to_vec()).await {
@@ -167,7 +167,7 @@ impl Node {
         connection: &Connection,
         mut keys: Vec<String>,
     ) -> Result<Option<Holder>, RedisError> {
-        let (layout, mut cursor) = (&self.common.layout, Some(0));
+        let (layout, mut cursor) = (&self.context.layout, Some(0));
         let read = |keys: Vec<String>| async move {
             connection.query::<Vec<Lock>>(("EVAL", listing::LOCKS, keys.len(), keys)).await
         };
@@ -179,7 +179,7 @@ impl Node {
             if let Some((key, owner)) =
                 with_readable(connection, keys, read).await?.into_iter().find_map(older)
             {
-                let label = connection.ask_each("GET", &[layout.label(owner)]).await?;
+                let label = connection.execute_each("GET", &[layout.label(owner)]).await?;
                 let label = label.first().and_then(text).and_then(Label::read);
                 let holder = label.map_or_else(|| format!("owner {}", owner.short()), |label| label.text);
                 let description =

@@ -6,8 +6,8 @@ use redis::{FromRedisValue, ToRedisArgs, Value};
 use tracing::Instrument;
 
 use super::node::Node;
-use crate::backend::redlock::transport::{Connection, Fault, Sight};
-use crate::backend::redlock::wire::handshake::{self, Greeting, TRUSTED};
+use crate::backend::redlock::transport::{Connection, Fault, InfoAccess};
+use crate::backend::redlock::wire::handshake::{self, HandshakeReply, TRUSTED};
 use crate::backend::write_check::WriteCheck;
 use crate::lease::report::NodeError;
 use crate::proto::Request;
@@ -37,7 +37,7 @@ impl Node {
         let response = match command.clone() {
             Command::Probe => {
                 let probing = |connection, _| async move {
-                    let Greeting { probe, history, .. } = self.greet(&connection).await?;
+                    let HandshakeReply { probe, history, .. } = self.handshake(&connection).await?;
                     self.check_join(&connection, round, |identity| {
                         identity.joins(probe.record.epoch.is_some())
                     })?;
@@ -50,7 +50,7 @@ impl Node {
                 step.extend(lineage.map(|lineage| lineage.to_string()));
                 let span = spans::request("redis", &self.address, name);
                 let value: Value = self.step(purpose, Script::Join, (name, step)).instrument(span).await?;
-                Response::Probed(Greeting::read(&value)?.probe)
+                Response::Probed(HandshakeReply::read(&value)?.probe)
             }
             Command::Read { epoch, claimed, after } => {
                 let step = (if claimed { "review" } else { "read" }, epoch, PAGE, after.unwrap_or_default());
@@ -72,20 +72,23 @@ impl Node {
     }
 
     /// Performs the handshake.
-    pub(crate) async fn probe(self: &Arc<Self>) -> Result<Greeting, NodeError> {
-        Ok(self.link.with_connection(|connection, _| async move { self.greet(&connection).await }).await?)
+    pub(crate) async fn probe(self: &Arc<Self>) -> Result<HandshakeReply, NodeError> {
+        Ok(self
+            .link
+            .with_connection(|connection, _| async move { self.handshake(&connection).await })
+            .await?)
     }
 
     /// What a probe would return, without writing anything.
-    pub(crate) async fn peek(self: &Arc<Self>) -> Result<Greeting, NodeError> {
+    pub(crate) async fn peek(self: &Arc<Self>) -> Result<HandshakeReply, NodeError> {
         let peeking = |connection, _| async move {
-            let greeting = handshake::peek(&connection, &self.common.layout).await?;
-            self.observe(&connection, &greeting)?;
-            self.audit_if_due(&connection, Some(&greeting));
-            Ok::<_, Fault>(greeting)
+            let handshake = handshake::peek(&connection, &self.context.layout).await?;
+            self.observe(&connection, &handshake)?;
+            self.audit_if_due(&connection, Some(&handshake));
+            Ok::<_, Fault>(handshake)
         };
-        let greeting = self.link.repeatable(peeking).await?;
-        self.objection().map_or(Ok(greeting), Err)
+        let handshake = self.link.repeatable(peeking).await?;
+        self.unusable_reason().map_or(Ok(handshake), Err)
     }
 
     /// Fails if the server refuses writes, as when its memory or disk is full or it lacks replicas.
@@ -96,12 +99,12 @@ impl Node {
             replicas.acknowledge(&mut connection.clone()).await
         };
         self.link.repeatable(replicated).await?;
-        match self.query::<()>(("SET", self.common.layout.no_resource().lock, "", "XX")).await {
+        match self.query::<()>(("SET", self.context.layout.placeholder_keys().lock, "", "XX")).await {
             // The embedded node has no XX.
             Err(NodeError::Other(text)) if text.contains("syntax error") => Ok(()),
             // Classic mode needs no permission for that key.
             Err(error @ NodeError::Denied(_))
-                if check == WriteCheck::User && self.common.layout.is_fenced =>
+                if check == WriteCheck::User && self.context.layout.is_fenced =>
             {
                 Err(error)
             }
@@ -113,11 +116,11 @@ impl Node {
     /// Raises the token floor, and can declare restarts safe. Returns false if the node has no vote.
     pub(crate) async fn amend(self: &Arc<Self>, floor: u64, trust_restarts: bool) -> Result<bool, NodeError> {
         let call =
-            ("EVAL", Script::Amend.text(), 1, &self.common.layout.record, floor, u8::from(trust_restarts));
+            ("EVAL", Script::Amend.text(), 1, &self.context.layout.record, floor, u8::from(trust_restarts));
         // The handshake first: a restart that has already happened must not become a trusted one.
         let amending = |connection, _| async move {
-            self.greet(&connection).await?;
-            self.objection().map_or(Ok(()), Err)?;
+            self.handshake(&connection).await?;
+            self.unusable_reason().map_or(Ok(()), Err)?;
             Ok::<_, Fault>(connection.query(call).await?)
         };
         Ok(self.link.with_connection(amending).await?)
@@ -130,24 +133,25 @@ impl Node {
         script: Script,
         step: impl ToRedisArgs,
     ) -> Result<T, NodeError> {
-        let asking = |connection: Connection, _| async move {
+        let pending_reply = |connection: Connection, _| async move {
             // Where scripts cannot call INFO, the client must first read the incarnation on this connection.
-            if *connection.sight() != Sight::Scripts || connection.identity() == Identity::Unknown {
-                self.greet(&connection).await?;
+            if *connection.info_access() != InfoAccess::Scripts || connection.identity() == Identity::Unknown
+            {
+                self.handshake(&connection).await?;
             }
             self.check_join(&connection, round, |identity| identity.permits(command))?;
             Ok::<_, Fault>(
                 handshake::step(
                     &connection,
-                    &self.common.layout,
-                    self.common.conversion.is_allowed(),
+                    &self.context.layout,
+                    self.context.conversion.is_allowed(),
                     script,
                     step,
                 )
                 .await?,
             )
         };
-        Ok(self.link.with_connection(asking).await?)
+        Ok(self.link.with_connection(pending_reply).await?)
     }
 
     /// Fails unless a join may use the server of this connection.
@@ -157,15 +161,15 @@ impl Node {
         round: Departures,
         is_usable: impl FnOnce(Identity) -> bool,
     ) -> Result<(), NodeError> {
-        let (identities, identity) = (&self.common.identities, connection.identity());
-        if self.common.layout.is_fenced && !is_usable(identity) {
+        let (identities, identity) = (&self.context.identities, connection.identity());
+        if self.context.layout.is_fenced && !is_usable(identity) {
             return Err(identities.error(identity));
         }
         identities.check_round(self.id, round)
     }
 
     fn decode(&self, (quarantine, next, entries): RawPage) -> Result<Page, NodeError> {
-        let entry = |(key, value, life): (String, String, u64)| match self.common.layout.ended_owner(&key) {
+        let entry = |(key, value, life): (String, String, u64)| match self.context.layout.ended_owner(&key) {
             Some(owner) => {
                 let ending =
                     if value == Ending::Released.as_str() { Ending::Released } else { Ending::Broken };
@@ -183,7 +187,7 @@ impl Node {
         match kind {
             Kind::Lease(key) => (key, owner.to_string(), life),
             Kind::Tombstone(ending) => {
-                (self.common.layout.tombstone(owner), ending.as_str().to_owned(), life)
+                (self.context.layout.tombstone(owner), ending.as_str().to_owned(), life)
             }
         }
     }

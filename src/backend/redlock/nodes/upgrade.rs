@@ -37,7 +37,7 @@ impl Node {
         let _alone = self.converting.lock().await;
         // A cursor is valid on one connection only, because the server may restart.
         let converting = |connection, _| async move {
-            let mut cursor = self.greet(&connection).await?.scan;
+            let mut cursor = self.handshake(&connection).await?.scan;
             let incomplete = cursor.is_some();
             while let Some(from) = cursor {
                 cursor = self.convert_page(&connection, from).await?;
@@ -50,14 +50,14 @@ impl Node {
     /// Converts one lease ahead of the scan, if the node has it.
     pub(crate) async fn convert_lease(self: &Arc<Self>, keys: &Keys, owner: Owner) -> Result<(), NodeError> {
         let converting = |connection, _| async move {
-            if !self.common.conversion.is_allowed()
-                && handshake::peek(&connection, &self.common.layout).await?.was_old()
+            if !self.context.conversion.is_allowed()
+                && handshake::peek(&connection, &self.context.layout).await?.had_older_record()
             {
                 self.link.advance();
                 self.allow_conversion_for(&keys.lock, owner).await;
                 self.link.advance();
             }
-            self.greet(&connection).await?;
+            self.handshake(&connection).await?;
             self.convert_keys(&connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock)).await?;
             Ok::<_, Fault>(())
         };
@@ -66,7 +66,7 @@ impl Node {
 
     async fn convert_page(&self, connection: &Connection, from: u64) -> Result<Option<u64>, RedisError> {
         let converting = async {
-            let (to, names) = listing::scan(connection, &self.common.layout, "", (from, PAGE)).await?;
+            let (to, names) = listing::scan(connection, &self.context.layout, "", (from, PAGE)).await?;
             let convert =
                 |names: Vec<String>| async move { self.convert_keys(connection, (from, to), &names).await };
             with_readable(connection, names, convert).await
@@ -91,7 +91,7 @@ impl Node {
         cursors: impl ToRedisArgs,
         names: &[String],
     ) -> Result<Option<u64>, RedisError> {
-        let layout = &self.common.layout;
+        let layout = &self.context.layout;
         let slot = |name: &String| Slot::of(layout.namespace.lock_name(name).unwrap_or(name)).to_string();
         let (script, slots) = (&*layout.get(Script::Convert).text, Vec::from_iter(names.iter().map(slot)));
         connection.query(("EVAL", script, names.len() + 1, &layout.record, names, cursors, slots)).await
@@ -113,7 +113,7 @@ pub(super) async fn with_readable<T, F: Future<Output = Result<T, RedisError>>>(
         Err(error) if matches!(explain(&error, true), NodeError::Denied(_)) => {}
         result => return result,
     }
-    let mut ttls = connection.ask_each("PTTL", &keys).await?.into_iter();
+    let mut ttls = connection.execute_each("PTTL", &keys).await?.into_iter();
     keys.retain(|_| matches!(ttls.next(), Some(Value::Int(_))));
     script(keys).await
 }

@@ -10,8 +10,8 @@ use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::rejoin::{JoinStep, Runs};
-use crate::backend::redlock::nodes::{Cluster, Wish};
+use super::rejoin::{JoinStep, RejoinRuns};
+use crate::backend::redlock::nodes::{Cluster, JoinOptions};
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::JoinOutcome;
 use crate::proto::rejoin::{Availability, Goal, POLL, Schedule};
@@ -24,7 +24,7 @@ pub(crate) struct Joins {
     state: Mutex<State>,
     /// Notified when a run has ended, or has found a voting quorum. It wakes waiters in order; a `watch`
     /// channel wakes them in random order, which would make simulations nondeterministic.
-    news: Notify,
+    changed: Notify,
     /// Cancelled when the client is dropped. Interrupting a run is safe.
     stop: CancellationToken,
 }
@@ -44,13 +44,13 @@ impl Drop for Running {
         // Notify under the mutex, or a caller could wait for a run that has just ended.
         let mut state = self.0.state.lock();
         state.schedule.stop();
-        self.0.news.notify_waiters();
+        self.0.changed.notify_waiters();
     }
 }
 
 impl Joins {
     pub(crate) fn new(cluster: Arc<Cluster>, stop: CancellationToken) -> Arc<Self> {
-        Arc::new(Self { cluster, state: Mutex::default(), news: Notify::new(), stop })
+        Arc::new(Self { cluster, state: Mutex::default(), changed: Notify::new(), stop })
     }
 
     pub(crate) fn may_run(&self) -> bool {
@@ -59,7 +59,7 @@ impl Joins {
 
     /// Starts a rejoin in the background, unless one is running or has just failed. Returns whether one is
     /// running.
-    pub(crate) fn call(self: &Arc<Self>) -> bool {
+    pub(crate) fn start(self: &Arc<Self>) -> bool {
         let mut state = self.state.lock();
         if state.schedule.is_running() {
             return true;
@@ -79,7 +79,7 @@ impl Joins {
     /// Starts a rejoin for a round that began at `began` and lacked voters. Returns whether the nodes now
     /// meet its goal. It waits one node timeout from `first`, and longer only for a rejoin that is making
     /// requests, never for a quarantine.
-    pub(crate) async fn settled(
+    pub(crate) async fn wait_for_voters(
         self: &Arc<Self>,
         goal: Goal,
         first: Timestamp,
@@ -92,14 +92,14 @@ impl Joins {
             return first == began;
         }
         loop {
-            let news = self.news.notified();
+            let changed = self.changed.notified();
             let schedule = self.state.lock().schedule.clone();
             let until = first + node_timeout * schedule.patience(goal, began);
             let mut limit = deadline.map_or(until, |deadline| deadline.min(until)).since(clock.now());
             if limit.is_zero() || schedule.meets(goal, began) {
                 return !limit.is_zero();
             }
-            if !self.call() {
+            if !self.start() {
                 // Clients that bootstrap the same nodes at once interrupt each other. The next probe shows
                 // which one succeeded.
                 let Some(at) = self.state.lock().schedule.again(goal, began).filter(|_| self.may_run())
@@ -110,7 +110,7 @@ impl Joins {
             }
             tokio::select! {
                 biased;
-                () = news => {}
+                () = changed => {}
                 () = clock.sleep(limit) => {}
             }
         }
@@ -120,7 +120,7 @@ impl Joins {
     pub(crate) async fn recover_if_due(self: &Arc<Self>, seen: Option<Availability>) -> bool {
         let now = self.cluster.clock.now();
         let is_due = matches!(seen, Some(Availability::Recovering(_))) && self.may_run();
-        is_due && self.settled(Goal::Extend, now, now, None).await
+        is_due && self.wait_for_voters(Goal::Extend, now, now, None).await
     }
 
     /// Starts a recovery whenever one is needed. It ends only if this client may not join nodes.
@@ -129,7 +129,7 @@ impl Joins {
             while self.may_run() {
                 let running = self.state.lock().schedule.is_running();
                 if !running && self.cluster.needs_rejoin().await {
-                    self.call();
+                    self.start();
                 }
                 self.cluster.clock.sleep(POLL).await;
             }
@@ -139,45 +139,45 @@ impl Joins {
     /// Returns when no run has work that it could do now.
     pub(crate) async fn drain(&self) {
         loop {
-            let news = self.news.notified();
+            let changed = self.changed.notified();
             if !self.state.lock().schedule.is_working() {
                 return;
             }
-            news.await;
+            changed.await;
         }
     }
 
     async fn join(&self) {
         let on_seen = |seen| {
             self.state.lock().schedule.observe(seen, self.cluster.clock.now());
-            self.news.notify_waiters();
+            self.changed.notify_waiters();
         };
         let began = self.cluster.clock.now();
         let known = self.state.lock().schedule.stragglers(began);
-        let (outcome, Runs { refused, stragglers, .. }) =
-            Runs::all(&self.cluster, self.cluster.wish(), known, |_| {}, on_seen).await;
+        let (outcome, RejoinRuns { refused, stragglers, .. }) =
+            RejoinRuns::all(&self.cluster, self.cluster.join_options(), known, |_| {}, on_seen).await;
         let (mut state, now) = (self.state.lock(), self.cluster.clock.now());
         let replaced: Vec<_> = refused.iter().filter(|(_, error)| **error == NodeError::Replaced).collect();
         for (node, error) in replaced.iter().filter(|(node, _)| !state.refused.contains_key(node)) {
             tracing::error!(node = %self.cluster.nodes[node.index()].address, %error, "this node cannot be used");
         }
-        let (apart, chance) = ((stragglers, !replaced.is_empty()), || self.cluster.entropy.chance());
-        let is_new = state.schedule.conclude(outcome, apart, began, now, chance);
+        let (excluded, chance) = ((stragglers, !replaced.is_empty()), || self.cluster.entropy.chance());
+        let is_new = state.schedule.conclude(outcome, excluded, began, now, chance);
         state.refused = refused;
-        tell(outcome, is_new, &self.cluster);
+        log_outcome(outcome, is_new, &self.cluster);
     }
 
     /// Runs a join for an operator, and reports each step.
-    pub(crate) async fn by_hand(
+    pub(crate) async fn run_manually(
         &self,
-        wish: Option<Wish>,
+        join_options: Option<JoinOptions>,
         step: impl FnMut(JoinStep),
     ) -> (JoinOutcome, Report) {
         self.cluster.conversion.allow();
-        let wish = wish.unwrap_or_else(|| self.cluster.wish());
-        self.cluster.connect_all(self.cluster.quorum.all().without(wish.without)).await;
-        let (outcome, ran) = Runs::all(&self.cluster, wish, NodeSet::EMPTY, step, |_| {}).await;
-        let mut report = self.cluster.silence();
+        let join_options = join_options.unwrap_or_else(|| self.cluster.join_options());
+        self.cluster.connect_all(self.cluster.quorum.all().without(join_options.without)).await;
+        let (outcome, ran) = RejoinRuns::all(&self.cluster, join_options, NodeSet::EMPTY, step, |_| {}).await;
+        let mut report = self.cluster.silent_report();
         for (node, error) in ran.refused {
             report.set(node, NodeAnswer::Failed(error));
         }
@@ -187,23 +187,23 @@ impl Joins {
     /// Adds to a report why a node could not rejoin, such as a missing permission or another cluster ID.
     pub(crate) fn explain(&self, mut report: Report) -> Report {
         let State { schedule, refused } = &*self.state.lock();
-        let lasting = refused.iter().filter(|(_, error)| schedule.has_failed() || error.is_permanent());
+        let persistent = refused.iter().filter(|(_, error)| schedule.has_failed() || error.is_permanent());
         let foreign = schedule.foreign().iter().map(|node| (node, NodeError::OtherCluster));
-        for (node, error) in lasting.map(|(node, error)| (*node, error.clone())).chain(foreign) {
+        for (node, error) in persistent.map(|(node, error)| (*node, error.clone())).chain(foreign) {
             let answer = report.answer(node);
             if matches!(answer, Some(NodeAnswer::Empty | NodeAnswer::Granted { .. })) {
                 report.set(node, NodeAnswer::Failed(error));
             }
         }
-        let concerned = report.count(|answer| *answer == NodeAnswer::Empty) > 0;
-        report.with_availability(schedule.obstacle(self.cluster.clock.now()).filter(|_| concerned))
+        let has_non_voters = report.count(|answer| *answer == NodeAnswer::Empty) > 0;
+        report.with_availability(schedule.obstacle(self.cluster.clock.now()).filter(|_| has_non_voters))
     }
 }
 
 /// Logs an outcome. A failure is logged once, however often it repeats.
-fn tell(outcome: JoinOutcome, is_new: bool, cluster: &Cluster) {
+fn log_outcome(outcome: JoinOutcome, is_new: bool, cluster: &Cluster) {
     // The outcome has only the indexes of nodes; the advice has their addresses.
-    let advice = || cluster.silence().with_availability(Some(Availability::Blocked(outcome))).advice();
+    let advice = || cluster.silent_report().with_availability(Some(Availability::Blocked(outcome))).advice();
     match outcome {
         JoinOutcome::Joined { .. } | JoinOutcome::Started { .. } => {}
         JoinOutcome::NotNeeded | JoinOutcome::Stopped { .. } => tracing::debug!(%outcome, "no node joined"),

@@ -8,10 +8,10 @@ use crate::proto::{NodeId, NodeSet};
 
 /// For each node, its latest state without a vote, and the seat in which it last voted.
 #[derive(Default)]
-pub(super) struct Newcomers(BTreeMap<NodeId, Seen>);
+pub(super) struct Newcomers(BTreeMap<NodeId, SeatHistory>);
 
 #[derive(Default)]
-struct Seen {
+struct SeatHistory {
     was_empty: bool,
     former_seat: Option<usize>,
     seat: Option<usize>,
@@ -19,19 +19,19 @@ struct Seen {
 
 impl Newcomers {
     pub(super) fn note(&mut self, node: NodeId, Probe { record, seating, .. }: &Probe) {
-        let (seen, seat) = (self.0.entry(node).or_default(), seating.as_ref().map(|seating| seating.seat));
+        let (history, seat) = (self.0.entry(node).or_default(), seating.as_ref().map(|seating| seating.seat));
         match record.epoch {
-            Some(_) => seen.seat = seat,
+            Some(_) => history.seat = seat,
             // A node of an interrupted bootstrap has a counter, so it is no newcomer.
-            None => (seen.was_empty, seen.former_seat) = (record.high.is_none(), seat),
+            None => (history.was_empty, history.former_seat) = (record.high.is_none(), seat),
         }
     }
 
     pub(super) fn log(&mut self, admitted: NodeSet, cluster: &Cluster) {
         for node in admitted.iter() {
             let server = match self.0.remove(&node) {
-                Some(Seen { was_empty: true, .. }) => "an empty server",
-                Some(Seen { former_seat: Some(former), seat: Some(seat), .. }) if former != seat => {
+                Some(SeatHistory { was_empty: true, .. }) => "an empty server",
+                Some(SeatHistory { former_seat: Some(former), seat: Some(seat), .. }) if former != seat => {
                     "a different server"
                 }
                 _ => continue,

@@ -10,7 +10,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::Instrument;
 
 use super::newcomers::Newcomers;
-use crate::backend::redlock::nodes::{Cluster, Wish};
+use crate::backend::redlock::nodes::{Cluster, JoinOptions};
 use crate::lease::report::NodeError;
 use crate::proto::join::{JoinOutcome, Step};
 use crate::proto::rejoin::{
@@ -60,9 +60,9 @@ impl JoinStep {
 }
 
 /// The runs of one rejoin, which are repeated until [`Series`] ends them.
-pub(crate) struct Runs<'a, F, G> {
+pub(crate) struct RejoinRuns<'a, F, G> {
     cluster: &'a Cluster,
-    wish: Wish,
+    join_options: JoinOptions,
     on_step: F,
     on_seen: G,
     series: Series,
@@ -77,11 +77,11 @@ pub(crate) struct Runs<'a, F, G> {
     pub(crate) stragglers: NodeSet,
 }
 
-impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
+impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
     /// Returns the failure of the last run, or what all runs achieved together.
     pub(crate) async fn all(
         cluster: &'a Cluster,
-        wish: Wish,
+        join_options: JoinOptions,
         stragglers: NodeSet,
         on_step: F,
         on_seen: G,
@@ -89,7 +89,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
         let ((series, newcomers, stand_ins, refused), reported) = (Default::default(), JoinStep::Look);
         let mut runs = Self {
             cluster,
-            wish,
+            join_options,
             on_step,
             on_seen,
             series,
@@ -119,7 +119,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
             }
             let refusing = self.refused.iter().filter(|(_, error)| is_refusal(error)).map(|(node, _)| *node);
             let chance = || self.cluster.entropy.chance();
-            match self.series.conclude(outcome, refusing.collect(), self.wish.without, chance) {
+            match self.series.conclude(outcome, refusing.collect(), self.join_options.without, chance) {
                 Sequel::Run => {}
                 Sequel::Pause(pause) => self.cluster.clock.sleep(pause).await,
                 Sequel::StandIn(lost) => {
@@ -131,7 +131,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
     }
 
     async fn run(&mut self) -> JoinOutcome {
-        let (clock, mut settings) = (&*self.cluster.clock, self.cluster.rejoin(self.wish));
+        let (clock, mut settings) = (&*self.cluster.clock, self.cluster.rejoin(self.join_options));
         self.series.begin(&mut settings);
         settings.stragglers = self.stragglers;
         let round = self.cluster.identities.departures();
@@ -147,7 +147,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
                     clock.sleep(until.since(clock.now())).await;
                     rejoin.wake(clock.now())
                 }
-                Step::Ask(nodes) => self.ask(&mut rejoin, nodes, round).await,
+                Step::Ask(nodes) => self.request_each(&mut rejoin, nodes, round).await,
             };
             // A machine that asks nobody and waits for nothing has no next step.
             step = next.unwrap_or(Step::Done(JoinOutcome::Stopped { at: NodeSet::EMPTY }));
@@ -203,7 +203,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
         }
     }
 
-    async fn ask(&mut self, rejoin: &mut Rejoin, nodes: NodeSet, round: Departures) -> Option<Step> {
+    async fn request_each(&mut self, rejoin: &mut Rejoin, nodes: NodeSet, round: Departures) -> Option<Step> {
         let cluster = self.cluster;
         let commands: Vec<_> = nodes.iter().map(|id| (id, rejoin.command(id))).collect();
         let step = commands.iter().find_map(|(_, command)| JoinStep::of(nodes, command));
@@ -243,7 +243,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> Runs<'a, F, G> {
             if let Some(history) = history {
                 rejoin.learn(id, history);
             }
-            rejoin.observe(cluster.clock.unix_micros(), cluster.highest.load(Ordering::Relaxed));
+            rejoin.observe(cluster.clock.unix_micros(), cluster.max_counter.load(Ordering::Relaxed));
             if let Some(step) = rejoin.handle(cluster.clock.now(), id, response) {
                 return Some(step);
             }
@@ -272,7 +272,7 @@ fn execute(
             Command::Probe | Command::Join { .. } => {
                 let own = Arc::clone(node);
                 cluster
-                    .within(node, async move { own.execute(command, lineage, round).await })
+                    .with_timeout(node, async move { own.execute(command, lineage, round).await })
                     .await
                     .flatten()
             }

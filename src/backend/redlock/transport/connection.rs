@@ -13,7 +13,7 @@ use redis::aio::ConnectionLike;
 use redis::{Cmd, FromRedisValue, Pipeline, RedisError, RedisFuture, ServerError, ToRedisArgs, Value};
 use tokio::sync::oneshot;
 
-use super::sight::Sight;
+use super::info_access::InfoAccess;
 use crate::backend::connect::{Activity, Peer};
 use crate::backend::topology::Replicas;
 use crate::lease::clock::Clock;
@@ -36,7 +36,7 @@ struct Shared {
     peer: Peer,
     /// When the latest request with a reply was sent.
     activity: Activity,
-    sight: Mutex<Sight>,
+    info_access: Mutex<InfoAccess>,
     /// `None` unless failovers are expected.
     replicas: Option<Replicas>,
 }
@@ -62,7 +62,7 @@ pub(super) enum Recipient {
 
 impl Connection {
     pub(super) fn new(clock: Arc<dyn Clock>, peer: Peer, replicas: Option<Replicas>) -> Self {
-        let (queue, superseded, identity, counts, sight) = Default::default();
+        let (queue, superseded, identity, counts, info_access) = Default::default();
         Self(Arc::new(Shared {
             activity: Activity::new(clock.now()),
             clock,
@@ -71,7 +71,7 @@ impl Connection {
             identity,
             counts,
             peer,
-            sight,
+            info_access,
             replicas,
         }))
     }
@@ -118,8 +118,8 @@ impl Connection {
         self.0.counts.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn sight(&self) -> MutexGuard<'_, Sight> {
-        self.0.sight.lock()
+    pub(crate) fn info_access(&self) -> MutexGuard<'_, InfoAccess> {
+        self.0.info_access.lock()
     }
 
     pub(crate) fn replicas(&self) -> Option<&Replicas> {
@@ -134,20 +134,20 @@ impl Connection {
     }
 
     /// Sends one encoded command, and waits for the reply. A server error is returned as a value.
-    pub(crate) async fn ask(&self, command: &[u8]) -> Result<Value, RedisError> {
+    pub(crate) async fn execute(&self, command: &[u8]) -> Result<Value, RedisError> {
         self.queue_one(command).await.map_err(|_| self.reason())
     }
 
     pub(super) fn queue_one(&self, command: &[u8]) -> oneshot::Receiver<Value> {
-        let (told, answer) = oneshot::channel();
-        self.enqueue(command, [told]);
+        let (sender, answer) = oneshot::channel();
+        self.enqueue(command, [sender]);
         answer
     }
 
     /// Sends several commands in one piece, and waits for all answers.
-    pub(crate) async fn ask_all(&self, commands: &[u8], count: usize) -> Result<Vec<Value>, RedisError> {
-        let (told, answers): (Vec<_>, Vec<_>) = (0..count).map(|_| oneshot::channel()).unzip();
-        self.enqueue(commands, told);
+    pub(crate) async fn execute_all(&self, commands: &[u8], count: usize) -> Result<Vec<Value>, RedisError> {
+        let (sender, answers): (Vec<_>, Vec<_>) = (0..count).map(|_| oneshot::channel()).unzip();
+        self.enqueue(commands, sender);
         let mut values = Vec::with_capacity(count);
         for answer in answers {
             values.push(answer.await.map_err(|_| self.reason())?);
@@ -156,16 +156,19 @@ impl Connection {
     }
 
     /// Sends the command `name` once for each key. An error of the server is that key's answer.
-    pub(crate) async fn ask_each(&self, name: &str, keys: &[String]) -> Result<Vec<Value>, RedisError> {
+    pub(crate) async fn execute_each(&self, name: &str, keys: &[String]) -> Result<Vec<Value>, RedisError> {
         let mut commands = Vec::new();
         keys.iter().for_each(|key| redis::cmd(name).arg(key).write_packed_command(&mut commands));
-        self.ask_all(&commands, keys.len()).await
+        self.execute_all(&commands, keys.len()).await
     }
 
     /// Encodes and sends a command. A server error is returned as `Err`.
-    pub(crate) async fn query<T: FromRedisValue>(&self, words: impl ToRedisArgs) -> Result<T, RedisError> {
-        let command = Cmd::new().arg(words).get_packed_command();
-        Ok(redis::from_redis_value(self.ask(&command).await?.extract_error()?)?)
+    pub(crate) async fn query<T: FromRedisValue>(
+        &self,
+        arguments: impl ToRedisArgs,
+    ) -> Result<T, RedisError> {
+        let command = Cmd::new().arg(arguments).get_packed_command();
+        Ok(redis::from_redis_value(self.execute(&command).await?.extract_error()?)?)
     }
 
     fn enqueue(&self, commands: &[u8], answers: impl IntoIterator<Item = oneshot::Sender<Value>>) {
@@ -173,7 +176,7 @@ impl Connection {
         let mut queue = self.queue();
         if queue.end.is_none() {
             queue.unsent.extend_from_slice(commands);
-            queue.waiting.extend(answers.into_iter().map(|told| Some((Recipient::Caller(told), now))));
+            queue.waiting.extend(answers.into_iter().map(|sender| Some((Recipient::Caller(sender), now))));
             wake(queue);
         }
     }
@@ -201,7 +204,7 @@ impl Connection {
 /// Lets the client library encode commands and parse replies on this connection.
 impl ConnectionLike for Connection {
     fn req_packed_command<'a>(&'a mut self, cmd: &'a Cmd) -> RedisFuture<'a, Value> {
-        Box::pin(async move { self.ask(&cmd.get_packed_command()).await })
+        Box::pin(async move { self.execute(&cmd.get_packed_command()).await })
     }
 
     fn req_packed_commands<'a>(
@@ -211,7 +214,7 @@ impl ConnectionLike for Connection {
         count: usize,
     ) -> RedisFuture<'a, Vec<Value>> {
         Box::pin(async move {
-            let mut values = self.ask_all(&pipeline.get_packed_pipeline(), offset + count).await?;
+            let mut values = self.execute_all(&pipeline.get_packed_pipeline(), offset + count).await?;
             Ok(values.split_off(offset))
         })
     }

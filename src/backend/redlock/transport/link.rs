@@ -27,7 +27,7 @@ const AFTER_REJECTION: Duration = Duration::from_millis(100);
 pub(crate) struct Link {
     slot: Arc<Slot<Opener>>,
     /// How long a request waits for a connection.
-    patience: Duration,
+    connect_timeout: Duration,
     pub(crate) has_slow_steps: bool,
 }
 
@@ -40,10 +40,10 @@ impl Link {
         observer: Arc<dyn Observer>,
     ) -> Self {
         let discovery = dialer.group.as_ref().map_or(Duration::ZERO, |_| dialer.access.patience);
-        let (patience, has_slow_steps) = (limits.connect + discovery, dialer.has_slow_steps());
+        let (connect_timeout, has_slow_steps) = (limits.connect + discovery, dialer.has_slow_steps());
         let (address, network) = (dialer.target.address(), Arc::clone(&dialer.access.network));
         let opener = Opener { id, address, dialer, limits, clock, observer, advanced: 0.into() };
-        Self { slot: Slot::new(opener, network, patience), patience, has_slow_steps }
+        Self { slot: Slot::new(opener, network, connect_timeout), connect_timeout, has_slow_steps }
     }
 
     fn opener(&self) -> &Opener {
@@ -60,7 +60,7 @@ impl Link {
         let address = connection
             .replicas()
             .map_or(self.opener().address.clone(), |replicas| replicas.primary().to_string());
-        Server { topology, address, wait, incarnation: connection.sight().incarnation() }
+        Server { topology, address, wait, incarnation: connection.info_access().incarnation() }
     }
 
     /// The generation of the open connection, if there is one.
@@ -93,7 +93,7 @@ impl Link {
     /// Connects, and waits for name lookups, TLS and credentials. Returns whether there is a connection.
     pub(crate) async fn connect(&self) -> bool {
         let is_pausing = self.slot.failure().is_some_and(|failure| !self.pause(&failure).is_zero());
-        (!is_pausing || self.is_setting_up()) && self.slot.connect(self.patience).await.is_ok()
+        (!is_pausing || self.is_setting_up()) && self.slot.connect(self.connect_timeout).await.is_ok()
     }
 
     /// Runs `work` with the connection and its generation, which changes with every reconnect.
@@ -130,7 +130,7 @@ impl Link {
             let connection = Connection::new(Arc::clone(clock), peer, None);
             Some(Pump::new(connection.clone(), stream, limits.stall, drop).drive(work(connection)).await)
         };
-        setup.timeout(self.patience + limits.stall, working).await.ok()?
+        setup.timeout(self.connect_timeout + limits.stall, working).await.ok()?
     }
 
     /// Like [`with_connection`](Self::with_connection), for work that may be done twice. It is repeated if an idle
@@ -157,7 +157,7 @@ impl Link {
         let before = reused.as_ref().map(|(connection, _)| (connection, connection.activity().latest()));
         let is_silent =
             || before.is_some_and(|(connection, before)| connection.activity().latest() == before);
-        repeat_once(send(false), self.opener().limits.suspicion, is_silent, Fault::is_broken, second).await
+        repeat_once(send(false), self.opener().limits.idle_reply, is_silent, Fault::is_broken, second).await
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -188,7 +188,7 @@ impl Link {
     fn pause(&self, failure: &Failure<NodeError>) -> Duration {
         let pause = match (failure.error.is_permanent(), failure.is_slow) {
             (true, true) => RECONNECT.max,
-            (true, false) => AFTER_REJECTION.min(self.opener().limits.suspicion / 2),
+            (true, false) => AFTER_REJECTION.min(self.opener().limits.idle_reply / 2),
             (false, _) => RECONNECT.delay(failure.in_a_row - 1, 1.0),
         };
         (failure.at + pause).since(self.opener().clock.now())

@@ -2,17 +2,17 @@
 
 mod connection;
 mod dialer;
+mod info_access;
 mod link;
 mod opener;
 mod pump;
 mod resp;
-mod sight;
 
 pub(crate) use connection::Connection;
 pub(crate) use dialer::Dialer;
+pub(crate) use info_access::InfoAccess;
 pub(crate) use link::Link;
 pub(crate) use opener::{Limits, Observer};
 pub(crate) use pump::Pump;
-pub(crate) use sight::Sight;
 
 pub(crate) use crate::backend::redis_error::Fault;

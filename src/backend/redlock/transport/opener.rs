@@ -31,7 +31,7 @@ pub(crate) struct Limits {
     /// How long a reply may take before the connection is considered dead, and replaced.
     pub(crate) stall: Duration,
     /// The shorter limit for the first reply on an idle connection, which may have died unnoticed.
-    pub(crate) suspicion: Duration,
+    pub(crate) idle_reply: Duration,
 }
 
 /// Learns what happens on the connections of a link.
@@ -95,14 +95,14 @@ impl Dial for Opener {
             discovering();
             let (stream, peer) = self.dialer.dial(&server.address).await?;
             let (id, observer, clock) = (self.id, Arc::clone(&self.observer), Arc::clone(&self.clock));
-            let hear = move |push: PushInfo| match push.kind {
+            let on_push = move |push: PushInfo| match push.kind {
                 PushKind::Disconnection => observer.closed(id),
                 _ => observer.pushed(id, &push),
             };
             let replicas =
-                Replicas::new(target, group.clone(), server, self.limits.suspicion, Arc::clone(&clock));
+                Replicas::new(target, group.clone(), server, self.limits.idle_reply, Arc::clone(&clock));
             let connection = Connection::new(clock, peer, replicas);
-            let pump = Mutex::new(Some(Pump::new(connection.clone(), stream, self.limits.stall, hear)));
+            let pump = Mutex::new(Some(Pump::new(connection.clone(), stream, self.limits.stall, on_push)));
             Ok(Established { connection, pump, observer: (id, Arc::clone(&self.observer)) })
         })
     }

@@ -15,16 +15,16 @@ use crate::backend::connector::ByteStream;
 use crate::proto::Timestamp;
 
 /// The largest buffer that is kept after a burst.
-const KEPT: usize = 64 * 1024;
+const MAX_IDLE_BUFFER: usize = 64 * 1024;
 
 /// Bytes per read.
-const ROOM: usize = 8 * 1024;
+const READ_SIZE: usize = 8 * 1024;
 
 pub(crate) struct Pump {
     connection: Connection,
     stream: Box<dyn ByteStream>,
     /// Receives published messages, and the end of the connection.
-    hear: Box<dyn Fn(PushInfo) + Send>,
+    on_push: Box<dyn Fn(PushInfo) + Send>,
     writing: Vec<u8>,
     /// How many bytes of `writing` have been sent.
     written: usize,
@@ -42,12 +42,12 @@ impl Pump {
         connection: Connection,
         stream: Box<dyn ByteStream>,
         stall: Duration,
-        hear: impl Fn(PushInfo) + Send + 'static,
+        on_push: impl Fn(PushInfo) + Send + 'static,
     ) -> Self {
         Self {
             connection,
             stream,
-            hear: Box::new(hear),
+            on_push: Box::new(on_push),
             writing: Vec::new(),
             written: 0,
             reading: Vec::new(),
@@ -116,8 +116,8 @@ impl Pump {
         let overdue: Vec<_> = overdue.collect();
         drop(queue);
         if !overdue.is_empty() {
-            let silence = format!("no response for {:?}", self.stall);
-            self.give_up(overdue, io::Error::new(io::ErrorKind::TimedOut, silence).into());
+            let message = format!("no response for {:?}", self.stall);
+            self.give_up(overdue, io::Error::new(io::ErrorKind::TimedOut, message).into());
         }
     }
 
@@ -131,7 +131,7 @@ impl Pump {
     fn give_up(&mut self, requests: impl IntoIterator<Item = (Recipient, Timestamp)>, reason: RedisError) {
         // Report the disconnection first, before a caller can notice it and reconnect.
         if !self.connection.has_ended() {
-            (self.hear)(PushInfo { kind: PushKind::Disconnection, data: Vec::new() });
+            (self.on_push)(PushInfo { kind: PushKind::Disconnection, data: Vec::new() });
             self.connection.queue().end.get_or_insert(reason);
         }
         // Other recipients see their channel close, and read the reason from the connection.
@@ -163,7 +163,7 @@ impl Pump {
                 break;
             }
             self.writing.clear();
-            self.writing.shrink_to(KEPT);
+            self.writing.shrink_to(MAX_IDLE_BUFFER);
             self.written = 0;
         }
         Ok(())
@@ -172,7 +172,7 @@ impl Pump {
     fn try_read(&mut self, context: &mut Context<'_>) -> Result<(), RedisError> {
         let before = self.reading.len();
         let ended = loop {
-            self.reading.reserve(ROOM);
+            self.reading.reserve(READ_SIZE);
             match pin!(self.stream.read_buf(&mut self.reading)).poll(context) {
                 Poll::Ready(Ok(0)) => break Err(io::ErrorKind::BrokenPipe.into()),
                 Poll::Ready(Ok(_)) => {}
@@ -184,13 +184,13 @@ impl Pump {
         let mut rest = &self.reading[..];
         loop {
             match resp::parse(&mut rest) {
-                Ok(value) => self.replies.extend(deliver(&self.connection, &self.hear, value).map(Ok)),
+                Ok(value) => self.replies.extend(deliver(&self.connection, &self.on_push, value).map(Ok)),
                 Err(Unparsed::Incomplete) => break,
                 Err(Unparsed::Invalid(error)) => return Err(error),
             }
         }
         self.reading.drain(..self.reading.len() - rest.len());
-        self.reading.shrink_to(KEPT.max(2 * self.reading.len()));
+        self.reading.shrink_to(MAX_IDLE_BUFFER.max(2 * self.reading.len()));
         Ok(ended?)
     }
 }
@@ -207,10 +207,10 @@ impl Drop for Pump {
 }
 
 /// Passes a value to its recipient, or returns it if that is the host.
-fn deliver(connection: &Connection, hear: &(dyn Fn(PushInfo) + Send), mut value: Value) -> Option<Value> {
+fn deliver(connection: &Connection, on_push: &(dyn Fn(PushInfo) + Send), mut value: Value) -> Option<Value> {
     match value {
         Value::Push { kind, data } if !matches!(kind, PushKind::Subscribe | PushKind::Unsubscribe) => {
-            hear(PushInfo { kind, data });
+            on_push(PushInfo { kind, data });
             return None;
         }
         Value::ServerError(ref error) => value = connection.note_failover(error).unwrap_or(value),
@@ -220,8 +220,8 @@ fn deliver(connection: &Connection, hear: &(dyn Fn(PushInfo) + Send), mut value:
     connection.activity().note(sent);
     match recipient {
         Recipient::Host => Some(value),
-        Recipient::Caller(told) => {
-            let _ = told.send(value);
+        Recipient::Caller(sender) => {
+            let _ = sender.send(value);
             None
         }
     }

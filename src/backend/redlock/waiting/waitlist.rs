@@ -11,7 +11,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::backend::redlock::nodes::{Cluster, Node};
 use crate::backend::redlock::wire::layout::Keys;
-use crate::backend::redlock::wire::{Listing, Precedence};
+use crate::backend::redlock::wire::{ListedWaiter, Precedence};
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::acquisition::Input;
@@ -30,8 +30,8 @@ enum Request {
 
 /// One waiter's entry in the lists. A winning attempt keeps it, to leave the nodes that refused it.
 #[derive(Debug)]
-struct Entry {
-    courier: Arc<Courier>,
+struct WaitListEntry {
+    sender: Arc<WaiterSender>,
     /// The requests to each node. A drain waits for their tokens.
     lanes: Vec<UnboundedSender<(Request, TaskTrackerToken)>>,
     /// Nodes that were asked to list the entry, and not yet to remove it.
@@ -39,7 +39,7 @@ struct Entry {
     tasks: TaskTracker,
 }
 
-impl Entry {
+impl WaitListEntry {
     fn send(&self, nodes: NodeSet, request: Request) {
         for node in nodes.iter() {
             let _ = self.lanes[node.index()].send((request, self.tasks.token()));
@@ -47,9 +47,9 @@ impl Entry {
     }
 }
 
-impl Listing for Entry {
+impl ListedWaiter for WaitListEntry {
     fn member(&self) -> &str {
-        &self.courier.member
+        &self.sender.member
     }
 
     fn leave(&self, nodes: NodeSet) {
@@ -61,17 +61,17 @@ impl Listing for Entry {
 
 /// Sends a waiter's requests from one task, which outlives a cancelled acquisition.
 #[derive(Debug)]
-struct Courier {
+struct WaiterSender {
     member: String,
     keys: Keys,
     /// The channel on which its client listens.
     channel: String,
     /// How long the list outlives a poll, in milliseconds.
-    life: u64,
+    ttl_ms: u64,
     inputs: UnboundedSender<Input>,
 }
 
-impl Courier {
+impl WaiterSender {
     /// Each request waits for the previous one, so that none overtakes another.
     async fn serve(&self, node: &Node, mut lane: UnboundedReceiver<(Request, TaskTrackerToken)>) {
         let mut departure = Departure::default();
@@ -92,22 +92,23 @@ impl Courier {
                 (Request::Update, Ok(None)) | (Request::Leave, _) => continue,
             });
         }
-        while let Some(pause) = departure.retry(node.common.clock.now(), Duration::from_millis(self.life)) {
-            node.common.clock.sleep(pause).await;
+        while let Some(pause) = departure.retry(node.context.clock.now(), Duration::from_millis(self.ttl_ms))
+        {
+            node.context.clock.sleep(pause).await;
             departure.left(self.send(node, Request::Leave).await.is_ok());
         }
     }
 
     /// `None` if the node denies the request.
     async fn send(&self, node: &Node, request: Request) -> Result<Option<Value>, NodeError> {
-        let (notifications, Keys { lock, layout, .. }) = (&node.common.notifications, &self.keys);
+        let (notifications, Keys { lock, layout, .. }) = (&node.context.notifications, &self.keys);
         let sending = node.link.with_connection(|connection, generation| async move {
             let answer = async {
                 match request {
                     Request::Enter(ticket) => {
                         // A node drops the entry of a client that is not listening.
                         notifications.listen(node.id, (&connection, generation), &self.channel).await?;
-                        layout.wait.call(&connection, lock, (&self.member, ticket, self.life)).await
+                        layout.wait.call(&connection, lock, (&self.member, ticket, self.ttl_ms)).await
                     }
                     Request::Leave => layout.wait.call(&connection, lock, &self.member).await,
                     Request::Update => notifications.update(node.id, &connection, &self.keys.channel).await,
@@ -148,9 +149,9 @@ fn standing(value: Value) -> Option<Standing> {
 }
 
 /// A waiter's link to the nodes. Dropping it ends its notices and its subscription.
-pub(crate) struct Queued {
+pub(crate) struct WaitListClient {
     cluster: Arc<Cluster>,
-    entry: Arc<Entry>,
+    entry: Arc<WaitListEntry>,
     serial: u64,
     /// Replies and notices.
     pub(crate) inputs: UnboundedReceiver<Input>,
@@ -159,32 +160,36 @@ pub(crate) struct Queued {
     answers: Vec<NodeAnswer>,
 }
 
-impl Queued {
+impl WaitListClient {
     pub(crate) fn new(cluster: &Arc<Cluster>, resource: &str, config: Config, label: Option<&str>) -> Self {
-        let (keys, (sender, inputs)) = (cluster.keys(resource), unbounded_channel());
+        let (keys, (input_sender, inputs)) = (cluster.keys(resource), unbounded_channel());
         let (client, serial) =
-            cluster.notifications.open(keys.slot, &keys.channel, sender.clone(), || cluster.fresh_id());
+            cluster.notifications.open(keys.slot, &keys.channel, input_sender.clone(), || cluster.fresh_id());
         let label = Label::new(label.unwrap_or_default(), cluster.clock.unix_micros()).written();
-        let courier = Arc::new(Courier {
+        let sender = Arc::new(WaiterSender {
             member: format!("{client:x} {serial} {} {label}", config.turn_timeout().as_millis()),
             keys,
             channel: cluster.layout.namespace.own(&format!("{}{client:x}", scripts::CHANNEL_PREFIX)),
-            life: u64::try_from(config.list_life().as_millis()).unwrap_or(u64::MAX),
-            inputs: sender,
+            ttl_ms: u64::try_from(config.list_life().as_millis()).unwrap_or(u64::MAX),
+            inputs: input_sender,
         });
         let (lanes, requests): (Vec<_>, Vec<_>) = cluster.nodes.iter().map(|_| unbounded_channel()).unzip();
-        let (serving, nodes) = (Arc::clone(&courier), cluster.nodes.clone());
+        let (serving, nodes) = (Arc::clone(&sender), cluster.nodes.clone());
         tokio::spawn(async move {
             join_all(nodes.iter().zip(requests).map(|(node, lane)| serving.serve(node, lane))).await;
         });
-        let entry =
-            Arc::new(Entry { courier, lanes, entered: Mutex::default(), tasks: cluster.tasks.clone() });
+        let entry = Arc::new(WaitListEntry {
+            sender,
+            lanes,
+            entered: Mutex::default(),
+            tasks: cluster.tasks.clone(),
+        });
         let answers = vec![NodeAnswer::Silent; cluster.nodes.len()];
         Self { cluster: Arc::clone(cluster), entry, serial, inputs, is_subscribed: false, answers }
     }
 
     pub(crate) fn precedence(&self) -> Precedence {
-        Precedence::Listed(Arc::clone(&self.entry) as Arc<dyn Listing>)
+        Precedence::Listed(Arc::clone(&self.entry) as Arc<dyn ListedWaiter>)
     }
 
     pub(crate) fn enter(&self, nodes: NodeSet, ticket: Option<u64>) {
@@ -199,7 +204,7 @@ impl Queued {
 
     pub(crate) fn subscribe(&mut self, nodes: NodeSet) {
         if !nodes.is_empty() && !std::mem::replace(&mut self.is_subscribed, true) {
-            self.cluster.notifications.watch(self.serial, &self.entry.courier.keys.channel);
+            self.cluster.notifications.watch(self.serial, &self.entry.sender.keys.channel);
         }
         self.entry.send(nodes, Request::Update);
     }
@@ -222,9 +227,9 @@ impl Queued {
     }
 }
 
-impl Drop for Queued {
+impl Drop for WaitListClient {
     fn drop(&mut self) {
-        self.cluster.notifications.close(self.serial, &self.entry.courier.keys.channel);
+        self.cluster.notifications.close(self.serial, &self.entry.sender.keys.channel);
         if self.is_subscribed {
             self.entry.send(self.cluster.quorum.all(), Request::Update);
         }

@@ -6,7 +6,7 @@ use redis::{Cmd, Value};
 
 use super::precedence::Precedence;
 use super::reply::{Answer, granted, text};
-use super::request::{SessionRequest, Shown};
+use super::request::{DisplayArg, SessionRequest};
 use crate::lease::report::NodeAnswer;
 use crate::proto::batch::{DECLINED, usual};
 use crate::proto::lua::Script;
@@ -49,7 +49,7 @@ impl Kind {
     }
 
     /// The call, with the script's text if the node lacks it.
-    pub(super) fn command(self, members: &[Arc<SessionRequest>], loads: bool) -> Cmd {
+    pub(super) fn command(self, members: &[Arc<SessionRequest>], with_text: bool) -> Cmd {
         let layout = &members[0].keys.layout;
         let script = layout.get(match self {
             Self::Release(_) => Script::ReleaseMany,
@@ -58,17 +58,17 @@ impl Kind {
         });
         let record = (self != Self::Release(None)).then_some(&layout.record);
         let mut cmd = Cmd::with_capacity(5 + 4 * members.len(), 128 + 96 * members.len());
-        cmd.arg(script.name(loads)).arg(members.len() + record.iter().len());
+        cmd.arg(script.name(with_text)).arg(members.len() + record.iter().len());
         members.iter().fold(&mut cmd, |cmd, member| cmd.arg(&member.keys.lock)).arg(record);
-        members.iter().fold(&mut cmd, |cmd, member| cmd.arg(member.operation.owner().map(Shown)));
+        members.iter().fold(&mut cmd, |cmd, member| cmd.arg(member.operation.owner().map(DisplayArg)));
         match self {
             Self::Release(epoch) => {
-                cmd.arg(members.iter().map(|member| member.told).max().map(Shown));
+                cmd.arg(members.iter().map(|member| member.notice).max().map(DisplayArg));
                 cmd.arg(epoch.map(|epoch| ("epoch", epoch)))
             }
             Self::Renew(ttl) => cmd.arg(ttl.as_millis()),
             Self::Acquire(ttl) => {
-                members.iter().fold(&mut cmd, |cmd, member| cmd.arg(Shown(member.keys.slot)));
+                members.iter().fold(&mut cmd, |cmd, member| cmd.arg(DisplayArg(member.keys.slot)));
                 cmd.arg((hint(members), ttl.as_millis()))
             }
         };
@@ -96,7 +96,7 @@ pub(super) fn outcomes<'a>(
             if *reply == Value::Int(DECLINED) { Outcome::Declined } else { Outcome::Reply(reply) }
         }
         _ => Outcome::Usual(match usual(member.operation, epoch) {
-            _ if member.is_for_a_lock() => granted(Stand { number, epoch }),
+            _ if member.is_acquisition() => granted(Stand { number, epoch }),
             Some(reply @ Reply::Mine(_)) => Answer::new(reply, NodeAnswer::Extended),
             _ => Answer::new(Reply::Released, NodeAnswer::Released),
         }),

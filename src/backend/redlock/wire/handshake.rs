@@ -10,7 +10,7 @@ use redis::{FromRedisValue, InfoDict, RedisError, ToRedisArgs, Value};
 
 use super::layout::Layout;
 use super::reply::{self, text};
-use crate::backend::redlock::transport::{Connection, Fault, Sight};
+use crate::backend::redlock::transport::{Connection, Fault, InfoAccess};
 use crate::lease::report::NodeError;
 use crate::proto::lua::Script;
 use crate::proto::message::{Record, Terms};
@@ -22,19 +22,19 @@ pub(crate) const TRUSTED: &str = "trusted";
 
 /// The reply to a handshake: the node's state, and the incarnation of its server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Greeting {
+pub(crate) struct HandshakeReply {
     pub(crate) probe: Probe,
     /// Empty in the reply to any other step of a rejoin.
     pub(crate) history: History,
     /// `None` where INFO is denied: restarts of the node cannot be seen.
-    pub(crate) life: Option<String>,
+    pub(crate) incarnation: Option<String>,
     /// Where the search for the leases of older clients continues, while it is incomplete.
     pub(crate) scan: Option<u64>,
     /// What this handshake found: `old`, `restart` or `replication`.
     events: String,
 }
 
-impl Greeting {
+impl HandshakeReply {
     /// Reads the answer of [`Script::Join`].
     pub(crate) fn read(value: &Value) -> Result<Self, NodeError> {
         Self::parse(value).ok_or_else(|| reply::damaged(value))
@@ -42,7 +42,7 @@ impl Greeting {
 
     fn parse(value: &Value) -> Option<Self> {
         let (record, rest) = value.as_sequence()?.split_first_chunk()?;
-        let [epoch, joining, high, cluster, nodes, longest, restarts, life] = record;
+        let [epoch, joining, high, cluster, nodes, longest, restarts, incarnation] = record;
         let [seating, progress, scan, Value::Int(quarantine), Value::Int(time), events, history @ ..] = rest
         else {
             return None;
@@ -72,21 +72,21 @@ impl Greeting {
         Some(Self {
             probe,
             history,
-            life: text(life).map(str::to_owned),
+            incarnation: text(incarnation).map(str::to_owned),
             scan: number(scan)?,
             events: text(events)?.to_owned(),
         })
     }
 
     /// Whether an older release wrote the record that the handshake found.
-    pub(crate) fn was_old(&self) -> bool {
+    pub(crate) fn had_older_record(&self) -> bool {
         self.events.contains("old")
     }
 
     /// Logs what a handshake that writes has changed.
     pub(crate) fn log(&self, node: &(dyn Display + Sync)) {
         // An older client also leaves a record on every empty node that it probes.
-        if self.was_old() && self.probe.record.high.is_some() {
+        if self.had_older_record() && self.probe.record.high.is_some() {
             tracing::warn!(%node, "converted the node record to version 3; clients older than 0.4.0 can no longer use this node");
         }
         if self.events.contains("replication") {
@@ -102,18 +102,18 @@ impl Greeting {
 }
 
 /// Performs the handshake, which must precede all other requests on a connection.
-pub(crate) async fn greet(
+pub(crate) async fn perform(
     connection: &Connection,
     layout: &Arc<Layout>,
     converts: bool,
     node: &(dyn Display + Sync),
-) -> Result<Greeting, Fault> {
-    handshake(connection, layout, mode(converts), |greeting| greeting.log(node)).await
+) -> Result<HandshakeReply, Fault> {
+    run_handshake(connection, layout, mode(converts), |handshake| handshake.log(node)).await
 }
 
 /// Returns what a handshake would, without its writes.
-pub(crate) async fn peek(connection: &Connection, layout: &Arc<Layout>) -> Result<Greeting, Fault> {
-    handshake(connection, layout, "peek", |_| {}).await
+pub(crate) async fn peek(connection: &Connection, layout: &Arc<Layout>) -> Result<HandshakeReply, Fault> {
+    run_handshake(connection, layout, "peek", |_| {}).await
 }
 
 /// Runs one step of a script that begins with the handshake.
@@ -124,9 +124,9 @@ pub(crate) async fn step<T: FromRedisValue>(
     script: Script,
     step: impl ToRedisArgs,
 ) -> Result<T, RedisError> {
-    let text = connection.sight().script(&layout.get(script).text);
+    let text = connection.info_access().script(&layout.get(script).text);
     // With a missing key among its own, a script is refused during a slot migration instead of failing halfway.
-    let missing = layout.is_clustered.then(|| layout.no_resource().lock);
+    let missing = layout.is_clustered.then(|| layout.placeholder_keys().lock);
     let keys = (1 + missing.iter().len(), &layout.record, missing);
     connection.query(("EVAL", &*text, keys, mode(converts), step)).await
 }
@@ -141,31 +141,33 @@ const fn mode(converts: bool) -> &'static str {
     if converts { "upgrade" } else { "keep" }
 }
 
-async fn handshake(
+async fn run_handshake(
     connection: &Connection,
     layout: &Arc<Layout>,
     mode: &str,
-    note: impl Fn(&Greeting),
-) -> Result<Greeting, Fault> {
+    note: impl Fn(&HandshakeReply),
+) -> Result<HandshakeReply, Fault> {
     let run = || async {
-        let text = connection.sight().script(&layout.get(Script::Join).text);
+        let text = connection.info_access().script(&layout.get(Script::Join).text);
         let value = match connection.query(("EVAL", &*text, 1, &layout.record, mode, "history")).await {
             Err(error) if reply::is_wrong_type(&error) => {
-                return Err(reply::which_key(connection, &layout.no_resource(), &error).await.into());
+                return Err(reply::explain_wrong_type(connection, &layout.placeholder_keys(), &error)
+                    .await
+                    .into());
             }
             value => value?,
         };
-        Ok::<_, Fault>(Greeting::read(&value).inspect(&note)?)
+        Ok::<_, Fault>(HandshakeReply::read(&value).inspect(&note)?)
     };
-    if !connection.sight().is_blind() {
-        let greeting = run().await?;
-        if greeting.life.is_some() {
-            connection.sight().note(Sight::Scripts);
-            return Ok(greeting);
+    if !connection.info_access().is_denied_to_scripts() {
+        let handshake = run().await?;
+        if handshake.incarnation.is_some() {
+            connection.info_access().note(InfoAccess::Scripts);
+            return Ok(handshake);
         }
-        connection.sight().note(Sight::Client(String::new()));
+        connection.info_access().note(InfoAccess::Client(String::new()));
         if !read_info(connection).await? {
-            return Ok(greeting);
+            return Ok(handshake);
         }
     } else {
         // Behind a proxy, the server can change while the connection stays.
@@ -176,7 +178,7 @@ async fn handshake(
 
 /// Reads the incarnation outside a script. Returns whether it can be seen there.
 async fn read_info(connection: &Connection) -> Result<bool, RedisError> {
-    if *connection.sight() == Sight::Hidden {
+    if *connection.info_access() == InfoAccess::Hidden {
         return Ok(false);
     }
     // The default sections, because some services reject the names of others.
@@ -188,6 +190,6 @@ async fn read_info(connection: &Connection) -> Result<bool, RedisError> {
     let is_replica = field("role").is_some_and(|role| role == "slave");
     let prelude = info_prelude(field("run_id").as_deref(), field("master_replid").as_deref(), is_replica);
     let seen = prelude.is_some();
-    *connection.sight() = prelude.map_or(Sight::Hidden, Sight::Client);
+    *connection.info_access() = prelude.map_or(InfoAccess::Hidden, InfoAccess::Client);
     Ok(seen)
 }

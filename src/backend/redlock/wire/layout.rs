@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::loadable::Loadable;
+use super::cached_script::CachedScript;
 use crate::proto::lua::{CLOCK_BOUND, Script, TOMBSTONE_PREFIX};
 use crate::proto::namespace::Namespace;
 use crate::proto::scripts::{self, NODE_RECORD, RESERVED, Slot};
@@ -16,11 +16,11 @@ pub(crate) struct Layout {
     pub(crate) is_clustered: bool,
     /// False in classic mode, which has no node record and no index.
     pub(crate) is_fenced: bool,
-    scripts: [Loadable; Script::ALL.len()],
+    scripts: [CachedScript; Script::ALL.len()],
     /// For a single node whose scripts cannot see its incarnation.
-    acquire_above_clock: Option<Loadable>,
-    pub(crate) wait: Loadable,
-    pub(crate) show: Loadable,
+    acquire_above_clock: Option<CachedScript>,
+    pub(crate) wait: CachedScript,
+    pub(crate) show: CachedScript,
 }
 
 /// The keys of one lock.
@@ -39,14 +39,14 @@ impl Layout {
     /// Counters that follow the clocks of several nodes could differ by more than a confirm round makes up,
     /// so only a single node gets that bound.
     pub(crate) fn new(namespace: Namespace, is_clustered: bool, nodes: usize) -> Self {
-        let script = |text| Loadable::new(namespace.script(text));
+        let script = |text| CachedScript::new(namespace.script(text));
         let above_clock = || [CLOCK_BOUND, &namespace.script(Script::Acquire.text())].concat();
         Self {
             record: namespace.own(NODE_RECORD),
             is_clustered,
             is_fenced: true,
             scripts: Script::ALL.map(|which| script(which.text())),
-            acquire_above_clock: (nodes == 1).then(|| Loadable::new(above_clock().into())),
+            acquire_above_clock: (nodes == 1).then(|| CachedScript::new(above_clock().into())),
             wait: script(waitlist::scripts::WAIT),
             show: script(waitlist::scripts::SHOW),
             namespace,
@@ -66,7 +66,7 @@ impl Layout {
     }
 
     /// For requests about the node itself. The lock key never exists.
-    pub(crate) fn no_resource(self: &Arc<Self>) -> Keys {
+    pub(crate) fn placeholder_keys(self: &Arc<Self>) -> Keys {
         self.keys(RESERVED, "none")
     }
 
@@ -95,7 +95,7 @@ impl Layout {
         key.strip_prefix(self.namespace.as_str())?.strip_prefix(TOMBSTONE_PREFIX)?.parse().ok()
     }
 
-    pub(crate) fn get(&self, script: Script) -> &Loadable {
+    pub(crate) fn get(&self, script: Script) -> &CachedScript {
         &self.scripts[script as usize]
     }
 
@@ -103,9 +103,9 @@ impl Layout {
         self.acquire_above_clock.is_some()
     }
 
-    /// The script of a fenced grant. `blind`: scripts cannot see the server's incarnation.
-    pub(super) fn acquire(&self, blind: bool) -> &Loadable {
-        self.acquire_above_clock.as_ref().filter(|_| blind).unwrap_or(self.get(Script::Acquire))
+    /// The script of a fenced grant. `info_denied`: scripts cannot see the server's incarnation.
+    pub(super) fn acquire(&self, info_denied: bool) -> &CachedScript {
+        self.acquire_above_clock.as_ref().filter(|_| info_denied).unwrap_or(self.get(Script::Acquire))
     }
 }
 

@@ -6,8 +6,8 @@ use futures_util::future::try_join_all;
 use redis::{ErrorKind, RedisError, Value};
 
 use super::batch::{Kind, Outcome, outcomes};
-use super::loadable::lacks_script;
-use super::reply::{Answer, strange};
+use super::cached_script::lacks_script;
+use super::reply::{Answer, unexpected_reply};
 use super::request::SessionRequest;
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::{Connection, Fault};
@@ -48,7 +48,7 @@ impl Pipeline {
         flush: &mut [(Arc<SessionRequest>, NodeSet)],
     ) -> impl Iterator<Item = (Arc<Self>, NodeSet)> {
         let class = |(request, to): &(Arc<SessionRequest>, NodeSet)| {
-            (request.is_for_a_lock(), request.is_extension(), *to)
+            (request.is_acquisition(), request.is_extension(), *to)
         };
         flush.sort_by_key(|request| (class(request), Kind::of(&request.0)));
         flush.chunk_by(move |one, other| class(one) == class(other)).map(|requests| {
@@ -74,16 +74,19 @@ impl Pipeline {
     ) -> (&[u8], &[PipelineCommand]) {
         self.requests.iter().for_each(|request| request.queue(node, generation));
         // The bound by the server's clock exists only for single grants.
-        let blind = connection.sight().is_blind() && self.first().keys.layout.is_bounded_by_clock();
-        let encoding = self.encodings[usize::from(blind)].get_or_init(|| {
+        let info_denied =
+            connection.info_access().is_denied_to_scripts() && self.first().keys.layout.is_bounded_by_clock();
+        let encoding = self.encodings[usize::from(info_denied)].get_or_init(|| {
             let (mut encoding, mut from) = (Encoding::default(), 0);
             let together = |one: &Arc<SessionRequest>, other: &Arc<SessionRequest>| {
-                !blind && Kind::of(one).is_some_and(|kind| Some(kind) == Kind::of(other))
+                !info_denied && Kind::of(one).is_some_and(|kind| Some(kind) == Kind::of(other))
             };
             for members in self.requests.chunk_by(together).flat_map(|run| run.chunks(MAX_MEMBERS)) {
                 let batch = Kind::of(&members[0]).filter(|_| members.len() > 1);
-                let encoded = batch
-                    .map_or_else(|| members[0].command(blind, false), |kind| kind.command(members, false));
+                let encoded = batch.map_or_else(
+                    || members[0].command(info_denied, false),
+                    |kind| kind.command(members, false),
+                );
                 encoded.write_packed_command(&mut encoding.bytes);
                 encoding.commands.push(PipelineCommand { from, to: from + members.len(), batch });
                 from += members.len();
@@ -126,9 +129,11 @@ impl Pipeline {
             return Ok(vec![conclude(&members[0], Outcome::Reply(&reply), None).await?]);
         };
         if lacks_script(&reply) {
-            members.iter().for_each(|member| member.scatter(node));
-            match members[0].greet_before_loading(node, connection).await {
-                Ok(()) => reply = connection.ask(&kind.command(members, true).get_packed_command()).await?,
+            members.iter().for_each(|member| member.mark_unordered(node));
+            match members[0].handshake_before_loading(node, connection).await {
+                Ok(()) => {
+                    reply = connection.execute(&kind.command(members, true).get_packed_command()).await?
+                }
                 Err(error) => return Ok(vec![refusal(error)?; members.len()]),
             }
         }
@@ -138,7 +143,7 @@ impl Pipeline {
             None if matches!(reply, Value::Int(DECLINED) | Value::ServerError(_)) => {
                 members.iter().map(|_| Outcome::Declined).collect()
             }
-            None => return Ok(vec![Answer::voided(strange(&reply)); members.len()]),
+            None => return Ok(vec![Answer::voided(unexpected_reply(&reply)); members.len()]),
         };
         let failure = reply.clone().extract_error().err();
         let members = members.iter().zip(outcomes);
@@ -159,7 +164,7 @@ async fn conclude(
     let reply = match outcome {
         Outcome::Usual(answer) => return Ok(answer),
         Outcome::Reply(reply) => reply.clone(),
-        Outcome::Declined => member.ask(node, connection, false).await?,
+        Outcome::Declined => member.send_singly(node, connection, false).await?,
     };
     let again = again && failure.is_none();
     let answer = member.conclude((node, connection), reply, again).await.or_else(refusal)?;

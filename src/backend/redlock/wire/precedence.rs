@@ -7,7 +7,7 @@ use crate::proto::NodeSet;
 use crate::proto::waitlist::scripts::UNORDERED;
 
 /// A waiter's entry in the lists of the nodes.
-pub(crate) trait Listing: fmt::Debug + Send + Sync {
+pub(crate) trait ListedWaiter: fmt::Debug + Send + Sync {
     /// The entry's text.
     fn member(&self) -> &str;
 
@@ -21,7 +21,7 @@ pub(crate) enum Precedence {
     /// The attempt is not in the list, and is refused during a waiter's turn.
     Newcomer,
     /// The attempt belongs to this waiter.
-    Listed(Arc<dyn Listing>),
+    Listed(Arc<dyn ListedWaiter>),
     /// The attempt ignores the list, for example because its client may not use it.
     Unordered,
 }

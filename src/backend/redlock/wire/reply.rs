@@ -65,7 +65,7 @@ impl Answer {
         }
     }
 
-    pub(crate) fn of_a_lost_reply() -> Self {
+    pub(crate) fn lost_reply() -> Self {
         let error = NodeError::NoAnswer("the reply to the first try was lost".into());
         Self { delivery: Delivery::ReplyLost, ..Self::failed(error) }
     }
@@ -93,11 +93,13 @@ pub(crate) async fn inspect(
 ) -> Result<Result<Inspection, NodeError>, RedisError> {
     let call = ("EVAL", Script::Inspect.text(), 2, &keys.lock, &keys.layout.record, keys.slot.to_string());
     let value: Value = match connection.query(call).await {
-        Err(error) if is_wrong_type(&error) => return Ok(Err(which_key(connection, keys, &error).await)),
+        Err(error) if is_wrong_type(&error) => {
+            return Ok(Err(explain_wrong_type(connection, keys, &error).await));
+        }
         answer => answer?,
     };
     let Some([holder, Value::Int(left), number]) = value.as_sequence() else {
-        return Ok(Err(strange(&value)));
+        return Ok(Err(unexpected_reply(&value)));
     };
     // Every Redlock client sets a TTL. Only an owner value of ours is a lock without one.
     if *left == -1 && !text(holder).is_some_and(is_marked) {
@@ -117,7 +119,7 @@ pub(crate) fn is_marked(value: &str) -> bool {
 }
 
 /// SET NX gives no reason for a refusal, so read the key to distinguish a held lock from other data.
-pub(super) async fn why_taken(connection: &Connection, keys: &Keys) -> Result<Answer, RedisError> {
+pub(super) async fn explain_refusal(connection: &Connection, keys: &Keys) -> Result<Answer, RedisError> {
     let (kind, left): (String, i64) =
         try_join(connection.query(("TYPE", &keys.lock)), connection.query(("PTTL", &keys.lock))).await?;
     let not_a_lock = |what: &str| Answer::failed(NodeError::NotALock(what.to_owned()));
@@ -134,7 +136,11 @@ pub(crate) fn is_wrong_type(error: &RedisError) -> bool {
 }
 
 /// WRONGTYPE does not name the key, so read both types to distinguish other data from a damaged node record.
-pub(crate) async fn which_key(connection: &Connection, keys: &Keys, error: &RedisError) -> NodeError {
+pub(crate) async fn explain_wrong_type(
+    connection: &Connection,
+    keys: &Keys,
+    error: &RedisError,
+) -> NodeError {
     let kind = |key| connection.query::<String>(("TYPE", key));
     let kinds = try_join(kind(&keys.lock), kind(&keys.layout.record)).await;
     let holds = |what: &str, kind: &str| format!("{what} holds a {kind}");
@@ -149,8 +155,8 @@ pub(crate) async fn which_key(connection: &Connection, keys: &Keys, error: &Redi
     }
 }
 
-pub(super) fn granted(stand: Stand) -> Answer {
-    Answer::new(Reply::Mine(stand), NodeAnswer::Granted { number: stand.number })
+pub(super) fn granted(vote: Stand) -> Answer {
+    Answer::new(Reply::Mine(vote), NodeAnswer::Granted { number: vote.number })
 }
 
 /// Whether an acquisition found the key set under its own owner.
@@ -164,8 +170,8 @@ fn taken(number: u64, left: i64) -> Answer {
 }
 
 /// Decodes a reply. An unexpected one becomes a failure.
-pub(super) fn understand(operation: &Operation, value: &Value) -> Answer {
-    read(operation, value).unwrap_or_else(|| Answer::failed(strange(value)))
+pub(super) fn decode(operation: &Operation, value: &Value) -> Answer {
+    read(operation, value).unwrap_or_else(|| Answer::failed(unexpected_reply(value)))
 }
 
 fn read(operation: &Operation, value: &Value) -> Option<Answer> {
@@ -176,15 +182,15 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
         }
         Value::BulkString(_) => {
             let (number, epoch) = text(value)?.split_once(' ')?;
-            let stand = Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? };
+            let vote = Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? };
             let answer = match operation {
                 Operation::Renew { ttl: Ttl::MIN, .. } => NodeAnswer::Ready,
                 Operation::Renew { .. } => NodeAnswer::Extended,
-                Operation::End { .. } if stand.number > 0 => NodeAnswer::Released,
+                Operation::End { .. } if vote.number > 0 => NodeAnswer::Released,
                 Operation::End { .. } => NodeAnswer::NotMine,
-                _ => return Some(granted(stand)),
+                _ => return Some(granted(vote)),
             };
-            (Reply::Mine(stand), answer)
+            (Reply::Mine(vote), answer)
         }
         Value::Int(1) if is_release => (Reply::Released, NodeAnswer::Released),
         Value::Int(1) if matches!(operation, Operation::Request(Request::Extend { .. })) => {
@@ -221,6 +227,6 @@ pub(crate) fn damaged(value: &Value) -> NodeError {
     NodeError::Damaged(format!("{NODE_RECORD} holds data that redfence did not write: {value:?}"))
 }
 
-pub(super) fn strange(value: &Value) -> NodeError {
+pub(super) fn unexpected_reply(value: &Value) -> NodeError {
     NodeError::Other(format!("unexpected reply: {value:?}"))
 }

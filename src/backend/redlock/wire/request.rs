@@ -5,11 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use redis::{Cmd, RedisError, RedisWrite, ToRedisArgs, Value};
 
-use super::handshake::{greet, is_older_format};
+use super::cached_script::lacks_script;
+use super::handshake::{self, is_older_format};
 use super::layout::Keys;
-use super::loadable::lacks_script;
 use super::precedence::{Precedence, ReleaseNotice};
-use super::reply::{Answer, granted, has_own_key, is_wrong_type, understand, which_key, why_taken};
+use super::reply::{
+    Answer, decode, explain_refusal, explain_wrong_type, granted, has_own_key, is_wrong_type,
+};
 use crate::backend::redis_error::{explain, is_denied_in_script};
 use crate::backend::redlock::transport::{Connection, Fault};
 use crate::lease::report::NodeError;
@@ -32,7 +34,7 @@ pub(crate) struct SessionRequest {
     pub(crate) operation: Operation,
     pub(crate) keys: Arc<Keys>,
     /// Published to waiters, if this is a release.
-    pub(super) told: ReleaseNotice,
+    pub(super) notice: ReleaseNotice,
     pub(super) precedence: Precedence,
     /// On which connection to each node it was queued.
     queued: [AtomicU64; MAX_NODES],
@@ -43,10 +45,10 @@ impl SessionRequest {
         id: RequestId,
         keys: &Arc<Keys>,
         operation: Operation,
-        told: ReleaseNotice,
+        notice: ReleaseNotice,
         precedence: Precedence,
     ) -> Self {
-        Self { id, operation, keys: Arc::clone(keys), told, precedence, queued: Default::default() }
+        Self { id, operation, keys: Arc::clone(keys), notice, precedence, queued: Default::default() }
     }
 
     pub(crate) const fn is_extension(&self) -> bool {
@@ -76,13 +78,13 @@ impl SessionRequest {
     /// cannot overtake it.
     pub(crate) fn queue(&self, node: NodeId, connection: u64) {
         if self.queued[node.index()].swap(connection, Ordering::Relaxed) != 0 {
-            self.scatter(node);
+            self.mark_unordered(node);
         }
     }
 
     /// Records that the request is sent again or needs further commands, so that later requests can overtake
     /// it.
-    pub(super) fn scatter(&self, node: NodeId) {
+    pub(super) fn mark_unordered(&self, node: NodeId) {
         self.queued[node.index()].store(u64::MAX, Ordering::Relaxed);
     }
 
@@ -109,7 +111,7 @@ impl SessionRequest {
     }
 
     /// Whether it sets a key or a counter.
-    pub(crate) const fn is_for_a_lock(&self) -> bool {
+    pub(crate) const fn is_acquisition(&self) -> bool {
         !self.is_extension() && !self.is_release()
     }
 
@@ -123,22 +125,33 @@ impl SessionRequest {
         }
     }
 
-    /// `blind`: scripts cannot see the server's incarnation. `loads`: the node lacks the script.
-    pub(super) fn command(&self, blind: bool, loads: bool) -> Cmd {
+    /// `info_denied`: scripts cannot see the server's incarnation. `with_text`: the node lacks the script.
+    pub(super) fn command(&self, info_denied: bool, with_text: bool) -> Cmd {
         let Keys { lock, slot, channel, layout, .. } = &*self.keys;
         let (owner, slot, entry) =
-            (self.operation.owner().map(Shown), Shown(slot), self.precedence.argument());
-        let (script, notice) = (|script| layout.get(script).name(loads), (channel, Shown(self.told)));
+            (self.operation.owner().map(DisplayArg), DisplayArg(slot), self.precedence.argument());
+        let (script, notice) =
+            (|script| layout.get(script).name(with_text), (channel, DisplayArg(self.notice)));
         // The keys of a script, and its first argument.
         let (plain, fenced) = ((1, lock, &owner), (2, lock, &layout.record, &owner));
         let mut cmd = Cmd::with_capacity(16, 320);
         match self.operation {
-            Operation::Request(Request::Acquire { ttl, hint, .. }) => {
-                cmd.arg((layout.acquire(blind).name(loads), fenced, ttl.as_millis(), slot, hint, entry))
-            }
-            Operation::Restore { ttl, .. } => {
-                cmd.arg((layout.acquire(blind).name(loads), fenced, ttl.as_millis(), slot, -1, entry))
-            }
+            Operation::Request(Request::Acquire { ttl, hint, .. }) => cmd.arg((
+                layout.acquire(info_denied).name(with_text),
+                fenced,
+                ttl.as_millis(),
+                slot,
+                hint,
+                entry,
+            )),
+            Operation::Restore { ttl, .. } => cmd.arg((
+                layout.acquire(info_denied).name(with_text),
+                fenced,
+                ttl.as_millis(),
+                slot,
+                -1,
+                entry,
+            )),
             Operation::Request(Request::AcquireClassic { ttl, .. }) => match self.precedence {
                 Precedence::Listed(_) => {
                     cmd.arg((script(Script::AcquireClassic), plain, ttl.as_millis(), "", "", entry))
@@ -173,28 +186,28 @@ impl SessionRequest {
     }
 
     /// Sends the request singly, outside the order of its pipeline.
-    pub(super) async fn ask(
+    pub(super) async fn send_singly(
         &self,
         node: NodeId,
         connection: &Connection,
-        loads: bool,
+        with_text: bool,
     ) -> Result<Value, RedisError> {
-        self.scatter(node);
-        let command = self.command(connection.sight().is_blind(), loads);
-        connection.ask(&command.get_packed_command()).await
+        self.mark_unordered(node);
+        let command = self.command(connection.info_access().is_denied_to_scripts(), with_text);
+        connection.execute(&command.get_packed_command()).await
     }
 
     /// Decodes a reply. `None` if that needs another command. `again`: the request was resent.
     pub(super) fn read(&self, value: &Value, again: bool) -> Option<Answer> {
-        let is_taken = *value == Value::Nil && self.is_for_a_lock();
+        let is_taken = *value == Value::Nil && self.is_acquisition();
         match self.operation {
             // An earlier grant or a rejoin has set the key. That is no vote.
             Operation::Restore { .. } if has_own_key(value) => {
                 Some(Answer { reply: Reply::Unknown, ..granted(Stand::CLASSIC) })
             }
-            _ if again && (is_taken || has_own_key(value)) => Some(Answer::of_a_lost_reply()),
+            _ if again && (is_taken || has_own_key(value)) => Some(Answer::lost_reply()),
             _ if is_taken || matches!(value, Value::ServerError(_)) => None,
-            _ => Some(understand(&self.operation, value)),
+            _ => Some(decode(&self.operation, value)),
         }
     }
 
@@ -208,28 +221,30 @@ impl SessionRequest {
         if let Some(answer) = self.read(&value, again) {
             return Ok(answer);
         }
-        self.scatter(node);
+        self.mark_unordered(node);
         // A restart or SCRIPT FLUSH empties the script cache (B74).
         if lacks_script(&value) {
-            self.greet_before_loading(node, connection).await?;
-            value = self.ask(node, connection, true).await?;
+            self.handshake_before_loading(node, connection).await?;
+            value = self.send_singly(node, connection, true).await?;
         }
         match value.extract_error() {
-            Err(error) if is_wrong_type(&error) => Err(which_key(connection, &self.keys, &error).await)?,
+            Err(error) if is_wrong_type(&error) => {
+                Err(explain_wrong_type(connection, &self.keys, &error).await)?
+            }
             // The script may have set the key before.
-            Err(error) if self.is_for_a_lock() && is_denied_in_script(&error) => {
+            Err(error) if self.is_acquisition() && is_denied_in_script(&error) => {
                 Ok(Answer::voided(explain(&error, true)))
             }
             value => match self.read(&value?, again) {
                 Some(answer) => Ok(answer),
-                None => Ok(why_taken(connection, &self.keys).await?),
+                None => Ok(explain_refusal(connection, &self.keys).await?),
             },
         }
     }
 
     /// A server that lacks a script may be another incarnation, behind a connection that a proxy has kept.
     /// No script that votes is loaded there before the handshake (`R10`).
-    pub(super) async fn greet_before_loading(
+    pub(super) async fn handshake_before_loading(
         &self,
         node: NodeId,
         connection: &Connection,
@@ -237,7 +252,7 @@ impl SessionRequest {
         if self.keys.layout.is_fenced
             && !matches!(self.operation, Operation::Request(Request::Release { .. }))
         {
-            match greet(connection, &self.keys.layout, false, &node).await {
+            match handshake::perform(connection, &self.keys.layout, false, &node).await {
                 // This error makes the next request repeat the node's own handshake, which may convert the record.
                 Err(fault) if is_older_format(&fault) => {
                     return Err(NodeError::Other("the node record has not been converted yet".into()).into());
@@ -250,9 +265,9 @@ impl SessionRequest {
 }
 
 /// An argument that is formatted straight into its command.
-pub(super) struct Shown<T>(pub(super) T);
+pub(super) struct DisplayArg<T>(pub(super) T);
 
-impl<T: std::fmt::Display> ToRedisArgs for Shown<T> {
+impl<T: std::fmt::Display> ToRedisArgs for DisplayArg<T> {
     fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
         out.write_arg_fmt(&self.0);
     }

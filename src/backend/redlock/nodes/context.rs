@@ -6,9 +6,9 @@ use std::sync::atomic::AtomicU64;
 use tokio_util::task::TaskTracker;
 
 use super::conversion::Conversion;
+use super::counters::Counters;
 use super::identities::Identities;
 use super::notifications::Notifications;
-use super::numbers::Numbers;
 use crate::backend::BackendConfig;
 use crate::backend::connect::Executor;
 use crate::backend::redlock::transport::Limits;
@@ -16,7 +16,7 @@ use crate::backend::redlock::wire::layout::Layout;
 use crate::lease::clock::{Clock, Entropy};
 use crate::proto::Quorum;
 
-pub(crate) struct Common {
+pub(crate) struct ClientContext {
     pub(crate) settings: BackendConfig,
     pub(crate) quorum: Quorum,
     pub(crate) limits: Limits,
@@ -25,13 +25,13 @@ pub(crate) struct Common {
     pub(crate) executor: Arc<Executor>,
     pub(crate) layout: Arc<Layout>,
     pub(crate) notifications: Notifications,
-    pub(crate) numbers: Numbers,
+    pub(crate) counters: Counters,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     /// The longest TTL that was asked for, in milliseconds.
-    pub(crate) longest: AtomicU64,
+    pub(crate) max_ttl_ms: AtomicU64,
     /// The largest token or counter that the nodes have reported.
-    pub(crate) highest: AtomicU64,
+    pub(crate) max_counter: AtomicU64,
     pub(crate) conversion: Conversion,
     pub(crate) identities: Identities,
     #[cfg(feature = "metrics")]

@@ -12,69 +12,69 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// The longest wait for a pending release, so that unresponsive nodes do not block an acquisition.
-const PATIENCE: Duration = Duration::from_millis(20);
+const MAX_WAIT: Duration = Duration::from_millis(20);
 
 /// The pending releases of one lock client, by lock name.
 #[derive(Debug, Default)]
-pub(crate) struct Releases {
-    by_resource: Mutex<HashMap<String, usize>>,
+pub(crate) struct PendingReleases {
+    by_name: Mutex<HashMap<String, usize>>,
     /// The total. It is usually zero, which saves locking the map.
     all: AtomicUsize,
-    left: Notify,
+    sent: Notify,
 }
 
 /// One release, which is pending until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Leaving {
-    releases: Arc<Releases>,
+pub(crate) struct PendingRelease {
+    releases: Arc<PendingReleases>,
     resource: String,
 }
 
-impl Releases {
-    fn by_resource(&self) -> MutexGuard<'_, HashMap<String, usize>> {
-        self.by_resource.lock().unwrap_or_else(PoisonError::into_inner)
+impl PendingReleases {
+    fn by_name(&self) -> MutexGuard<'_, HashMap<String, usize>> {
+        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a guard of this lock was dropped.
-    pub(crate) fn begin(self: &Arc<Self>, resource: &str) -> Leaving {
-        *self.by_resource().entry(resource.to_owned()).or_default() += 1;
+    pub(crate) fn begin(self: &Arc<Self>, resource: &str) -> PendingRelease {
+        *self.by_name().entry(resource.to_owned()).or_default() += 1;
         self.all.fetch_add(1, Ordering::Release);
-        Leaving { releases: Arc::clone(self), resource: resource.to_owned() }
+        PendingRelease { releases: Arc::clone(self), resource: resource.to_owned() }
     }
 
     pub(crate) fn is_pending(&self, resource: &str) -> bool {
-        self.all.load(Ordering::Acquire) > 0 && self.by_resource().contains_key(resource)
+        self.all.load(Ordering::Acquire) > 0 && self.by_name().contains_key(resource)
     }
 
     /// Waits briefly until no release of this lock is pending.
-    pub(crate) async fn have_left(&self, resource: &str) {
+    pub(crate) async fn wait_until_sent(&self, resource: &str) {
         let all = async {
             loop {
-                let left = self.left.notified();
-                tokio::pin!(left);
-                left.as_mut().enable();
+                let sent = self.sent.notified();
+                tokio::pin!(sent);
+                sent.as_mut().enable();
                 if !self.is_pending(resource) {
                     return;
                 }
-                left.await;
+                sent.await;
             }
         };
-        let _ = tokio::time::timeout(PATIENCE, all).await;
+        let _ = tokio::time::timeout(MAX_WAIT, all).await;
     }
 }
 
-impl Drop for Leaving {
+impl Drop for PendingRelease {
     fn drop(&mut self) {
-        let mut by_resource = self.releases.by_resource();
-        if let Some(count) = by_resource.get_mut(&self.resource) {
+        let mut by_name = self.releases.by_name();
+        if let Some(count) = by_name.get_mut(&self.resource) {
             *count -= 1;
             if *count == 0 {
-                by_resource.remove(&self.resource);
+                by_name.remove(&self.resource);
             }
         }
-        drop(by_resource);
+        drop(by_name);
         self.releases.all.fetch_sub(1, Ordering::Release);
-        self.releases.left.notify_waiters();
+        self.releases.sent.notify_waiters();
     }
 }
 
@@ -84,22 +84,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_acquisition_waits_for_the_releases_of_its_resource_and_not_for_long() {
-        let releases = Arc::<Releases>::default();
+        let releases = Arc::<PendingReleases>::default();
         #[expect(clippy::disallowed_methods, reason = "virtual time")]
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let (one, other) = (releases.begin("a"), releases.begin("a"));
-        releases.have_left("b").await;
-        assert_eq!(begun.elapsed(), Duration::ZERO);
+        releases.wait_until_sent("b").await;
+        assert_eq!(started.elapsed(), Duration::ZERO);
         let waits = Arc::clone(&releases);
-        let waiting = tokio::spawn(async move { waits.have_left("a").await });
+        let waiting = tokio::spawn(async move { waits.wait_until_sent("a").await });
         drop(one);
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
         drop(other);
         waiting.await.unwrap();
-        assert_eq!(begun.elapsed(), Duration::ZERO);
+        assert_eq!(started.elapsed(), Duration::ZERO);
         let _silent = releases.begin("a");
-        releases.have_left("a").await;
-        assert_eq!(begun.elapsed(), PATIENCE);
+        releases.wait_until_sent("a").await;
+        assert_eq!(started.elapsed(), MAX_WAIT);
     }
 }

@@ -6,7 +6,7 @@ use crate::lease::Incarnation;
 
 /// Who has read the server's incarnation.
 #[derive(PartialEq, Eq, Debug, Default)]
-pub(crate) enum Sight {
+pub(crate) enum InfoAccess {
     #[default]
     Unread,
     Scripts,
@@ -16,16 +16,16 @@ pub(crate) enum Sight {
     Hidden,
 }
 
-impl Sight {
+impl InfoAccess {
     /// Whether scripts cannot read the incarnation.
-    pub(crate) const fn is_blind(&self) -> bool {
+    pub(crate) const fn is_denied_to_scripts(&self) -> bool {
         matches!(self, Self::Client(_) | Self::Hidden)
     }
 
     /// Records what a script has found, unless another handshake has already found that scripts may not call
     /// `INFO`.
     pub(crate) fn note(&mut self, found: Self) {
-        if !self.is_blind() {
+        if !self.is_denied_to_scripts() {
             *self = found;
         }
     }

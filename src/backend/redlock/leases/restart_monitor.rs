@@ -16,7 +16,7 @@ use crate::backend::redlock::recovery::Joins;
 use crate::proto::rejoin::POLL;
 
 /// Counts the held leases of one lock client, and probes the nodes while there are any.
-pub(super) struct Watch {
+pub(super) struct RestartMonitor {
     pub(super) joins: Arc<Joins>,
     drivers: Arc<Drivers>,
     leases: AtomicUsize,
@@ -24,14 +24,14 @@ pub(super) struct Watch {
 }
 
 /// One held lease.
-pub(super) struct Watched(Arc<Watch>);
+pub(super) struct MonitoredLease(Arc<RestartMonitor>);
 
-impl Watch {
+impl RestartMonitor {
     pub(super) fn new(joins: Arc<Joins>, drivers: Arc<Drivers>) -> Arc<Self> {
         Arc::new(Self { joins, drivers, leases: AtomicUsize::new(0), is_running: AtomicBool::new(false) })
     }
 
-    pub(super) fn add(self: &Arc<Self>) -> Watched {
+    pub(super) fn add(self: &Arc<Self>) -> MonitoredLease {
         self.leases.fetch_add(1, Ordering::SeqCst);
         if !self.is_running.load(Ordering::SeqCst)
             && self.joins.may_run()
@@ -39,18 +39,18 @@ impl Watch {
         {
             self.joins.cluster.executor.spawn(run(Running(Arc::clone(self))));
         }
-        Watched(Arc::clone(self))
+        MonitoredLease(Arc::clone(self))
     }
 }
 
-impl Drop for Watched {
+impl Drop for MonitoredLease {
     fn drop(&mut self) {
         self.0.leases.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 /// Marks the task as stopped when it ends, also by the shutdown of its runtime.
-struct Running(Arc<Watch>);
+struct Running(Arc<RestartMonitor>);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -60,48 +60,58 @@ impl Drop for Running {
 
 fn run(running: Running) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let watch = Arc::clone(&running.0);
-        let cluster = &watch.joins.cluster;
-        let mut known: Vec<_> = cluster.nodes.iter().map(|node| Known::Voting(node.link.current())).collect();
+        let restart_monitor = Arc::clone(&running.0);
+        let cluster = &restart_monitor.joins.cluster;
+        let mut known: Vec<_> =
+            cluster.nodes.iter().map(|node| NodeStatus::Voting(node.link.current())).collect();
         loop {
             cluster.clock.sleep(POLL).await;
-            if watch.leases.load(Ordering::SeqCst) == 0 {
+            if restart_monitor.leases.load(Ordering::SeqCst) == 0 {
                 drop(running);
                 // A lease that began just now has found this task still running.
-                if watch.leases.load(Ordering::SeqCst) > 0 {
-                    drop(watch.add());
+                if restart_monitor.leases.load(Ordering::SeqCst) > 0 {
+                    drop(restart_monitor.add());
                 }
                 return;
             }
-            let checks = cluster.nodes.iter().zip(&mut known).map(|(node, known)| check(&watch, node, known));
+            let checks = cluster
+                .nodes
+                .iter()
+                .zip(&mut known)
+                .map(|(node, known)| check(&restart_monitor, node, known));
             join_all(checks.collect::<Vec<_>>()).await;
         }
     })
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Known {
+enum NodeStatus {
     /// The node votes. Has the generation of its connection, unless that was still being opened.
     Voting(Option<u64>),
     Away,
 }
 
-async fn check(Watch { joins, drivers, .. }: &Watch, node: &Arc<Node>, known: &mut Known) {
-    if node.link.current().is_some_and(|current| *known == Known::Voting(Some(current))) {
+async fn check(
+    RestartMonitor { joins, drivers, .. }: &RestartMonitor,
+    node: &Arc<Node>,
+    known: &mut NodeStatus,
+) {
+    if node.link.current().is_some_and(|current| *known == NodeStatus::Voting(Some(current))) {
         return;
     }
     let probed = Arc::clone(node);
-    let greeting = joins.cluster.within(node, async move { probed.probe().await }).await.unwrap_or_else(Err);
-    match greeting.map(|greeting| greeting.probe.record.epoch) {
+    let handshake =
+        joins.cluster.with_timeout(node, async move { probed.probe().await }).await.unwrap_or_else(Err);
+    match handshake.map(|handshake| handshake.probe.record.epoch) {
         Ok(Some(_)) => {
-            if std::mem::replace(known, Known::Voting(node.link.current())) != Known::Voting(None) {
+            if std::mem::replace(known, NodeStatus::Voting(node.link.current())) != NodeStatus::Voting(None) {
                 drivers.node_returned();
             }
         }
         Ok(None) => {
-            *known = Known::Away;
-            joins.call();
+            *known = NodeStatus::Away;
+            joins.start();
         }
-        Err(_) => *known = Known::Away,
+        Err(_) => *known = NodeStatus::Away,
     }
 }

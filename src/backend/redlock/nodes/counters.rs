@@ -10,36 +10,36 @@ use crate::proto::scripts::Slot;
 
 /// Added to a competing client's counter. With less, simultaneous attempts need a confirm round more often;
 /// more does not help.
-const LEAD: u64 = 16;
+const CONTENTION_MARGIN: u64 = 16;
 
 /// The largest counter seen for each hash slot.
 #[derive(Debug)]
-pub(crate) struct Numbers(Box<[AtomicU64]>);
+pub(crate) struct Counters(Box<[AtomicU64]>);
 
-impl Default for Numbers {
+impl Default for Counters {
     fn default() -> Self {
         Self(std::iter::repeat_with(AtomicU64::default).take(Slot::COUNT).collect())
     }
 }
 
-impl Numbers {
+impl Counters {
     /// The hint for the next attempt; 0 if no counter has been seen.
     pub(crate) fn hint(&self, slot: Slot) -> u64 {
         match self.0[slot.index()].load(Ordering::Relaxed) {
             0 => 0,
-            best => best + 1,
+            largest => largest + 1,
         }
     }
 
     /// Records a counter that other clients are using too. Each raises it at the nodes that it reaches first,
     /// so the next hint is well above it.
-    pub(crate) fn learn_from_rival(&self, slot: Slot, number: u64) {
-        self.learn(slot, number.saturating_add(LEAD));
+    pub(crate) fn learn_from_competitor(&self, slot: Slot, counter: u64) {
+        self.learn(slot, counter.saturating_add(CONTENTION_MARGIN));
     }
 
-    pub(crate) fn learn(&self, slot: Slot, number: u64) {
-        if number < MAX_NUMBER {
-            self.0[slot.index()].fetch_max(number, Ordering::Relaxed);
+    pub(crate) fn learn(&self, slot: Slot, counter: u64) {
+        if counter < MAX_NUMBER {
+            self.0[slot.index()].fetch_max(counter, Ordering::Relaxed);
         }
     }
 }
