@@ -185,7 +185,7 @@ fn resolve(file: &Path, folder: &Path, target: &str) -> Result<(), String> {
     }
 }
 
-/// What a page makes of its headings: lower case, spaces to hyphens, no punctuation.
+/// The anchors of a page's headings: lower case, spaces to hyphens, no punctuation.
 fn anchors(text: &str) -> BTreeSet<String> {
     let headings = prose(text).filter_map(|(_, line)| {
         let heading = line.trim_start_matches('#');

@@ -2,6 +2,6 @@
 
 mod documents;
 mod imports;
+mod layers;
 mod long_checks;
-mod rooms;
 mod rules;

@@ -1,5 +1,5 @@
-//! Every rule of `docs/safety.md` is named by the code that keeps it and by a test that shows it;
-//! and other promises of the documents that can be read off the tree.
+//! Checks statements of the manual against the tree, such as that code and tests cite every rule of
+//! `docs/safety.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,16 +25,16 @@ fn every_rule_is_named_by_code_and_by_tests() {
 fn every_file_that_a_rule_points_at_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let safety = fs::read_to_string(root.join("docs/safety.md")).expect("docs/safety.md");
-    let homes =
+    let folders =
         ["src", "src/backend/redlock", "tests", "crates/redfence-proto/src", "crates/redfence-proto/tests"];
     for line in safety.lines().filter(|line| rule(line).is_some()) {
         for path in
             line.split('`').skip(1).step_by(2).filter(|code| code.ends_with(".rs") || code.ends_with(".lua"))
         {
-            // `proto/` is how the table calls the sources of the protocol's crate.
+            // The table abbreviates the protocol crate's source folder as `proto/`.
             let path = path.replacen("proto/", "crates/redfence-proto/src/", 1);
-            let exists = |home: &&str| root.join(home).join(&path).exists();
-            let found = path.contains('*') || homes.iter().chain(&[""]).any(exists);
+            let exists = |folder: &&str| root.join(folder).join(&path).exists();
+            let found = path.contains('*') || folders.iter().chain(&[""]).any(exists);
             assert!(found, "{path} does not exist: {line}");
         }
     }
@@ -45,13 +45,13 @@ fn every_file_that_a_rule_points_at_exists() {
 #[test]
 fn the_commands_of_the_readme_name_one_binary_each() {
     let arguments = ["metadata", "--no-deps", "--offline", "--format-version", "1"];
-    let told = std::process::Command::new(env!("CARGO"))
+    let output = std::process::Command::new(env!("CARGO"))
         .args(arguments)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .expect("cargo runs");
-    assert!(told.status.success(), "{}", String::from_utf8_lossy(&told.stderr));
-    let workspace: serde_json::Value = serde_json::from_slice(&told.stdout).expect("JSON");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let workspace: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let packages = workspace["packages"].as_array().expect("packages");
     let default_runs: Vec<_> =
         packages.iter().filter_map(|package| package["default_run"].as_str()).collect();
@@ -65,14 +65,14 @@ fn the_commands_of_the_readme_name_one_binary_each() {
 }
 
 /// A number of a field report and a test that shows it: `("37", "tests/live/extend.rs", "b37_..")`.
-type Shown = BTreeSet<(String, String, String)>;
+type ReportTests = BTreeSet<(String, String, String)>;
 
 #[test]
 fn every_field_report_in_use_is_in_the_list_with_its_tests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let list = fs::read_to_string(root.join("docs/reference/field-reports.md"))
         .expect("docs/reference/field-reports.md");
-    let (mut entries, mut listed) = (BTreeSet::new(), Shown::new());
+    let (mut entries, mut listed) = (BTreeSet::new(), ReportTests::new());
     for entry in list.split("\n- **B").skip(1) {
         let (number, text) = entry.split_once("**").expect("- **B37** ..");
         assert!(entries.insert(number.to_owned()), "B{number} is there twice");
@@ -89,7 +89,7 @@ fn every_field_report_in_use_is_in_the_list_with_its_tests() {
         }
         assert!(listed.len() > before || text.contains("No test: "), "B{number} has no test, and no reason");
     }
-    let (mut used, mut shown) = (BTreeSet::new(), Shown::new());
+    let (mut used, mut shown) = (BTreeSet::new(), ReportTests::new());
     for (path, text) in sources(root).into_iter().chain(documents(root)) {
         used.extend(words(&text).filter_map(|word| report_number(word, 'B')));
         let file = path.strip_prefix(root).expect("below the root").display().to_string();
@@ -126,7 +126,7 @@ fn every_environment_variable_is_documented() {
     }
 }
 
-/// Branches polled in a drawn order would make two runs of one seed differ.
+/// A `select!` that polls in random order would make two runs of one seed differ.
 #[test]
 fn what_the_simulation_runs_polls_its_branches_in_order() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
