@@ -1,11 +1,10 @@
-//! The time on the clock of the lock, and seeds from its source of chance: this crate has
-//! neither of its own.
+//! Wall-clock time and random seeds, from the library's clock and entropy source.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redfence::lock::clock::{Clock, Entropy, SystemClock, SystemEntropy};
 
-/// The wall clock, for people.
+/// The wall-clock time, for display.
 pub(crate) fn wall() -> SystemTime {
     UNIX_EPOCH + Duration::from_micros(SystemClock::default().unix_micros())
 }

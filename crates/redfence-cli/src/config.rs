@@ -1,5 +1,5 @@
-//! The configuration file: what stands there is the default of an option. An environment variable
-//! overrides it, and the command line overrides both.
+//! The configuration file, which sets the defaults of options. An environment variable overrides it, and the
+//! command line overrides both.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ use crate::global::{Global, ModeArg};
 use crate::redact::{self, masked};
 use crate::{output, parse};
 
-/// Names another file than the usual one.
+/// Overrides the path of the configuration file.
 const FILE: &str = "REDFENCE_CONFIG";
 
-/// The options that the file may set: those of every command.
+/// The global options that the file may set.
 const KEYS: [(&str, Kind); 16] = [
     ("nodes", Kind::Addresses),
     ("backend", Kind::Addresses),
@@ -62,8 +62,7 @@ struct Entry {
 
 type Entries = BTreeMap<&'static str, Entry>;
 
-/// The arguments, with the file's values where nothing else is given. Ends the program where clap does:
-/// after `--help`, and after wrong usage.
+/// Parses the arguments, with defaults from the file. Like clap, exits after `--help` or a usage error.
 pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
     let file = file();
     let path = file.clone().unwrap_or_default();
@@ -91,7 +90,7 @@ pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
     // Help is available even if the file is invalid.
     let set = match cli.command {
         Some(Command::Man { .. } | Command::Completions { .. }) => set.unwrap_or_default(),
-        // So is a shared server that already runs.
+        // Attaching to a running shared server must not depend on the file either.
         #[cfg(all(unix, feature = "serve"))]
         Some(Command::Attach(_)) => set.unwrap_or_default(),
         _ => set?,
@@ -126,7 +125,7 @@ pub(crate) fn shared_name(
         Some(Command::Config | Command::Completions { .. } | Command::Man { .. }) => return Ok(None),
         #[cfg(all(unix, feature = "serve"))]
         Some(Command::Attach(_)) => return Ok(None),
-        // It takes no locks, so its own store leaves nothing to share.
+        // `memory` takes no locks, so with an explicit store it has no use for the server.
         Some(Command::Memory(_)) => global.store_url.as_ref().map(|_| "--store or REDFENCE_STORE"),
         None | Some(Command::Tour(_) | Command::Simulate(_) | Command::Agents(_) | Command::Node(_)) => {
             Some("this command")
@@ -175,7 +174,7 @@ pub(crate) const fn shared_usage(command: Option<&Command>) -> crate::global::Sh
     crate::global::SharedUsage { needs_store, only_reads, must_exist }
 }
 
-/// The innermost command has the values of all options that belong to every command.
+/// The matches of the innermost subcommand, which include all global options.
 fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
     while let Some((_, inner)) = matches.subcommand() {
         matches = inner;
@@ -215,7 +214,7 @@ fn read(file: &Path) -> Result<Entries, Failure> {
     values(&text).map_err(wrong)
 }
 
-/// The settings that are not empty.
+/// Parses the file, and omits settings whose value is empty.
 fn values(text: &str) -> Result<Entries, String> {
     let line_at = |offset| 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
     // The parser's message would show the line, and there may be a password in it.
@@ -253,7 +252,7 @@ fn word(value: toml::Value) -> Result<String, String> {
     match value {
         toml::Value::String(text) => Ok(text),
         toml::Value::Boolean(on) => Ok(on.to_string()),
-        // Nodes are easier to read one below the other.
+        // An array, as of nodes, is equivalent to a comma-separated list.
         toml::Value::Array(parts) => {
             Ok(parts.into_iter().map(word).collect::<Result<Vec<_>, _>>()?.join(","))
         }
@@ -287,7 +286,6 @@ pub(crate) struct Origins {
 }
 
 impl Origins {
-    /// `set`: what the file sets.
     fn of(matches: &ArgMatches, file: Option<PathBuf>, set: &Entries) -> Self {
         let innermost = innermost(matches);
         let origin = |(key, _): &(&'static str, Kind)| {

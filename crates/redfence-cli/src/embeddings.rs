@@ -26,7 +26,8 @@ fn api_key() -> Option<String> {
 }
 
 impl EmbeddingsArgs {
-    /// Like [`embedder`](Self::embedder). With `--shared`, a service that any client names is used for all.
+    /// Like [`embedder`](Self::embedder). With `--shared`, a service that one client configures is used for
+    /// all.
     pub(crate) async fn shared_embedder(
         &self,
         global: &Global,

@@ -1,11 +1,10 @@
-//! How the command line ends: every exit code it can give.
+//! The exit codes of all commands.
 
 use std::process::{ExitCode, Termination};
 
 /// The exit codes; scripts rely on them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Exit {
-    /// Done.
     Ok,
     /// An experiment ran, and a protected strategy lost updates.
     Inexact,
@@ -13,29 +12,29 @@ pub(crate) enum Exit {
     Mismatch,
     /// A store did not answer, so a write may have been applied.
     OutcomeUnknown,
-    /// Arguments that cannot work.
+    /// Invalid arguments.
     Usage,
-    /// Too few nodes, or none, could be asked.
+    /// Too few nodes responded, or the store is unavailable.
     NoQuorum,
-    /// A mistake in redfence.
+    /// A bug in redfence.
     Internal,
     /// The result could not be written.
     Output,
-    /// The lock was not acquired: somebody else holds it, or time ran out.
+    /// The lock is held by another owner, or the timeout expired.
     NotAcquired,
-    /// The nodes are given, or set up, in a way that cannot work.
+    /// The configuration of the client, the nodes or the store is invalid.
     Configuration,
     /// The lock is not held (any more).
     Lost,
-    /// The command to run is there, and cannot be executed.
+    /// The command to run exists, but cannot be executed.
     NotExecutable,
-    /// The command to run is not there.
+    /// The command to run does not exist.
     CommandNotFound,
     /// Stopped by Ctrl-C.
     Interrupted,
     /// Stopped by SIGTERM.
     Terminated,
-    /// What a command that was run has returned.
+    /// An explicit code, usually that of the command that `run` started.
     Command(u8),
 }
 
@@ -60,7 +59,7 @@ impl Exit {
         }
     }
 
-    /// The code of what a signal has ended, as shells tell it.
+    /// The code that shells report for a process that this signal terminated.
     #[cfg(unix)]
     pub(crate) fn killed_by(signal: i32) -> Self {
         Self::Command(u8::try_from(128 + signal).unwrap_or(u8::MAX))

@@ -1,4 +1,4 @@
-//! A failed command: for people what happened, why, and what to do next; for scripts the exit code.
+//! The error type of all commands: a message, its causes, a suggested next step, and an exit code.
 
 use std::error::Error;
 
@@ -103,7 +103,7 @@ impl From<AcquireError> for Failure {
             AcquireError::NoQuorum { report, .. } if report.len() == 1 => {
                 (Exit::NoQuorum, "try again; if it persists, run redfence doctor".to_owned())
             }
-            // Those that come back have no vote until they have joined the others, which takes a quorum.
+            // A restarted node cannot vote until it has rejoined, which itself needs a quorum.
             AcquireError::NoQuorum { .. } => {
                 (Exit::NoQuorum, "start the unreachable nodes, then try again".to_owned())
             }

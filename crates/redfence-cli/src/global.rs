@@ -33,7 +33,7 @@ pub(crate) struct StoreServer {
     pub(crate) socket: PathBuf,
     /// The file in which a ready server describes itself.
     pub(crate) announcement: PathBuf,
-    /// How long a small request waits for it.
+    /// The timeout of a small request. Large requests get more time.
     pub(crate) timeout: Duration,
 }
 
@@ -124,12 +124,12 @@ pub(crate) struct Global {
     pub(crate) from_file: BTreeMap<&'static str, String>,
 }
 
-/// One address serves one process: commands that are started from here must not inherit it.
+/// Only one process can listen on the address, so child processes must not inherit this variable.
 pub(crate) const METRICS_VARIABLE: &str = "REDFENCE_METRICS";
 
 pub(crate) const LOG_FORMAT_VARIABLE: &str = "REDFENCE_LOG_FORMAT";
 
-/// Keeps them below the options that are a command's own.
+/// In help, this heading lists the global options after a command's own.
 const HEADING: &str = "Global options";
 
 impl Global {
@@ -146,7 +146,7 @@ impl Global {
         }
     }
 
-    /// These options for embedded nodes, which have neither passwords nor TLS.
+    /// Clears the credential and certificate files, for embedded nodes, which have neither passwords nor TLS.
     #[cfg(any(feature = "serve", feature = "mcp"))]
     pub(crate) fn without_node_files(self) -> Self {
         Self { node_credentials: None, node_ca: None, node_certificate: None, node_key: None, ..self }
@@ -168,7 +168,7 @@ impl Global {
         self.store_credentials.as_deref().map(|file| credentials("--store-credentials", file)).transpose()
     }
 
-    /// Rejects a mode where it would be ignored.
+    /// Fails if `--mode` is given, for commands that would ignore it.
     pub(crate) fn without_mode(&self, instead: &str) -> Result<(), Failure> {
         match self.mode {
             None => Ok(()),

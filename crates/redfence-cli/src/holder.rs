@@ -1,4 +1,4 @@
-//! Who holds a lock: what this process says of itself, and how that of others is shown.
+//! Holder labels: builds this process's label, and formats those of holders and waiters.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::output;
 
-/// Who has put a lock or a remark there, and when; nothing if nobody has said so.
+/// The parsed label of a lock or a break. All fields are `None` if there is no label.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub(crate) struct Holder {
     holder: Option<String>,
@@ -28,7 +28,7 @@ impl Holder {
         }
     }
 
-    /// The holder, and since when, for a table.
+    /// Returns the holder and the start time as printable text.
     pub(crate) fn words(&self, now: SystemTime) -> (String, String) {
         let agent = self.agent.as_ref().map(|agent| format!("{agent}: ")).unwrap_or_default();
         let holder = output::escaped(&(agent + self.holder.as_deref().unwrap_or("-")));
@@ -65,15 +65,15 @@ pub(crate) fn print_waiters(waiters: &[Waiter], now: SystemTime) {
     }
 }
 
-/// A moment, and how long ago that is.
+/// Formats a timestamp, followed by its age.
 pub(crate) fn ago(since: SystemTime, now: SystemTime) -> String {
-    // Clocks of two machines differ a little.
+    // `since` comes from another machine's clock, and may be in the future.
     let seconds = now.duration_since(since).unwrap_or_default().as_secs();
     let span = humantime::format_duration(Duration::from_secs(seconds));
     format!("{} ({span} ago)", humantime::format_rfc3339_seconds(since))
 }
 
-/// User, machine and process, and what it is doing.
+/// The default label: this process's user, host and PID, followed by `purpose`.
 pub(crate) fn this_process(purpose: &str) -> String {
     let user = ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
     let user = user.filter(|user| !user.is_empty()).map(|user| format!("{user}@")).unwrap_or_default();

@@ -1,12 +1,11 @@
-//! The `redfence` command line. It reads arguments, calls the library, prints, and returns an
+//! The `redfence` command line. It parses arguments, calls the library, prints, and returns an
 //! [`exit::Exit`].
 //!
-//! Results go to stdout, messages and progress to stderr. The library makes all decisions about
-//! locks. The servers are in `redfence-server`, the demonstrations in `redfence-demo`.
+//! Results go to stdout, messages and progress to stderr. The library makes all decisions about locks. The
+//! servers are in `redfence-server`, the demonstrations in `redfence-demo`.
 //!
-//! Arrows between modules only point down: `args` and `verbs` (the commands), `run`, `doctor`, `serve`,
-//! `mcp`, `memory`, `overview` and `agents` (what they run), then `shared`, `config`, `nodes`, `store`,
-//! `remote_store`, `telemetry`, `global`, `holder`, `failure`, `parse`, `redact`, `clock`, `output`, `signals`, `exit`.
+//! `commands` has the small commands. `run`, `doctor`, `serve`, `mcp`, `memory`, `overview` and `agents` have
+//! modules of their own.
 
 mod agents;
 mod args;
@@ -72,7 +71,7 @@ fn main() -> Exit {
     // noise.
     let telemetry = telemetry::start(match &cli.command {
         Some(Command::Simulate(args)) if !args.fault.is_empty() => "off",
-        // What the log would say of a node, they print.
+        // These commands print node errors themselves, so the log would repeat them.
         Some(
             Command::Status(_)
             | Command::List(_)

@@ -1,4 +1,4 @@
-//! From `--nodes` to a lock.
+//! Builds a lock client from `--nodes` or `--backend`.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const EMBEDDED: &str = "embedded:";
 pub(crate) enum Nodes {
     /// Servers, by URL.
     Urls(Vec<String>),
-    /// Nodes inside this process: how many.
+    /// This many nodes inside this process.
     Embedded(usize),
 }
 
@@ -59,8 +59,8 @@ impl Nodes {
     }
 }
 
-/// The URLs of the user's nodes, or of five embedded ones, which live for as long as the second
-/// value.
+/// Returns the URLs of the configured nodes, by default of five embedded ones. Embedded nodes stop when the
+/// returned cluster is dropped.
 pub(crate) async fn servers(global: &Global) -> Result<(Vec<String>, Option<EmbeddedCluster>), Failure> {
     if global.backend.is_some() {
         let next = "omit it, and unset REDFENCE_BACKEND; run, acquire, extend, release, status, agents and the strategies \
@@ -128,12 +128,12 @@ pub(crate) fn urls(global: &Global) -> Result<Vec<String>, Failure> {
     }
 }
 
-/// The lock on the user's nodes.
+/// Builds a client for the configured nodes or back end.
 pub(crate) fn lock(global: &Global) -> Result<DistributedLock, Failure> {
     lock_with(global, |builder| builder)
 }
 
-/// The lock on the user's nodes, with more settings.
+/// Like [`client`], with additional builder settings.
 pub(crate) fn lock_with(
     global: &Global,
     settings: impl FnOnce(LockBuilder) -> LockBuilder,
@@ -159,7 +159,7 @@ pub(crate) fn lock_with(
         builder = builder.tls_identity_files(certificate, key);
     }
     let builder = match &global.backend {
-        // The builder rejects both at once, so neither silently overrides the other.
+        // The builder rejects `--nodes` together with `--backend`, so neither silently overrides the other.
         Some(backend) => on_backend(builder.nodes(global.nodes.as_deref()), backend)
             .map_err(|failure| located(failure, global, &["backend"]))?,
         None => builder.nodes(urls(global)?),
@@ -187,7 +187,7 @@ pub(crate) fn lock_with(
     })
 }
 
-/// Adds where the configuration file sets these keys.
+/// Adds a note with the file and line of each of these keys that the configuration file sets.
 fn located(failure: Failure, global: &Global, keys: &[&str]) -> Failure {
     let places = global.from_file.iter().filter(|(key, _)| keys.contains(key));
     places.fold(failure, |failure, (key, place)| failure.note(format!("{key} is set in {place}")))
@@ -200,8 +200,8 @@ pub(crate) fn group(url: &str) -> Option<(String, &str)> {
     Some((scheme.strip_suffix("+sentinel").or_else(|| scheme.strip_suffix("+cluster"))?.to_owned(), rest))
 }
 
-/// The lock on the user's nodes or, for a process that lives as long as its locks, on this many embedded
-/// ones. They live for as long as the second value.
+/// Builds a server's client for the configured nodes, or for this many embedded ones. Embedded nodes stop
+/// when the returned cluster is dropped.
 #[cfg(any(feature = "serve", feature = "mcp"))]
 pub(crate) async fn lock_or_embedded(
     global: &Global,
@@ -237,8 +237,8 @@ pub(crate) fn require_fencing(global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails if too many Redis nodes are of a kind that cannot serve locks. Nodes that are down, slow or reject the
-/// credentials are no reason not to start.
+/// Fails if too many Redis nodes are of a kind that cannot serve locks. Nodes that are down, slow or reject
+/// the credentials do not prevent the start.
 #[cfg(any(feature = "serve", feature = "mcp"))]
 pub(crate) async fn refuse_unsupported(global: &Global, locks: &DistributedLock) -> Result<(), Failure> {
     use redfence::lock::report::NodeError::{ClusterShard, Unsupported};
@@ -273,12 +273,12 @@ pub(crate) fn named(locks: &DistributedLock, names: &[String]) -> Result<redfenc
     names.iter().map(find).collect()
 }
 
-/// How long a command may stay at its end, to deliver releases and to finish a rejoin or a conversion.
+/// How long a command may delay its exit to deliver releases and to finish a rejoin or a conversion.
 pub(crate) fn drain_timeout(global: &Global) -> Duration {
     global.node_timeout * 2
 }
 
-/// How long `run`, `join` and `init` may stay for a rejoin or a conversion.
+/// How long `run`, `join` and `init` may delay their exit for a rejoin or a conversion.
 pub(crate) fn recovery_timeout(global: &Global) -> Duration {
     global.node_timeout * 60
 }

@@ -11,11 +11,11 @@ use serde::Serialize;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// The first line that could not be written, and why.
+/// The first error in writing to stdout.
 static UNWRITTEN: OnceLock<std::io::Error> = OnceLock::new();
 
-/// Prints one line of data. A reader that has gone away (`| head`) has enough; anything else that goes
-/// wrong is told at the end, by [`unwritten`].
+/// Prints one line to stdout. A broken pipe (`| head`) is ignored. Other errors are recorded for
+/// [`write_failure`], and reported at exit.
 pub(crate) fn line(text: impl std::fmt::Display) {
     if let Err(error) = write(&text)
         && error.kind() != ErrorKind::BrokenPipe
@@ -68,7 +68,7 @@ fn is_closed() -> bool {
     false
 }
 
-/// Why not all of the result was written, if so.
+/// Returns a failure if an earlier write to stdout has failed.
 pub(crate) fn unwritten() -> Option<Failure> {
     UNWRITTEN.get().map(not_written)
 }
@@ -83,7 +83,7 @@ pub(crate) fn json(document: &impl Serialize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints one JSON document that somebody needs: a reader that has gone away is a failure, too.
+/// Prints a JSON document that must be delivered. Unlike [`json`], fails on a broken pipe or a closed stdout.
 pub(crate) fn hand_over(document: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(document).map_err(|error| Failure::new(Exit::Internal, error))?;
     if is_closed() {
@@ -111,7 +111,7 @@ impl LogFormat {
     }
 }
 
-/// Prints one message for people to stderr. If nobody reads it, nothing is wrong.
+/// Prints one message to stderr, and ignores write errors.
 pub(crate) fn message(text: std::fmt::Arguments<'_>) {
     let line = match LogFormat::current() {
         LogFormat::Text => text.to_string(),
@@ -144,10 +144,10 @@ macro_rules! note {
 }
 pub(crate) use note;
 
-/// Whoever waits at a terminal for longer than this is told what for.
+/// How long an operation may take before a terminal shows what it is waiting for.
 pub(crate) const QUIET: Duration = Duration::from_secs(1);
 
-/// Does some work, and says what it is where it takes long.
+/// Runs `work`. If it takes longer than [`NOTICE_DELAY`], prints `what` on a terminal.
 pub(crate) async fn patiently<T>(what: &str, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     match tokio::time::timeout(QUIET, &mut work).await {
@@ -161,12 +161,12 @@ pub(crate) async fn patiently<T>(what: &str, work: impl Future<Output = T>) -> T
     }
 }
 
-/// For a report: whole milliseconds.
+/// A duration in whole milliseconds, for reports.
 pub(crate) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// An empty table: fits the terminal; plain characters where there is none.
+/// An empty table that fits the terminal. Without a terminal, it has ASCII borders.
 pub(crate) fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     let style = if std::io::stdout().is_terminal() { presets::UTF8_FULL } else { presets::ASCII_FULL };

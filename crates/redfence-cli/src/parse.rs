@@ -1,4 +1,4 @@
-//! Values on the command line that clap does not know: resource names, durations.
+//! Parsers for argument values, such as lock names, durations and addresses.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::output::note;
 /// The default TTL of `run`, which is longer than the library's.
 pub(crate) const RUN_TTL: &str = "30s";
 
-/// A resource name that can be one, whatever the nodes are.
+/// Rejects an empty lock name. The library checks the limits that depend on the back end.
 pub(crate) fn resource(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("the resource name is empty".to_owned());
@@ -21,7 +21,7 @@ pub(crate) fn resource(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// A TTL that a node can keep.
+/// Parses a duration that is a valid TTL.
 pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
     let span = duration(text)?;
     match Ttl::from_duration(span) {
@@ -30,7 +30,7 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Where the shared memory of a server is.
+/// Parses the URL of a store.
 #[cfg(any(feature = "serve", feature = "mcp"))]
 pub(crate) fn store(text: &str) -> Result<redfence::memory::StoreUrl, String> {
     let known = "use in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB";
@@ -45,7 +45,7 @@ pub(crate) fn optional_path() -> impl TypedValueParser<Value = PathBuf> {
     })
 }
 
-/// A duration with its unit, in either case. `M` alone means months.
+/// Parses a duration with units, ignoring case. `M` alone means months.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     static WARNING: Once = Once::new();
     let units = || text.split(|char: char| !char.is_alphabetic());
@@ -75,7 +75,7 @@ pub(crate) fn address_list(text: &str) -> Result<String, std::convert::Infallibl
     let text = unquoted.unwrap_or(text);
     let separates = |at: usize| {
         let (before, after) = (text[..at].rsplit("://").next(), text[at..].split("://").next());
-        // Not within a path, a query or a password.
+        // A semicolon within a path, a query or a password is not a separator.
         before.is_some_and(|url| !url.starts_with('/') && !url.contains('?'))
             && after.is_some_and(|rest| !rest.contains('@'))
             && !text.to_ascii_lowercase().contains("zookeeper://")
@@ -114,7 +114,7 @@ pub(crate) fn is_host_and_port(text: &str) -> bool {
         || text.split_once(':').is_some_and(|(host, port)| is_name(host) && port.parse::<u16>().is_ok())
 }
 
-/// An address to listen on: a port alone is one of this machine, for this machine.
+/// Parses an address to listen on. A port alone means that port on 127.0.0.1.
 pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
     let expected = "expected HOST:PORT or PORT, as in 127.0.0.1:9464";
@@ -122,7 +122,7 @@ pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
         Ok(port) => vec![SocketAddr::from(([127, 0, 0, 1], port))],
         Err(_) => text.to_socket_addrs().map_err(|error| format!("{error}; {expected}"))?.collect(),
     };
-    // A name may have an address of each kind.
+    // A host name may resolve to both IPv4 and IPv6 addresses.
     let found = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
     match found {
         Some(address) if address.port() != 0 => Ok(*address),

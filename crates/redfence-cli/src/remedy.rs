@@ -1,4 +1,4 @@
-//! What to tell a user about nodes that do not vote. Every command gives the same advice.
+//! The next steps that error messages suggest, shared so that every command gives the same advice.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub(crate) const ALLOW_UPGRADE: &str = "stop the clients older than 0.4.0, then 
 pub(crate) const FINISH_IMPORT: &str = "wait for that import or repeat it; to keep the store as it is, run redfence \
     memory abandon-import";
 
-/// For the commonest deployment, which needs consent.
+/// For a single Redis server, which the user must allow explicitly.
 pub(crate) const ONE_NODE: &str = "to use one Redis server, set REDFENCE_ALLOW_WEAK_QUORUM=1 or pass \
     --allow-weak-quorum; locks are then unavailable while it is down";
 
@@ -25,7 +25,7 @@ pub(crate) const ONE_NODE: &str = "to use one Redis server, set REDFENCE_ALLOW_W
 pub(crate) const CURRENT_LIST: &str = "give this client the current list of nodes, which names the successor of the replaced node; \
      if the list is current, check where its names lead, and run redfence join --timeout 2m (see docs/connections.md)";
 
-/// The step for errors that no rejoin removes, if there is one among these.
+/// The advice for the first of these errors that a rejoin cannot fix, if any.
 pub(crate) fn of_errors<'a>(errors: impl IntoIterator<Item = &'a NodeError>) -> Option<&'static str> {
     errors.into_iter().find_map(|error| match error {
         NodeError::OlderFormat(_) => Some(ALLOW_UPGRADE),
@@ -37,7 +37,7 @@ pub(crate) fn of_errors<'a>(errors: impl IntoIterator<Item = &'a NodeError>) -> 
     })
 }
 
-/// The same for the answers to a request.
+/// Like [`of_errors`], for the errors in a request's report.
 pub(crate) fn of_report(report: &Report) -> Option<&'static str> {
     of_errors(report.iter().filter_map(|node| match &node.answer {
         NodeAnswer::Failed(error) => Some(error),
@@ -45,7 +45,7 @@ pub(crate) fn of_report(report: &Report) -> Option<&'static str> {
     }))
 }
 
-/// The step that restores the votes.
+/// The advice for restoring the nodes' votes.
 pub(crate) fn next(availability: Option<Availability>) -> &'static str {
     match availability {
         Some(Availability::Blocked(JoinOutcome::NumbersLost { .. })) => {
@@ -83,8 +83,8 @@ pub(crate) fn no_grants(
     }
 }
 
-/// The failure of an acquisition. One that ended before every node had answered does not know why a node has no vote,
-/// so the nodes are asked.
+/// Converts an acquisition error to a failure. An acquisition that ended before every node had replied does
+/// not show why a node has no vote, so this probes the nodes.
 pub(crate) async fn not_acquired(locks: &DistributedLock, error: AcquireError) -> Failure {
     let unexplained = matches!(&error, AcquireError::NoQuorum { report, .. }
         if report.availability().is_none() && report.count(|answer| *answer == NodeAnswer::Empty) > 0);

@@ -2,14 +2,13 @@
 
 use crate::exit::Exit;
 
-/// Waits for the user's or the system's wish to stop. It is heard from this call on, and not only from the
-/// first await.
+/// Waits for SIGINT or SIGTERM. The handlers are installed by this call, before the first poll.
 #[cfg(unix)]
 pub(crate) fn stop() -> impl Future<Output = Exit> {
     use tokio::signal::unix::{SignalKind, signal};
     let listeners = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
     async move {
-        // Without a listener the signal ends this process by itself.
+        // Without a handler, the signal's default action terminates the process.
         let (Ok(mut interrupt), Ok(mut terminate)) = listeners else { return std::future::pending().await };
         tokio::select! {
             _ = interrupt.recv() => Exit::Interrupted,
@@ -18,7 +17,7 @@ pub(crate) fn stop() -> impl Future<Output = Exit> {
     }
 }
 
-/// Waits for the user's wish to stop.
+/// Waits for Ctrl-C.
 #[cfg(not(unix))]
 pub(crate) async fn stop() -> Exit {
     let _ = tokio::signal::ctrl_c().await;

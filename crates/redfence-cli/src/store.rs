@@ -61,11 +61,11 @@ pub(crate) fn options(global: &Global, url: &StoreUrl) -> Result<StoreOptions, F
     };
     let is_redis = matches!(url, StoreUrl::Redis(url) if is_tls(url));
     if is_redis {
-        // The nodes may have a private authority while the store has a public one.
+        // The nodes may use a private CA while the store uses a public one.
         options = options.tls_system_authorities();
     }
     if is_redis || is_of_backend(global, url) {
-        // A pipe can be read only once, and the lock reads it.
+        // Skip pipes: they can be read only once, and the lock client reads them.
         let is_file = |path: &std::path::Path| !path.metadata().is_ok_and(|file| !file.is_file());
         if let Some(file) = global.node_ca.as_deref().filter(|file| is_file(file)) {
             options = options.tls_authority_file(file);

@@ -1,4 +1,4 @@
-//! The arguments of `redfence agents` and its parts.
+//! The arguments of `redfence agents` and its subcommands.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! The whole demonstration: nodes, a store, agents as processes, two faults, and a count at the
-//! end.
+//! The full demo: starts nodes, a store and agent processes, injects two faults, and counts the documents.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,11 +26,10 @@ use crate::global::Global;
 use crate::output::note;
 use crate::{nodes, output, telemetry};
 
-/// Acquired once before any agent starts: if the nodes cannot serve, one process reports it and not
-/// three.
+/// Acquired before any agent starts, so that unusable nodes are reported once and not by every agent.
 const TRIAL_RESOURCE: &str = "redfence-agents-trial";
 
-/// What the process of an agent needs.
+/// Builds the command that starts an agent's process.
 struct AgentLauncher<'a> {
     program: PathBuf,
     global: &'a Global,
@@ -40,12 +38,11 @@ struct AgentLauncher<'a> {
     service: &'a LockService,
 }
 
-/// The service that keeps the locks.
 struct LockService {
     locks: DistributedLock,
-    /// The URLs of Redis nodes, for the agents. Another back end is named by their environment.
+    /// The Redis URLs to pass to the agents; `None` on other back ends.
     urls: Option<String>,
-    /// These nodes end with the run.
+    /// Keeps the embedded nodes running until the demo ends.
     embedded: Option<EmbeddedCluster>,
 }
 
@@ -133,7 +130,7 @@ async fn trial(locks: &DistributedLock) -> Result<(), AgentsError> {
     Ok(())
 }
 
-/// The user's file, or one in a temporary folder that is removed when the second value is dropped.
+/// Returns the user's file, or one in a temporary directory together with that directory's guard.
 fn file(memory: Option<&Path>) -> Result<(PathBuf, Option<tempfile::TempDir>), Failure> {
     if let Some(file) = memory {
         return Ok((file.to_owned(), None));
@@ -144,8 +141,7 @@ fn file(memory: Option<&Path>) -> Result<(PathBuf, Option<tempfile::TempDir>), F
     Ok((folder.path().join("memory.sqlite"), Some(folder)))
 }
 
-/// Runs the supervisor and shows its progress. Returns the reports of the agents and what happened,
-/// as sentences.
+/// Runs the supervisor with a progress bar. Returns the agents' reports and a description of each event.
 async fn watched(
     supervisor: &Supervisor,
     launcher: &AgentLauncher<'_>,
@@ -172,7 +168,7 @@ async fn watched(
 }
 
 impl AgentLauncher<'_> {
-    /// The command that runs one agent: this program again.
+    /// The `redfence agents work` command for one agent.
     fn command(&self, name: &str) -> Command {
         let pace = &self.args.pace;
         let mut command = Command::new(&self.program);

@@ -1,10 +1,6 @@
 //! `redfence agents`: arguments, output and exit codes for [`redfence_demo::agents`].
 //!
-//! ```text
-//! verb          which part the user asked for
-//!   demo        the whole run:  embedded nodes, a store, a supervisor, a count
-//!   parts       fill, work, check: one step of it
-//! ```
+//! `demo` is the full run, and `subcommands` has its single steps: `fill`, `work` and `check`.
 
 pub(crate) mod args;
 mod demo;

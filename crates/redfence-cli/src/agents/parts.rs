@@ -51,7 +51,7 @@ struct WorkReport {
 pub(super) async fn work(global: &Global, args: WorkArgs) -> Result<Exit, Failure> {
     let stopping = Stopping::listen();
     match args.supervised {
-        // An agent works on, whether or not somebody can see it.
+        // A supervised agent keeps working if its metrics port is unavailable.
         true => drop(telemetry::serve_metrics_quietly(global)),
         false => telemetry::serve_metrics(global)?,
     }
@@ -73,7 +73,7 @@ pub(super) async fn work(global: &Global, args: WorkArgs) -> Result<Exit, Failur
     let worked = worker.run(&stopping.token).await;
     match worked {
         Ok(_) if args.supervised => return Ok(Exit::Ok),
-        // The supervisor has closed the channel and knows why.
+        // The supervisor closed the channel, and reports the reason itself.
         Err(AgentsError::Stopped) if args.supervised => return Ok(Exit::Interrupted),
         _ => {}
     }

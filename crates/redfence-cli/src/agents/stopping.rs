@@ -9,7 +9,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::signals;
 
-/// A request to stop. The token ends work in good order; the signal decides the exit code.
+/// Cancels `token` on a signal, for a graceful shutdown, and records the signal's exit code.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stopping {
     pub(super) token: CancellationToken,
@@ -29,7 +29,7 @@ impl Stopping {
         stopping
     }
 
-    /// Runs work that may be dropped half-way.
+    /// Runs `work`, and drops it if a shutdown is requested first.
     pub(super) async fn or<T>(
         &self,
         work: impl Future<Output = Result<T, AgentsError>>,
@@ -42,7 +42,7 @@ impl Stopping {
         done.map_err(|error| self.failure(error))
     }
 
-    /// The failure for an error; after a stop with the exit code of the signal.
+    /// Converts an error to a failure. If a signal stopped the work, the exit code is that of the signal.
     pub(super) fn failure(&self, error: AgentsError) -> Failure {
         let stopped = matches!(error, AgentsError::Stopped);
         let mut failure = Failure::from(error);

@@ -1,4 +1,4 @@
-//! `redfence agents`: all at once, or part by part.
+//! Dispatches `redfence agents` to the full demo or to a subcommand.
 
 use super::args::{AgentsArgs, Part};
 use super::{demo, parts};

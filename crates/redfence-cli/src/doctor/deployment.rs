@@ -8,7 +8,7 @@ use super::facts::Facts;
 /// One row of the table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub(super) struct Deployment {
-    /// Its name, for scripts.
+    /// A stable identifier, for scripts.
     pub(super) kind: &'static str,
     pub(super) name: &'static str,
     pub(super) guaranteed: &'static str,

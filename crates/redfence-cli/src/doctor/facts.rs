@@ -1,4 +1,5 @@
-//! What the nodes say of themselves. What they do not tell stays unknown.
+//! Collects the state, settings and clock readings of each Redis node. A failed query leaves its value
+//! unknown.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,19 +20,19 @@ use crate::failure::Failure;
 use crate::global::{Global, ModeArg};
 use crate::nodes::urls;
 
-/// Questions about the time, at the beginning and at the end: the quickest answer is the best.
+/// The number of `TIME` requests per clock sample. The fastest reply is the most accurate.
 const TIMES: usize = 10;
 
-/// One node.
+/// Everything that was collected about one Redis node.
 #[derive(Debug)]
 pub(super) struct Facts {
     pub(super) address: String,
-    /// What the lock sees of it.
+    /// The result of the library's probe of the node.
     pub(super) seen: Result<Inspection, NodeError>,
     /// `INFO`, and the values of [`SETTINGS`].
     settings: RedisSettings,
     pub(super) clock: Option<NodeClock>,
-    /// The commands that it refuses on the index of leases.
+    /// The commands that the node refuses on the index of leases.
     pub(super) denied: Vec<&'static str>,
     /// Whether the index lists a lock that this user may not read.
     pub(super) has_foreign_lock: bool,
@@ -39,7 +40,7 @@ pub(super) struct Facts {
     round_trips: Vec<Duration>,
 }
 
-/// Settings that safety or progress rests on.
+/// Redis settings that affect safety or availability.
 const SETTINGS: [&str; 6] = [
     "maxmemory-policy",
     "appendonly",
@@ -49,14 +50,14 @@ const SETTINGS: [&str; 6] = [
     "cluster-node-timeout",
 ];
 
-/// A node's clock beside ours.
+/// A node's clock, relative to this machine's.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct NodeClock {
-    /// In seconds.
+    /// The offset, in seconds.
     pub(super) ahead: f64,
-    /// How much faster than ours it runs, as a share: 0.01 is 1 %.
+    /// The rate difference: 0.01 means that the node's clock runs 1% faster.
     pub(super) faster: f64,
-    /// By how much `faster` may be wrong.
+    /// The uncertainty of `drift`.
     pub(super) error: f64,
 }
 
@@ -69,7 +70,7 @@ impl std::ops::Deref for Facts {
 }
 
 impl Facts {
-    /// The server that answered for it.
+    /// The server that replied for this node.
     pub(super) fn primary(&self) -> Option<&Server> {
         self.seen.as_ref().ok()?.server.as_ref()
     }
@@ -79,7 +80,7 @@ impl Facts {
         self.primary().is_some_and(|server| server.wait != Wait::Replicas(0))
     }
 
-    /// Kind and version.
+    /// The server's product name and version.
     pub(super) fn server(&self) -> Option<String> {
         let own = |name: &str, field: &str| self.field(field).map(|version| format!("{name} {version}"));
         own("Valkey", "valkey_version")
@@ -87,7 +88,7 @@ impl Facts {
             .or_else(|| own("Redis", "redis_version"))
     }
 
-    /// What the node keeps on disk.
+    /// Describes the node's persistence settings.
     pub(super) fn persistence(&self) -> Option<String> {
         Some(match (self.setting("appendonly")?, self.setting("appendfsync")?) {
             ("yes", when) => format!("log, fsync {when}"),
@@ -95,7 +96,7 @@ impl Facts {
         })
     }
 
-    /// The median.
+    /// The median round-trip time.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         let mut times = self.round_trips.clone();
         times.sort_unstable();
@@ -115,7 +116,7 @@ pub(super) fn index_key(global: &Global) -> Result<Option<String>, Failure> {
     Ok(namespace.ok().map(|namespace| namespace.own(INDEX)))
 }
 
-/// Asks every Redis node, and its Sentinels.
+/// Queries every Redis node and its Sentinels. Observes each node's clock for `watch`.
 pub(super) async fn collect(
     seen: Report<Result<Inspection, NodeError>>,
     locks: &DistributedLock,
@@ -180,7 +181,7 @@ impl Facts {
         });
     }
 
-    /// Both clocks at one moment: the middle of the quickest round trip.
+    /// Samples the node's clock and the local ones, at the midpoint of the fastest round trip.
     async fn time(&mut self, connection: &mut MultiplexedConnection, clock: &SystemClock) -> Option<Moment> {
         let mut best: Option<Moment> = None;
         for _ in 0..TIMES {
@@ -202,11 +203,11 @@ impl Facts {
     }
 }
 
-/// In seconds.
+/// Simultaneous readings of three clocks, in seconds.
 struct Moment {
-    /// By a clock that is never set.
+    /// This machine's monotonic clock.
     ours: f64,
-    /// By this machine's wall clock.
+    /// This machine's wall clock.
     unix: f64,
     theirs: f64,
     round_trip: f64,

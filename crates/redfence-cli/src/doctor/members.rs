@@ -1,4 +1,4 @@
-//! The members of etcd or ZooKeeper: what each says of itself, and what is wrong with it.
+//! Queries and checks the members of an etcd or ZooKeeper cluster.
 
 #[cfg(feature = "etcd")]
 mod etcd;
@@ -16,36 +16,32 @@ use redfence::proto::NodeId;
 use super::rules::{Finding, Severity, finding};
 use crate::nodes::Service;
 
-/// ZooKeeper throttles its clients at 1000 requests that wait.
+/// The threshold for a warning. ZooKeeper throttles its clients at 1000 outstanding requests.
 const MANY_WAIT: u64 = 100;
 
-/// One member.
 #[derive(Debug)]
 pub(super) struct Member {
-    /// Without credentials.
+    /// The host and port, without credentials.
     pub(super) address: String,
     pub(super) round_trip: Duration,
-    /// Or why there is none.
     pub(super) said: Result<Said, String>,
 }
 
-/// What a member says.
 #[derive(Debug, Default)]
 pub(super) struct Said {
     pub(super) server: String,
-    /// Whether it knows of a leader: without one nothing is granted. `None`: it was not asked.
+    /// No lock is granted without a leader. `None` if the member requires a login to report its status.
     pub(super) led: Option<bool>,
-    /// It is no member of anything.
+    /// Whether this is a ZooKeeper server that belongs to no ensemble.
     alone: bool,
-    /// Which cluster it belongs to, where it says so.
+    /// Only etcd reports this.
     cluster: Option<u64>,
-    /// Requests that wait for an answer.
     waiting: u64,
-    /// Its own alarms.
+    /// Active etcd alarms, such as `NOSPACE`.
     alarms: Vec<String>,
 }
 
-/// Asks every member by itself: the lock asks whichever answers.
+/// Queries each member separately. The lock client uses any member that responds, which hides failures.
 pub(super) async fn collect(locks: &DistributedLock, service: &Service, timeout: Duration) -> Vec<Member> {
     let members: Vec<String> = match service {
         Service::Etcd(urls) => urls.clone(),
@@ -81,7 +77,7 @@ mod etcd {
     }
 }
 
-/// The one question that every server answers without being set up for it.
+/// Sends `srvr`, the only four-letter command that ZooKeeper allows by default.
 async fn zookeeper(mut server: Box<dyn ByteStream>) -> Result<Said, String> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let asked = async {

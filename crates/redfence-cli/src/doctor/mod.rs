@@ -1,8 +1,8 @@
-//! `redfence doctor`: what is wrong with the nodes, why it matters, and what to type. Repairs nothing.
+//! `redfence doctor`: reports problems, their consequences and their fixes. It repairs nothing.
 //!
-//! `facts` asks the nodes, `rules` judges what they say, `trial` acquires a lock of its own. `members` does
-//! both for etcd and ZooKeeper, `postgres` for PostgreSQL, `failover` for Sentinel and Cluster,
-//! `store` for shared memory.
+//! `node_info` queries Redis nodes, `rules` checks the results, and `test_lock` acquires a lock. `members`
+//! checks etcd and ZooKeeper, `postgres` PostgreSQL, `failover` Sentinel and Cluster, and `store` shared
+//! memory.
 
 mod built_in;
 mod deployment;
@@ -75,7 +75,7 @@ struct Diagnosis<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     deployment: Option<Deployment>,
     nodes: Vec<NodeLine<'a>>,
-    /// Acquiring, extending and releasing a lock took so long in all.
+    /// The total time to acquire, extend and release the test lock.
     trial_ms: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     store: Option<store::Summary>,
@@ -85,7 +85,7 @@ struct Diagnosis<'a> {
     findings: &'a [Finding],
 }
 
-/// One node, as far as it could be asked.
+/// One row of the report. A value that could not be determined is `None`.
 #[derive(Debug, Serialize)]
 struct NodeLine<'a> {
     node: &'a str,
@@ -93,9 +93,9 @@ struct NodeLine<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     primary: Option<&'a str>,
     server: Option<String>,
-    /// The median.
+    /// The median round-trip time.
     round_trip_ms: Option<f64>,
-    /// Ahead of this machine's clock.
+    /// The offset from this machine's clock.
     clock_ahead_ms: Option<f64>,
     persistence: Option<String>,
     votes: Option<bool>,
@@ -125,12 +125,12 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     }
     // Redis nodes record the longest TTL granted, which sets the length of a quarantine.
     let ttl = if global.backend.is_some() { args.ttl } else { args.ttl.min(global.node_timeout * 2) };
-    // A join would repair what is to be found, and a conversion would stop older clients.
+    // A join would hide the problems to diagnose, and a conversion would stop older clients.
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false).upgrade_nodes(false).ttl(ttl))?;
     if let Some(server) = postgres::examine(&locks).await {
         let missing = (args.require_existing && server.is_new())
             .then(|| rules::missing("this database has no lock tables"));
-        // A test lock would create them.
+        // A test lock would create the missing tables.
         let trial = if missing.is_some() { Trial::default() } else { trial::run(&locks, ttl).await };
         locks.drain(nodes::drain_timeout(global)).await;
         let (store, store_findings) = match store_url.is_none() && server.replication().is_some() {

@@ -9,7 +9,7 @@ use redfence::lock::{PostgresDeployment, PostgresReplication};
 use super::NodeLine;
 use super::rules::{Finding, Severity, finding};
 
-/// An open transaction is named once this many others have followed it, unless it is known to be short.
+/// An open transaction is reported once this many others have followed it, unless it is known to be short.
 const OLD_AGE: u64 = 1000;
 const SHORT: Duration = Duration::from_secs(60);
 
@@ -25,7 +25,7 @@ pub(super) async fn examine(locks: &DistributedLock) -> Option<Server> {
 }
 
 impl Server {
-    /// `None` if the server could not be asked.
+    /// `None` if the query failed.
     pub(super) fn replication(&self) -> Option<PostgresReplication> {
         self.deployment.as_ref().ok().map(|server| server.replication)
     }
@@ -68,7 +68,7 @@ impl Server {
         }
     }
 
-    /// A long transaction may well be intended, as in a backup, so it is no finding.
+    /// Describes a long-running transaction. It may be intended, as in a backup, so it is only a note.
     pub(super) fn note(&self) -> Option<String> {
         let oldest = self.deployment.as_ref().ok()?.oldest_transaction.as_ref()?;
         (oldest.age >= OLD_AGE && oldest.open_for.is_none_or(|time| time > SHORT)).then(|| {
@@ -81,7 +81,7 @@ impl Server {
         })
     }
 
-    /// The most severe first.
+    /// In descending order of severity.
     pub(super) fn findings(&self) -> Vec<Finding> {
         let findings = match &self.deployment {
             Ok(server) => judge(server),

@@ -1,4 +1,4 @@
-//! From facts to findings. Rules are named as in `docs/safety.md`.
+//! The checks for Redis nodes. Rule numbers refer to `docs/safety.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,13 +14,12 @@ use super::facts::Facts;
 use super::trial::Trial;
 use crate::remedy;
 
-/// How bad it is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Severity {
-    /// The node does not tell.
+    /// The node does not provide the information that the check needs.
     Unknown,
-    /// Locks work, with less safety or speed than there could be.
+    /// Locks work, with reduced safety or speed.
     Warning,
     /// Locks fail, or may fail to protect.
     Problem,
@@ -36,13 +35,13 @@ impl fmt::Display for Severity {
     }
 }
 
-/// One thing that somebody should know.
+/// The result of a failed check: what is wrong, why it matters, and what to do next.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(super) struct Finding {
     pub(super) severity: Severity,
-    /// Its name, for scripts.
+    /// A stable identifier of the check, for scripts.
     pub(super) check: &'static str,
-    /// Where; none if it is about all together.
+    /// The affected nodes; empty if the finding concerns the whole deployment.
     pub(super) nodes: Vec<String>,
     pub(super) what: String,
     pub(super) why: &'static str,
@@ -55,7 +54,7 @@ impl From<Risk> for Finding {
     }
 }
 
-/// What the nodes are judged by.
+/// The client settings that the nodes are checked against.
 #[derive(Debug)]
 pub(super) struct Wanted {
     pub(super) quorum: Quorum,
@@ -64,7 +63,7 @@ pub(super) struct Wanted {
     pub(super) may_upgrade: bool,
 }
 
-/// The same thing at several nodes is one finding.
+/// Merges identical findings from several nodes into one.
 #[derive(Default)]
 struct Findings(Vec<Finding>);
 
@@ -121,13 +120,13 @@ pub(super) fn judge(
     }
     let together = [epochs(facts), clocks(facts), size(wanted.quorum)];
     together.into_iter().flatten().for_each(|finding| findings.add(None, finding));
-    // New nodes start together: those that can wait for those that cannot.
+    // A bootstrap needs all nodes, so the failed nodes already explain why the others do not vote.
     let votes = facts.iter().filter(|node| node.seen.as_ref().is_ok_and(|seen| seen.record.epoch.is_some()));
     if !wanted.quorum.is_reached_by(votes.count()) && facts.iter().any(|node| node.seen.is_err()) {
         findings.0.retain(|finding| !matches!(finding.check, "empty" | "joining"));
     }
     let known: BTreeSet<_> = findings.0.iter().flat_map(|finding| finding.nodes.clone()).collect();
-    // One of the two addresses of a server is enough.
+    // Report a server that is listed twice under only one of its addresses.
     let is_twin = |error: &NodeError| matches!(error, NodeError::SameServer(_));
     let twins = facts.iter().any(|node| node.seen.as_ref().is_err_and(is_twin));
     let is_told = |address: &String, error| known.contains(address) || (twins && is_twin(error));
@@ -175,7 +174,7 @@ fn usable(node: &Facts, _: &Wanted) -> Option<Finding> {
     Some(finding(Severity::Problem, check, error.to_string(), why, next))
 }
 
-/// For `--require-existing`.
+/// The finding of `--require-existing` for a deployment that does not exist.
 pub(super) fn missing(what: impl Into<String>) -> Finding {
     let why = "the deployment was expected to exist, so its address is wrong or its data is lost";
     finding(
@@ -207,7 +206,7 @@ fn format(node: &Facts, wanted: &Wanted) -> Option<Finding> {
 
 fn speed(node: &Facts, wanted: &Wanted) -> Option<Finding> {
     let round_trip = node.round_trip()?;
-    // Looking, granting, confirming, and an extension that is lost once.
+    // The TTL must leave time for a probe, a grant, a confirm round, and the retry of a lost extension.
     (round_trip * 10 > wanted.ttl).then(|| {
         let what = format!("a round trip takes {round_trip:.1?}, and the TTL is {:?}", wanted.ttl);
         let why = "node latency is subtracted from the validity of a lock (R3)";
@@ -243,7 +242,7 @@ pub(super) fn are_new(seen: &Report<Result<Inspection, NodeError>>) -> bool {
     seen.iter().all(|node| node.answer.as_ref().is_ok_and(is_new)) && !remedy::is_blocked(seen.availability())
 }
 
-/// No quorum votes, and not merely because the nodes are new.
+/// Reports that no quorum votes, unless the nodes are merely new.
 pub(super) fn outage(seen: &Report<Result<Inspection, NodeError>>) -> Option<Finding> {
     let nodes = || seen.iter().filter_map(|node| node.answer.as_ref().ok());
     let used = nodes().any(|node| node.record.high.is_some() || node.rejoin_in > Some(Duration::ZERO));
@@ -363,7 +362,7 @@ fn epochs(facts: &[Facts]) -> Option<Finding> {
     })
 }
 
-/// Steps that correct a clock are as large as its error.
+/// The tolerated offset from the median clock. A time service may correct an offset in a single step.
 const SKEW: f64 = 1.0;
 
 fn clocks(facts: &[Facts]) -> Option<Finding> {

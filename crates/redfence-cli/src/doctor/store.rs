@@ -23,7 +23,7 @@ pub(super) struct Summary {
 enum Need {
     Existing,
     Creatable,
-    /// Nobody named the store, and the role may be one that uses only locks.
+    /// The store is only the default, and the database role may be one that uses only locks.
     Optional,
 }
 
@@ -40,8 +40,8 @@ pub(super) async fn check(
     Ok(examine(&url, &crate::store::redis_prefix(global, prefix)?, options, need).await)
 }
 
-/// The store that `serve` uses by default with a PostgreSQL back end. Only problems are returned, because the
-/// server's settings are judged for the lock.
+/// Checks the store that `serve` uses by default with a PostgreSQL back end. Returns only problems, because
+/// the back end's check already warns about the server's settings.
 pub(super) async fn check_default(global: &Global) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
     let Some((url, options)) = crate::store::of_backend(global)? else { return Ok((None, Vec::new())) };
     let (summary, mut findings) = examine(&url, "", options, Need::Optional).await;

@@ -1,5 +1,5 @@
-//! One lock, acquired, extended and released: finds what no question finds, such as a command that an
-//! ACL denies.
+//! Acquires, extends and releases a test lock. This finds problems that queries miss, such as a command that
+//! an ACL denies.
 
 use std::time::Duration;
 
@@ -9,24 +9,23 @@ use redfence::lock::report::{NodeAnswer, NodeError, Report};
 
 use super::rules::{Finding, Severity, finding};
 
-/// Nobody else uses it.
+/// The name of the test lock.
 pub(super) const NAME: &str = "redfence-doctor";
 
-/// What came of it.
 #[derive(Debug, Default)]
 pub(super) struct Trial {
     /// `None` if the lock was not acquired and extended.
     pub(super) took: Option<Duration>,
-    /// Nodes that refused a part of it, with the reason.
+    /// The address and error of each node that failed a request.
     pub(super) refusals: Vec<(String, NodeError)>,
     /// Why the lock was not acquired or extended.
     error: Option<String>,
 }
 
 impl Trial {
-    /// Whatever keeps a lock from being acquired is a problem, also if nothing else was found.
+    /// Adds the test lock's failure as a problem, unless an existing finding explains it.
     pub(super) fn explain(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
-        // Nodes without a vote are no obstacle to other clients: those let them join.
+        // Non-voting nodes block only this client, because other clients rejoin them automatically.
         let known =
             findings.iter().any(|finding| finding.severity == Severity::Problem || finding.check == "empty");
         if let Some(error) = self.error.as_ref().filter(|_| !known) {

@@ -42,7 +42,7 @@ fn directory(text: &str) -> Result<PathBuf, String> {
     if path.is_dir() { Ok(path) } else { Err("it is not a directory".to_owned()) }
 }
 
-/// Tools that not everybody needs.
+/// Optional groups of tools.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Tools {
     /// Add and claim tasks, each of which is completed once.

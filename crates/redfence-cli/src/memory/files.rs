@@ -18,7 +18,7 @@ use crate::global::Global;
 use crate::output::note;
 use crate::remedy::FINISH_IMPORT;
 
-/// Without a terminal, progress is one line for this many records.
+/// Without a terminal, a progress line is printed each time this many records are done.
 const PROGRESS_STEP: u64 = 10_000;
 
 /// A dump from a pipe stays in memory up to this size, and needs no temporary file.

@@ -1,4 +1,4 @@
-//! `redfence overview`: shows who does what.
+//! `redfence overview`: shows locks, leaders, task queues, budgets and health.
 
 mod page;
 mod print;

@@ -1,7 +1,7 @@
-//! Serves the page to its user alone.
+//! Serves the overview page, only to the user who ran the command.
 //!
-//! Every local user can connect to a loopback port and read command lines. The page therefore needs a token, which
-//! reaches the browser in a private file.
+//! Every local user can connect to a loopback port and read command lines. The page therefore needs a token,
+//! which reaches the browser in a private file.
 
 use std::io::{self, Write};
 use std::process::Stdio;

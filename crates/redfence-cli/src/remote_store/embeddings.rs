@@ -1,4 +1,5 @@
-//! Names an embeddings service to the server, and uses the server's.
+//! Registers a client's embeddings service with the shared server, and computes embeddings through that
+//! server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,17 +19,18 @@ const TIMEOUT: Duration = Duration::from_secs(55);
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
-/// These requests use no store.
+/// Embedding requests never access the store, so its URL is a placeholder.
 fn link(server: &StoreServer) -> Link {
     Link::new(server.clone(), (StoreUrl::InProcess, String::new(), StoreOptions::default()), TIMEOUT)
 }
 
-/// Uses the service that any client has named to the server.
+/// An embedder that uses the service that some client has registered with the server.
 pub(crate) fn embedder(server: &StoreServer) -> Embedder {
     Embedder::delegating(Arc::new(link(server)))
 }
 
-/// Offers this service to the server, also after its restarts. The link's idle connection keeps the offer open.
+/// Registers this service with the server, and again after each restart. The registration lasts as long as
+/// the pool's idle connection.
 pub(crate) async fn register(server: &StoreServer, service: EmbeddingsService) {
     let (link, socket) = (link(server), server.socket.clone());
     // The connection comes first, so that no restart after the registration is missed.

@@ -1,4 +1,4 @@
-//! A client's connections.
+//! A client's pool of connections to the store socket of a shared server.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl Link {
         Self { server, timeout, idle: Mutex::default(), address, own_store: OnceCell::new() }
     }
 
-    /// Waits for a server that is restarting.
+    /// Sends a request, and retries while the server restarts. A commit that was sent is never repeated.
     pub(super) async fn call<T: DeserializeOwned>(&self, request: Request) -> Result<T, StoreError> {
         let mut line = serde_json::to_vec(&request)
             .map_err(|error| StoreError::Invalid { problem: error.to_string() })?;

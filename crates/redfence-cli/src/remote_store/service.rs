@@ -1,4 +1,4 @@
-//! The server's side.
+//! Executes the clients' store and embedding requests in the shared server.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -21,7 +21,8 @@ const BUFFER: usize = 64 << 10;
 pub(crate) struct StoreService {
     /// Open connections must not keep SQLite from closing its file at shutdown.
     store: Weak<dyn Store>,
-    /// The services that clients have named, oldest first. API keys are never written to disk.
+    /// The embeddings services that clients have registered, oldest first. API keys are never written to
+    /// disk.
     registrations: Arc<Mutex<Vec<Registration>>>,
 }
 
@@ -54,7 +55,7 @@ impl StoreService {
         loop {
             let mut line = Vec::new();
             stream.read_until(b'\n', &mut line).await?;
-            // A client takes a request as not sent until it has written the last byte.
+            // Discard an incomplete request: its client assumes that it was not executed.
             let Some(store) = self.store.upgrade().filter(|_| line.ends_with(b"\n")) else { return Ok(()) };
             let decode = || serde_json::from_slice(&line);
             let mut response = match if line.len() > BUFFER { block_in_place(decode) } else { decode() } {

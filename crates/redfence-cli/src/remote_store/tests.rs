@@ -19,7 +19,8 @@ fn address() -> Address {
     (StoreUrl::InProcess, String::new(), StoreOptions::default())
 }
 
-/// Beside a server of 0.4.0, every request still passes through the encoding and the service.
+/// The announcement of 0.4.0 makes the client serve its own requests, which exercises the encoding and the
+/// service without a server.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_store_conforms() {
     let folder = tempfile::tempdir().unwrap();

@@ -157,7 +157,7 @@ pub(super) struct Entry {
     version: u64,
     embeddings: Vec<Vec<f32>>,
     score: Option<f64>,
-    /// When it was created, was updated and expires.
+    /// The creation, update and expiry times.
     times: [Option<SystemTime>; 3],
     ttl: Option<Duration>,
 }

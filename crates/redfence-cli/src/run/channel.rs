@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 
-/// The first message to the reaper. On its command line this would match `pkill -f COMMAND`.
+/// The first message to the reaper. If the command were passed as arguments, `pkill -f COMMAND` would also
+/// kill the reaper.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Launch {
     pub(super) program: OsString,

@@ -7,8 +7,9 @@ use crate::nodes::Service;
 /// A ZooKeeper server grants at most 40 s by default, whatever the TTL.
 const MAX_INTERVAL: Duration = Duration::from_secs(3);
 
-/// `None` for the library's default. ZooKeeper withholds a third of the TTL, so that extension would be due only
-/// a ninth of it before the command's grace period, and an election can take longer.
+/// The extension interval, or `None` for the library's default. On ZooKeeper, a lease is valid for only two
+/// thirds of the TTL. The default would extend it only a ninth of the TTL before the command's grace period,
+/// and a leader election can take longer.
 pub(super) fn interval(backend: Option<&str>, ttl: Duration) -> Option<Duration> {
     matches!(Service::parse(backend?), Ok(Service::ZooKeeper(_)))
         .then(|| (ttl / 12).clamp(Duration::from_millis(1), MAX_INTERVAL))

@@ -7,12 +7,12 @@ use redfence::lock::LockGuard;
 use redfence::primitives::{MultiGuard, ReadGuard, Term};
 use redfence::{FencingToken, Lease};
 
-/// Dereferences to a lease that stands for the whole.
+/// Dereferences to a single lease that represents all of the locks.
 pub(super) enum Held {
     One(LockGuard),
     Read(ReadGuard),
     All(MultiGuard, Lease),
-    /// Its candidate extends, keeps and releases the lock.
+    /// The `Candidate` that won the term extends and releases its lock.
     Term(Term),
 }
 
@@ -28,7 +28,7 @@ impl Held {
         guard.barrier().map(|barrier| barrier.token)
     }
 
-    /// Never empty.
+    /// The lease of each lock; never empty.
     pub(super) fn leases(&self) -> &[Lease] {
         match self {
             Self::One(_) | Self::Read(_) | Self::Term(_) => std::slice::from_ref(&**self),
@@ -36,12 +36,13 @@ impl Held {
         }
     }
 
-    /// The lease that was lost, or else the one that ends first. It shows an extension at once.
+    /// The lease that was lost, or else the one that ends first. Unlike the combined lease, it reflects an
+    /// extension immediately.
     pub(super) fn weakest(&self) -> &Lease {
         self.leases().iter().min_by_key(|lease| (lease.is_held(), lease.valid_until())).unwrap_or(self)
     }
 
-    /// A failure shows in the deadlines.
+    /// Ignores errors: callers detect a failed extension from the leases' deadlines.
     pub(super) async fn extend(&self, ttl: Duration) {
         let _ = match self {
             Self::One(guard) => guard.extend(ttl).await,

@@ -44,7 +44,8 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Starts the command. The reaper kills the job at `kill_at`, unless that is moved in time.
+    /// Starts the command. The reaper kills the job at `kill_at`, unless the deadline is extended before
+    /// then.
     pub(super) async fn start(
         program: &OsStr,
         arguments: &[OsString],
@@ -199,7 +200,7 @@ fn start_reaper(launch: &Launch, state: &State) -> io::Result<(Pid, Channel)> {
     state.put_into(command.env_remove(METRICS_VARIABLE));
     let reaper = Pid::from_child(&command.spawn()?);
     drop(theirs);
-    // While the socket still blocks: a long command line exceeds its buffer.
+    // Write before the socket becomes non-blocking, because a long command line exceeds its buffer.
     channel::write(&ours, launch)?;
     Ok((reaper, Channel::new(ours)?))
 }

@@ -10,13 +10,15 @@ use crate::failure::Failure;
 use crate::global::Global;
 use crate::{nodes, telemetry};
 
-/// A run has its port slightly longer than its lock. The retries cover that gap.
+/// The previous run closes its port slightly after it releases its lock. The retries cover that gap.
 const RETRIES: u32 = 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Serves metrics if they are wanted. Returns the address instead if it is in use while the lock is held.
+/// Serves metrics if `--metrics` is given. Returns the address instead if it is in use while the lock is
+/// held.
 ///
-/// An address that is in use while the lock is free is a configuration error, unless a reader may have it.
+/// An address that is in use while the lock is free is a configuration error, unless a `run --read` may be
+/// using it.
 pub(super) async fn serve(global: &Global, args: &RunArgs) -> Result<Option<SocketAddr>, Failure> {
     if let Some(address) = global.metrics.filter(|address| in_use(*address)) {
         let locks = nodes::lock(global)?;

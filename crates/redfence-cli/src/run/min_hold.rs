@@ -14,8 +14,8 @@ pub(super) async fn store(hold: &MinHold, guard: &Held, end: Timestamp) {
     }
 }
 
-/// After the command: releases the lock at `end`. A signal before then leaves the lock to expire, and so
-/// does `stopped`, which reports an earlier one.
+/// Called after the command: releases the lock at `end`. Leaves the lock to expire instead if a signal
+/// arrives before then, or has already arrived (`stopped`).
 pub(super) async fn finish(
     hold: &MinHold,
     guard: Held,
@@ -29,7 +29,8 @@ pub(super) async fn finish(
     store(hold, &guard, end).await;
     let is_stored = hold.is_stored(guard.weakest(), end);
     if is_stored && hold.is_in_the_grant() {
-        // Each further extension would add the whole hold to what a killed process leaves behind.
+        // Stop extending. The TTL includes the hold, so after an extension a killed process would block the
+        // lock for another whole hold.
         let leases = guard.keep();
         if !stopped {
             completes(hold.release_at(&leases, end), signals).await;
@@ -44,7 +45,7 @@ pub(super) async fn finish(
     }
 }
 
-/// Returns false after a signal.
+/// Runs `step`. Returns false if a termination signal interrupts it.
 async fn completes(step: impl Future<Output = ()>, signals: &mut Signals) -> bool {
     tokio::select! {
         () = step => true,

@@ -1,10 +1,12 @@
-//! `redfence run`: a command under a lock.
+//! `redfence run`: runs a command under a lock.
 //!
-//! `supervisor` runs the command while the lock is held, and ends it before the lock can pass to
-//! somebody else; `schedule` knows when. `job` is the command with all that it starts, which `tree` finds
-//! and signals. `terminal` lends it the terminal, `signals` is what others want of it, `state` tells it
-//! about its lock. `reaper` is a second process and the command's parent. It kills the job if this process
-//! dies or freezes.
+//! The command must be gone before another client can acquire the lock. Killing the child when the lease is
+//! lost is not enough: that is too late, it misses the child's descendants, and this process may itself be
+//! dead or frozen.
+//!
+//! `supervisor` therefore stops the command ahead of the lease's deadline, at times that `schedule` computes.
+//! A `job` is the command with its descendants, which `tree` finds and signals. `reaper` is a second process
+//! and the command's parent. It kills the job if this process dies or freezes.
 
 mod alarm;
 mod args;
@@ -88,7 +90,7 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     let hold = MinHold::new(&locks, args.min_hold, args.ttl, outage.as_ref().map(OutageWait::deadline));
     waiting::refuse_deadlock(&locks, &args).await?;
     nested_read::resolve(&locks, &mut args).await?;
-    // From now on, so that no signal is missed between the lock and the command.
+    // Listen before acquiring, so that no signal is missed between the grant and the start of the command.
     let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Internal, error))?;
     let mut run = Run { locks: &locks, clock, args: &args, hold: &hold, schedule, busy_address };
     let request = Request::new(&locks, &args, &hold);
@@ -104,14 +106,14 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     };
     locks.drain(nodes::drain_timeout(global)).await;
     let ended = ended.map(|exit| signals.finish(exit));
-    // An exit code above 128 means that a signal asked for the end.
+    // An exit code above 128 means termination by a signal, so exit without delay.
     if !ended.as_ref().is_ok_and(|exit| exit.code() > 128) {
         finish_rejoin(global, &locks, &mut signals).await;
     }
     ended
 }
 
-/// Cron jobs may be the only clients, so a run stays for a rejoin or a conversion that it has begun.
+/// Cron jobs may be the only clients, so a run finishes a rejoin or a conversion that it has begun.
 async fn finish_rejoin(global: &Global, locks: &DistributedLock, signals: &mut Signals) {
     tokio::select! {
         biased;
@@ -126,7 +128,7 @@ enum NoLock {
     Stopped(Signal),
 }
 
-/// What each start of the command needs.
+/// The state that is shared by all starts of the command. Only `--leader` starts it more than once.
 struct Run<'a> {
     locks: &'a DistributedLock,
     clock: Arc<dyn Clock>,
@@ -147,7 +149,8 @@ impl Run<'_> {
                 candidate.keep();
                 return Ok(ended);
             }
-            // Also before a restart: a late extension may have saved the term whose command was stopped.
+            // Resign even before a restart: a late extension may have saved the term whose command was
+            // stopped.
             candidate.resign().await;
             if !ended.can_restart {
                 return Ok(ended);
@@ -228,10 +231,10 @@ async fn not_acquired(locks: &DistributedLock, error: AcquireError, args: &RunAr
     }
 }
 
-/// `redfence status` and `break` know a reader only by its own lock.
+/// Adds the readers' lock names to the failure, because `redfence status` and `break` need those names.
 async fn name_readers(mut failure: Failure, locks: &DistributedLock, args: &RunArgs) -> Failure {
     if let Ok(readers) = locks.readers(&args.resource).await
-        // Below their limit, only a writer refuses a reader.
+        // Readers block another reader only when all slots are taken.
         && (args.write || readers.locks().len() == MAX_READERS as usize)
         && let Some(lock) = readers.locks().first()
     {

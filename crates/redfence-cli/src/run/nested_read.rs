@@ -11,8 +11,8 @@ use super::job::not_started;
 use super::{state, waiting};
 use crate::failure::Failure;
 
-/// Replaces this process with the command if the enclosing run's lease serves it. Otherwise, a nested run
-/// does not wait.
+/// Replaces this process with the command if it can use the enclosing run's lease. Otherwise, a nested run
+/// behaves as with `--nowait`.
 pub(super) async fn resolve(locks: &DistributedLock, args: &mut RunArgs) -> Result<(), Failure> {
     let enclosing = state::enclosing_owners();
     if !args.read || enclosing.is_empty() {
@@ -22,7 +22,8 @@ pub(super) async fn resolve(locks: &DistributedLock, args: &mut RunArgs) -> Resu
         let Some(owner) = waiting::holder(locks, lock).await.filter(|owner| enclosing.contains(owner)) else {
             continue;
         };
-        // The environment describes only the nearest run, and a hold needs a supervisor of its own.
+        // The environment describes only the nearest run, and `--min-hold` and `--max-hold` need a
+        // supervisor.
         if enclosing.last() == Some(&owner)
             && args.max_hold.is_none()
             && args.min_hold.is_zero()

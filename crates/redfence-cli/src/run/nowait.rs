@@ -15,7 +15,8 @@ const MARGIN: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Tries once, and again while a recovery will end within `cap`, or within twice that in all.
+/// Attempts once, and retries while a recovery is expected to end within `cap`. Waits at most twice `cap` in
+/// total, plus a margin.
 pub(super) async fn acquire<T, F: Future<Output = Result<T, AcquireError>>>(
     locks: &DistributedLock,
     attempt: impl Fn() -> F,

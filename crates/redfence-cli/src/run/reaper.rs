@@ -29,7 +29,7 @@ const NAME: &str = "reaper";
 /// The second argument of a process that only leads a process group until its stdin ends.
 pub(super) const GROUP_LEADER: &str = "group-leader";
 
-/// The interval between two rounds of SIGKILL doubles from the first value to the second.
+/// The interval between two rounds of SIGKILL doubles until it reaches [`MAX_KILL_INTERVAL`].
 const FIRST_RETRY: Duration = Duration::from_millis(5);
 const LAST_RETRY: Duration = Duration::from_millis(250);
 
@@ -123,7 +123,7 @@ struct Reaper {
 }
 
 impl Reaper {
-    /// Watches the job. Returns true if the supervisor ended the watch, false if it died.
+    /// Monitors the job. Returns true if the supervisor sent [`Instruction::Exit`], and false if it died.
     async fn guard(mut self, mut deadline: Option<Timestamp>) -> bool {
         let (mut supervised, mut killing, mut gone) = (true, false, false);
         let mut retry = FIRST_RETRY;
@@ -181,7 +181,7 @@ impl Reaper {
     }
 }
 
-/// What a wait status says about the command.
+/// Converts the command's wait status to an event.
 pub(super) fn event_of(status: WaitStatus) -> Event {
     status.stopping_signal().map_or(Event::Ended(status.as_raw()), Event::Stopped)
 }

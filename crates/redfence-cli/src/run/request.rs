@@ -13,7 +13,8 @@ use super::args::RunArgs;
 use super::held::Held;
 use crate::holder;
 
-/// The library's limit. `--max-hold` has a timer of its own, with a grace period.
+/// The maximum hold that is passed to the library. The supervisor enforces `--max-hold` itself, with a grace
+/// period.
 const MAX_HOLD: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) struct Request<'a> {
@@ -25,14 +26,14 @@ pub(super) struct Request<'a> {
 
 impl<'a> Request<'a> {
     pub(super) fn new(locks: &'a DistributedLock, args: &'a RunArgs, hold: &'a MinHold) -> Self {
-        // Without its arguments: everybody who may look at the lock reads it.
+        // Omit the command's arguments, because every client that can inspect the lock sees the label.
         let program = args.command.first().and_then(|program| Path::new(program).file_name());
         let program = program.filter(|_| !args.leader).unwrap_or_default().to_string_lossy();
         let label = args.value.as_ref().or(args.label.as_ref());
         Self { locks, args, hold, label: label.cloned().unwrap_or_else(|| holder::this_process(&program)) }
     }
 
-    /// For `--leader`, instead of the two methods below.
+    /// The election candidate that `--leader` uses instead of acquiring a lock directly.
     pub(super) fn candidate(&self) -> Result<Candidate, ConfigError> {
         let mut election = self.locks.election(&self.args.resource).ttl(self.args.ttl);
         if let Some(timeout) = self.args.timeout {

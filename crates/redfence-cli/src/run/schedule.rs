@@ -1,4 +1,4 @@
-//! When a command must be asked to end, and when it must be gone. Reads no clock.
+//! Computes when the command gets SIGTERM and SIGKILL. Reads no clock.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::args::{OnLost, RunArgs};
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// How long killed processes may take to be gone, until they are given up.
+/// How long to wait for processes to exit after SIGKILL.
 const DYING: Duration = Duration::from_secs(2);
 
 const NEVER: Timestamp = Timestamp::from_micros(u64::MAX);
@@ -37,7 +37,7 @@ enum Stage {
     },
 }
 
-/// The command's time: as long as the lock is valid, and no longer than it may hold it.
+/// The deadlines of a command, from the lease's validity and `--max-hold`.
 #[derive(Clone, Debug)]
 pub(super) struct Schedule {
     on_lost: OnLost,
@@ -45,7 +45,8 @@ pub(super) struct Schedule {
     /// Processes take a moment to be gone after SIGKILL, and timers may be late.
     margin: Duration,
     max_hold: Option<Duration>,
-    /// When its time is over, however long the lock is valid.
+    /// When to send SIGTERM even if the lease is valid: at `--max-hold`, or a grace period after the
+    /// command's exit.
     end: Timestamp,
     stage: Stage,
 }
@@ -63,19 +64,19 @@ impl Schedule {
         Ok(Self { on_lost, grace, margin, max_hold, end: NEVER, stage: Stage::Working })
     }
 
-    /// A service may grant less than was asked for: ZooKeeper has a longest timeout. The command must
-    /// have time to work between two extensions all the same.
+    /// Shortens the grace period and the margin to fit the validity, so that the command is not stopped
+    /// between two extensions. ZooKeeper may grant less than the requested TTL.
     pub(super) fn fit_into(&mut self, validity: Duration) {
         self.grace = self.grace.min(validity / 3);
         self.margin = self.margin.min(validity / 20);
     }
 
-    /// The command begins.
+    /// Records the start of the command, from which `--max-hold` counts.
     pub(super) fn begin(&mut self, now: Timestamp) {
         self.end = self.max_hold.map_or(NEVER, |max_hold| now + max_hold);
     }
 
-    /// The command has ended; what it has started may finish within the grace period.
+    /// Records the exit of the command. Its remaining processes may finish within the grace period.
     pub(super) fn finish(&mut self, now: Timestamp) {
         self.end = self.end.min(now + self.grace);
     }
@@ -99,7 +100,8 @@ impl Schedule {
         }
     }
 
-    /// What to do at once when the lock is lost before its time; `None` if nothing, or done already.
+    /// The step to take immediately when the lock is lost. `None` with `--on-lost ignore`, or if the command
+    /// is already being stopped.
     pub(super) fn lost(&self) -> Option<Step> {
         match (self.stage, self.on_lost) {
             (Stage::Working, OnLost::Term) => Some(Step::Terminate),
@@ -108,7 +110,7 @@ impl Schedule {
         }
     }
 
-    /// Whether its time is over, however long the lock is valid.
+    /// Whether `--max-hold` or the grace period after the command's exit has elapsed.
     pub(super) fn is_over(&self, now: Timestamp) -> bool {
         now >= self.end
     }
@@ -118,7 +120,7 @@ impl Schedule {
         self.on_lost != OnLost::Ignore
     }
 
-    /// The step was taken.
+    /// Records that the step was taken.
     pub(super) fn taken(&mut self, step: Step, now: Timestamp) {
         self.stage = match step {
             Step::Terminate => Stage::Asked { kill_at: now + self.grace },
@@ -126,7 +128,7 @@ impl Schedule {
         };
     }
 
-    /// When somebody else must have killed the command, if nobody here has.
+    /// When the reaper kills the job if the supervisor has not.
     pub(super) fn last_moment(&self, valid_until: Timestamp) -> Timestamp {
         before(valid_until, self.margin / 2)
     }

@@ -1,4 +1,4 @@
-//! What others want of the command, as signals to this process.
+//! Receives the signals that are sent to this process.
 
 use std::future::poll_fn;
 use std::io;
@@ -10,7 +10,7 @@ use tokio::signal::unix::{self, SignalKind};
 use super::terminal::{Terminal, suspend};
 use crate::exit::Exit;
 
-/// Those that reach the command, and those of job control.
+/// The signals that are forwarded to the command, and those of job control.
 const HEARD: [Signal; 10] = [
     Signal::INT,
     Signal::TERM,
@@ -24,12 +24,12 @@ const HEARD: [Signal; 10] = [
     Signal::CHILD,
 ];
 
-/// Whether somebody who sends it wants this process to end.
+/// Whether the signal is a request to terminate.
 pub(super) fn ends(signal: Signal) -> bool {
     matches!(signal, Signal::INT | Signal::TERM | Signal::HUP | Signal::QUIT)
 }
 
-/// The signals that have arrived.
+/// Listeners for the handled signals.
 #[derive(Debug)]
 pub(super) struct Signals {
     listeners: Vec<(Signal, unix::Signal)>,
@@ -40,8 +40,8 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Listens from now on. What this process was told to ignore (`nohup`, `&` in a script) stays
-    /// ignored, by the command as well.
+    /// Installs the handlers. A signal that was ignored at startup (`nohup`, `&` in a script) stays ignored,
+    /// by the command as well.
     pub(super) fn listen() -> io::Result<Self> {
         let ignored = ignored();
         let heard = HEARD
@@ -83,7 +83,7 @@ impl Signals {
     /// Waits for a signal that ends this process, while there is no command to pass it on to.
     pub(super) async fn stop(&mut self) -> Signal {
         loop {
-            // As process 1 of a container, it inherits the orphans of health checks.
+            // As PID 1 of a container, this process inherits the orphans of health checks and must reap them.
             while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
             match self.next().await {
                 signal if ends(signal) => return signal,
@@ -94,7 +94,7 @@ impl Signals {
     }
 }
 
-/// The set of signals that this process ignores, one bit each. Empty where the system does not tell.
+/// The signals that this process ignores, as a bit mask. Empty without `/proc`.
 fn ignored() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let set = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -1,5 +1,4 @@
-//! What the command is told about its lock: in its environment, and in a file that is kept up to
-//! date.
+//! Passes the state of the lock to the command: in its environment, and in a file that is kept up to date.
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -22,7 +21,7 @@ use crate::output::note;
 /// One `SESSION:OWNER` word for each enclosing `redfence run`.
 const ENCLOSING: &str = "REDFENCE_ENCLOSING_RUNS";
 
-/// What the file holds.
+/// The JSON content of `REDFENCE_STATE_FILE`.
 #[derive(Debug, Serialize)]
 struct Document<'a> {
     schema: &'static str,
@@ -46,7 +45,7 @@ struct Document<'a> {
 /// The state of a lock, for the command that runs under it.
 #[derive(Debug)]
 pub(super) struct State {
-    /// That of `RESOURCE`.
+    /// The lease of the lock that the `RESOURCE` argument names.
     lease: Lease,
     all: Vec<Lease>,
     whole: Lease,
@@ -54,7 +53,7 @@ pub(super) struct State {
     barrier: Option<FencingToken>,
     backend_id: BackendId,
     clock: Arc<dyn Clock>,
-    /// Private to this user: who knows the owner value can release the lock. `None` where no file can
+    /// Private to this user, because the owner value suffices to release the lock. `None` if the file cannot
     /// be written.
     folder: Option<TempDir>,
 }
@@ -79,8 +78,8 @@ impl State {
         }
     }
 
-    /// Sets every variable, or removes it: one that a surrounding `redfence run` has set would speak of
-    /// another lock.
+    /// Sets or removes every variable, so that the command inherits none that describes the lock of an
+    /// enclosing `redfence run`.
     pub(super) fn put_into(&self, command: &mut Command) {
         let Document {
             resource, permit, owner, token, tokens, barrier, backend_id, valid_until_unix_ms, ..
@@ -108,7 +107,7 @@ impl State {
         }
     }
 
-    /// Writes the file anew. Who reads it meanwhile finds the old one or the new one.
+    /// Replaces the file atomically.
     pub(super) fn update(&mut self) {
         if let Err(error) = self.write() {
             no_file(&error);
@@ -125,7 +124,7 @@ impl State {
         std::fs::rename(next, file)
     }
 
-    /// Where the file is.
+    /// The directory that contains the state file.
     pub(super) fn folder(&self) -> Option<&Path> {
         self.folder.as_ref().map(TempDir::path)
     }

@@ -31,11 +31,12 @@ pub(super) struct Supervisor {
     clock: Arc<dyn Clock>,
     schedule: Schedule,
     state: State,
-    /// By a signal.
+    /// A termination signal has arrived.
     told_to_end: bool,
-    /// The same, except for a SIGHUP to a running command, which may only reload its configuration.
+    /// Like `stop_requested`, but not set by a SIGHUP to a running command, which may only reload its
+    /// configuration.
     told_to_resign: bool,
-    /// That signal came before the command ended, and the command did not succeed.
+    /// A termination signal arrived before the command ended, and the command did not succeed.
     interrupted: bool,
     /// `--max-hold` stopped the command.
     overdue: bool,
@@ -44,13 +45,13 @@ pub(super) struct Supervisor {
 /// How a command under a lock ended.
 pub(super) struct Ended {
     pub(super) outcome: Result<Exit, Failure>,
-    /// All of its processes are gone.
+    /// All processes of the command have exited.
     pub(super) gone: bool,
-    /// It was stopped only because the lock ended.
+    /// The command was stopped only because the lock ended.
     pub(super) can_restart: bool,
 }
 
-/// Why the command was made to end.
+/// Why the supervisor stopped the command.
 #[derive(Clone, Copy, Debug)]
 enum Cause {
     /// The lock could not be extended in time.
@@ -131,8 +132,8 @@ impl Supervisor {
         })
     }
 
-    /// After a slow acquisition little of the first validity may be left: less than a command needs to
-    /// end. An extension is on its way then.
+    /// Waits for the first extension if a slow acquisition has left too little validity to stop a command in
+    /// time. Fails if the lock is lost.
     async fn wait_for_time(&mut self, ttl: Duration) -> Result<(), Failure> {
         let lease = &self.guard;
         // ZooKeeper may grant far less than the requested TTL.
@@ -143,7 +144,7 @@ impl Supervisor {
                 _ = lease.lost() => {}
             }
         }
-        // The lease for several locks learns of a loss later than they do.
+        // The combined lease of several locks reflects a loss later than the individual leases do.
         let weakest = lease.weakest();
         if let Some(reason) = weakest.lost_reason().or_else(|| lease.lost_reason()) {
             let resource = weakest.resource();
@@ -160,25 +161,25 @@ impl Supervisor {
     }
 }
 
-/// The command while it runs.
+/// The supervisor's state while the command runs.
 struct Running<'a> {
     lock: &'a mut Supervisor,
     job: Job,
     terminal: Terminal,
     daemons: Daemons,
-    /// The end of validity that the command and the reaper were told.
+    /// The end of validity that was last passed to the command and the reaper.
     told: Timestamp,
-    /// How the command itself has ended. What it has started may still run.
+    /// The exit status of the command itself. Its descendants may still run.
     status: Option<ExitStatus>,
     cause: Option<Cause>,
     lost: bool,
     interrupts: u32,
-    /// The first step to end the job was taken.
+    /// The supervisor has begun to stop the job, with SIGTERM or SIGKILL.
     stopping: bool,
 }
 
 impl Running<'_> {
-    /// How it ended, and whether all of its processes are gone.
+    /// Returns the command's outcome, and whether all of its processes have exited.
     async fn run(mut self, signals: &mut Signals) -> (Result<Exit, Failure>, bool) {
         let gone = loop {
             match self.wait(signals).await {
@@ -236,7 +237,7 @@ impl Running<'_> {
         let reach = self.reach();
         tokio::select! {
             biased;
-            // What has happened already comes first, then an extension, which moves what is due.
+            // Job events and extensions precede the timer, because they can make its step unnecessary.
             event = self.job.next(reach) => Woken::Job(event),
             until = lease.extended(self.told) => Woken::Extended(until),
             () = due => Woken::Due(step),
@@ -267,7 +268,7 @@ impl Running<'_> {
         match step {
             Step::Terminate => {
                 self.job.signal(Signal::TERM, reach);
-                // Whoever stands still hears nothing.
+                // A suspended process handles SIGTERM only after it is resumed.
                 self.job.signal(Signal::CONT, reach);
             }
             Step::Kill | Step::GiveUp => self.job.signal(Signal::KILL, reach),
@@ -299,7 +300,7 @@ impl Running<'_> {
             Signal::CHILD => self.job.reap(),
             Signal::INT if self.interrupts > 0 => self.take(Step::Kill),
             _ => {
-                // The command may have ended already, and not have heard it.
+                // Record the request here, because the command may have exited before the signal.
                 self.lock.told_to_end |= signals::ends(signal);
                 let may_reload = signal == Signal::HUP && !self.stopping && self.status.is_none();
                 self.lock.told_to_resign |= signals::ends(signal) && !may_reload;
@@ -321,11 +322,11 @@ impl Running<'_> {
         self.lock.schedule.finish(self.lock.clock.now());
     }
 
-    /// Job control: the command wants the terminal, or was stopped at it.
+    /// Handles a suspension of the command: it accessed the terminal from the background, or received Ctrl-Z.
     fn stopped(&mut self, signal: i32) {
         if [Signal::TTIN.as_raw(), Signal::TTOU.as_raw()].contains(&signal) {
             if self.terminal.exists() && !self.terminal.lend(self.job.group()) {
-                // In the background: like every job there, it stops until the user brings it back.
+                // This process is in the background too, so it stops until the user runs `fg`.
                 terminal::suspend_job();
             }
             self.job.signal(Signal::CONT, Reach::Group);
@@ -384,7 +385,7 @@ mod tests {
         let guard = locks.lock_all(["a", "b"]).await.unwrap();
         locks.release_owner("b", guard.leases()[1].owner()).await.unwrap();
         guard.extend(ttl).await.unwrap_err();
-        // It stands in for a lease for the whole that has not heard of the loss.
+        // Simulates a combined lease that does not reflect the loss yet.
         let unaware = locks.lock("c").await.unwrap();
         let guard = Held::All(guard, unaware.lease().clone());
 

@@ -1,8 +1,9 @@
-//! The terminal, lent to the command when it asks for it.
+//! Makes the command the terminal's foreground process group on demand.
 //!
-//! The command has a process group of its own, and a terminal serves one group at a time. The system
-//! stops a group that reads while it is another's turn (SIGTTIN). Then, and not before, the command
-//! gets the terminal: so a pipeline such as `redfence run r -- report | less` keeps working.
+//! The command has its own process group, and only the foreground group may read from the terminal. Moving
+//! the command to the foreground at its start would break a pipeline such as
+//! `redfence run r -- report | less`. It is therefore moved only after the kernel has stopped it for
+//! accessing the terminal (SIGTTIN, SIGTTOU).
 
 use std::fs::File;
 
@@ -30,7 +31,7 @@ impl Terminal {
         self.device.as_ref().is_some_and(|device| tcgetpgrp(device) == Ok(getpgrp()))
     }
 
-    /// Lends the terminal to a group; false if it is not ours to lend.
+    /// Makes `group` the foreground group. Returns false if this process is in the background.
     pub(super) fn lend(&mut self, group: Pid) -> bool {
         // A forwarded SIGCONT can make the command stop twice for one read.
         if self.device.as_ref().is_some_and(|device| tcgetpgrp(device) == Ok(group)) {
@@ -41,13 +42,13 @@ impl Terminal {
         ours
     }
 
-    /// Takes the terminal back; false if it was not lent.
+    /// Returns this process's group to the foreground. Returns false if the terminal was not lent.
     pub(super) fn take_back(&mut self) -> bool {
         std::mem::take(&mut self.lent) && self.hand_to(getpgrp())
     }
 
     fn hand_to(&self, group: Pid) -> bool {
-        // A group that takes the terminal while it is another's is stopped, unless this is blocked.
+        // `tcsetpgrp` stops a caller in a background group, unless SIGTTOU is blocked.
         let mut stop = SigSet::empty();
         stop.add(Signal::SIGTTOU);
         let _ = stop.thread_block();
@@ -62,7 +63,7 @@ pub(super) fn suspend() {
     let _ = kill_process(getpid(), rustix::process::Signal::STOP);
 }
 
-/// Stops this process and all that the shell has started with it. Returns when it is continued.
+/// Stops this process's group, which is the shell's job. Returns when it is continued.
 pub(super) fn suspend_job() {
     let _ = kill_current_process_group(rustix::process::Signal::STOP);
 }

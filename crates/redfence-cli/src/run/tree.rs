@@ -13,7 +13,7 @@ use super::procfs::{Process, ProcessTable};
 /// The process name of a reaper. `pkill redfence` does not match it, so it is left to clean up.
 pub(super) const REAPER_NAME: &std::ffi::CStr = c"lock-reaper";
 
-/// Which processes of a job are meant.
+/// Selects a subset of a job's processes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reach {
     /// The command and its original process group.
@@ -55,7 +55,8 @@ impl Tree {
         for process in &processes {
             let in_group = process.group == self.group.as_raw_pid();
             results.extend(group.take_if(|_| in_group).map(|group| kill_process_group(group, signal)));
-            // It may have left the group since it was listed, and must not outlive its children.
+            // Also send SIGKILL directly: the process may have left the group since it was listed, and must
+            // not outlive its children.
             if !in_group || signal == Signal::KILL {
                 results.extend(Pid::from_raw(process.id).map(|id| kill_process(id, signal)));
             }

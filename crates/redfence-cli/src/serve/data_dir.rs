@@ -18,7 +18,7 @@ use crate::nodes;
 /// The node's name in messages. Nothing is looked up or opened at this address.
 const ADDRESS: &str = "redis://data-dir:0";
 
-/// The lock, and a way to connect to its node.
+/// Starts the node. Returns a lock client and a connector for it.
 pub(super) async fn open(
     global: &Global,
     folder: &Path,

@@ -43,7 +43,7 @@ impl DeferredStore {
         })
     }
 
-    /// Makes one attempt.
+    /// Makes one attempt to open the store.
     pub(super) async fn open(&self) -> Result<(), StoreError> {
         let opened = crate::store::open(self.server.as_ref(), &self.url, &self.redis_prefix, &self.options)
             .await
@@ -54,7 +54,7 @@ impl DeferredStore {
         opened
     }
 
-    /// Retries after permanent errors too: by now, exiting would cost leases.
+    /// Retries even after permanent errors, because exiting would end the leases that the server now serves.
     pub(super) async fn keep_trying(self: Arc<Self>) {
         while self.open().await.is_err() {
             tokio::time::sleep(RETRY_PAUSE).await;

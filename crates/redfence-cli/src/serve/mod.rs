@@ -99,7 +99,8 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     options.tools.extend(args.tools.into_iter().map(redfence_server::mcp::Tools::from));
     let stopped = signals::stop();
     let report = ServeReport { schema: "redfence.serve/1", url: server.url() };
-    // Heartbeats are served meanwhile: an unreachable store can take longer than a TTL to time out.
+    // The server handles heartbeats during these checks: an unreachable store can take longer than a TTL to
+    // time out.
     let checked = locks.clone();
     let lifetime = async {
         let (supported, opened) = tokio::join!(nodes::refuse_unsupported(global, &checked), store.open());
@@ -177,7 +178,7 @@ fn reload_on_hangup(reloader: redfence_server::serve::Reloader) -> Result<(), Fa
 #[cfg(unix)]
 fn connections_that_fit(wanted: u64) -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    /// For nodes, stores and credentials.
+    /// File descriptors that are kept for nodes, stores and credentials.
     const RESERVED: u64 = 128;
     let (limit, needed) = (getrlimit(Resource::Nofile), wanted + RESERVED);
     let Some(current) = limit.current.filter(|current| *current < needed) else { return wanted };
@@ -212,7 +213,7 @@ impl From<StartError> for Failure {
     }
 }
 
-/// The program that started this server has ended, by whatever cause.
+/// Returns at the end of stdin, which means that the program that started this server has exited.
 async fn stdin_ended() {
     let mut bytes = [0; 256];
     while tokio::io::stdin().read(&mut bytes).await.is_ok_and(|read| read > 0) {}

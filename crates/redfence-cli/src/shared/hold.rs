@@ -1,4 +1,4 @@
-//! One client's hold on a shared server: finds it, starts it, and replaces that of an older release.
+//! Finds or starts a shared server, keeps it running, and replaces the server of an older release.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -39,7 +39,7 @@ pub(super) struct Hold {
     pub(super) guard: Option<(PathBuf, File)>,
     /// Looked up early, because Linux no longer reports the path after an upgrade has replaced the file.
     program: PathBuf,
-    /// A variable that is meant for this process, and not for the server.
+    /// An environment variable that the server must not inherit.
     pub(super) hidden_variable: Option<&'static str>,
 }
 
@@ -55,7 +55,8 @@ pub(super) struct Running {
 }
 
 impl Hold {
-    /// Becomes a client. `held` is the FIFO of an earlier hold, which must still be the directory's.
+    /// Registers as a client. `held` is the FIFO inode of an earlier handle, which must still match the
+    /// directory's FIFO.
     pub(super) async fn take(place: Place, settings: Settings, held: Option<&str>) -> Result<Self, Error> {
         let clock = SystemClock::default();
         let (path, until) = (place.file(files::CLIENTS), clock.now() + STOP_TIMEOUT);
@@ -135,7 +136,7 @@ impl Hold {
             && server.pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok())
     }
 
-    /// The lock file, if no server has it.
+    /// Opens and locks the server's lock file. Returns `None` if another process has locked it.
     fn lock(&self) -> io::Result<Option<File>> {
         let file = files::open_private(
             &self.place.file(files::LOCK),
@@ -162,7 +163,7 @@ impl Hold {
         if !settings.has_locks() {
             command.arg("--data-dir").arg(&place.directory);
         }
-        // Clients read this server's log.
+        // Clients quote this server's log in their messages, so it must be plain text.
         command.env_remove(crate::global::LOG_FORMAT_VARIABLE);
         command.envs(settings.variables(&place.directory)).process_group(0);
         if let Some(name) = self.hidden_variable {

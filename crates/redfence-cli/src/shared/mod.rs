@@ -38,7 +38,7 @@ use hold::Hold;
 use place::Place;
 use settings::Settings;
 
-/// The pauses between two checks of a server that has closed its connection, and of one that did not start.
+/// The pause after a successful check of the server. [`RETRY_PAUSE`] follows a failed start.
 const RECHECK_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -117,7 +117,7 @@ async fn keep_running(hold: Hold) {
         if let Ok(socket) = hold.place.socket(files::HTTP_SOCKET)
             && let Ok(mut server) = UnixStream::connect(socket).await
         {
-            // The server sends nothing unasked. It closes an idle connection after a minute.
+            // The read returns when the server exits, or closes the idle connection after a minute.
             let _ = server.read_u8().await;
         }
         let started = hold.ensure().await;

@@ -19,13 +19,13 @@ const MAX_SOCKET_PATH: usize = 100;
 /// TMPDIR is ignored, because it can differ between processes that must find the same files.
 const RUNTIME: &str = "/tmp";
 
-/// Where a directory goes that cannot be created. The first usually survives a reboot.
+/// Roots for a directory that cannot be created at its usual path. The first usually survives a reboot.
 const SUBSTITUTES: [&str; 2] = ["/var/tmp", RUNTIME];
 
 #[derive(Debug)]
 pub(super) struct Place {
     pub(super) directory: PathBuf,
-    /// The same, unless that cannot be written.
+    /// The requested directory. It differs from `directory` if a fallback is in use.
     wanted: PathBuf,
 }
 
@@ -34,7 +34,7 @@ impl Place {
         Self { directory: directory.to_owned(), wanted: directory.to_owned() }
     }
 
-    /// The place of a name or a path. Without `create`, a missing directory counts as deleted.
+    /// Resolves the name or path of `--shared`. Without `create`, a missing directory counts as deleted.
     pub(super) fn find(name: &str, settings: &Settings, create: bool) -> Result<Self, Error> {
         let is_path = name.contains('/');
         let in_word = |char: char| char.is_alphanumeric() || char == '_';
@@ -59,7 +59,7 @@ impl Place {
         let roots = if is_path && !settings.is_stateless() { &[][..] } else { &SUBSTITUTES };
         let leaf = format!("{}.data", key(&wanted));
         let place = |directory| Self { directory, wanted: wanted.clone() };
-        // A substitute stays in use when the wanted directory becomes writable, because it has the data.
+        // A fallback stays in use when the requested directory becomes writable, because it has the data.
         let existing =
             |root: &&str| Some(private(root, false).ok()?.join(&leaf)).filter(|path| path.is_dir());
         if let Some(directory) = is_kept.then(|| wanted.clone()).or_else(|| roots.iter().find_map(existing)) {
@@ -118,7 +118,7 @@ impl Place {
         (!fits(&self.file(files::HTTP_SOCKET))).then(|| runtime_file(&self.directory, "").ok()).flatten()
     }
 
-    /// `None` where /tmp is unusable, as in a read-only container.
+    /// The path of the guard file; `None` where /tmp is unusable, as in a read-only container.
     pub(super) fn guard(&self) -> Option<PathBuf> {
         runtime_file(&self.wanted, ".guard").ok()
     }
@@ -169,7 +169,7 @@ fn is_writable(directory: &Path) -> bool {
     accessat(CWD, directory, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS).is_ok()
 }
 
-/// Only the last component is private.
+/// Creates the directory with mode 0700, and its parents with the default mode.
 fn make_directory(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     DirBuilder::new().mode(0o700).recursive(true).create(path)

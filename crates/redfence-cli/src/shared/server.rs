@@ -24,8 +24,8 @@ use crate::output::note;
 /// The pause after a connection could not be accepted, usually because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Leaves the starter's session and closes what it has passed on, such as a shell's file lock. Call this before
-/// the process opens anything.
+/// Starts a new session and closes inherited descriptors, such as a shell's file lock. Call this before the
+/// process opens anything.
 pub(crate) fn detach() {
     let _ = rustix::process::setsid();
     let open = fs::read_dir("/dev/fd").into_iter().flatten().flatten();

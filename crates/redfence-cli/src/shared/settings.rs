@@ -14,7 +14,7 @@ pub(super) struct Settings {
     backend: String,
     store: String,
     namespace: String,
-    /// Options of the server that do not distinguish it from another.
+    /// Flags that are passed to the server, but are not part of its identity.
     pub(super) flags: Vec<&'static str>,
 }
 
@@ -44,7 +44,7 @@ impl Settings {
         }
     }
 
-    /// Whether the user has chosen where the locks are.
+    /// Whether the user has configured nodes or a back end, which replace the built-in node.
     pub(super) fn has_locks(&self) -> bool {
         !self.nodes.is_empty() || !self.backend.is_empty()
     }
@@ -54,7 +54,7 @@ impl Settings {
         self.has_locks() && !self.store.is_empty()
     }
 
-    /// A server of a newer release converts the lock nodes.
+    /// Whether an older server may be replaced. Its successor would convert the lock nodes.
     pub(super) fn may_upgrade(&self) -> bool {
         !self.flags.contains(&"--no-upgrade-nodes")
     }
@@ -66,7 +66,7 @@ impl Settings {
         }
     }
 
-    /// The server's variables. It treats an empty one as unset.
+    /// The server's environment variables. It treats an empty one as unset.
     pub(super) fn variables(&self, directory: &Path) -> [(&'static str, String); 4] {
         [
             ("REDFENCE_NODES", self.nodes.clone()),
@@ -87,7 +87,7 @@ impl Settings {
         digest(format!("({})", parts.join(", ")).as_bytes())
     }
 
-    /// What a user of `--shared` may not expect. Python has its own wording for these.
+    /// Warns of settings that share less than the user may expect. Python has its own wording for these.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let is_local =

@@ -10,13 +10,13 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::output::{LogFormat, note};
 
-/// One line an event, without the spans around it: the events name what they are about.
+/// Logs one line per event. Spans are omitted, because each event has the fields that identify it.
 pub(super) fn layer<S>(level: &str) -> impl Layer<S>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
     let wanted = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
-    // A newer client of the Model Context Protocol asks for what is not there, and goes on with less.
+    // Hide rmcp's warnings: newer MCP clients request unsupported features, and then continue without them.
     let usual = format!("{level},rmcp=error");
     let wanted = if wanted.is_empty() { &usual } else { &wanted };
     let filter = EnvFilter::try_new(wanted).unwrap_or_else(|error| {
@@ -26,7 +26,7 @@ where
     let events = filter_fn(|metadata| metadata.is_event()).with_max_level_hint(LevelFilter::TRACE);
     let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let colors = stderr().is_terminal() && !plain;
-    // A log line that nobody reads must not end the program.
+    // A closed stderr must not cause a panic.
     let logs = tracing_subscriber::fmt::layer().with_writer(stderr).log_internal_errors(false);
     let logs = match LogFormat::current() {
         LogFormat::Text => logs.with_ansi(colors).boxed(),

@@ -12,8 +12,8 @@ use crate::failure::Failure;
 use crate::global::{Global, METRICS_VARIABLE};
 use crate::output::note;
 
-/// Serves the metrics of this process until it ends, if the user wants them, and says where. Every
-/// command that runs for long calls it first.
+/// With `--metrics`, serves this process's metrics until it exits, and prints the URL. Long-running commands
+/// call this first.
 pub(crate) fn serve_metrics(global: &Global) -> Result<(), Failure> {
     serve_metrics_quietly(global)?;
     if let Some(address) = global.metrics {
@@ -22,7 +22,7 @@ pub(crate) fn serve_metrics(global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The same for a process that another one speaks for.
+/// Like [`serve_metrics`], but does not print the URL.
 pub(crate) fn serve_metrics_quietly(global: &Global) -> Result<(), Failure> {
     let Some(address) = global.metrics else { return Ok(()) };
     let socket = listener::bind(address).map_err(|error| {
@@ -33,8 +33,8 @@ pub(crate) fn serve_metrics_quietly(global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The metrics of this process, for a server that shows them itself. It must call
-/// [`run_upkeep`](PrometheusHandle::run_upkeep) now and then.
+/// Installs the recorder without a listener. The caller serves the metrics, and must call
+/// [`run_upkeep`](PrometheusHandle::run_upkeep) periodically.
 pub(crate) fn record_metrics(global: &Global) -> Result<PrometheusHandle, Failure> {
     let recorded = builder()?.install_recorder().map_err(|error| Failure::new(Exit::Internal, error))?;
     label_classes(global.metrics_classes);
@@ -62,7 +62,7 @@ fn builder() -> Result<PrometheusBuilder, Failure> {
     Ok(builder)
 }
 
-/// An agent serves its metrics, too: `agent-1` at the next port, and so on.
+/// Gives the agent `agent-N` the port of `--metrics` plus N.
 pub(crate) fn for_agent(global: &Global, command: &mut Command, name: &str) {
     let number = name.rsplit('-').next().and_then(|number| number.parse().ok());
     let port = global.metrics.zip(number).and_then(|(address, number)| address.port().checked_add(number));

@@ -1,5 +1,4 @@
-//! What a command lets others see of itself: logs on stderr, metrics for Prometheus, traces for
-//! OpenTelemetry.
+//! Logs on stderr, metrics for Prometheus, and traces for OpenTelemetry.
 
 mod listener;
 mod logs;
@@ -17,15 +16,15 @@ pub(crate) use metrics::{for_agent, serve_metrics, serve_metrics_quietly};
 #[cfg(all(feature = "otel", feature = "serve"))]
 pub(crate) use traces::join_trace;
 
-/// What must be finished before the process ends.
+/// Holds the exporter that must be flushed before the process exits.
 #[must_use = "finish sends the last spans"]
 pub(crate) struct Telemetry {
     #[cfg(feature = "otel")]
     traces: Option<traces::Traces>,
 }
 
-/// Sends logs to stderr, filtered by `RUST_LOG` or else by this level, and spans to where the
-/// variables of OpenTelemetry say. Not to be called inside a runtime.
+/// Sends logs to stderr, filtered by `RUST_LOG` or else by `level`, and exports spans as the `OTEL_*`
+/// variables specify. Must not be called inside a Tokio runtime.
 pub(crate) fn start(level: &str) -> Telemetry {
     let logs = logs::layer(level);
     #[cfg(feature = "otel")]
@@ -43,7 +42,7 @@ pub(crate) fn start(level: &str) -> Telemetry {
 }
 
 impl Telemetry {
-    /// Sends what has not been sent yet, if that is possible within a moment.
+    /// Flushes pending spans, with a short timeout.
     pub(crate) fn finish(self) {
         #[cfg(feature = "otel")]
         if let Some(traces) = self.traces {

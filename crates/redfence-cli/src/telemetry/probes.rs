@@ -1,4 +1,4 @@
-//! What `/readyz` answers at the address of `--metrics`. Like the metrics, this belongs to the process.
+//! The process-wide readiness state that `/readyz` reports at the address of `--metrics`.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 

@@ -1,6 +1,7 @@
-//! Traces for OpenTelemetry, by its usual variables: `OTEL_EXPORTER_OTLP_ENDPOINT` and others.
+//! Exports traces to OpenTelemetry, configured by `OTEL_EXPORTER_OTLP_ENDPOINT` and the other standard
+//! variables.
 //!
-//! Spans leave in the background. Where nobody takes them they are dropped, and one line says so.
+//! Spans are sent in the background. If that fails, they are dropped, and one message is printed.
 
 use std::env;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,13 +33,13 @@ fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-/// A setting of the exporter: that for traces, or else that for everything.
+/// Reads `OTEL_EXPORTER_OTLP_TRACES_{name}`, or else `OTEL_EXPORTER_OTLP_{name}`.
 fn setting(variable: impl Fn(&str) -> Option<String>, name: &str) -> Option<String> {
     let of = |signal| variable(&format!("OTEL_EXPORTER_OTLP_{signal}{name}"));
     of("TRACES_").or_else(|| of(""))
 }
 
-/// Whether the user wants traces: nothing is sent to anybody by default.
+/// Whether the variables enable traces, which are off by default.
 fn wanted(variable: impl Fn(&str) -> Option<String>) -> bool {
     let says =
         |name, value: &str| variable(name).is_some_and(|given| given.trim().eq_ignore_ascii_case(value));
@@ -72,12 +73,13 @@ fn file(name: &str) -> Result<Option<Vec<u8>>, String> {
 }
 
 impl Traces {
-    /// `None` if nobody wants traces, or if they cannot be sent: a command works without.
+    /// Returns `None` if traces are disabled or the exporter cannot be built. The command runs in either
+    /// case.
     pub(super) fn start() -> Option<Self> {
         if !wanted(variable) {
             return None;
         }
-        // The HTTP client takes what is installed.
+        // The HTTP client uses the process's default crypto provider.
         #[allow(
             deprecated,
             reason = "ring has no post-quantum key exchange, but builds with only a C compiler"
@@ -115,7 +117,7 @@ impl Traces {
         layer.with_filter(Targets::new().with_target("redfence", LevelFilter::DEBUG))
     }
 
-    /// Sends the last spans, if somebody takes them soon.
+    /// Flushes pending spans, with a timeout.
     pub(super) fn finish(self) {
         let millis = variable("OTEL_BSP_EXPORT_TIMEOUT").and_then(|millis| millis.trim().parse().ok());
         let _ = self.provider.shutdown_with_timeout(millis.map_or(LAST, Duration::from_millis));
@@ -133,7 +135,7 @@ pub(crate) fn join_trace(span: &tracing::Span, parent: &str, state: &str) {
     let _ = span.set_parent(TraceContextPropagator::new().extract(&std::collections::HashMap::from(headers)));
 }
 
-/// Who sends the spans: `redfence`, unless the user says otherwise.
+/// The OpenTelemetry resource, whose service name is `redfence` unless the user sets one.
 fn resource() -> Resource {
     let named = variable("OTEL_SERVICE_NAME").is_some()
         || variable("OTEL_RESOURCE_ATTRIBUTES")
@@ -143,7 +145,7 @@ fn resource() -> Resource {
     if named { builder.build() } else { builder.with_service_name("redfence").build() }
 }
 
-/// An exporter whose first failure is told, and no other.
+/// An exporter that reports only its first failure.
 #[derive(Debug)]
 struct OneComplaint {
     exporter: SpanExporter,

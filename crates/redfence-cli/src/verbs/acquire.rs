@@ -1,5 +1,4 @@
-//! `redfence acquire`: acquires a lock and leaves it at the nodes, for commands that know the owner
-//! value.
+//! `redfence acquire`: acquires a lock that outlives this process, and prints its owner value.
 
 pub(crate) mod outage;
 
@@ -56,7 +55,7 @@ pub(crate) async fn run(global: &Global, args: AcquireArgs) -> Result<Exit, Fail
     };
     // Scripts read the handle, so it is JSON with or without --json.
     if let Err(failure) = output::hand_over(&handle) {
-        // Nobody knows the owner value: the lock would be stuck for its TTL.
+        // The caller did not get the owner value, so the lock would stay held for its whole TTL.
         guard.release().await;
         locks.drain(nodes::drain_timeout(global)).await;
         return Err(failure.next("nothing is held; make sure that stdout is writable"));

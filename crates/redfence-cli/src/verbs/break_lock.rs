@@ -23,7 +23,7 @@ struct BreakReport {
     resource: String,
     /// `broken` or `not held`.
     outcome: &'static str,
-    /// The old one.
+    /// The holder before the break.
     #[serde(flatten)]
     holder: Holder,
     /// Larger than that of the old holder; `null` if somebody else has the lock already.
@@ -133,7 +133,7 @@ fn print(report: &BreakReport) {
     }
 }
 
-/// Asks at a terminal; elsewhere nobody could answer.
+/// Asks for confirmation. Fails if stdin is not a terminal.
 fn confirm(resource: &str, seen: &Overview) -> Result<(), Failure> {
     let (who, since) = Holder::of(seen.label.as_ref()).words(clock::wall());
     let held = format!("{resource:?} is held by {who}, since {since}");

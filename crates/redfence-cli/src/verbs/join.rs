@@ -1,4 +1,4 @@
-//! `redfence join` and `redfence init`: bring nodes to a vote, and say what is done.
+//! `redfence join` and `redfence init`: give nodes their vote, and print each step.
 
 use std::time::Duration;
 
@@ -22,20 +22,20 @@ struct JoinReport {
     outcome: &'static str,
     /// Nodes that vote now and did not before.
     nodes: Vec<String>,
-    /// Their numbers begin here.
+    /// The value at which the token counters of these nodes start.
     floor: Option<u64>,
     /// The new epoch.
     epoch: Option<u64>,
 }
 
-/// The pause before asking again for a node that is not back yet.
+/// The pause between attempts while a node cannot rejoin.
 const RETRY: Duration = Duration::from_millis(200);
 
 /// A server that was replaced under its own address can rejoin after a minute. Any other replaced server never can.
 const REPLACED_TIMEOUT: Duration = Duration::from_secs(65);
 
 pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure> {
-    // One run at a time: the lock would join nodes in the background as well.
+    // Disable background joins, which would compete with this one.
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
     let (addresses, clock) = (locks.addresses(), SystemClock::default());
     let (deadline, mut last) = (clock.now() + args.timeout, None);
@@ -130,7 +130,7 @@ fn failed(report: &Report, test: fn(&NodeError) -> bool) -> Nodes {
     matching.map(|node| node.node).collect()
 }
 
-/// Fails unless every node votes, except the lost ones.
+/// Fails unless every node votes, except those in `lost`.
 fn all_vote(joined: &Joined, lost: Nodes, addresses: &[String]) -> Result<(), Failure> {
     if !joined.outcome.is_settled() {
         return Err(failure(joined.outcome, joined, addresses));
@@ -155,7 +155,7 @@ fn reasons(report: &Report) -> String {
     if failed.is_empty() { String::new() } else { format!(" [{failed}]") }
 }
 
-/// One step, while it is taken.
+/// The progress message for a step.
 fn words(step: JoinStep, addresses: &[String]) -> String {
     match step {
         JoinStep::Claim(nodes) => format!("starting the rejoin of {}", named(nodes, addresses)),

@@ -37,7 +37,7 @@ struct List<'a> {
     /// hold that lock, so these are kept apart from `locks`, which scripts break.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     leftovers: Vec<(&'a String, &'a String)>,
-    /// Nodes that could not say which locks they have, and why.
+    /// The address and error of each node that failed to list its locks.
     failed: Vec<(&'a str, String)>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) async fn run(global: &Global, args: ListArgs) -> Result<Exit, Failure
     let locks = nodes::lock(global)?;
     let mut listing = output::patiently("scanning all keys", locks.list()).await;
     if args.stale && listing.locks.values().any(|lock| !lock.leftovers.is_empty()) {
-        // An attempt or a release under way looks the same, but not for longer than this.
+        // An attempt or a release in progress looks like a leftover key, but only for two node timeouts.
         tokio::time::sleep(global.node_timeout * 2).await;
         let earlier = std::mem::replace(&mut listing, locks.list().await).locks;
         for (resource, lock) in &mut listing.locks {
@@ -118,7 +118,8 @@ pub(crate) async fn run(global: &Global, args: ListArgs) -> Result<Exit, Failure
     }
 }
 
-/// A lock that was won in a race can lack a key until its first extension, and then depends on each of the others.
+/// A lock that was won in a race can lack its key on some nodes until its first extension. It may then
+/// tolerate no node failure.
 fn warn_of_bare_quorums(listing: &Listing, quorum: Quorum) {
     let is_bare = |lock: &Overview| lock.state == LockState::Held && lock.held_on == quorum.needed();
     let mut bare = listing.locks.iter().filter(|(_, lock)| quorum.spare() > 0 && is_bare(lock));
@@ -135,7 +136,7 @@ fn warn_of_bare_quorums(listing: &Listing, quorum: Quorum) {
     );
 }
 
-/// Nobody will release it: it holds nothing, or has no end.
+/// Whether the lock has only leftover keys without a quorum, or is held without a TTL.
 fn is_stale(lock: &Overview, is_redis: bool) -> bool {
     (lock.state == LockState::Free && !lock.leftovers.is_empty())
         || (is_redis && lock.state == LockState::Held && lock.remaining.is_none())

@@ -1,4 +1,4 @@
-//! `redfence completions` and `redfence man`: what packages install beside the binary.
+//! `redfence completions` and `redfence man`: generate shell completions and manual pages.
 
 use clap::CommandFactory;
 use clap_complete::Shell;

@@ -1,4 +1,4 @@
-//! The commands, one file each; `agents` has a room of its own.
+//! The small commands, one file each, and their shared helpers.
 
 pub(crate) mod acquire;
 pub(crate) mod break_lock;

@@ -1,4 +1,4 @@
-//! `redfence node`: serves an embedded node, for trials.
+//! `redfence node`: serves an embedded node, for testing.
 
 use redfence::node::{EmbeddedNode, NodeOptions};
 use serde::Serialize;

@@ -27,7 +27,7 @@ pub(super) enum Outcome {
     NotHeld,
     /// The key holds data of another kind.
     NotALock,
-    /// The nodes refuse, and would again.
+    /// Too many nodes returned a permanent error.
     Refused,
     /// Too few nodes answered.
     Unknown,
@@ -49,7 +49,7 @@ impl Outcome {
         }
     }
 
-    /// The outcome in JSON; `done` is the verb's word for success.
+    /// The outcome in JSON; `done` is the command's word for success.
     pub(super) fn word(self, done: &'static str) -> &'static str {
         match self {
             Self::Done => done,
@@ -60,7 +60,7 @@ impl Outcome {
         }
     }
 
-    /// The exit code and the message; `not_held` and `unknown` are the verb's own.
+    /// The command's result. `not_held` and `unknown` are the message and the next step for those outcomes.
     pub(super) fn into_result(
         self,
         resource: &str,
@@ -92,7 +92,7 @@ impl Outcome {
     }
 }
 
-/// A key of another kind is no lock of this owner either.
+/// Whether the node lacks this owner's key. A key that is not a lock counts too.
 fn is_not_ours(answer: &NodeAnswer) -> bool {
     matches!(answer, NodeAnswer::NotMine | NodeAnswer::Failed(NodeError::NotALock(_)))
 }

@@ -5,7 +5,7 @@ use redfence::lock::{LockState, Overview};
 
 use crate::output;
 
-/// The locks of the readers of `name`, whose own state is `seen`.
+/// The lock names of the readers of `name`. `overview` is the state of `name` itself.
 pub(super) async fn of(locks: &DistributedLock, name: &str, seen: &Overview) -> Vec<String> {
     if seen.state == LockState::Unknown {
         return Vec::new();

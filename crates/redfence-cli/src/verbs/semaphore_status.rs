@@ -14,7 +14,7 @@ use crate::global::Global;
 use crate::holder::{Holder, Waiter, print_waiters};
 use crate::{clock, nodes, output};
 
-/// Locks that are inspected at once.
+/// The number of locks that are inspected concurrently.
 const CONCURRENCY: usize = 16;
 
 #[derive(Debug, Serialize)]
@@ -48,7 +48,7 @@ pub(super) async fn run(global: &Global, resource: &str, permits: u32) -> Result
         let resource = resource.to_owned();
         return Err(AcquireError::PermitsMismatch { resource, ours: permits, theirs: theirs.get() }.into());
     }
-    // The first waiter holds the queue, and the others wait for that.
+    // The first waiter holds the semaphore's queue lock, and the others wait for that lock.
     let waiters = seen.pop().map_or_else(Vec::new, |(queue, _)| {
         let first = (queue.state == LockState::Held).then(|| Waiter::of(queue.label.as_ref()));
         first.into_iter().chain(Waiter::all(&queue)).collect()

@@ -85,7 +85,7 @@ fn members(global: &Global, strategy: Strategy) -> Result<Option<Vec<String>>, F
     }
 }
 
-/// Each fault once. `mix` means all faults that these nodes allow.
+/// Deduplicates the faults, and expands `mix` to all faults that these nodes allow.
 fn faults(given: &[FaultArg], ours: bool) -> Vec<Fault> {
     let mut faults = BTreeSet::new();
     for given in given {
@@ -99,7 +99,7 @@ fn faults(given: &[FaultArg], ours: bool) -> Vec<Fault> {
     faults.into_iter().collect()
 }
 
-/// No value has a comma or a quote in it.
+/// No value contains a comma or a quote, so none needs escaping.
 fn print_csv(summary: &Summary) {
     output::line(
         "run,strategy,fault,workers,ops_per_worker,expected,final,lost,wall_ms,acquisitions,retries,conflicts,\

@@ -15,7 +15,6 @@ use crate::global::{Global, ModeArg};
 use crate::holder::{Holder, Waiter, print_waiters};
 use crate::{clock, nodes, output, remedy};
 
-/// One node.
 #[derive(Debug, Serialize)]
 struct NodeStatus {
     node: String,
@@ -26,17 +25,17 @@ struct NodeStatus {
     remaining_ms: Option<u64>,
     /// Deprecated name of `remaining_ms`.
     ms_left: Option<u64>,
-    /// The resource's number at this node.
+    /// The token counter for this lock name at this node.
     number: Option<u64>,
     epoch: Option<u64>,
-    /// The node is new, has restarted, or has lost its data: it answers, and does not vote for fenced
-    /// locks before it has joined.
+    /// Whether the node is non-voting: it is new, has restarted or has lost its data. It does not vote for
+    /// fenced locks until it has joined.
     empty: bool,
-    /// A client is bringing it back, or it is in quarantine.
+    /// Whether the node is rejoining or in quarantine.
     joining: bool,
     /// For a node that grants no locks: the quarantine that it has left, or will have after its rejoin.
     rejoin_in_ms: Option<u64>,
-    /// Whether the node loses its vote when it restarts. If not, it votes whatever it has lost.
+    /// Whether the node loses its vote when it restarts. If not, it votes even after losing data.
     restarts_seen: bool,
     error: Option<String>,
 }
@@ -92,7 +91,7 @@ pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failu
         state: lock.state.to_string(),
         waiters: Waiter::all(&lock),
         readers: readers::of(&locks, &args.resource, &lock).await,
-        // Of an attempt that holds nothing, it is of no use.
+        // Omit an owner whose key is on no node.
         owner: lock.holder.filter(|_| lock.held_on > 0),
         holder: Holder::of(lock.label.as_ref()),
         remaining_ms: lock.remaining.map(output::millis),
@@ -184,7 +183,7 @@ fn node_status(report: NodeReport<Result<Inspection, NodeError>>) -> NodeStatus 
     }
 }
 
-/// The key holds something else.
+/// The state of a node whose key holds other data.
 const NOT_A_LOCK: &str = "not a lock";
 
 impl NodeStatus {
@@ -196,7 +195,7 @@ impl NodeStatus {
 
 fn print(status: &Status, mode: ModeArg, availability: Option<Availability>) {
     let mut table = output::table(&["node", "lock", "owner", "left", "counter", "epoch"]);
-    // Whole lines: what they hold is copied and searched.
+    // Do not wrap cells, because users copy and search their values.
     table.set_content_arrangement(comfy_table::ContentArrangement::Disabled);
     let text = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
     for node in &status.nodes {
@@ -251,7 +250,7 @@ fn print(status: &Status, mode: ModeArg, availability: Option<Availability>) {
     }
 }
 
-/// What the nodes are that do not simply vote, and what to do about them.
+/// Prints a note and the next step for nodes that grant no locks, or whose restarts cannot be detected.
 fn explain(nodes: &[NodeStatus], availability: Option<Availability>) {
     let mut notes = BTreeMap::<String, Vec<&str>>::new();
     for node in nodes {

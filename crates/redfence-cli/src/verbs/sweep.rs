@@ -116,7 +116,7 @@ fn cell<'a>(report: &'a SweepReport, strategy: &str, work: u64, keys: u32, worke
     report.cells.iter().find(is)
 }
 
-/// One small plot for each work and number of keys: updates per second over workers.
+/// One panel for each work duration and number of keys: updates per second against workers.
 fn plot(report: &SweepReport) -> String {
     let places = places(report);
     let mut works: Vec<_> = places.iter().map(|place| place.0).collect();

@@ -1,4 +1,4 @@
-//! `redfence tour`: the first thing that a newcomer runs.
+//! `redfence tour`: a series of experiments that show what a lock prevents.
 
 use redfence_demo::tour::{self, Tour};
 

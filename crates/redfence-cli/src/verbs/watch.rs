@@ -10,7 +10,7 @@ use crate::global::Global;
 use crate::holder::Holder;
 use crate::{clock, nodes, output, signals, telemetry};
 
-/// What was found at a moment.
+/// The state of the lock after a change; one line of output.
 #[derive(Debug, Serialize)]
 struct Sight {
     schema: &'static str,
@@ -18,7 +18,7 @@ struct Sight {
     state: String,
     #[serde(flatten)]
     holder: Holder,
-    /// Grows with each holder.
+    /// The largest token counter among the nodes, which grows with each holder.
     number: Option<u64>,
     remaining_ms: Option<u64>,
 }
@@ -32,7 +32,7 @@ pub(crate) async fn run(global: &Global, args: WatchArgs) -> Result<Exit, Failur
         let seen = locks.inspect(&args.resource).await?;
         let lock = Overview::of(&seen, locks.quorum());
         let holder = Holder::of(lock.label.as_ref());
-        // Of an attempt that holds nothing, nobody needs to hear.
+        // An attempt without a quorum is not a change of holder.
         let owner = lock.holder.clone().filter(|_| lock.state == LockState::Held);
         let now = Some((lock.state, owner, holder.clone()));
         if now != last {
@@ -53,7 +53,7 @@ pub(crate) async fn run(global: &Global, args: WatchArgs) -> Result<Exit, Failur
 
 fn print(global: &Global, sight: &Sight) -> Result<(), Failure> {
     if global.json {
-        // A line each, so that a reader has it at once.
+        // One object per line, so that a consumer can parse each as it arrives.
         let line = serde_json::to_string(sight).map_err(|error| Failure::new(Exit::Internal, error))?;
         output::line(line);
         return Ok(());

@@ -1,6 +1,5 @@
-//! `redfence agents`: one process killed and one frozen with a lock in its hands, and every
-//! document is there once. Rule R9 of `docs/safety.md`: the store refuses the frozen agent's late
-//! write.
+//! `redfence agents`: one process is killed and one frozen while holding a lock, and every document is stored
+//! once. Rule R9 of `docs/safety.md`: the store refuses the frozen agent's late write.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -12,7 +11,7 @@ use crate::servers::Servers;
 use crate::support::{KillOnDrop, wait_until};
 use crate::{CommandOutput, assert_fields, finish, redfence};
 
-/// Small and quick; locks live for long enough that a busy machine does not lose them by itself.
+/// A small workload, with a TTL that is long enough for a busy machine.
 const QUICK: [&str; 6] = ["--documents", "30", "--think", "1ms..5ms", "--ttl", "2s"];
 
 fn agents(more: &[&str]) -> CommandOutput {
@@ -219,8 +218,8 @@ fn processes_with(file: &str) -> Vec<u32> {
     numbers.filter(names).collect()
 }
 
-/// A run that goes on for long, once all its agents are there; its talk is read until the end of
-/// the second value. Its locks live for longer than the test: a key that is not given back is seen.
+/// Starts a long run, and waits until all of its agents have started. The returned reader keeps stderr open.
+/// The TTL outlasts the test, so a key that is not released is detected.
 fn long_run(servers: &Servers, memory: &str) -> (KillOnDrop, impl BufRead) {
     let mut run = servers.command(&["agents", "--documents", "400", "--prefix", "demo:", "--memory"]);
     run.arg(format!("sqlite:{memory}")).args([

@@ -1,11 +1,11 @@
-//! Input that cannot work: reported with the numbers and the next step, before any node is asked.
+//! Invalid input is reported with its values and the next step, before any node is contacted.
 
 use crate::servers::Servers;
 use crate::{CommandOutput, command, finish, redfence};
 
 const OWNER: &str = "00112233445566778899aabbccddeeff";
 
-/// Nobody listens there; a command that cannot work must not come so far.
+/// Nothing listens on these ports. An invalid command must fail before it connects.
 const THREE: &str = "redis://127.0.0.1:1,redis://127.0.0.1:2,redis://127.0.0.1:3";
 
 #[test]

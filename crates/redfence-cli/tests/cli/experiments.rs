@@ -1,12 +1,12 @@
-//! The experiment and the tour: what they find is real.
-//! Rule R9 of `docs/safety.md`: the counter checks tokens on reads and on writes.
+//! The results of `simulate` and `tour`. Rule R9 of `docs/safety.md`: the counter checks tokens on reads and
+//! on writes.
 
 use std::collections::HashSet;
 
 use crate::servers::Servers;
 use crate::{assert_fields, command, finish, redfence};
 
-/// Every fault by itself, as `--help` lists them.
+/// The faults that `--help` lists, except `mix`.
 const FAULTS: [&str; 8] = [
     "pause",
     "node-restart",
@@ -42,7 +42,7 @@ fn repeated_runs_tell_how_far_they_vary_and_each_is_a_line_of_csv() {
 #[test]
 fn without_a_lock_updates_are_lost_and_nobody_promised_otherwise() {
     let mut simulate = command(&["simulate", "--strategy", "none", "--runs", "3", "--ops", "400", "--json"]);
-    // On one thread the workers take turns. On several, preemption allows any result from 2 to 1200.
+    // On one thread the workers alternate. On several, preemption allows any result from 2 to 1200.
     simulate.args(["--seed", "1"]).env("TOKIO_WORKER_THREADS", "1");
     let report = finish(simulate).expect(0).json();
     let names = [
@@ -124,7 +124,7 @@ fn a_pause_costs_classic_redlock_updates_and_fenced_redlock_none() {
     );
 }
 
-/// Others get the lock beside a holder that believes in it, and rightly so by its own clock.
+/// The nodes grant the lock again while the first lease is still valid by its holder's clock.
 #[test]
 fn a_clock_jump_costs_classic_redlock_updates_and_fenced_redlock_none() {
     let run = |strategy: &str, code: i32| {
@@ -223,7 +223,7 @@ fn no_update_is_lost_by_version_or_adaptively_in_any_store() {
             assert_eq!(summary["mean_final"], 120.0, "{strategy} in {memory}: {summary}");
         }
     }
-    // Without a lock, and without versions, the same store loses.
+    // Without a lock or version checks, the same store loses updates.
     let args = ["simulate", "--strategy", "none", "--ops", "200", "--memory", &stores[1], "--json"];
     assert!(nodes.redfence(&args).expect(0).json()["mean_lost"].as_f64().unwrap() > 0.0);
 }

@@ -79,7 +79,7 @@ fn b10_data_that_is_no_lock_is_reported_by_every_command_and_left_alone() {
     }
 }
 
-/// B8: "somebody has it" and "redis is down" looked the same.
+/// B8: a held lock could not be distinguished from a Redis outage.
 #[test]
 fn b8_a_held_lock_and_dead_nodes_end_differently() {
     let mut nodes = Servers::start(5);
@@ -93,7 +93,7 @@ fn b8_a_held_lock_and_dead_nodes_end_differently() {
     nodes.redfence(&["init"]).expect(69).reports("did not respond");
 }
 
-/// B13: no waiting still waited. B12: a sleep after the last try.
+/// B13: a non-blocking acquisition waited. B12: a client slept after its last attempt.
 #[test]
 fn b12_b13_not_waiting_returns_at_once_and_waiting_ends_in_time() {
     let nodes = Servers::initialized(3);
@@ -110,8 +110,7 @@ fn b12_b13_not_waiting_returns_at_once_and_waiting_ends_in_time() {
     assert!(watch.elapsed() < Duration::from_secs(15), "{:?}", watch.elapsed());
 }
 
-/// B11: with no time to wait for a holder there was no time to ask the nodes either, unless they were
-/// near.
+/// B11: a timeout of zero also cut off the first attempt, unless the nodes had very low latency.
 #[test]
 fn b11_no_time_to_wait_still_takes_a_free_lock() {
     let nodes = Servers::start(3);
@@ -126,7 +125,7 @@ fn b11_no_time_to_wait_still_takes_a_free_lock() {
     redfence(&["acquire", "r", "--ttl", "10m", "--timeout", "0s", "--nodes", &urls.join(",")]).expect(75);
 }
 
-/// B21: a fractional timeout was truncated, or stored so that nobody could read it.
+/// B21: a fractional timeout was truncated, or stored in an unreadable form.
 #[test]
 fn b21_a_ttl_reaches_the_nodes_exactly_or_is_refused() {
     let nodes = Servers::start(3);
@@ -189,7 +188,7 @@ fn a_waiting_command_that_is_stopped_leaves_nothing_behind() {
         let mut waiting = nodes.command(&["acquire", "r"]);
         let waiting = waiting.env("RUST_LOG", "redfence=info").stdout(Stdio::null()).stderr(Stdio::piped());
         let mut waiting = KillOnDrop::spawn(waiting).expect("the binary starts");
-        // It has tried, so it is waiting, or about to.
+        // After its first failed attempt, the command is waiting or about to wait.
         let mut log = std::io::BufReader::new(waiting.child().stderr.take().expect("stderr is piped"));
         let mut line = String::new();
         while !line.contains("not acquired") {

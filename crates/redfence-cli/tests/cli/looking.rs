@@ -1,4 +1,4 @@
-//! list, watch, break, and what a holder says of itself.
+//! `list`, `watch`, `break`, and holder labels.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -25,7 +25,7 @@ fn a_holder_is_shown_by_status_and_list_until_it_releases() {
     locks.iter().for_each(|lock| assert_fields(lock, &names));
     let seen: Vec<_> = locks.iter().map(|lock| &lock["resource"]).collect();
     assert_eq!(seen, ["jobs/1", "jobs/2"]);
-    // Without a label: where it runs.
+    // The default label names the holder's process.
     assert!(locks[1]["holder"].as_str().is_some_and(|holder| holder.contains(", pid ")), "{list}");
     let shown = nodes.redfence(&["list"]).expect(0).stdout;
     assert!(shown.contains("import") && shown.contains("s ago)"), "{shown}");
@@ -44,7 +44,7 @@ fn leftovers_are_listed_alone() {
         nodes.ask::<String>(node, &["SET", "endless", owner]);
         nodes.ask::<String>(node, &["SET", "no lock", digest]);
     });
-    // It watches leftovers for two node timeouts.
+    // The command waits two node timeouts to confirm leftover keys.
     let stale = nodes.redfence(&["list", "--stale", "--node-timeout=2s", "--json"]).expect(0).json();
     let names: Vec<_> = stale["locks"].as_array().unwrap().iter().map(|lock| &lock["resource"]).collect();
     assert_eq!(names, ["endless", "leftover"]);
@@ -54,7 +54,7 @@ fn leftovers_are_listed_alone() {
 fn a_broken_lock_is_free_and_says_why() {
     let nodes = Servers::start(3);
     let handle = nodes.redfence(&["acquire", "r", "--ttl", "600s", "--label", "stuck"]).expect(0).json();
-    // Nobody is there to answer a question.
+    // Without a terminal, `break` cannot ask for confirmation.
     nodes
         .redfence(&["break", "r", "--reason", "it hangs"])
         .expect(2)

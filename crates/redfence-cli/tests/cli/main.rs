@@ -1,9 +1,9 @@
-//! The real binary, from the outside: its output, its exit codes, and what it leaves at the nodes.
+//! Black-box tests of the binary: its output, its exit codes, and the keys that it leaves on the nodes.
 //!
 //! These tests need no installed server. Those that do are in `services`, whose runner can ignore them.
 //!
-//! `words/*.trycmd` hold what a person reads, word for word. `TRYCMD=overwrite cargo test -p
-//! redfence-cli --test cli` rewrites them.
+//! `words/*.trycmd` are snapshots of the output. `TRYCMD=overwrite cargo test -p redfence-cli --test cli`
+//! rewrites them.
 
 use redfence_testing as support;
 
@@ -39,7 +39,7 @@ use serde_json::Value;
 
 use common::{CommandOutput, SHORT_NODE_TIMEOUT, command, finish, program, redfence, servers, stalls};
 
-/// The object has these fields and no others.
+/// Asserts that the object has exactly these fields.
 #[track_caller]
 fn assert_fields(value: &Value, names: &[&str]) {
     let object = value.as_object().unwrap_or_else(|| panic!("no object: {value}"));

@@ -81,12 +81,11 @@ fn a_node_that_lost_its_data_comes_back_above_every_number() {
     assert_eq!(status["nodes"][2]["empty"], false, "{status}");
     let again = nodes.redfence(&["join"]).expect(0);
     assert!(again.stdout.contains("nothing to do"), "{}", again.stdout);
-    // Only the node that came back and one other: the token is still larger.
+    // The token still increases when the quorum depends on the rejoined node.
     nodes.kill(0);
     let second = nodes.redfence(&["acquire", "r", "--ttl", "1s"]).expect(0).json();
     assert!(second["token"].as_u64() > first["token"].as_u64(), "{first} {second}");
-    // A node that does not answer may still have its numbers. Once two are empty, too few nodes
-    // know them.
+    // An unreachable node may still have its counters. Once two nodes have lost theirs, no quorum has them.
     nodes.0[1] = Server::start(&[]);
     nodes.redfence(&["join"]).expect(69).reports("did not respond; nothing was changed");
     nodes.0[0] = Server::start(&[]);

@@ -1,9 +1,9 @@
-//! Output that nobody can read: what cannot be delivered is given back, and nothing panics.
+//! Unwritable output: a lock whose handle cannot be printed is released, and no command panics.
 
 use crate::servers::Servers;
 use crate::{CommandOutput, finish, program};
 
-/// The command in a shell line, as users write redirections.
+/// Runs a shell command line, in which `$R` is the binary.
 fn shell(nodes: &Servers, line: &str) -> CommandOutput {
     let mut shell = program("sh", &[]);
     shell.args(["-c", line]).env("REDFENCE_NODES", nodes.urls()).env("R", env!("CARGO_BIN_EXE_redfence"));
@@ -20,7 +20,7 @@ fn a_handle_that_nobody_gets_holds_nothing() {
     for (way, line) in [
         ("a full disk", "exec $R acquire r --ttl 60s > /dev/full"),
         ("no stdout", "exec $R acquire r --ttl 60s >&-"),
-        // `yes` ends only when the reader has.
+        // `yes` exits only after the reader has closed the pipe.
         ("no reader", "{ yes; $R acquire r --ttl 60s; echo $? >&2; } | true"),
     ] {
         let ended = shell(&nodes, line);
@@ -68,7 +68,7 @@ fn a_reader_that_goes_away_makes_no_command_panic() {
         "--help",
         "acquire ''",
     ] {
-        // With all that the log has to say, to a reader that takes one line.
+        // The most verbose logging, into a pipe that closes after one line.
         let line = format!("export RUST_LOG=trace; {{ $R {command}; echo $? > \"$CODE\"; }} 2>&1 | head -1");
         let folder = tempfile::tempdir().expect("a folder");
         let code = folder.path().join("code");
@@ -79,7 +79,7 @@ fn a_reader_that_goes_away_makes_no_command_panic() {
             shell
         })
         .expect(0);
-        // The shell writes it when the command has ended, which may be after `head`.
+        // The shell writes the exit code when the command has ended, which may be after `head`.
         let read = || std::fs::read_to_string(&code).ok().filter(|text| text.ends_with('\n'));
         crate::support::wait_until(std::time::Duration::from_secs(60), || read().is_some());
         let code: i32 = read().expect("a code").trim().parse().expect("a number");

@@ -1,4 +1,4 @@
-//! `redfence run`: a command under a lock. One test for each promise.
+//! `redfence run`: one test for each guarantee.
 
 mod outages;
 
@@ -75,8 +75,7 @@ fn a_lock_that_is_held_is_waited_for_or_not() {
     assert_eq!((waiting.line().as_str(), waiting.ends()), ("ran", Some(0)));
 }
 
-/// B8: "somebody has it" and "redis is down" looked the same, when the time limit came in the middle
-/// of an attempt.
+/// B8: a held lock was reported as a Redis outage when the timeout expired during an attempt.
 #[test]
 fn b8_a_time_limit_in_the_middle_of_an_attempt_still_tells_who_was_there() {
     let nodes = Servers::start(3);
@@ -93,7 +92,7 @@ fn b8_a_time_limit_in_the_middle_of_an_attempt_still_tells_who_was_there() {
     }
 }
 
-/// Consul #4439: signals were not heard while waiting.
+/// Consul #4439: signals were ignored while waiting.
 #[test]
 fn a_signal_ends_the_wait_and_leaves_nothing_behind() {
     let nodes = Servers::start(3);
@@ -112,7 +111,7 @@ fn a_signal_ends_the_wait_and_leaves_nothing_behind() {
     assert!(is_free(&nodes));
 }
 
-/// B96: signals did not reach the command, or left it alone.
+/// B96: signals were not forwarded to the command, or orphaned it.
 #[test]
 fn b96_signals_reach_the_command_and_its_answer_counts() {
     let nodes = Servers::start(3);
@@ -168,7 +167,7 @@ fn the_command_knows_its_lock_and_every_extension() {
     let script = "echo $REDFENCE_TOKEN $REDFENCE_RESOURCE $REDFENCE_OWNER $REDFENCE_BACKEND_ID \
                   $REDFENCE_VALID_UNTIL_UNIX_MS $REDFENCE_STATE_FILE; read line";
     let mut command = nodes.command(&["run", "r", "--ttl", "5s", "--grace", "0s", "--", "sh", "-c", script]);
-    // Of a surrounding lock: it must not be taken for ours.
+    // The variables of an enclosing run must be overridden.
     command.env("REDFENCE_TOKEN", "1").env("REDFENCE_OWNER", "another").stdin(Stdio::piped());
     let mut job = Job::spawn(command);
     let line = job.line();
@@ -184,7 +183,7 @@ fn the_command_knows_its_lock_and_every_extension() {
     let names = ["schema", "resource", "owner", "token", "backend_id", "held", "valid_until_unix_ms"];
     assert_fields(&state(&file), &[&names[..], &["permit"]].concat());
     assert_eq!((&state(&file)["schema"], &state(&file)["token"]), (&"redfence.run/1".into(), &token.into()));
-    // Read as often as possible: there is always a whole document.
+    // The file is replaced atomically, so every read finds a complete document.
     wait_until(SOON, || state(&file)["valid_until_unix_ms"].as_u64().unwrap() > until + 2_000);
     assert_eq!(state(&file)["held"], true);
     drop(job.process.child().stdin.take());
@@ -220,7 +219,7 @@ fn what_the_command_has_left_may_finish_within_the_grace_period() {
     assert_eq!(nodes.redfence(&words).expect(0).stdout, "late\n");
 }
 
-/// B55: an error inside the work was masked by one of the release.
+/// B55: a failed release masked the error of the protected work.
 #[test]
 fn b55_the_exit_code_counts_although_the_nodes_have_died() {
     let mut nodes = Servers::initialized(3);
@@ -243,8 +242,8 @@ fn b55_the_exit_code_counts_although_the_nodes_have_died() {
     assert_eq!(job.ends(), Some(7));
 }
 
-/// A command that no SIGTERM ends. It writes its process number, validity and state file, and
-/// then works: every 20 ms it touches a file.
+/// A command that ignores SIGTERM. It prints its PID, validity and state file, and then simulates work by
+/// touching a file every 20 ms.
 struct Stubborn {
     job: Job,
     id: Pid,
@@ -279,7 +278,7 @@ impl Stubborn {
         let (mut looked, mut recovered) = (now(), 0);
         wait_until(SOON, || {
             let ended = !self.runs();
-            // An extension may still have been on its way. At the end the file is removed.
+            // An extension may have been in flight. The state file is removed at exit.
             let state: Option<Value> =
                 fs::read(&self.state).ok().and_then(|text| serde_json::from_slice(&text).ok());
             if let Some(state) = state.filter(|state| state["held"] == true) {
@@ -303,7 +302,7 @@ const REAPER_MARGIN_MS: i64 = 100;
 /// When a command stopped working, in milliseconds.
 #[derive(Debug)]
 struct Ending {
-    /// The validity that was left at its last work; negative if it has worked without a lock.
+    /// The remaining validity when the command last touched its file; negative if the lock had expired.
     left: i64,
     /// Zero, unless the machine stalled during the reaper's margin. Nothing can be killed during a stall,
     /// so work up to this much after the deadline proves nothing.
@@ -316,7 +315,7 @@ fn late_by_a_stall(endings: &[Ending]) -> bool {
         && endings.iter().all(|ending| ending.left + ending.stalled > 0)
 }
 
-/// Commands lose their locks because all nodes die.
+/// Runs this many commands, kills all nodes, and measures when each command stops.
 fn left_when_nodes_die(commands: usize) -> Vec<Ending> {
     let mut nodes = Servers::initialized(3);
     let start = |number: usize| Stubborn::start(&nodes, &format!("r{number}"));
@@ -333,15 +332,15 @@ fn left_when_nodes_die(commands: usize) -> Vec<Ending> {
     watching.into_iter().map(|watched| watched.join().expect("the command was watched")).collect()
 }
 
-/// B94: the command ran on after the loss. It must be gone before somebody else can enter.
+/// B94: the command kept running after the lock was lost. It must exit before another client can acquire.
 #[test]
 fn b94_a_command_is_gone_before_its_lock_can_pass_to_somebody_else() {
     let left = conclusive(|| left_when_nodes_die(5), |endings| late_by_a_stall(endings));
     assert!(left.iter().all(|ending| ending.left > 0), "{left:?}");
 }
 
-/// The same a hundred times, for the figure in the documents: `cargo test -p redfence-cli --test cli
-/// -- --ignored --nocapture hundred`.
+/// Measures 100 lock losses, for the figure in the manual:
+/// `cargo test -p redfence-cli --test cli -- --ignored --nocapture hundred`.
 #[test]
 #[ignore = "a measurement of two minutes"]
 fn a_hundred_losses() {
@@ -354,7 +353,7 @@ fn a_hundred_losses() {
     assert!(left[0] > 0, "{left:?}");
 }
 
-/// Deletes the lock at all nodes. An extension between two of them brings it back, so once may not do.
+/// Deletes the lock on all nodes until `lost` holds. An extension between two deletions restores the key.
 pub(crate) fn delete_until(nodes: &Servers, mut lost: impl FnMut() -> bool) {
     wait_until(SOON, || {
         (0..3).for_each(|node| nodes.ask(node, &["DEL", "r"]));
@@ -395,7 +394,7 @@ fn a_command_may_hold_a_lock_for_so_long_and_no_longer() {
     assert!(is_free(&nodes));
 }
 
-/// Cron starts a short job on every machine, and their clocks differ: it ran twice.
+/// Cron starts a short job on machines whose clocks differ. Without `--min-hold`, it would run twice.
 #[test]
 fn a_short_job_may_keep_the_lock_for_longer() {
     let nodes = Servers::start(3);
@@ -423,7 +422,7 @@ fn b85_a_killed_supervisor_takes_the_command_with_it() {
     assert_eq!(job.ends(), None, "killed by a signal");
 }
 
-/// A supervisor that stands still extends nothing: its command must not see the end of its validity.
+/// A frozen supervisor cannot extend the lease, so the reaper must kill the command before it expires.
 #[test]
 fn a_frozen_supervisor_does_not_keep_its_command_alive() {
     let scenario = || {
@@ -439,7 +438,8 @@ fn a_frozen_supervisor_does_not_keep_its_command_alive() {
     assert!(ending.left > 0, "{ending:?}");
 }
 
-/// A machine that was suspended: supervisor, reaper and command stand still, and wake up after the end.
+/// Simulates a machine suspend: the supervisor, the reaper and the command are stopped until the lease has
+/// expired.
 #[test]
 fn after_a_suspend_the_command_is_killed_at_once() {
     let nodes = Servers::initialized(3);

@@ -103,7 +103,7 @@ fn a_break_during_a_long_wait_starts_the_acquisition_again() {
     let _both = jobs.start("y", &["a", "--also", "b", "--ttl=1h"]);
     wait_until(SOON, || jobs.status("b")["waiters"][0].is_object());
     jobs.break_lock("a");
-    // Only a lower bound: this makes the wait a long one.
+    // Prolongs the wait for "b". The test does not depend on an upper bound.
     std::thread::sleep(Duration::from_millis(300));
     jobs.end("x");
     jobs.log(2);

@@ -20,7 +20,7 @@ fn the_flag_the_variable_and_the_file_reach_one_server() {
     let home = TempDir::new().unwrap();
     let run = |variables: &[(&str, &str)], args: &[&str]| at(home.path(), variables, args);
     let held = run(&[], &["acquire", "a", "--ttl=5m", "--shared=app"]).expect(0).json();
-    // Each of these finds the server of the previous one stopping, or gone.
+    // Each command finds the previous command's server stopping or stopped.
     run(&[("REDFENCE_SHARED", "app")], &["run", "a", "--nowait", "--", "true"]).expect(75);
     let file = home.path().join("config.toml");
     let config = [("REDFENCE_CONFIG", file.to_str().unwrap())];

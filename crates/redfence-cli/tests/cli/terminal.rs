@@ -1,4 +1,4 @@
-//! `redfence run` at a terminal, with a shell that has job control: `script` (util-linux) makes both.
+//! `redfence run` in a shell with job control, on a pseudo-terminal from `script` (util-linux).
 
 use std::io::{Read, Write};
 use std::process::{ChildStdin, Stdio};
@@ -15,7 +15,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    /// `redfence` is the variable `$R` of the shell.
+    /// Runs a shell command line, in which `$R` is the binary.
     fn open(nodes: &Servers, shell: &str) -> Self {
         let mut command = crate::program("script", &[]);
         command.args(["--quiet", "--flush", "--return", "--command", shell, "/dev/null"]);
@@ -43,7 +43,7 @@ impl Terminal {
         self.keyboard.write_all(keys.as_bytes()).expect("the terminal is open");
     }
 
-    /// Waits for a text, and forgets what was shown until then.
+    /// Waits until `text` appears, and discards the output up to its end.
     #[track_caller]
     fn shows(&self, text: &str) {
         wait_until(Duration::from_secs(20), || {
@@ -112,7 +112,7 @@ fn ctrl_z_stops_a_command_and_fg_continues_it() {
     let folder = tempfile::tempdir().unwrap();
     let gate = folder.path().join("gate");
     let waits = format!("echo ready; while [ -e {gate:?} ]; do sleep 0.02; done");
-    // Ctrl-Z drops what was typed and not read.
+    // Ctrl-Z discards unread terminal input.
     for (script, typed) in [("read a; echo ready", "one\n"), (&waits, "")] {
         std::fs::write(&gate, "").unwrap();
         terminal.types(&format!("\"$R\" run r -- sh -c '{script}; read b; echo got $b'\n{typed}"));

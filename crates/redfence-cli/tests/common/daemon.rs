@@ -10,7 +10,7 @@ use ureq::http::Request;
 use crate::command;
 use crate::support::{KillOnDrop, wait_until};
 
-/// One server in a process of its own. Ends with the test.
+/// A `redfence serve` process, which is killed on drop.
 pub(crate) struct Daemon {
     pub(crate) process: KillOnDrop,
     api: Api,
@@ -22,7 +22,6 @@ pub(crate) struct Api {
     agent: ureq::Agent,
 }
 
-/// What a call answered.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -38,13 +37,13 @@ impl Answer {
         self
     }
 
-    /// The one JSON document.
+    /// Parses the body as JSON.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.bytes).unwrap_or_else(|error| panic!("{error} in {self:?}"))
     }
 
-    /// A failure, described as all of them are.
+    /// Asserts that this is a documented `application/problem+json` error, and returns its body.
     #[track_caller]
     pub(crate) fn problem(self, status: u16, code: &str) -> Value {
         let answer = self.expect(status);
@@ -65,25 +64,25 @@ impl Answer {
 pub(crate) type Header<'a> = (&'a str, &'a str);
 
 impl Daemon {
-    /// With nodes of its own.
+    /// Starts a server with embedded nodes.
     pub(crate) fn start(args: &[&str]) -> Self {
         Self::start_as(command(&["serve", "--embedded", "3"]), args)
     }
 
-    /// With nodes of its own, and this content in the file of `--tokens`.
+    /// Starts a server with embedded nodes, and this content in the file of `--tokens`.
     pub(crate) fn with_tokens(tokens: &str, args: &[&str]) -> Self {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, tokens).expect("it is written");
         Self::start(&[&["--tokens", file.path().to_str().expect("a text")], args].concat())
     }
 
-    /// With these arguments and this environment.
+    /// Starts a prepared `serve` command with additional arguments.
     pub(crate) fn start_as(mut serve: std::process::Command, args: &[&str]) -> Self {
         if !args.contains(&"--listen") {
             serve.args(["--listen", "127.0.0.1:0"]);
         }
         serve.args(args);
-        // With the default, a stall of the machine reads as a lost quorum.
+        // With the default node timeout, a stall of the machine would look like a lost quorum.
         if !serve.get_args().any(|arg| arg.to_string_lossy().starts_with("--node-timeout")) {
             serve.arg("--node-timeout=20s");
         }
@@ -112,7 +111,7 @@ impl Daemon {
         self.call("PUT", &format!("/v1/entries/{key}"), &headers, entry.to_string().as_bytes())
     }
 
-    /// Asks it to stop, and returns its exit code.
+    /// Sends SIGTERM, and returns the exit code.
     pub(crate) fn stop(mut self) -> Option<i32> {
         let pid = rustix::process::Pid::from_raw(self.process.id().cast_signed()).expect("a pid");
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it runs");
@@ -135,7 +134,7 @@ impl Api {
         Self { url: url.to_owned(), agent }
     }
 
-    /// The call, or why there is no answer.
+    /// Sends a request. Fails only on a transport error, not on an error status.
     pub(crate) fn try_call(
         &self,
         method: &str,
@@ -185,14 +184,13 @@ impl Api {
         self.call("POST", path, &[("content-type", "application/json")], body.to_string().as_bytes())
     }
 
-    /// Asks for a lock.
     #[track_caller]
     pub(crate) fn acquire(&self, resource: &str, ttl_ms: u64, wait_ms: u64) -> Answer {
         let asked = serde_json::json!({ "resource": resource, "ttl_ms": ttl_ms, "wait_ms": wait_ms });
         self.post("/v1/leases", &asked)
     }
 
-    /// The number of a lease that is granted. A busy machine may need a moment for it.
+    /// Acquires a lock and returns its lease ID. The request may wait, to allow for a busy machine.
     #[track_caller]
     pub(crate) fn lease(&self, resource: &str, ttl_ms: u64) -> String {
         let lease = self.acquire(resource, ttl_ms, 60_000).expect(201).json();
@@ -234,7 +232,7 @@ impl Api {
     }
 }
 
-/// Everything that comes until the other side closes.
+/// Reads until the peer closes the connection.
 pub(crate) fn read_all(mut from: impl Read) -> String {
     let mut text = Vec::new();
     let _ = from.read_to_end(&mut text);

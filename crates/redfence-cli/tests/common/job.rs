@@ -12,7 +12,7 @@ use crate::support::{KillOnDrop, wait_until};
 
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 
-/// A command under a lock that has begun and says so.
+/// A `redfence run` process and its stdout.
 pub(crate) struct Job {
     pub(crate) process: KillOnDrop,
     output: BufReader<std::process::ChildStdout>,
@@ -47,7 +47,7 @@ impl Job {
         kill_process(pid(&self.process.id().to_string()), signal).expect("it runs");
     }
 
-    /// The exit code of `redfence`.
+    /// Waits for `redfence` to exit, and returns its exit code.
     #[track_caller]
     pub(crate) fn ends(&mut self) -> Option<i32> {
         wait_until(SOON, || self.process.has_ended());
@@ -59,7 +59,7 @@ pub(crate) fn pid(text: &str) -> Pid {
     Pid::from_raw(text.trim().parse().expect("a process number")).expect("a process number")
 }
 
-/// Whether the process is there and not just waiting to be forgotten.
+/// Whether the process exists and is not a zombie.
 pub(crate) fn runs(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.trim_start().starts_with(['Z', 'X']))

@@ -13,10 +13,10 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-/// Sets a long node timeout, and hides the configuration of whoever runs the tests.
+/// A configuration file that sets a long node timeout, and replaces the user's own.
 pub(crate) const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/patient.toml");
 
-/// The default, for tests that wait for frozen or dead nodes to time out.
+/// The default node timeout, for tests that wait for frozen or dead nodes to time out.
 pub(crate) const SHORT_NODE_TIMEOUT: &str = "--node-timeout=500ms";
 
 /// What a command printed, and its exit code.
@@ -34,7 +34,7 @@ impl CommandOutput {
         self
     }
 
-    /// The one JSON document on stdout.
+    /// Parses stdout as one JSON document.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error} in {self:?}"))
@@ -47,12 +47,12 @@ impl CommandOutput {
     }
 }
 
-/// A command with nothing from this test's own environment that could change it.
+/// A `redfence` command that inherits no settings from the test's environment.
 pub(crate) fn command(args: &[&str]) -> Command {
     program(env!("CARGO_BIN_EXE_redfence"), args)
 }
 
-/// The same for another program, such as a shell that starts `redfence`.
+/// Like [`command`], for another program, such as a shell that starts `redfence`.
 pub(crate) fn program(name: impl AsRef<std::ffi::OsStr>, args: &[&str]) -> Command {
     let mut command = Command::new(name);
     for name in [

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use crate::support::{KillOnDrop, Port};
 use crate::{CommandOutput, command, finish};
 
-/// One embedded node in a process of its own. Ends with the test.
+/// A `redfence node` process, which is killed on drop.
 pub(crate) struct Server {
     pub(crate) process: KillOnDrop,
     pub(crate) url: String,
@@ -32,7 +32,7 @@ impl Server {
     }
 }
 
-/// Several of them.
+/// A cluster of `redfence node` processes.
 pub(crate) struct Servers(pub(crate) Vec<Server>);
 
 impl Servers {
@@ -63,14 +63,14 @@ impl Servers {
         finish(self.command(args))
     }
 
-    /// Ends the node at this place: connections are refused from now on.
+    /// Kills a node, so that connections to it are refused.
     pub(crate) fn kill(&mut self, place: usize) {
         let server = &mut self.0[place];
         server.process.child().kill().expect("the node can be killed");
         server.process.child().wait().expect("the node ends");
     }
 
-    /// Asks one node in Redis' own words.
+    /// Sends a Redis command to one node.
     pub(crate) fn ask<T: redis::FromRedisValue>(&self, place: usize, words: &[&str]) -> T {
         let client = redis::Client::open(self.0[place].url.as_str()).expect("a URL");
         let mut connection = client.get_connection().expect("the node answers");

@@ -6,8 +6,8 @@ use crate::support::Stopwatch;
 
 const MAX_RUNS: usize = 5;
 
-/// Sets the scenario up again while it is `spoiled` by a measured stall. The caller must check the result,
-/// which is that of the last run even if it was spoiled.
+/// Repeats the scenario while a measured stall makes its result `inconclusive`. The caller must check the
+/// result, which is that of the last run even if it was inconclusive.
 pub(crate) fn conclusive<T>(mut scenario: impl FnMut() -> T, spoiled: impl Fn(&T) -> bool) -> T {
     for _ in 1..MAX_RUNS {
         let result = scenario();

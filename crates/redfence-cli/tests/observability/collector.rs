@@ -1,4 +1,4 @@
-//! Takes traces as a collector of OpenTelemetry does: OTLP over HTTP, read with the official types.
+//! A mock OpenTelemetry collector. It receives OTLP over HTTP, and decodes it with the official types.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -42,7 +42,7 @@ impl Collector {
         self.received.lock().expect("no thread has panicked").clone()
     }
 
-    /// One connection: requests until the client closes it.
+    /// Handles requests until the client closes the connection.
     fn serve(&self, stream: TcpStream) {
         let mut answers = stream.try_clone().expect("a handle");
         let mut requests = BufReader::new(stream);

@@ -1,4 +1,4 @@
-//! The alerts and the dashboard speak of metrics that exist, and of help that exists.
+//! The alerts and the dashboard refer only to metrics and runbook sections that exist.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -23,7 +23,7 @@ pub(crate) fn tests() -> Vec<Live> {
     ]
 }
 
-/// Whether Prometheus and its tool are here.
+/// Fails unless `prometheus` and `promtool` are installed.
 pub(crate) fn require_prometheus() -> Result<(), String> {
     for program in ["prometheus", "promtool"] {
         let runs =
@@ -51,7 +51,7 @@ fn promtool_accepts_the_rules() {
     promtool(&["check", "config", "prometheus.yml"]);
 }
 
-/// What is behind these names in the file, at any depth.
+/// Collects the string values of the fields with these names, at any depth.
 fn values_of<'a>(value: &'a Value, names: &[&str], found: &mut Vec<&'a str>) {
     match value {
         Value::Object(fields) => fields.iter().for_each(|(name, value)| match value {

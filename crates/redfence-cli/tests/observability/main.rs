@@ -1,5 +1,4 @@
-//! What others see of a running command: Prometheus its metrics, OpenTelemetry its traces; and the
-//! alerts and the dashboard in `deploy/`, which rest on the metrics.
+//! Tests of the Prometheus metrics, the OpenTelemetry traces, and the alerts and the dashboard in `deploy/`.
 
 use redfence_testing as support;
 
@@ -18,7 +17,7 @@ use std::time::Duration;
 
 use support::{Port, wait_until};
 
-/// Sets a long node timeout, and hides the configuration of whoever runs the tests.
+/// A configuration file that sets a long node timeout, and replaces the user's own.
 const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/patient.toml");
 
 const SOON: Duration = Duration::from_secs(60);
@@ -40,7 +39,7 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(repository(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The tool, without anything from this test's own environment that could change it.
+/// A `redfence` command that inherits no settings from the test's environment.
 fn redfence(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redfence"));
     for (name, _) in std::env::vars_os() {
@@ -53,7 +52,7 @@ fn redfence(arguments: &[&str]) -> Command {
     command
 }
 
-/// The body of an answer over HTTP; `None` while nobody answers.
+/// The body of an HTTP response; `None` if the request fails or the status is not 200.
 fn get(address: SocketAddr, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(SOON)).ok()?;
@@ -64,7 +63,7 @@ fn get(address: SocketAddr, path: &str) -> Option<String> {
     head.contains(" 200 ").then(|| body.to_owned())
 }
 
-/// The metrics that a command serves, once they have this in them.
+/// Waits until the metrics at this port contain `part`, and returns them.
 #[track_caller]
 fn metrics_with(port: &Port, part: &str) -> String {
     let mut text = String::new();

@@ -44,7 +44,7 @@ fn promtool_accepts_what_is_served() {
     assert!(output.status.success() && said.is_empty(), "{said}\n{text}");
 }
 
-/// A Prometheus that scrapes these targets all the time.
+/// A Prometheus server with a short scrape interval.
 struct Prometheus {
     port: Port,
     _process: KillOnDrop,
@@ -74,7 +74,7 @@ impl Prometheus {
         prometheus
     }
 
-    /// The values that an expression has now; `None` if it is wrong.
+    /// Evaluates an expression; `None` if it is invalid.
     fn query(&self, expression: &str) -> Option<Vec<f64>> {
         let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let path = format!("/api/v1/query?query={encoded}");
@@ -115,7 +115,7 @@ fn a_server_scrapes_commands() {
 }
 
 fn every_agent_has_a_port_of_its_own() {
-    // Three in a row: somebody else may have one of them, so look for the numbers of an agent.
+    // The agents use the next three ports. Those are not reserved, so the metrics of any one agent suffice.
     let port = Port::reserve();
     let next = |number| std::net::SocketAddr::from(([127, 0, 0, 1], port.number() + number));
     let _agents = serving(&port, &["agents", "--documents", "500", "--think", "20ms..40ms"]);

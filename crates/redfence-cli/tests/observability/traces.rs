@@ -32,7 +32,7 @@ pub(crate) fn tests() -> Vec<Live> {
     ]
 }
 
-/// The tool with this collector, or with another place to send traces to.
+/// A `redfence` command that exports traces to this endpoint.
 fn traced(endpoint: &str, arguments: &[&str]) -> Command {
     let mut command = redfence(arguments);
     command.env("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint).env("OTEL_BSP_EXPORT_TIMEOUT", "30000");
@@ -61,7 +61,7 @@ fn names(spans: &[(String, Span)]) -> BTreeMap<&str, usize> {
 
 async fn an_acquisition_is_a_tree_of_spans() {
     let ((_cluster, urls), collector) = (cluster().await, Collector::start());
-    // The first one starts the nodes.
+    // The first acquisition bootstraps the nodes, which would add spans.
     assert_eq!(ended(redfence(&["acquire", "begin", "--nodes", &urls])).await.0, 0);
     let (code, said) = ended(traced(&collector.url(), &["acquire", "invoices/42", "--nodes", &urls])).await;
     assert_eq!(code, 0, "{said}");
@@ -110,7 +110,7 @@ fn updates_and_joins_have_spans() {
     let simulate = ["simulate", "--strategy", "optimistic", "--ops", "5", "--workers", "2"];
     assert!(traced(&collector.url(), &simulate).output().expect("it runs").status.success());
     assert_eq!(names(&collector.spans())["memory.update"], 10);
-    // The embedded nodes are new: somebody must start them.
+    // The embedded nodes are new, so this run bootstraps them.
     let simulate = ["simulate", "--ops", "2", "--workers", "1"];
     assert!(traced(&collector.url(), &simulate).output().expect("it runs").status.success());
     assert!(names(&collector.spans()).contains_key("lock.join"));
@@ -119,7 +119,7 @@ fn updates_and_joins_have_spans() {
 async fn nobody_who_listens_costs_little() {
     let (_cluster, urls) = cluster().await;
     let refusing = Port::reserve();
-    // It takes connections and says nothing.
+    // Accepts connections, but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     let silent_at = format!("http://{}", silent.local_addr().expect("an address"));
     // Enough spans to fill the exporter's queue of 2048.

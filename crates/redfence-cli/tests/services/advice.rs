@@ -1,4 +1,4 @@
-//! Advice is followed to the letter, and gets its reader out: the command that failed works then.
+//! Follows the advice in each error message, and checks that the failed command then succeeds.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl Case {
         finish(command)
     }
 
-    /// The command fails, and advises this.
+    /// Asserts that the command fails with this advice.
     #[track_caller]
     fn advised(&self, words: &str, advice: &str) {
         let failed = self.redfence(words);
@@ -86,7 +86,7 @@ fn more_nodes_lost_their_data_than_can_be() {
         let printed = ran.stdout + &ran.stderr;
         assert!(printed.contains("cannot rejoin") && !printed.contains("redfence join"), "{printed}");
     }
-    // An attempt that meets a rival's key can end before it has seen both losses.
+    // An attempt that finds another client's key can end before it has seen that both nodes lost their data.
     let racing: Vec<_> = std::thread::scope(|scope| {
         let machines = [(); 8].map(|()| scope.spawn(|| case.redfence(TRY)));
         machines.map(|machine| machine.join().unwrap()).into()
@@ -122,7 +122,7 @@ fn a_password_that_is_missing() {
     for url in &mut case.urls {
         *url = url.replace("redis://", "redis://default:p@ss/word@");
     }
-    // What is typed as it is, is told how to type it.
+    // The error for an unescaped password shows how to escape it.
     case.advised("acquire r --timeout 30s", "%40");
     case.urls = plain.iter().map(|url| url.replace("redis://", "redis://default:p%40ss%2Fword@")).collect();
     case.redfence("acquire r --timeout 30s").expect(0);
@@ -163,7 +163,7 @@ fn three_nodes_become_five() {
     case.redfence(&format!("init --floor {}", high.expect("a number"))).expect(0);
     let after = case.redfence("acquire r --timeout 30s").expect(0).json();
     assert!(after["token"].as_u64() > before["token"].as_u64(), "{after} after {before}");
-    // Who still has the old list is told so.
+    // A client with the old list gets the same advice.
     case.urls = three;
     case.advised("acquire r --timeout 30s", "give every client the same list");
 }

@@ -102,7 +102,7 @@ fn a_command_runs_under_a_lock(at: &str, service: &Members) {
             .stdout(Stdio::piped());
         KillOnDrop::spawn(command.stdin(Stdio::piped())).expect("it runs")
     };
-    // Longer than the TTL: the lock is extended.
+    // The command runs for longer than the TTL, so the lock must be extended.
     let mut first = run("echo $REDFENCE_TOKEN $REDFENCE_BACKEND_ID; sleep 7; read line; exit 42");
     let mut line = String::new();
     let output = first.child().stdout.take().expect("stdout is piped");
@@ -194,7 +194,7 @@ mod serve {
         (server, format!("{}/v1/leases", url.trim()))
     }
 
-    /// The id and the TTL.
+    /// Acquires a lock, and returns the lease's ID and TTL.
     fn acquire(leases: &str) -> (String, u64) {
         let asked = serde_json::json!({ "resource": NAME, "ttl_ms": 300_000, "wait_ms": 60_000 });
         let lease: Value =

@@ -44,7 +44,7 @@ const ACCEPTED: &[Case] = &[
     ("postgres://encrypted@{addr}/app", ""),
 ];
 
-/// The same, and both use TLS. The certificate is valid for `localhost` only.
+/// Like [`ACCEPTED`], and both programs use TLS. The certificate is valid for `localhost` only.
 const ENCRYPTED: &[Case] = &[
     ("postgres://tester@localhost:{port}/app?sslmode=verify-full&sslrootcert={ca}", ""),
     ("postgres://tester@localhost:{port}/app?ssl=true&sslrootcert={ca}", ""),
@@ -134,7 +134,7 @@ impl Setup {
         places.iter().fold(text.to_owned(), |text, (place, value)| text.replace(place, value))
     }
 
-    /// Runs with these variables, and with none of the `PG*` variables or files of whoever runs the tests.
+    /// Runs with these variables, and without the user's own `PG*` variables and files.
     fn run(&self, mut command: Command, variables: &str) -> CommandOutput {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PG")) {
             command.env_remove(name);
@@ -153,7 +153,7 @@ impl Setup {
         self.run(psql, variables)
     }
 
-    /// Prints the same for the connection that holds a lock.
+    /// Prints `database|user|ssl` for the connection that holds a lock.
     fn redfence(&self, (string, variables): Case) -> CommandOutput {
         let mut run =
             command(&["--backend", &self.filled(string), "run", "probe", "--nowait", "--", "env", "-i"]);
@@ -206,7 +206,7 @@ fn connection_strings_mean_what_they_mean_to_psql() {
     let unverified = ("postgres://tester@{addr}/app?sslmode=no-verify", "");
     assert_eq!(setup.redfence(unverified).expect(0).stdout, "app|tester|t\n");
 
-    // A store reads the same strings, and variables do not move the store of a URL that names its host.
+    // A store accepts the same strings. If its URL names a host, variables cannot redirect it.
     setup.memory(("service=agents", "HOME={files}"), &["put", "k", "v"]).expect(0);
     let elsewhere = "PGDATABASE=postgres PGUSER=nobody PGOPTIONS=-csearch_path=other PGSERVICE=other";
     let read = setup.memory(("postgres://tester@{addr}/app", elsewhere), &["get", "k"]).expect(0);

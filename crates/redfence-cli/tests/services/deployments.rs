@@ -102,7 +102,7 @@ fn the_certificates_of_the_nodes_reach_a_store_and_the_doctor() {
         assert!(!ran.stderr.contains("serving only locks"), "{ran:?}");
     }
 
-    // A store that the system's authorities vouch for keeps working beside nodes with a private one.
+    // A store with a certificate from a system CA keeps working when the nodes use a private CA.
     let other = Options::new().tls().start();
     let mut put = crate::command(&["--node-ca", ca, "memory", "--store", &other.tls_url(), "put", "k", "v"]);
     put.env("SSL_CERT_FILE", &other.certificates().authority);

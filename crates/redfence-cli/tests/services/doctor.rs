@@ -1,5 +1,5 @@
-//! `redfence doctor` on real servers that are set up wrong, each in one way: it finds that, and
-//! nothing else.
+//! `redfence doctor` on real servers that each have one misconfiguration. It must report that one and no
+//! other.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,7 +47,7 @@ fn sane() -> Options {
     Options::new().in_memory()
 }
 
-/// One server set up in this way, and two sane ones.
+/// Starts one server with these options, and two healthy ones.
 fn with_one(options: Options) -> [RedisServer; 3] {
     [options.start(), sane().start(), sane().start()]
 }
@@ -62,14 +62,14 @@ fn doctor(urls: &[String], more: &[&str]) -> CommandOutput {
     finish(doctor)
 }
 
-/// Lets all nodes vote, as any client does.
+/// Bootstraps the nodes by acquiring a lock.
 fn begin(urls: &[String]) {
     let mut acquire = command(&["acquire", "first", "--ttl", "1s"]);
     acquire.env("REDFENCE_NODES", urls.join(","));
     finish(acquire).expect(0);
 }
 
-/// These checks, each at these nodes by their places, and the exit code.
+/// Asserts the exit code and the exact findings. Each is a check's name with the indexes of its nodes.
 #[track_caller]
 fn finds(urls: &[String], more: &[&str], code: i32, expected: &[(&str, &[usize])]) -> Value {
     let found = doctor(urls, more).expect(code).json();
@@ -131,7 +131,7 @@ fn a_node_that_is_away_and_one_that_lost_its_data_are_told_apart() {
     finds(&urls, &[], 2, &[("unreachable", &[0])]);
 }
 
-/// Each of them would split the lock in two, or keep a node from voting.
+/// Each of these mistakes would allow two holders, or keep a node from voting.
 fn nodes_that_do_not_belong_together_are_found() {
     let nodes = with_one(sane());
     let others = with_one(sane());
@@ -259,7 +259,7 @@ fn settings_that_lose_locks_are_found() {
     finds(&urls, &[], 0, &[]);
 
     nodes[0].ask::<String>(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]);
-    // Beside this value, the buffers of clients that come and go are negligible.
+    // Compared with this large value, the varying size of client buffers is negligible.
     nodes[0].ask::<u64>(&["SETRANGE", "ballast", "16000000", "x"]);
     let info: String = nodes[0].ask(&["INFO", "memory"]);
     let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).expect("a number");
@@ -363,7 +363,7 @@ fn members_of_zookeeper_are_asked_one_by_one() {
     let (alone, other) = (ZooKeeperEnsemble::start(1), ZooKeeperEnsemble::start(1));
     let one = format!("zookeeper://{}", alone.connect_string());
     assert_eq!(members(&one, 1), (1, vec![found("size", 0)]));
-    // Both would grant the same lock.
+    // Two standalone servers would both grant the same lock.
     let two = format!("{one},{},127.0.0.1:1", other.connect_string());
     let expected = vec![found("alone", 1), found("alone", 1), found("unreachable", 1)];
     assert_eq!(members(&two, 2), (3, expected));

@@ -79,7 +79,7 @@ fn a_join_with_a_timeout_waits_for_a_replaced_node() {
     let mut join = KillOnDrop::spawn(join.stderr(Stdio::piped()).stdout(Stdio::null())).expect("it starts");
     let mut said = BufReader::new(join.child().stderr.take().expect("piped")).lines().map_while(Result::ok);
     assert!(said.any(|line| line.starts_with("waiting for") && line.contains("was replaced")));
-    // An empty server need not wait for the minute.
+    // A server without data rejoins at once, without the one-minute wait of a replaced server.
     nodes[2].restart(Restart::Empty);
     wait_until(SOON, || join.has_ended());
     assert!(join.child().wait().expect("a status").success(), "{:?}", said.collect::<Vec<_>>());
@@ -151,7 +151,7 @@ fn status_says_that_restarts_cannot_be_seen() {
     assert!(status(&urls).iter().all(|node| node["restarts_seen"] == false && node["empty"] == false));
     let output = redfence(&urls, &["status", "r"]).expect(0);
     assert!(output.stdout.contains("Grant INFO to this user"), "{}", output.stdout);
-    // A user who may see them: the nodes join once, and are known from then on.
+    // For a user with `INFO`, the nodes must join once, which records their incarnations.
     let seen = nodes.urls();
     assert!(status(&seen).iter().all(|node| node["restarts_seen"] == true && node["empty"] == true));
     redfence(&seen, &["acquire", "another", "--ttl", "1s", "--timeout", "20s"]).expect(0);

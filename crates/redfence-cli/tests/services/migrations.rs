@@ -137,7 +137,7 @@ async fn migrates(old: &OldStore) -> Result {
     let expired = Put::set("docs/y", b"2").expiry(Expiry::At(std::time::UNIX_EPOCH + Duration::from_secs(1)));
     memory.store().write("docs/y", Change::set(b"1")).await?;
     memory.store().commit(&[expired], new_operation()).await?;
-    // Opening the store again must not record these.
+    // Reopening the store must not record these removed keys as completed tasks.
     let memory = old.open().await?;
     let [docs, jobs] = ["docs", "jobs"].map(|name| TaskQueue::new(memory.clone(), name));
     assert!(docs.add("x", b"").await? && docs.add("y", b"").await?);
@@ -150,7 +150,7 @@ async fn migrates(old: &OldStore) -> Result {
     Ok(())
 }
 
-/// `erase` deletes an operation from every key, which leaves the store as the migration of 0.3.0 did.
+/// `erase` deletes an operation ID from every key, which leaves the store as the migration of 0.3.0 did.
 async fn is_recorded_after_0_3_0(old: &OldStore, erase: impl FnOnce(&str)) -> Result {
     write_and_delete(&old.open().await?, "docs/done").await?;
     erase(&format!("{:032x}", u128::from_be_bytes(*b"redfence:upgrade")));

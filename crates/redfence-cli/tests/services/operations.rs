@@ -180,7 +180,7 @@ fn a_leftover_beside_a_holder_is_listed_and_can_be_removed() {
     let leftover = "b".repeat(32);
     site.nodes[2].ask::<()>(&["SET", "job", &leftover, "EX", "9000"]);
     site.sh("redfence acquire job --ttl 1h").expect(0);
-    // It watches leftovers for two node timeouts.
+    // The command waits two node timeouts to confirm leftover keys.
     let listed = site.sh("redfence list --stale --node-timeout 2s").expect(0);
     assert!(listed.stdout.contains(&format!("--owner {leftover}")));
     listed.reports("\"job\" is held on only 2 of 3 nodes");
@@ -210,7 +210,7 @@ fn a_short_job_stays_for_the_rejoin_of_a_distant_node() {
         let far = crate::support::Proxy::before_each(&site.nodes);
         far.iter().for_each(|link| link.delay(Duration::ZERO, Duration::from_millis(300)));
         let urls = far.iter().map(|link| link.url()).collect::<Vec<_>>().join(",");
-        // The rejoin takes longer than the two node timeouts for which every command stays.
+        // The rejoin takes longer than the two node timeouts by which any command may delay its exit.
         let job = site.cron(&format!("--node-timeout 1500ms --nodes {urls}"));
         let (ran, stalled) = watched(Duration::from_millis(300), move || finish(job));
         let spoiled = stalled && (ran.code != 0 || !site.nodes[0].votes());

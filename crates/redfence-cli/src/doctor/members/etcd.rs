@@ -7,10 +7,10 @@ use tonic::transport::{Endpoint, Uri};
 
 use super::Said;
 
-/// How a member refuses a request without a user, or from a certificate's user who lacks the right.
+/// The error messages for a request without a user, or from a certificate's user who lacks the permission.
 const WANTS_USER: [&str; 2] = ["user name is empty", "permission denied"];
 
-/// Uses no password: where a status needs a user, most versions need root.
+/// Sends no password: if the status requires a login, most versions accept only root.
 pub(super) async fn status(stream: Box<dyn ByteStream>, url: &str) -> Result<Said, String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let endpoint = format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default());
@@ -36,7 +36,7 @@ pub(super) async fn status(stream: Box<dyn ByteStream>, url: &str) -> Result<Sai
         Err(Error::GRpcStatus(status)) if WANTS_USER.iter().any(|words| status.message().contains(words)) => {
             Ok(Said { server: "etcd".to_owned(), ..Said::default() })
         }
-        // Without the errors below it, which say the same in more words.
+        // Omit the error's sources, which only repeat the message.
         Err(Error::GRpcStatus(status)) => Err(status.message().to_owned()),
         Err(error) => Err(error.to_string()),
     }

@@ -14,7 +14,7 @@ struct Defect {
     fixed: &'static [Version],
 }
 
-/// The more serious one first.
+/// In descending order of severity.
 const DEFECTS: [Defect; 2] = [
     // etcd-io/etcd#15247
     Defect { what: "can revoke live leases after its leader stalls", fixed: &[[3, 4, 31], [3, 5, 13]] },

@@ -40,7 +40,7 @@ impl OutageWait {
         self.begun + self.timeout
     }
 
-    /// The handle for [`acquire`](Self::acquire) must be built with this.
+    /// Records the client's attempts. The client for [`acquire`](Self::acquire) must come from this builder.
     pub(crate) fn observe(wait: Option<&Self>, builder: LockBuilder) -> LockBuilder {
         match wait {
             Some(wait) => builder.recorder(Arc::clone(&wait.attempts) as _),
@@ -58,7 +58,7 @@ impl OutageWait {
         self.repeat(locks, resource, || request().try_acquire()).await
     }
 
-    /// The same for any acquisition that does not wait.
+    /// Like [`acquire`](Self::acquire), for any attempt that does not wait for a holder.
     pub(crate) async fn repeat<T, F: Future<Output = Result<T, AcquireError>>>(
         &self,
         locks: &DistributedLock,
@@ -74,8 +74,8 @@ impl OutageWait {
                     Err(error) if error.is_retryable() => error,
                     result => return result,
                 };
-                // A grant whose reply was lost looks like a holder. The other clients give up because of
-                // it, so its owner must not.
+                // The apparent holder may be this process's own grant, whose reply was lost. Other clients
+                // skip the job because of it, so release it and try again.
                 let is_held = matches!(latest.insert(error), AcquireError::Contended { .. });
                 withdrawn = is_held && self.attempts.withdraw(locks).await;
                 if !withdrawn {
@@ -88,7 +88,7 @@ impl OutageWait {
         tokio::select! {
             biased;
             () = expiry => {}
-            // A pause of this process can end just before its timer is noticed.
+            // After a pause of this process, the deadline may have passed although the timer has not fired.
             result = trying => if result.is_err() || self.clock.now() < self.deadline() {
                 return result;
             },

@@ -1,4 +1,4 @@
-//! Who is let in, and what is asked of a request before anything is done.
+//! Authentication, authorization and request validation.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -49,7 +49,7 @@ fn a_token_opens_what_its_client_may_do_and_nothing_else() {
     let reader = ("authorization", "Bearer reader-secret-22");
     daemon.call("GET", "/v1/memory/threads%2F1", &[reader], &[]).problem(404, "missing");
     daemon.call("PUT", "/v1/memory/threads%2F1", &[reader], b"x").problem(403, "forbidden");
-    // The lease of another client is none.
+    // Another client's lease is treated as unknown.
     let other = format!("/v1/leases/{}", lease["lease_id"].as_str().unwrap());
     assert_eq!(daemon.call("DELETE", &other, &[reader], &[]).expect(200).json()["outcome"], "not_held");
     daemon.get("/healthz").expect(200);

@@ -21,7 +21,7 @@ fn without_a_quorum_the_client_learns_which_nodes_are_missing() {
     nodes.kill(1);
     let refused = daemon.acquire("other", 60_000, 0).problem(503, "no_quorum");
     assert_eq!(refused["nodes"].as_array().unwrap().len(), 3, "{refused}");
-    // What was promised still holds.
+    // The lease keeps the validity that was already granted.
     let held = daemon.heartbeat(&id).problem(503, "no_quorum");
     assert!(held["ms_left"].as_u64().unwrap() > 0, "{held}");
     assert_eq!(daemon.get("/readyz").expect(503).json()["ready"], false);
@@ -39,7 +39,7 @@ fn a_server_that_stops_leaves_its_locks_to_their_ttl() {
     let sent = Stopwatch::start();
     stopped.lease("r", 3_000);
     std::thread::scope(|threads| {
-        // Who waits for it is told at once.
+        // A waiting request fails immediately at shutdown.
         let (url, agent) = (stopped.url.clone(), ureq::Agent::new_with_defaults());
         let waiting = threads.spawn(move || {
             let body = serde_json::json!({ "resource": "long", "wait_ms": 60_000 });
@@ -66,8 +66,8 @@ fn a_server_ends_with_the_program_that_started_it() {
     assert_eq!(process.child().wait().unwrap().code(), Some(0));
 }
 
-/// Clients add 1 to a number by version, while their server is killed again and again. They send a write
-/// that was not answered once more, under the same key.
+/// Clients increment a counter with conditional writes, while their server is killed repeatedly. They resend
+/// an unanswered write with the same idempotency key.
 #[test]
 fn no_update_is_lost_or_done_twice_when_the_server_is_killed() {
     const WRITERS: u64 = 3;
@@ -126,7 +126,7 @@ fn add_until(url: &str, writer: u64, done: &std::sync::atomic::AtomicBool) -> u6
             let write = agent.put(&key).header("if-match", &version).header("idempotency-key", &operation);
             match write.send((value + 1).to_string()) {
                 Ok(answer) if answer.status() != 503 => break answer.status().as_u16(),
-                // Not known whether it was done.
+                // The outcome is unknown, so resend the write.
                 _ => std::thread::sleep(Duration::from_millis(10)),
             }
         };

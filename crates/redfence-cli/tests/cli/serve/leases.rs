@@ -13,8 +13,8 @@ use crate::support::{Stopwatch, wait_until};
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// Runs a scenario that must act before a lease of the given milliseconds ends. A scenario that was
-/// [`too_late`] gets a longer lease.
+/// Runs a scenario that must act within a lease of the given milliseconds. If it returns [`too_late`], it is
+/// repeated with a longer lease.
 fn with_short_lease(scenario: impl FnMut(u64) -> Option<()>) {
     [1_000, 5_000, 20_000].into_iter().find_map(scenario).expect("one lease is long enough");
 }
@@ -74,7 +74,7 @@ fn locks_of_other_servers_are_shown_and_an_administrator_may_break_them() {
         (("content-type", "application/json"), ("authorization", "Bearer 01234567890123456789ops"));
     let agent = ("authorization", "Bearer 01234567890123456789agent");
     let look = || own.call("GET", "/v1/locks/jobs%2F1", &[agent], &[]).expect(200).json();
-    // Its name is written after the lock was acquired, and nobody waits for that.
+    // The holder's label is written in the background after the grant.
     wait_until(LONG, || {
         other.heartbeat(lease["lease_id"].as_str().unwrap()).expect(200);
         look()["holder"] == "importer"
@@ -164,7 +164,7 @@ fn no_heartbeat_extends_a_lock_beyond_its_longest_hold() {
         assert_eq!((name.as_str(), &data["reason"]), ("lost", &"max_hold".into()));
         Some(())
     });
-    // Nobody waits for the rest of the TTL.
+    // The lock is free without waiting for the rest of the TTL.
     daemon.acquire("r", 60_000, 20_000).expect(201);
 }
 

@@ -1,4 +1,4 @@
-//! The budget for bodies. `deploy/drills` exceeds every limit tenfold.
+//! The memory limits for request and response bodies. `deploy/drills` exceeds every limit tenfold.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

@@ -17,7 +17,7 @@ use crate::support::Stopwatch;
 /// Clients that call at the same time.
 const CALLERS: usize = 32;
 
-/// What each of these calls took, sorted.
+/// Makes the calls on [`CALLERS`] threads, and returns their sorted latencies.
 fn timed(calls: usize, call: impl Fn(usize) + Sync) -> Vec<Duration> {
     let (next, times) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|threads| {
@@ -78,7 +78,7 @@ fn one_server_holds_many_leases_and_lets_many_wait() {
     let times = timed(leases, |number| drop(daemon.heartbeat(&held[number]).expect(200)));
     report("heartbeat", watch, &times);
 
-    // All wait for one lock, and each gives it on.
+    // All clients wait for one lock, and each releases it immediately.
     let (first, ready) = (daemon.lease("one", 300_000), Barrier::new(waiters + 1));
     let (served, watch) = std::thread::scope(|threads| {
         let wait = |_| {

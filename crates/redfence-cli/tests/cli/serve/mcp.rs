@@ -90,7 +90,7 @@ impl<'a> Session<'a> {
         });
         let listed = self.request("tools/list", &json!({}));
         let tools = listed["tools"].as_array().expect("a list").iter();
-        // They take no name, only a lock of this session.
+        // These tools take the ID of one of the session's locks, and no name to authorize.
         let tools = tools.filter(|tool| tool["name"] != "lock_release" && tool["name"] != "lock_extend");
         let call = |tool: &Value| {
             let name = tool["name"].as_str().expect("a name");
@@ -262,7 +262,7 @@ fn text_is_matched_as_a_phrase() {
 fn a_rejected_lock_that_is_still_held_names_the_cause() {
     let folder = tempfile::tempdir().unwrap();
     let store = format!("sqlite:{}", folder.path().join("memory.sqlite").display());
-    // Each has its own nodes. Their tokens begin at the time of first use.
+    // Each server has its own nodes, whose tokens start at the time of their first use.
     let (behind, ahead) =
         (Daemon::with_tokens(TOKENS, &["--store", &store]), Daemon::start(&["--store", &store]));
     let session = Session::open(&behind, PLANNER);

@@ -41,7 +41,7 @@ fn a_write_that_is_sent_again_is_done_once() {
 fn who_lost_its_lease_neither_reads_nor_writes_under_it() {
     let folder = tempfile::tempdir().unwrap();
     let store = format!("sqlite:{}", folder.path().join("memory.sqlite").display());
-    // Each has nodes of its own, and so both can hold the same lock: as after a pause that nobody noticed.
+    // Each server has its own nodes, so both can hold the same lock, as after an undetected pause.
     let (old, new) = (Daemon::start(&["--store", &store]), Daemon::start(&["--store", &store]));
     let (first, second) = (old.lease("k", 60_000), new.lease("k", 60_000));
     let (first, second) = ([("redfence-lease", first.as_str())], [("redfence-lease", second.as_str())]);

@@ -1,4 +1,4 @@
-//! `redfence serve`, as its clients meet it.
+//! `redfence serve`, tested through its HTTP API.
 
 mod access;
 mod entries;
@@ -22,7 +22,7 @@ mod rights;
 
 use crate::common::daemon::{self, Daemon};
 
-/// Where the description of the calls is committed.
+/// The committed OpenAPI document.
 const DOCUMENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
 
 #[test]

@@ -69,7 +69,7 @@ fn a_lease_that_has_ended_is_lost_on_every_server() {
     let evict = |_: &str| {
         drop(nodes.redfence(&["break", "r", "--reason", "stuck", "--yes", "--node-timeout", "20s"]).expect(0))
     };
-    // Within the drift margin of the TTL.
+    // The remaining 2 s are less than the drift allowance for the TTL, so the lease counts as expired.
     let expire = |_: &str| (0..3).for_each(|node| nodes.ask::<()>(node, &["PEXPIRE", "r", "2000"]));
     for end in [&release as &dyn Fn(&str), &evict, &expire] {
         let id = first.lease("r", 300_000);

@@ -192,7 +192,7 @@ fn a_waiting_writer_holds_back_readers_until_it_gives_up() {
             json!({ "resource": "r", "mode": "write", "ttl_ms": 300_000, "wait_ms": wait_ms }).to_string();
         daemon.call("POST", "/v1/leases", &[JSON, ("redfence-waiter", "w")], body.as_bytes())
     };
-    // After a stall, the writer has lost its place.
+    // Retry, because a stall of the machine can cost the writer its position in the queue.
     wait_until(SOON, || {
         write(500).problem(409, "contended");
         let reader = with_mode(&daemon, "read", 0);

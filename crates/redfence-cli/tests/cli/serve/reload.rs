@@ -40,7 +40,7 @@ impl<'a> Https<'a> {
         Self(address, Arc::new(config))
     }
 
-    /// `more`: complete header lines.
+    /// Sends a request with the token of `name`. `more` contains additional complete header lines.
     fn send(&self, name: &str, line: &str, more: &str, body: &str) -> io::Result<String> {
         let tls = ClientConnection::new(Arc::clone(&self.1), "localhost".try_into().expect("a name"));
         let mut stream = StreamOwned::new(tls.expect("a session"), TcpStream::connect(self.0)?);

@@ -14,7 +14,7 @@ const CONTENT: &str = "98765432";
 /// Open to callers without a token.
 const PUBLIC: [&str; 3] = ["GET /healthz", "GET /metrics", "GET /readyz"];
 
-/// Shows each client its own part, which python/tests/test_overview.py checks.
+/// Operations that filter their response by the client's rights, which python/tests/test_overview.py checks.
 const FILTERED: [&str; 1] = ["GET /v1/overview"];
 
 /// Open to the lease's holder only, with the status that every other client gets.
@@ -115,7 +115,7 @@ fn start() -> Daemon {
     Daemon::with_tokens(&entries.collect::<Value>().to_string(), &["--node-timeout=20s"])
 }
 
-/// The operation with `name` for its parameter.
+/// Substitutes `name` for the operation's parameter.
 fn on(operation: &str, name: &str) -> String {
     let segments = operation.split('/').map(|segment| if segment.starts_with('{') { name } else { segment });
     segments.collect::<Vec<_>>().join("/").replace("NAME", name)

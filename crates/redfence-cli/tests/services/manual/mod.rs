@@ -88,7 +88,7 @@ impl Site {
 fn the_cron_line_runs_its_job_on_one_machine_of_three() {
     let (site, job) = (Site::start(), cron_job());
     let mut machines: Vec<_> = (0..3).map(|_| Job::spawn(site.cron(job))).collect();
-    // The machine that runs the job stays for --min-hold.
+    // On the machine that runs the job, the process remains until --min-hold ends.
     wait_until(SOON, || {
         machines.retain_mut(|machine| {
             let ended = machine.process.has_ended();

@@ -1,4 +1,4 @@
-//! The documented cron job on three machines, in ticks that fall around failovers and restarts.
+//! Runs the documented cron job on three machines during failovers and restarts. A tick is one scheduled run.
 
 use std::fs;
 use std::thread;
@@ -25,17 +25,17 @@ pub(crate) fn tests() -> Vec<Live> {
 
 const MACHINES: usize = 3;
 
-/// Each fault has this many ticks, and begins with the fifth.
+/// The number of ticks per fault. The fault is injected at the fifth.
 const TICKS: u32 = 20;
 const PERIOD: Duration = Duration::from_millis(300);
 
-/// The most by which a machine starts late, in milliseconds.
+/// The maximum delay of a machine's start.
 const SKEW: u32 = 1_500;
 
 /// Longer than the cron line's `--outage-timeout`.
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// A site whose machines use one lock service.
+/// Simulated machines that share one lock service.
 struct Fleet {
     site: Site,
     /// The environment variable that names the service.
@@ -91,7 +91,7 @@ impl Fleet {
         });
         for (name, machines) in names.iter().zip(&mut machines) {
             let mail = || fs::read_to_string(self.site.bin.path().join(name)).unwrap_or_default();
-            // A machine that has run the job stays for the minimum hold. The others exit.
+            // The process that has run the job remains for the minimum hold. The others exit.
             wait_until(LIMIT, || {
                 machines.retain_mut(|machine| {
                     let status = machine.child().try_wait().expect("a status");

@@ -20,7 +20,7 @@ fn renewing_a_reservation_does_not_hide_the_write_of_another_lock() {
     let scripts = || store[0].calls("evalsha") + store[0].calls("eval");
     let before = scripts();
     daemon.put("k", &[theirs], b"second").expect(200);
-    // That write, the renewal that finds it, and the end of the reservation.
+    // Wait for three script calls: that write, the renewal that detects it, and the end of the reservation.
     wait_until(Duration::from_secs(60), || scripts() >= before + 3);
     daemon.put("k", &[ours], b"computed from first").problem(409, "fenced");
     assert_eq!(daemon.read("k", &[]).expect(200).bytes, b"second");

@@ -19,7 +19,7 @@ pub(crate) fn tests() -> Vec<Live> {
 const PAGE: &str = include_str!("../../../../../docs/serve.md");
 const MEMORY_PAGE: &str = include_str!("../../../../../docs/memory-api.md");
 
-/// Runs a session against a server that stands in for its first line, and returns what it printed.
+/// Runs a documented shell session, with a test server instead of the one that its first line starts.
 fn run(session: &str) -> (Daemon, String) {
     let (start, calls) = session.split_once('\n').expect("two lines or more");
     assert!(start.starts_with("redfence serve --embedded 3 &"), "{start}");

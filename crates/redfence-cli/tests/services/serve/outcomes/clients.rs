@@ -1,4 +1,4 @@
-//! Clients that record what they were told: two use the library, the others HTTP.
+//! Clients that record the reported outcome of each call. Two use the library, the others HTTP.
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
@@ -127,7 +127,7 @@ impl Client<'_> {
             match server.try_call(method, &path, &[header, ("idempotency-key", &key)], body) {
                 Ok(answer) if answer.status < 500 => {
                     if let Ok(first) = &known {
-                        // A conflict shows the current value.
+                        // The body of a conflict contains the current value, so it may differ.
                         let same = first.status == answer.status
                             && (first.bytes == answer.bytes || first.status == 412);
                         assert!(same, "{path}: {first:?}, then {answer:?}");

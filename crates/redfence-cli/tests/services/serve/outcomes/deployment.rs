@@ -27,7 +27,7 @@ pub(super) enum Fault {
     KillServer(usize),
     /// The store's connections break with replies under way.
     LoseReplies,
-    /// The same, and the store stays unreachable until calls fail.
+    /// Like `LoseReplies`, and the store stays unreachable until calls fail.
     Partition,
     KillStore,
     /// A replica that has every write becomes the primary behind the same address.
