@@ -2,11 +2,11 @@
 
 use std::error::Error;
 
+use redfence::DistributedLock;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::{NodeAnswer, NodeError};
 
 use crate::exit::Exit;
-use crate::output::note;
 use crate::remedy;
 
 /// A failed command.
@@ -35,8 +35,8 @@ impl Failure {
         self
     }
 
-    /// Prints the failure to stderr, each of its causes on a line.
-    pub(crate) fn print(&self) {
+    /// The text for stderr, with each cause on its own line.
+    pub(crate) fn message(&self) -> String {
         let causes = std::iter::successors(self.what.source(), |&error| error.source());
         let mut causes: Vec<_> = causes.map(ToString::to_string).collect();
         // Some errors include their cause in their own message.
@@ -45,7 +45,7 @@ impl Failure {
         text.extend(causes.iter().map(|cause| format!("\n  because: {cause}")));
         text.extend(self.notes.iter().map(|line| format!("\n  note: {line}")));
         text.extend(self.next.iter().map(|next| format!("\n  next: {next}")));
-        note!("{text}");
+        text
     }
 }
 
@@ -130,5 +130,17 @@ impl From<AcquireError> for Failure {
             _ => None,
         };
         Self::new(exit, error).next(specific.map_or(next, str::to_owned))
+    }
+}
+
+/// Converts an acquisition error to a failure. An acquisition that ended before every node had replied does
+/// not show why a node has no vote, so this probes the nodes.
+pub(crate) async fn not_acquired(locks: &DistributedLock, error: AcquireError) -> Failure {
+    let unexplained = matches!(&error, AcquireError::NoQuorum { report, .. }
+        if report.availability().is_none() && report.count(|answer| *answer == NodeAnswer::Empty) > 0);
+    let failure = Failure::from(error);
+    match unexplained {
+        true => failure.next(remedy::next(locks.readiness().await.availability())),
+        false => failure,
     }
 }

@@ -152,6 +152,6 @@ async fn enter_shared(_: &mut global::Global, _: &str, _: global::SharedUsage) -
 }
 
 fn fail(failure: &Failure) -> Exit {
-    failure.print();
+    output::note!("{}", failure.message());
     failure.exit
 }

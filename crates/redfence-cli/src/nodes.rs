@@ -36,7 +36,7 @@ impl Nodes {
             };
             return number.trim().parse().map(Self::Embedded).map_err(|_| wrong());
         }
-        if postgres_url(text).is_some() {
+        if parse::postgres_url(text).is_some() {
             let failure = Failure::new(Exit::Configuration, "--nodes takes Redis URLs");
             return Err(failure.next("pass a postgres:// URL as --backend, or in REDFENCE_BACKEND"));
         }
@@ -283,17 +283,6 @@ pub(crate) fn recovery_timeout(global: &Global) -> Duration {
     global.node_timeout * 60
 }
 
-/// The value of `--backend` as a PostgreSQL connection string, if it is one. Its commas separate hosts, not URLs.
-pub(crate) fn postgres_url(backend: &str) -> Option<String> {
-    let backend = backend.trim_start_matches('\u{feff}').trim();
-    if let Ok(redfence::memory::StoreUrl::Postgres(url)) = backend.parse() {
-        return Some(url);
-    }
-    let (scheme, rest) = backend.split_once("://")?;
-    let scheme = scheme.to_ascii_lowercase();
-    matches!(scheme.as_str(), "postgres" | "postgresql").then(|| format!("{scheme}://{rest}"))
-}
-
 /// The replicated service that `--backend` names.
 pub(crate) enum Service {
     Etcd(Vec<String>),
@@ -326,7 +315,7 @@ impl Service {
 }
 
 fn on_backend(builder: LockBuilder, backend: &str) -> Result<LockBuilder, Failure> {
-    if let Some(url) = postgres_url(backend) {
+    if let Some(url) = parse::postgres_url(backend) {
         return Ok(builder.postgres(url));
     }
     Ok(match Service::parse(backend)? {

@@ -79,7 +79,7 @@ pub(crate) fn address_list(text: &str) -> Result<String, std::convert::Infallibl
         before.is_some_and(|url| !url.starts_with('/') && !url.contains('?'))
             && after.is_some_and(|rest| !rest.contains('@'))
             && !text.to_ascii_lowercase().contains("zookeeper://")
-            && crate::nodes::postgres_url(text).is_none()
+            && postgres_url(text).is_none()
     };
     Ok(text.char_indices().map(|(at, char)| if char == ';' && separates(at) { ',' } else { char }).collect())
 }
@@ -103,6 +103,17 @@ pub(crate) fn addresses(text: &str) -> Vec<String> {
         entries.push(entry);
     }
     entries
+}
+
+/// The value of `--backend` as a PostgreSQL connection string, if it is one. Its commas separate hosts, not URLs.
+pub(crate) fn postgres_url(backend: &str) -> Option<String> {
+    let backend = backend.trim_start_matches('\u{feff}').trim();
+    if let Ok(redfence::memory::StoreUrl::Postgres(url)) = backend.parse() {
+        return Some(url);
+    }
+    let (scheme, rest) = backend.split_once("://")?;
+    let scheme = scheme.to_ascii_lowercase();
+    matches!(scheme.as_str(), "postgres" | "postgresql").then(|| format!("{scheme}://{rest}"))
 }
 
 /// Whether this is `HOST:PORT` and nothing else.

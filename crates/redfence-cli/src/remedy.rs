@@ -2,12 +2,8 @@
 
 use std::time::Duration;
 
-use redfence::DistributedLock;
-use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, NodeError, Report};
 use redfence::lock::{Availability, JoinOutcome};
-
-use crate::failure::Failure;
 
 /// For nodes of an older release that this client may not convert.
 pub(crate) const ALLOW_UPGRADE: &str = "stop the clients older than 0.4.0, then run redfence join without \
@@ -80,17 +76,5 @@ pub(crate) fn no_grants(
         _ if is_blocked(availability) => "not voting, and cannot rejoin".to_owned(),
         0 => "not voting, and can rejoin now".to_owned(),
         seconds => format!("not voting, and can rejoin now, followed by a quarantine of {seconds} s"),
-    }
-}
-
-/// Converts an acquisition error to a failure. An acquisition that ended before every node had replied does
-/// not show why a node has no vote, so this probes the nodes.
-pub(crate) async fn not_acquired(locks: &DistributedLock, error: AcquireError) -> Failure {
-    let unexplained = matches!(&error, AcquireError::NoQuorum { report, .. }
-        if report.availability().is_none() && report.count(|answer| *answer == NodeAnswer::Empty) > 0);
-    let failure = Failure::from(error);
-    match unexplained {
-        true => failure.next(next(locks.readiness().await.availability())),
-        false => failure,
     }
 }

@@ -84,7 +84,7 @@ fn is_tls(redis_url: &str) -> bool {
 }
 
 fn is_of_backend(global: &Global, url: &StoreUrl) -> bool {
-    let backend = global.backend.as_deref().and_then(crate::nodes::postgres_url);
+    let backend = global.backend.as_deref().and_then(crate::parse::postgres_url);
     backend.is_some_and(|backend| StoreUrl::Postgres(backend) == *url)
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn advice(global: &Global, url: &StoreUrl) -> &'static str {
 
 /// The database of a PostgreSQL `--backend` as a store. Unless it has its own credentials, it uses the back end's.
 pub(crate) fn of_backend(global: &Global) -> Result<Option<(StoreUrl, StoreOptions)>, Failure> {
-    let Some(url) = global.backend.as_deref().and_then(crate::nodes::postgres_url) else { return Ok(None) };
+    let Some(url) = global.backend.as_deref().and_then(crate::parse::postgres_url) else { return Ok(None) };
     let store_credentials = global.store_credentials.clone().or(global.node_credentials.clone());
     let url = durable(&url)?;
     options(&Global { store_credentials, ..global.clone() }, &url).map(|options| Some((url, options)))

@@ -1,7 +1,7 @@
 //! The lock node inside the server of `--shared`. It speaks the Redis protocol, but has no settings.
 
 use super::facts::Facts;
-use super::rules::Finding;
+use super::finding::Finding;
 use crate::global::Global;
 
 pub(super) const NOTE: &str = "this is the built-in node of --shared: it evicts nothing, and syncs each grant to \

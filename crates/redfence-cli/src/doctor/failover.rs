@@ -5,7 +5,7 @@ use std::time::Duration;
 use redfence::lock::Topology;
 
 use super::facts::Facts;
-use super::rules::{Finding, Severity, finding};
+use super::finding::{Finding, Severity, finding};
 
 /// An allowance for the election, the promotion and reconnecting, after the crash has been detected.
 const PROMOTION: Duration = Duration::from_secs(2);

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "etcd")]
 mod etcd;
+mod status;
 mod versions;
 
 use std::collections::BTreeSet;
@@ -13,33 +14,15 @@ use redfence::lock::ByteStream;
 use redfence::lock::clock::{Clock as _, SystemClock};
 use redfence::proto::NodeId;
 
-use super::rules::{Finding, Severity, finding};
+use super::finding::{Finding, Severity, finding};
 use crate::nodes::Service;
+#[cfg(feature = "etcd")]
+use etcd::status as etcd_status;
+pub(super) use status::Member;
+use status::Said;
 
 /// The threshold for a warning. ZooKeeper throttles its clients at 1000 outstanding requests.
 const MANY_WAIT: u64 = 100;
-
-#[derive(Debug)]
-pub(super) struct Member {
-    /// The host and port, without credentials.
-    pub(super) address: String,
-    pub(super) round_trip: Duration,
-    pub(super) said: Result<Said, String>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Said {
-    pub(super) server: String,
-    /// No lock is granted without a leader. `None` if the member requires a login to report its status.
-    pub(super) led: Option<bool>,
-    /// Whether this is a ZooKeeper server that belongs to no ensemble.
-    alone: bool,
-    /// Only etcd reports this.
-    cluster: Option<u64>,
-    waiting: u64,
-    /// Active etcd alarms, such as `NOSPACE`.
-    alarms: Vec<String>,
-}
 
 /// Queries each member separately. The lock client uses any member that responds, which hides failures.
 pub(super) async fn collect(locks: &DistributedLock, service: &Service, timeout: Duration) -> Vec<Member> {
@@ -58,7 +41,7 @@ pub(super) async fn collect(locks: &DistributedLock, service: &Service, timeout:
         let asking = async {
             let stream = stream.map_err(|error| error.to_string())?;
             match service {
-                Service::Etcd(_) => etcd::status(stream, &address).await,
+                Service::Etcd(_) => etcd_status(stream, &address).await,
                 Service::ZooKeeper(_) => zookeeper(stream).await,
             }
         };
@@ -71,10 +54,8 @@ pub(super) async fn collect(locks: &DistributedLock, service: &Service, timeout:
 }
 
 #[cfg(not(feature = "etcd"))]
-mod etcd {
-    pub(super) async fn status(_: Box<dyn super::ByteStream>, _: &str) -> Result<super::Said, String> {
-        Err("this build has no etcd".to_owned())
-    }
+async fn etcd_status(_: Box<dyn ByteStream>, _: &str) -> Result<Said, String> {
+    Err("this build has no etcd".to_owned())
 }
 
 /// Sends `srvr`, the only four-letter command that ZooKeeper allows by default.

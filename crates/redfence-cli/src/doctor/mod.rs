@@ -8,7 +8,9 @@ mod built_in;
 mod deployment;
 mod facts;
 mod failover;
+mod finding;
 mod members;
+mod node_row;
 mod postgres;
 mod rules;
 mod store;
@@ -17,7 +19,7 @@ mod trial;
 use std::time::Duration;
 
 use clap::Args;
-use redfence::lock::{DEFAULT_TTL, Topology};
+use redfence::lock::DEFAULT_TTL;
 use serde::Serialize;
 
 use crate::exit::Exit;
@@ -27,9 +29,9 @@ use crate::nodes::Service;
 use crate::parse::{RUN_TTL, duration, duration_text, ttl};
 use crate::{nodes, output};
 use deployment::Deployment;
-use facts::Facts;
-use members::Member;
-use rules::{Finding, Severity, Wanted};
+use finding::{Finding, Severity};
+use node_row::{NodeLine, millis};
+use rules::Wanted;
 use trial::Trial;
 
 const SCHEMA: &str = "redfence.doctor/1";
@@ -85,22 +87,6 @@ struct Diagnosis<'a> {
     findings: &'a [Finding],
 }
 
-/// One row of the report. A value that could not be determined is `None`.
-#[derive(Debug, Serialize)]
-struct NodeLine<'a> {
-    node: &'a str,
-    /// The server behind a Sentinel group or a cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    primary: Option<&'a str>,
-    server: Option<String>,
-    /// The median round-trip time.
-    round_trip_ms: Option<f64>,
-    /// The offset from this machine's clock.
-    clock_ahead_ms: Option<f64>,
-    persistence: Option<String>,
-    votes: Option<bool>,
-}
-
 pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failure> {
     let has_locks = global.nodes.is_some() || global.backend.is_some();
     let store_url = args.store.as_deref().filter(|url| !url.is_empty());
@@ -129,7 +115,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     let locks = nodes::lock_with(global, |builder| builder.auto_join(false).upgrade_nodes(false).ttl(ttl))?;
     if let Some(server) = postgres::examine(&locks).await {
         let missing = (args.require_existing && server.is_new())
-            .then(|| rules::missing("this database has no lock tables"));
+            .then(|| finding::missing("this database has no lock tables"));
         // A test lock would create the missing tables.
         let trial = if missing.is_some() { Trial::default() } else { trial::run(&locks, ttl).await };
         locks.drain(nodes::drain_timeout(global)).await;
@@ -176,7 +162,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
         findings.retain(|finding| finding.check != "empty");
     }
     if are_new && args.require_existing {
-        findings.insert(0, rules::missing("the nodes are new, or have all lost their data"));
+        findings.insert(0, finding::missing("the nodes are new, or have all lost their data"));
     } else if are_new {
         notes.push(
             "the nodes are new, so no test lock was acquired; the first client or redfence join starts them"
@@ -212,45 +198,6 @@ fn report(global: &Global, diagnosis: &Diagnosis<'_>) -> Result<Exit, Failure> {
         Some(Severity::Problem) => Exit::Command(2),
         Some(Severity::Unknown | Severity::Warning) => Exit::Command(1),
     })
-}
-
-fn millis(span: Duration) -> f64 {
-    (span.as_secs_f64() * 1e5).round() / 100.0
-}
-
-impl<'a> NodeLine<'a> {
-    fn of(facts: &'a Facts) -> Self {
-        Self {
-            node: &facts.address,
-            primary: facts
-                .primary()
-                .filter(|server| server.topology != Topology::Standalone)
-                .map(|server| &*server.address),
-            server: facts.server(),
-            round_trip_ms: facts.round_trip().map(millis),
-            // Adding zero turns -0 into 0.
-            clock_ahead_ms: facts.clock.as_ref().map(|clock| (clock.ahead * 1e4).round() / 10.0 + 0.0),
-            persistence: facts.persistence(),
-            votes: facts
-                .seen
-                .as_ref()
-                .ok()
-                .map(|seen| seen.record.epoch.is_some() && seen.rejoin_in.is_none()),
-        }
-    }
-
-    fn of_member(member: &'a Member) -> Self {
-        let said = member.said.as_ref().ok();
-        Self {
-            node: &member.address,
-            primary: None,
-            server: said.map(|said| said.server.clone()),
-            round_trip_ms: said.map(|_| millis(member.round_trip)),
-            clock_ahead_ms: None,
-            persistence: None,
-            votes: said.and_then(|said| said.led),
-        }
-    }
 }
 
 fn print(diagnosis: &Diagnosis<'_>) {

@@ -6,8 +6,8 @@ use redfence::DistributedLock;
 use redfence::lock::report::NodeError;
 use redfence::lock::{PostgresDeployment, PostgresReplication};
 
-use super::NodeLine;
-use super::rules::{Finding, Severity, finding};
+use super::finding::{Finding, Severity, finding};
+use super::node_row::NodeLine;
 
 /// An open transaction is reported once this many others have followed it, unless it is known to be short.
 const OLD_AGE: u64 = 1000;

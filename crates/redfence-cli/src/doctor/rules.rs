@@ -1,58 +1,17 @@
 //! The checks for Redis nodes. Rule numbers refer to `docs/safety.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 
 use redfence::lock::report::{NodeError, Report};
 use redfence::lock::risk::Risk;
 use redfence::lock::{Availability, Inspection, Topology};
 use redfence_proto::Quorum;
-use serde::Serialize;
 
 use super::facts::Facts;
+use super::finding::{Finding, Severity, finding};
 use super::trial::Trial;
 use crate::remedy;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Severity {
-    /// The node does not provide the information that the check needs.
-    Unknown,
-    /// Locks work, with reduced safety or speed.
-    Warning,
-    /// Locks fail, or may fail to protect.
-    Problem,
-}
-
-impl fmt::Display for Severity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Unknown => "unknown",
-            Self::Warning => "warning",
-            Self::Problem => "problem",
-        })
-    }
-}
-
-/// The result of a failed check: what is wrong, why it matters, and what to do next.
-#[derive(Clone, PartialEq, Debug, Serialize)]
-pub(super) struct Finding {
-    pub(super) severity: Severity,
-    /// A stable identifier of the check, for scripts.
-    pub(super) check: &'static str,
-    /// The affected nodes; empty if the finding concerns the whole deployment.
-    pub(super) nodes: Vec<String>,
-    pub(super) what: String,
-    pub(super) why: &'static str,
-    pub(super) next: String,
-}
-
-impl From<Risk> for Finding {
-    fn from(Risk { check, is_problem, what, why, next }: Risk) -> Self {
-        finding(if is_problem { Severity::Problem } else { Severity::Warning }, check, what, why, next)
-    }
-}
 
 /// The client settings that the nodes are checked against.
 #[derive(Debug)]
@@ -138,16 +97,6 @@ pub(super) fn judge(
     findings.0
 }
 
-pub(super) fn finding(
-    severity: Severity,
-    check: &'static str,
-    what: impl Into<String>,
-    why: &'static str,
-    next: impl Into<String>,
-) -> Finding {
-    Finding { severity, check, nodes: Vec::new(), what: what.into(), why, next: next.into() }
-}
-
 fn refused(what: String) -> Finding {
     let why = "a test lock was acquired without this node";
     finding(
@@ -172,18 +121,6 @@ fn usable(node: &Facts, _: &Wanted) -> Option<Finding> {
     };
     let check = if error.is_permanent() { "unusable" } else { "unreachable" };
     Some(finding(Severity::Problem, check, error.to_string(), why, next))
-}
-
-/// The finding of `--require-existing` for a deployment that does not exist.
-pub(super) fn missing(what: impl Into<String>) -> Finding {
-    let why = "the deployment was expected to exist, so its address is wrong or its data is lost";
-    finding(
-        Severity::Problem,
-        "missing",
-        what.into(),
-        why,
-        "check the address; if it is right, restore or set up the deployment",
-    )
 }
 
 fn format(node: &Facts, wanted: &Wanted) -> Option<Finding> {

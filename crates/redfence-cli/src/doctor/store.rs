@@ -3,7 +3,7 @@
 use redfence::memory::{self, StoreError, StoreOptions, StoreUrl};
 use serde::Serialize;
 
-use super::rules::{Finding, Severity, finding, missing};
+use super::finding::{Finding, Severity, finding, missing};
 use crate::failure::Failure;
 use crate::global::Global;
 use crate::remedy::FINISH_IMPORT;

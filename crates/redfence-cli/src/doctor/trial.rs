@@ -7,7 +7,7 @@ use redfence::DistributedLock;
 use redfence::lock::clock::{Clock as _, SystemClock};
 use redfence::lock::report::{NodeAnswer, NodeError, Report};
 
-use super::rules::{Finding, Severity, finding};
+use super::finding::{Finding, Severity, finding};
 
 /// The name of the test lock.
 pub(super) const NAME: &str = "redfence-doctor";

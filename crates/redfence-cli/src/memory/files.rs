@@ -11,7 +11,7 @@ use redfence::memory::{MAX_VALUE_BYTES, RESERVED, Store};
 use serde_json::json;
 use tempfile::{NamedTempFile, SpooledTempFile};
 
-use super::print;
+use super::{print, queues};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
@@ -154,7 +154,7 @@ async fn write(
             "warning: imported tasks returned to their exported state and can run again with the same \
              claim numbers; stop workers that claimed a task after the export"
         );
-        super::repair(store).await?;
+        queues::repair(store).await?;
     }
     Ok(())
 }

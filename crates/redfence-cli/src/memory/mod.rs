@@ -3,14 +3,14 @@
 mod args;
 mod files;
 mod print;
+mod queues;
 mod upkeep;
 
 use std::sync::Arc;
 
-use redfence::memory::recipes::{TaskError, TaskQueue, repair_queues};
 use redfence::memory::{
-    BackendId, Committed, Expiry, Fetch, Put, Query, Read, SharedMemory, Store, StoreError, StoreOptions,
-    StoreUrl, UpdateError, new_operation,
+    BackendId, Committed, Expiry, Fetch, Put, Query, Read, Store, StoreError, StoreOptions, StoreUrl,
+    new_operation,
 };
 use serde_json::json;
 
@@ -67,10 +67,10 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
         Action::VectorIndex(args) => upkeep::vector_index(global, store, args).await,
         Action::Upgrade => print::result(global, "upgrade", json!({}), "the store has the current schema"),
         Action::MigrateQueue { queue, task_prefix } => {
-            migrate_queue(global, &opened, &queue, &task_prefix).await
+            queues::migrate(global, &opened, &queue, &task_prefix).await
         }
         Action::RepairQueues => {
-            let lost = repair(&opened).await?;
+            let lost = queues::repair(&opened).await?;
             print::result(
                 global,
                 "repair-queues",
@@ -121,43 +121,6 @@ async fn open(
         ),
     };
     Err(Failure::new(Exit::Configuration, format!("{store}: {problem}")).next(next))
-}
-
-async fn migrate_queue(
-    global: &Global,
-    store: &Arc<dyn Store>,
-    name: &str,
-    prefix: &str,
-) -> Result<(), Failure> {
-    let queue = TaskQueue::new(SharedMemory::shared(Arc::clone(store)), name);
-    let failed = |error: TaskError| {
-        let exit = match &error {
-            TaskError::Memory(cause) => match **cause {
-                UpdateError::Store(StoreError::Key { .. }) => return Failure::new(Exit::Usage, error),
-                UpdateError::Store(ref cause) if !cause.is_retryable() => Exit::Configuration,
-                _ => Exit::OutcomeUnknown,
-            },
-            _ => Exit::Configuration,
-        };
-        Failure::new(exit, error).next("some tasks may have been migrated; repeat the command for the others")
-    };
-    let tasks =
-        output::patiently("migrating the tasks", queue.migrate_old_tasks(prefix)).await.map_err(failed)?;
-    let fields = json!({ "queue": name, "tasks": tasks });
-    print::result(global, "migrate-queue", fields, &format!("tasks migrated: {tasks}"))
-}
-
-/// Repairs all queues and returns the lost tasks.
-async fn repair(store: &Arc<dyn Store>) -> Result<Vec<serde_json::Value>, Failure> {
-    let memory = SharedMemory::shared(Arc::clone(store));
-    let lost = output::patiently("checking the task queues", repair_queues(&memory)).await;
-    let lost = lost.map_err(|error| {
-        Failure::new(Exit::OutcomeUnknown, error).next("run redfence memory repair-queues")
-    })?;
-    for (queue, task) in &lost {
-        output::note!("forgot the lost task {task:?} of queue {queue:?}");
-    }
-    Ok(lost.iter().map(|(queue, task)| json!({ "queue": queue, "task": task })).collect())
 }
 
 async fn get(global: &Global, store: &dyn Store, key: &str) -> Result<(), Failure> {

@@ -214,7 +214,7 @@ async fn not_acquired(locks: &DistributedLock, error: AcquireError, args: &RunAr
     match args.conflict_exit_code.filter(|_| held) {
         Some(0) => Ok(Exit::Ok),
         code => {
-            let mut failure = crate::remedy::not_acquired(locks, error).await;
+            let mut failure = crate::failure::not_acquired(locks, error).await;
             if let Some(permits) = args.permits.filter(|_| held) {
                 failure =
                     failure.note(format!("all {permits} permits are held, or reserved for earlier waiters"));

@@ -27,7 +27,7 @@ impl Settings {
         let backend = given("backend", global.backend.as_ref()).trim().to_owned();
         let store = match global.store_url.as_deref().map(str::trim).filter(|url| !url.is_empty()) {
             Some(url) => absolute_store(url),
-            None if crate::nodes::postgres_url(&backend).is_some() => backend.clone(),
+            None if crate::parse::postgres_url(&backend).is_some() => backend.clone(),
             None => String::new(),
         };
         let flags = [

@@ -10,7 +10,7 @@ use crate::args::AcquireArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::{holder, nodes, output, remedy, signals};
+use crate::{failure, holder, nodes, output, signals};
 use outage::OutageWait;
 
 /// What a script needs to use, extend and release the lock.
@@ -78,6 +78,6 @@ async fn begin(
     };
     match acquired {
         Ok(guard) => Ok(guard),
-        Err(error) => Err(remedy::not_acquired(locks, error).await),
+        Err(error) => Err(failure::not_acquired(locks, error).await),
     }
 }

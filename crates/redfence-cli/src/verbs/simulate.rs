@@ -71,7 +71,7 @@ fn members(global: &Global, strategy: Strategy) -> Result<Option<Vec<String>>, F
     if !matches!(strategy, Strategy::Etcd | Strategy::ZooKeeper) {
         return Ok(None);
     }
-    let given = global.backend.as_deref().filter(|backend| crate::nodes::postgres_url(backend).is_none());
+    let given = global.backend.as_deref().filter(|backend| crate::parse::postgres_url(backend).is_none());
     let given = given.map(Service::parse).transpose()?;
     match (strategy, given) {
         (Strategy::Etcd, Some(Service::Etcd(members))) => Ok(Some(members)),

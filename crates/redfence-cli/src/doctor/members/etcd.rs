@@ -5,7 +5,7 @@ use hyper_util::rt::TokioIo;
 use redfence::lock::ByteStream;
 use tonic::transport::{Endpoint, Uri};
 
-use super::Said;
+use super::status::Said;
 
 /// The error messages for a request without a user, or from a certificate's user who lacks the permission.
 const WANTS_USER: [&str; 2] = ["user name is empty", "permission denied"];

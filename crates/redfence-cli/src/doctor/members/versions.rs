@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Member;
-use crate::doctor::rules::{Finding, Severity, finding};
+use super::status::Member;
+use crate::doctor::finding::{Finding, Severity, finding};
 
 /// Major, minor and patch number.
 type Version = [u32; 3];

@@ -1,0 +1,50 @@
+//! Migrates and repairs task queues.
+
+use std::sync::Arc;
+
+use redfence::memory::recipes::{TaskError, TaskQueue, repair_queues};
+use redfence::memory::{SharedMemory, Store, StoreError, UpdateError};
+use serde_json::json;
+
+use super::print;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::global::Global;
+use crate::output;
+
+pub(super) async fn migrate(
+    global: &Global,
+    store: &Arc<dyn Store>,
+    name: &str,
+    prefix: &str,
+) -> Result<(), Failure> {
+    let queue = TaskQueue::new(SharedMemory::shared(Arc::clone(store)), name);
+    let failed = |error: TaskError| {
+        let exit = match &error {
+            TaskError::Memory(cause) => match **cause {
+                UpdateError::Store(StoreError::Key { .. }) => return Failure::new(Exit::Usage, error),
+                UpdateError::Store(ref cause) if !cause.is_retryable() => Exit::Configuration,
+                _ => Exit::OutcomeUnknown,
+            },
+            _ => Exit::Configuration,
+        };
+        Failure::new(exit, error).next("some tasks may have been migrated; repeat the command for the others")
+    };
+    let tasks =
+        output::patiently("migrating the tasks", queue.migrate_old_tasks(prefix)).await.map_err(failed)?;
+    let fields = json!({ "queue": name, "tasks": tasks });
+    print::result(global, "migrate-queue", fields, &format!("tasks migrated: {tasks}"))
+}
+
+/// Repairs all queues and returns the lost tasks.
+pub(super) async fn repair(store: &Arc<dyn Store>) -> Result<Vec<serde_json::Value>, Failure> {
+    let memory = SharedMemory::shared(Arc::clone(store));
+    let lost = output::patiently("checking the task queues", repair_queues(&memory)).await;
+    let lost = lost.map_err(|error| {
+        Failure::new(Exit::OutcomeUnknown, error).next("run redfence memory repair-queues")
+    })?;
+    for (queue, task) in &lost {
+        output::note!("forgot the lost task {task:?} of queue {queue:?}");
+    }
+    Ok(lost.iter().map(|(queue, task)| json!({ "queue": queue, "task": task })).collect())
+}
