@@ -3,12 +3,11 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
-use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::servers::Servers;
-use crate::support::{KillOnDrop, wait_until};
+use crate::support::{DEADLINE, KillOnDrop, SHORT_DEADLINE, wait_until};
 use crate::{CommandOutput, assert_fields, finish, redfence};
 
 /// A small workload, with a TTL that is long enough for a busy machine.
@@ -104,7 +103,7 @@ fn on_nodes_of_the_users_own_no_lock_is_left() {
     let report = servers.redfence(&args).expect(0).json();
     assert_all_there(&report, 30);
     // The killed agent's key lives until its TTL ends.
-    wait_until(Duration::from_secs(20), || {
+    wait_until(SHORT_DEADLINE, || {
         (0..3).all(|place| servers.ask::<Vec<String>>(place, &["KEYS", "demo:*"]).is_empty())
     });
 }
@@ -235,7 +234,7 @@ fn long_run(servers: &Servers, memory: &str) -> (KillOnDrop, impl BufRead) {
     let (mut said, mut talk) = (String::new(), BufReader::new(run.child().stderr.take().expect("piped")));
     talk.read_line(&mut said).expect("it says what it does");
     assert!(said.contains("3 agents add 400 documents"), "{said:?}");
-    wait_until(Duration::from_secs(60), || {
+    wait_until(DEADLINE, || {
         processes_with(memory).len() == 4 && !servers.ask::<Vec<String>>(0, &["KEYS", "demo:0*"]).is_empty()
     });
     (run, talk)
@@ -255,10 +254,9 @@ fn whoever_stops_the_run_stops_its_agents_and_no_key_is_left() {
         kill_process(Pid::from_raw(run.id() as i32).unwrap(), signal).unwrap();
         let status = run.child().wait().unwrap();
         assert_eq!(status.code(), (signal == Signal::INT).then_some(130), "{status}");
-        let limit = Duration::from_secs(20);
-        wait_until(limit, || processes_with(memory).is_empty());
+        wait_until(SHORT_DEADLINE, || processes_with(memory).is_empty());
         for place in 0..3 {
-            wait_until(limit, || servers.ask::<Vec<String>>(place, &["KEYS", "demo:*"]).is_empty());
+            wait_until(SHORT_DEADLINE, || servers.ask::<Vec<String>>(place, &["KEYS", "demo:*"]).is_empty());
         }
     }
 }

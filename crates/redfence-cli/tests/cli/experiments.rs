@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 
 use crate::servers::Servers;
+use crate::support::{SHORT_DEADLINE, wait_until};
 use crate::{assert_fields, command, finish, redfence};
 
 /// The faults that `--help` lists, except `mix`.
@@ -266,13 +267,12 @@ fn an_experiment_stops_on_a_signal_and_releases_what_it_holds() {
     let mut long = nodes.command(&["simulate", "--ops", "1000000"]);
     long.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null());
     let mut long = crate::support::KillOnDrop::spawn(&mut long).unwrap();
-    let second = std::time::Duration::from_secs(20);
     let number = redfence_proto::scripts::Keys::new("", "simulation/counter").slot.to_string();
     let used = || nodes.ask::<bool>(0, &["HEXISTS", "redfence:node", &number]);
-    crate::support::wait_until(second, used);
+    wait_until(SHORT_DEADLINE, used);
     let pid = rustix::process::Pid::from_raw(i32::try_from(long.id()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-    crate::support::wait_until(second, || long.has_ended());
+    wait_until(SHORT_DEADLINE, || long.has_ended());
     assert_eq!(long.child().wait().unwrap().code(), Some(130));
     let left = [0, 1, 2].map(|node| nodes.ask::<Option<String>>(node, &["GET", "simulation/counter"]));
     assert_eq!(left, [None, None, None], "who still holds the lock at each node");

@@ -1,7 +1,7 @@
 //! acquire, extend, release, status: a lock that outlives the command.
 
 use crate::servers::{Server, Servers};
-use crate::support::{KillOnDrop, Proxy, Stopwatch, wait_until};
+use crate::support::{KillOnDrop, Proxy, SHORT_DEADLINE, Stopwatch, wait_until};
 use crate::{assert_fields, redfence};
 use std::process::Stdio;
 use std::time::Duration;
@@ -198,7 +198,7 @@ fn a_waiting_command_that_is_stopped_leaves_nothing_behind() {
         }
         let pid = rustix::process::Pid::from_raw(i32::try_from(waiting.id()).unwrap()).unwrap();
         rustix::process::kill_process(pid, signal).expect("it runs");
-        wait_until(Duration::from_secs(20), || waiting.has_ended());
+        wait_until(SHORT_DEADLINE, || waiting.has_ended());
         assert_eq!(waiting.child().wait().unwrap().code(), Some(code));
     }
     nodes.redfence(&["release", "r", "--owner", handle["owner"].as_str().unwrap()]).expect(0);

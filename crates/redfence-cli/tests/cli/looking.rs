@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::assert_fields;
 use crate::servers::Servers;
-use crate::support::{KillOnDrop, Proxy};
+use crate::support::{KillOnDrop, Proxy, SHORT_DEADLINE};
 
 #[test]
 fn a_holder_is_shown_by_status_and_list_until_it_releases() {
@@ -115,6 +115,6 @@ fn each_change_of_holder_is_one_line() {
     assert_eq!(next()["state"], "free");
     let pid = rustix::process::Pid::from_raw(i32::try_from(watch.id()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("it runs");
-    crate::support::wait_until(Duration::from_secs(20), || watch.has_ended());
+    crate::support::wait_until(SHORT_DEADLINE, || watch.has_ended());
     assert_eq!(watch.child().wait().unwrap().code(), Some(130));
 }

@@ -1,9 +1,7 @@
 //! `redfence node`, `redfence init` and `redfence join` on embedded nodes.
 
-use std::time::Duration;
-
 use crate::servers::{Server, Servers};
-use crate::support::wait_until;
+use crate::support::{SHORT_DEADLINE, wait_until};
 use crate::{assert_fields, command, finish, redfence};
 
 #[test]
@@ -116,7 +114,7 @@ fn a_node_keeps_its_log_and_its_password_and_stops_on_a_signal() {
 
     let pid = rustix::process::Pid::from_raw(i32::try_from(node.process.id()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-    wait_until(Duration::from_secs(20), || node.process.has_ended());
+    wait_until(SHORT_DEADLINE, || node.process.has_ended());
     assert_eq!(node.process.child().wait().unwrap().code(), Some(0));
 
     let again = Server::start(&["--aof", &log]);

@@ -1,6 +1,7 @@
 //! Unwritable output: a lock whose handle cannot be printed is released, and no command panics.
 
 use crate::servers::Servers;
+use crate::support::{DEADLINE, wait_until};
 use crate::{CommandOutput, finish, program};
 
 /// Runs a shell command line, in which `$R` is the binary.
@@ -81,8 +82,7 @@ fn a_reader_that_goes_away_makes_no_command_panic() {
         .expect(0);
         // The shell writes the exit code when the command has ended, which may be after `head`.
         let read = || std::fs::read_to_string(&code).ok().filter(|text| text.ends_with('\n'));
-        crate::support::wait_until(std::time::Duration::from_secs(60), || read().is_some());
-        let code: i32 = read().expect("a code").trim().parse().expect("a number");
+        let code: i32 = wait_until(DEADLINE, read).trim().parse().expect("a number");
         assert!(code != 101 && code < 128, "{command} ended with {code}");
     }
 }

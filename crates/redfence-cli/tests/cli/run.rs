@@ -13,10 +13,10 @@ use redfence::lock::clock::{Clock, SystemClock};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::common::job::{Job, SOON, pid, runs};
+use crate::common::job::{Job, pid, runs};
 use crate::servers::Servers;
 use crate::stalls::{conclusive, watched};
-use crate::support::{KillOnDrop, wait_until};
+use crate::support::{KillOnDrop, SHORT_DEADLINE, wait_until};
 use crate::{SHORT_NODE_TIMEOUT, assert_fields, program};
 
 fn state(file: &Path) -> Value {
@@ -87,7 +87,7 @@ fn b8_a_time_limit_in_the_middle_of_an_attempt_still_tells_who_was_there() {
         KillOnDrop::spawn(&mut command).expect("the binary starts")
     };
     for mut waiting in (4_000..4_100).step_by(10).map(run).collect::<Vec<_>>() {
-        wait_until(SOON, || waiting.has_ended());
+        wait_until(SHORT_DEADLINE, || waiting.has_ended());
         assert_eq!(waiting.child().wait().expect("it has ended").code(), Some(75));
     }
 }
@@ -104,7 +104,7 @@ fn a_signal_ends_the_wait_and_leaves_nothing_behind() {
         let log = BufReader::new(waiting.child().stderr.take().expect("stderr is piped"));
         assert!(log.lines().map_while(Result::ok).any(|line| line.contains("not acquired")));
         kill_process(pid(&waiting.id().to_string()), signal).expect("it runs");
-        wait_until(SOON, || waiting.has_ended());
+        wait_until(SHORT_DEADLINE, || waiting.has_ended());
         assert_eq!(waiting.child().wait().unwrap().code(), Some(128 + signal.as_raw()));
     }
     nodes.redfence(&["release", "r", "--owner", handle["owner"].as_str().unwrap()]).expect(0);
@@ -184,7 +184,7 @@ fn the_command_knows_its_lock_and_every_extension() {
     assert_fields(&state(&file), &[&names[..], &["permit"]].concat());
     assert_eq!((&state(&file)["schema"], &state(&file)["token"]), (&"redfence.run/1".into(), &token.into()));
     // The file is replaced atomically, so every read finds a complete document.
-    wait_until(SOON, || state(&file)["valid_until_unix_ms"].as_u64().unwrap() > until + 2_000);
+    wait_until(SHORT_DEADLINE, || state(&file)["valid_until_unix_ms"].as_u64().unwrap() > until + 2_000);
     assert_eq!(state(&file)["held"], true);
     drop(job.process.child().stdin.take());
     assert_eq!(job.ends(), Some(1), "read finds no line");
@@ -206,7 +206,7 @@ fn what_the_command_has_started_ends_with_it_and_before_the_lock() {
     let nodes = Servers::start(3);
     let script = "sleep 600 & echo $!; exit 3";
     let (mut job, left) = Job::start(&nodes, &["--grace", "500ms"], script);
-    wait_until(SOON, || is_free(&nodes));
+    wait_until(SHORT_DEADLINE, || is_free(&nodes));
     assert!(!runs(&left), "the lock is free while {left} runs");
     assert_eq!(job.ends(), Some(3));
 }
@@ -276,7 +276,7 @@ impl Stubborn {
         let clock = SystemClock::default();
         let now = || (clock.unix_micros() / 1_000) as i64;
         let (mut looked, mut recovered) = (now(), 0);
-        wait_until(SOON, || {
+        wait_until(SHORT_DEADLINE, || {
             let ended = !self.runs();
             // An extension may have been in flight. The state file is removed at exit.
             let state: Option<Value> =
@@ -355,7 +355,7 @@ fn a_hundred_losses() {
 
 /// Deletes the lock on all nodes until `lost` holds. An extension between two deletions restores the key.
 pub(crate) fn delete_until(nodes: &Servers, mut lost: impl FnMut() -> bool) {
-    wait_until(SOON, || {
+    wait_until(SHORT_DEADLINE, || {
         (0..3).for_each(|node| nodes.ask(node, &["DEL", "r"]));
         lost()
     });
@@ -402,7 +402,7 @@ fn a_short_job_may_keep_the_lock_for_longer() {
     command.env("RUST_LOG", "off");
     let mut job = Job::spawn(command);
     let id = job.line();
-    wait_until(SOON, || !runs(&id));
+    wait_until(SHORT_DEADLINE, || !runs(&id));
     nodes.redfence(&["run", "r", "--nowait", "--", "true"]).expect(75);
     job.signal(Signal::TERM);
     assert_eq!(job.ends(), Some(4), "a signal ends the wait, and the code is still that of the command");
@@ -417,8 +417,8 @@ fn b85_a_killed_supervisor_takes_the_command_with_it() {
     let (mut job, line) = Job::start(&nodes, &["--ttl", "60s"], script);
     let told: Vec<_> = line.split(' ').collect();
     job.signal(Signal::KILL);
-    wait_until(SOON, || !runs(told[0]) && !runs(told[1]));
-    wait_until(SOON, || !Path::new(told[2]).exists());
+    wait_until(SHORT_DEADLINE, || !runs(told[0]) && !runs(told[1]));
+    wait_until(SHORT_DEADLINE, || !Path::new(told[2]).exists());
     assert_eq!(job.ends(), None, "killed by a signal");
 }
 
@@ -446,16 +446,16 @@ fn after_a_suspend_the_command_is_killed_at_once() {
     let mut command = Stubborn::start(&nodes, "r");
     let supervisor = command.job.process.id();
     let children = || fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).unwrap();
-    wait_until(SOON, || children().split_whitespace().count() == 1);
+    wait_until(SHORT_DEADLINE, || children().split_whitespace().count() == 1);
     let reaper = pid(&children());
     command.job.process.freeze();
     [reaper, command.id].into_iter().for_each(|other| kill_process(other, Signal::STOP).expect("it runs"));
-    wait_until(SOON, || is_free(&nodes));
+    wait_until(SHORT_DEADLINE, || is_free(&nodes));
     assert!(command.runs(), "it stands still");
     let last_work = || command.work.path().metadata().unwrap().modified().unwrap();
     let before = last_work();
     kill_process(reaper, Signal::CONT).expect("it runs");
-    wait_until(SOON, || !command.runs());
+    wait_until(SHORT_DEADLINE, || !command.runs());
     assert_eq!(last_work(), before, "it is not resumed for a grace period");
     command.job.process.thaw();
     assert_eq!(command.job.ends(), Some(79));

@@ -5,10 +5,10 @@ use std::process::Stdio;
 
 use rustix::process::{Signal, kill_process, kill_process_group};
 
-use crate::common::job::{Job, SOON, pid, runs};
+use crate::common::job::{Job, pid, runs};
 use crate::run::{delete_until, is_free};
 use crate::servers::Servers;
-use crate::support::wait_until;
+use crate::support::{SHORT_DEADLINE, wait_until};
 
 /// Starts workers that only SIGKILL ends: in another process group, in another session, and orphaned.
 const ESCAPING: &str = r#"
@@ -48,7 +48,7 @@ fn a_signal_ends_all_before_the_release() {
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
         let escaping = Escaping::start(&nodes, &[]);
         escaping.job.signal(signal);
-        wait_until(SOON, || is_free(&nodes));
+        wait_until(SHORT_DEADLINE, || is_free(&nodes));
         assert!(escaping.is_gone(), "{signal:?}");
         escaping.ends_with(128 + signal.as_raw());
     }
@@ -76,7 +76,7 @@ fn killing_the_process_group_of_redfence_ends_all() {
     let nodes = Servers::start(3);
     let escaping = Escaping::start(&nodes, &[]);
     kill_process_group(pid(&escaping.job.process.id().to_string()), Signal::KILL).unwrap();
-    wait_until(SOON, || escaping.is_gone() && !runs(&escaping.reaper));
+    wait_until(SHORT_DEADLINE, || escaping.is_gone() && !runs(&escaping.reaper));
 }
 
 #[test]
@@ -86,9 +86,9 @@ fn the_supervisor_ends_all_without_its_reaper() {
         let escaping = Escaping::start(&nodes, &[]);
         // The process that leads the command's group is gone once the reaper has reported the start.
         let children = format!("/proc/{0}/task/{0}/children", escaping.job.process.id());
-        wait_until(SOON, || std::fs::read_to_string(&children).unwrap().trim() == escaping.reaper);
+        wait_until(SHORT_DEADLINE, || std::fs::read_to_string(&children).unwrap().trim() == escaping.reaper);
         kill_process(pid(&escaping.reaper), signal).unwrap();
-        wait_until(SOON, || signal == Signal::STOP || !runs(&escaping.reaper));
+        wait_until(SHORT_DEADLINE, || signal == Signal::STOP || !runs(&escaping.reaper));
         escaping.job.signal(Signal::TERM);
         escaping.ends_with(143);
     }
@@ -116,7 +116,7 @@ fn a_child_from_before_exec_is_not_part_of_the_job() {
         let reaper = job.line();
         if kill_reaper {
             kill_process(pid(&reaper), Signal::KILL).unwrap();
-            wait_until(SOON, || !runs(&reaper));
+            wait_until(SHORT_DEADLINE, || !runs(&reaper));
         }
         job.signal(Signal::TERM);
         job.ends();
@@ -134,9 +134,11 @@ fn a_waiting_run_collects_the_children_that_it_has_inherited() {
     command.env("REDFENCE_NODES", nodes.urls());
     let mut standby = Job::spawn(command);
     let child = standby.line();
-    wait_until(SOON, || nodes.redfence(&["status", "r", "--json"]).json()["waiters"].get(0).is_some());
+    wait_until(SHORT_DEADLINE, || {
+        nodes.redfence(&["status", "r", "--json"]).json()["waiters"].get(0).is_some()
+    });
     kill_process(pid(&child), Signal::KILL).unwrap();
-    wait_until(SOON, || !std::path::Path::new("/proc").join(&child).exists());
+    wait_until(SHORT_DEADLINE, || !std::path::Path::new("/proc").join(&child).exists());
     standby.signal(Signal::TERM);
     assert_eq!(standby.ends(), Some(143));
 }

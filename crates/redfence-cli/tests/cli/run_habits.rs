@@ -4,9 +4,9 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::common::job::{Job, SOON};
+use crate::common::job::Job;
 use crate::servers::Servers;
-use crate::support::{KillOnDrop, wait_until};
+use crate::support::{KillOnDrop, SHORT_DEADLINE, wait_until};
 use crate::{SHORT_NODE_TIMEOUT, finish, program};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_redfence");
@@ -16,7 +16,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_redfence");
 fn start_until(mut command: Command, text: &str) -> KillOnDrop {
     let log = tempfile::NamedTempFile::new().expect("a file");
     let process = KillOnDrop::spawn(command.stderr(log.reopen().expect("a file"))).expect("it starts");
-    wait_until(SOON, || fs::read_to_string(&log).expect("a file").contains(text));
+    wait_until(SHORT_DEADLINE, || fs::read_to_string(&log).expect("a file").contains(text));
     process
 }
 
@@ -105,6 +105,6 @@ fn a_busy_metrics_port_is_an_error_only_if_the_lock_is_free() {
     waiting.env("RUST_LOG", "redfence=info");
     let mut waiting = start_until(waiting, "not acquired");
     nodes.redfence(&["release", "r", "--owner", handle["owner"].as_str().unwrap()]).expect(0);
-    wait_until(SOON, || waiting.has_ended());
+    wait_until(SHORT_DEADLINE, || waiting.has_ended());
     assert_eq!(waiting.child().wait().unwrap().code(), Some(4));
 }

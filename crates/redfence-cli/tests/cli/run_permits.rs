@@ -5,9 +5,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::common::job::SOON;
 use crate::servers::Servers;
-use crate::support::{KillOnDrop, wait_until};
+use crate::support::{KillOnDrop, SHORT_DEADLINE, wait_until};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_redfence");
 
@@ -33,17 +32,17 @@ fn waiters(nodes: &Servers, options: &[&str]) -> Value {
 fn commands_run_in_order_of_arrival_and_a_killed_waiter_is_skipped() {
     let (nodes, directory) = (Servers::start(3), tempfile::tempdir().unwrap());
     let mut jobs = vec![job(&nodes, directory.path(), "a", &[])];
-    wait_until(SOON, || log(directory.path()).len() == 1);
+    wait_until(SHORT_DEADLINE, || log(directory.path()).len() == 1);
     let names = ["b", "c", "d", "e"];
     for (place, name) in names.iter().enumerate() {
         jobs.push(job(&nodes, directory.path(), name, &[]));
-        wait_until(SOON, || waiters(&nodes, &[]) == json!(names[..=place]));
+        wait_until(SHORT_DEADLINE, || waiters(&nodes, &[]) == json!(names[..=place]));
     }
     drop(jobs.remove(2));
-    wait_until(SOON, || waiters(&nodes, &[]) == json!(["b", "d", "e"]));
+    wait_until(SHORT_DEADLINE, || waiters(&nodes, &[]) == json!(["b", "d", "e"]));
     assert!(nodes.redfence(&["status", "r"]).expect(0).stdout.contains("waiter 2: d, since "));
     fs::write(directory.path().join("all.end"), "").unwrap();
-    wait_until(SOON, || log(directory.path()).len() == 4);
+    wait_until(SHORT_DEADLINE, || log(directory.path()).len() == 4);
     assert_eq!(log(directory.path()), ["a r", "b r", "d r", "e r"]);
 }
 
@@ -53,11 +52,11 @@ fn a_semaphore_runs_as_many_commands_as_it_has_permits() {
     let (two, mut jobs) = (["--permits", "2"], Vec::new());
     for name in ["a", "b"] {
         jobs.push(job(&nodes, directory.path(), name, &two));
-        wait_until(SOON, || log(directory.path()).len() == jobs.len());
+        wait_until(SHORT_DEADLINE, || log(directory.path()).len() == jobs.len());
     }
     for waiting in [&["c"][..], &["c", "d"]] {
         jobs.push(job(&nodes, directory.path(), waiting[waiting.len() - 1], &two));
-        wait_until(SOON, || waiters(&nodes, &two) == json!(waiting));
+        wait_until(SHORT_DEADLINE, || waiters(&nodes, &two) == json!(waiting));
     }
     let shown = nodes.redfence(&["status", "r", "--permits", "2"]).expect(0).stdout;
     assert!(shown.contains("r: 2 of 2 permits held"), "{shown}");
@@ -68,7 +67,7 @@ fn a_semaphore_runs_as_many_commands_as_it_has_permits() {
     for end in ["b.end", "c.end"] {
         let started = log(directory.path()).len();
         fs::write(directory.path().join(end), "").unwrap();
-        wait_until(SOON, || log(directory.path()).len() > started);
+        wait_until(SHORT_DEADLINE, || log(directory.path()).len() > started);
     }
     assert_eq!(
         log(directory.path()),

@@ -7,9 +7,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::common::job::SOON;
 use crate::servers::Servers;
-use crate::support::{KillOnDrop, wait_until};
+use crate::support::{KillOnDrop, SHORT_DEADLINE, wait_until};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_redfence");
 
@@ -37,7 +36,7 @@ impl Jobs {
     /// Waits for this many lines.
     fn log(&self, lines: usize) -> Vec<String> {
         let read = || fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
-        wait_until(SOON, || read().lines().count() >= lines);
+        wait_until(SHORT_DEADLINE, || read().lines().count() >= lines);
         read().lines().map(str::to_owned).collect()
     }
 
@@ -55,7 +54,7 @@ impl Jobs {
 }
 
 fn exit_code(job: &mut KillOnDrop) -> Option<i32> {
-    wait_until(SOON, || job.child().try_wait().expect("a child").is_some());
+    wait_until(SHORT_DEADLINE, || job.child().try_wait().expect("a child").is_some());
     job.child().wait().expect("a child").code()
 }
 
@@ -87,7 +86,7 @@ fn several_locks_are_held_together_or_not_at_all() {
         assert_eq!(jobs.status("a")["state"], "free");
     }
     let mut both = jobs.start("y", &["a", "--also", "b", "--ttl=12s", "--grace=4s"]);
-    wait_until(SOON, || jobs.status("b")["waiters"][0].is_object());
+    wait_until(SHORT_DEADLINE, || jobs.status("b")["waiters"][0].is_object());
     jobs.end("x");
     jobs.log(2);
     jobs.break_lock("b");
@@ -101,7 +100,7 @@ fn a_break_during_a_long_wait_starts_the_acquisition_again() {
     let _obstacle = jobs.start("x", &["b"]);
     jobs.log(1);
     let _both = jobs.start("y", &["a", "--also", "b", "--ttl=1h"]);
-    wait_until(SOON, || jobs.status("b")["waiters"][0].is_object());
+    wait_until(SHORT_DEADLINE, || jobs.status("b")["waiters"][0].is_object());
     jobs.break_lock("a");
     // Prolongs the wait for "b". The test does not depend on an upper bound.
     std::thread::sleep(Duration::from_millis(300));
@@ -116,9 +115,9 @@ fn a_waiting_writer_runs_between_earlier_and_later_readers() {
     let _readers = [jobs.start("a", &["r", "--read"]), jobs.start("b", &["r", "--read"])];
     jobs.log(2);
     let _writer = jobs.start("w", &["r", "--write", "--label=w"]);
-    wait_until(SOON, || jobs.status("r")["holder"] == "w");
+    wait_until(SHORT_DEADLINE, || jobs.status("r")["holder"] == "w");
     let _later = jobs.start("c", &["r", "--read"]);
-    wait_until(SOON, || jobs.status("r")["waiters"][0].is_object());
+    wait_until(SHORT_DEADLINE, || jobs.status("r")["waiters"][0].is_object());
     jobs.end("a");
     assert_eq!(jobs.log(2).len(), 2);
     jobs.end("b");
@@ -152,7 +151,7 @@ fn a_nested_reader_does_not_wait_behind_a_writer() {
     let _outer = KillOnDrop::spawn(outer.current_dir(&jobs.directory).env("SHELL", "/bin/sh")).unwrap();
     jobs.log(1);
     let _writer = jobs.start("w", &["r", "--write", "--label=w"]);
-    wait_until(SOON, || jobs.status("r")["holder"] == "w");
+    wait_until(SHORT_DEADLINE, || jobs.status("r")["holder"] == "w");
     jobs.end("outer");
     let log = jobs.log(4);
     assert_eq!((token(&log[1], "inner"), log[2].as_str()), (token(&log[0], "outer"), "75"));
@@ -173,7 +172,7 @@ fn a_leader_restarts_its_command_after_a_loss_and_hands_over_when_it_ends() {
     let jobs = Jobs::new();
     let mut first = jobs.start("a", &["r", "--leader", "--value=a:1", "--ttl=12s", "--grace=4s"]);
     jobs.log(1);
-    wait_until(SOON, || jobs.status("r")["holder"] == "a:1");
+    wait_until(SHORT_DEADLINE, || jobs.status("r")["holder"] == "a:1");
     kill_process(Pid::from_child(first.child()), Signal::HUP).unwrap();
     assert_eq!(jobs.log(2)[1], "a reloaded");
     jobs.break_lock("r");
@@ -182,7 +181,7 @@ fn a_leader_restarts_its_command_after_a_loss_and_hands_over_when_it_ends() {
     assert!(token(&log[3], "a") > token(&log[0], "a"));
 
     let _second = jobs.start("b", &["r", "--leader"]);
-    wait_until(SOON, || jobs.status("r")["waiters"][0].is_object());
+    wait_until(SHORT_DEADLINE, || jobs.status("r")["waiters"][0].is_object());
     jobs.end("a");
     assert_eq!(exit_code(&mut first), Some(0));
     assert!(token(&jobs.log(5)[4], "b") > token(&log[3], "a"));
@@ -225,7 +224,7 @@ fn status_list_and_break_show_readers() {
     let _reader = jobs.start("a", &["r", "--read", "--ttl=5m"]);
     jobs.log(1);
     let run = |args: &[&str]| jobs.nodes.redfence(args).expect(0);
-    wait_until(SOON, || run(&["status", "r"]).stdout.contains("r: held by readers only"));
+    wait_until(SHORT_DEADLINE, || run(&["status", "r"]).stdout.contains("r: held by readers only"));
     assert!(run(&["break", "r", "--reason=test", "--yes"]).stdout.contains("r: still held by readers"));
     let list = run(&["list", "--json"]).json();
     let slot = list["locks"].as_array().unwrap().iter().find(|lock| lock["reader_of"] == "r").unwrap();
@@ -238,12 +237,14 @@ fn messages_tell_a_waiting_writer_from_the_readers() {
     let _reader = jobs.start("a", &["r", "--read", "--ttl=5m"]);
     jobs.log(1);
     let run = |args: &[&str]| jobs.nodes.redfence(args).expect(0).stdout;
-    wait_until(SOON, || run(&["status", "r"]).contains("r: held by readers only"));
+    wait_until(SHORT_DEADLINE, || run(&["status", "r"]).contains("r: held by readers only"));
     let _writer = jobs.start("b", &["r", "--write", "--ttl=5m"]);
-    wait_until(SOON, || run(&["status", "r"]).contains("a writer holds this lock while it waits"));
+    wait_until(SHORT_DEADLINE, || run(&["status", "r"]).contains("a writer holds this lock while it waits"));
     let refusal = jobs.nodes.redfence(&["run", "r", "--read", "--nowait", "--", "true"]).expect(75).stderr;
     assert!(!refusal.contains("reader-"), "{refusal}");
-    wait_until(SOON, || jobs.status("r")["readers"].as_array().is_some_and(|readers| readers.len() == 1));
+    wait_until(SHORT_DEADLINE, || {
+        jobs.status("r")["readers"].as_array().is_some_and(|readers| readers.len() == 1)
+    });
     let slot = jobs.status("r")["readers"][0].take();
     let broken = run(&["break", slot.as_str().unwrap(), "--reason=test", "--yes"]);
     assert!(broken.contains("parts of different writes") && !broken.contains("rejects"), "{broken}");

@@ -3,10 +3,9 @@
 use std::io::{Read, Write};
 use std::process::{ChildStdin, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use crate::servers::Servers;
-use crate::support::{KillOnDrop, wait_until};
+use crate::support::{KillOnDrop, SHORT_DEADLINE, wait_until};
 
 struct Terminal {
     process: KillOnDrop,
@@ -46,7 +45,7 @@ impl Terminal {
     /// Waits until `text` appears, and discards the output up to its end.
     #[track_caller]
     fn shows(&self, text: &str) {
-        wait_until(Duration::from_secs(20), || {
+        wait_until(SHORT_DEADLINE, || {
             let mut screen = self.screen.lock().expect("no test panics with it");
             let end = screen.find(text).map(|at| at + text.len());
             end.map(|end| screen.drain(..end)).is_some()
@@ -85,7 +84,7 @@ fn ctrl_c_reaches_the_command_whether_it_reads_or_not() {
         terminal.types("line\n");
         terminal.shows("ready");
         terminal.types(CTRL_C);
-        wait_until(Duration::from_secs(20), || terminal.process.has_ended());
+        wait_until(SHORT_DEADLINE, || terminal.process.has_ended());
         assert_eq!(terminal.process.child().wait().unwrap().code(), Some(130), "{command}");
     }
 }
@@ -99,7 +98,7 @@ fn ctrl_c_ends_a_shell_loop() {
         terminal.types("line\n");
         terminal.shows("ready");
         terminal.types(CTRL_C);
-        wait_until(Duration::from_secs(20), || terminal.process.has_ended());
+        wait_until(SHORT_DEADLINE, || terminal.process.has_ended());
         assert_eq!(terminal.process.child().wait().unwrap().code(), Some(130), "{command}");
     }
 }
@@ -136,7 +135,7 @@ fn who_waits_at_a_terminal_is_told_what_for() {
     let mut terminal = Terminal::open(&nodes, "exec \"$R\" run r -- true");
     terminal.shows("waiting for the lock");
     terminal.types(CTRL_C);
-    wait_until(Duration::from_secs(20), || terminal.process.has_ended());
+    wait_until(SHORT_DEADLINE, || terminal.process.has_ended());
     assert_eq!(terminal.process.child().wait().unwrap().code(), Some(130));
 }
 
@@ -154,7 +153,7 @@ fn no_color_is_respected() {
     for (no_color, colored) in [("", true), ("NO_COLOR=1 ", false)] {
         let command = format!("RUST_LOG=redfence=info {no_color}\"$R\" run r -- true 2>&1; echo end");
         let terminal = Terminal::open(&nodes, &command);
-        wait_until(Duration::from_secs(20), || {
+        wait_until(SHORT_DEADLINE, || {
             terminal.screen.lock().expect("no test panics with it").contains("end")
         });
         let screen = terminal.screen.lock().expect("no test panics with it").clone();

@@ -8,7 +8,7 @@ use serde_json::Value;
 use ureq::http::Request;
 
 use crate::command;
-use crate::support::{KillOnDrop, wait_until};
+use crate::support::{DEADLINE, KillOnDrop, wait_until};
 
 /// A `redfence serve` process, which is killed on drop.
 pub(crate) struct Daemon {
@@ -225,7 +225,7 @@ impl Api {
     /// Waits until the only series of a gauge has this value.
     #[track_caller]
     pub(crate) fn await_gauge(&self, name: &str, value: usize) {
-        wait_until(Duration::from_secs(60), || {
+        wait_until(DEADLINE, || {
             let metrics = String::from_utf8(self.get("/metrics").expect(200).bytes).expect("a text");
             metrics.lines().any(|line| line.starts_with(name) && line.ends_with(&format!(" {value}")))
         });

@@ -3,14 +3,11 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::servers::Servers;
-use crate::support::{KillOnDrop, wait_until};
-
-pub(crate) const SOON: Duration = Duration::from_secs(20);
+use crate::support::{KillOnDrop, SHORT_DEADLINE, wait_until};
 
 /// A `redfence run` process and its stdout.
 pub(crate) struct Job {
@@ -50,7 +47,7 @@ impl Job {
     /// Waits for `redfence` to exit, and returns its exit code.
     #[track_caller]
     pub(crate) fn ends(&mut self) -> Option<i32> {
-        wait_until(SOON, || self.process.has_ended());
+        wait_until(SHORT_DEADLINE, || self.process.has_ended());
         self.process.child().wait().expect("it has ended").code()
     }
 }

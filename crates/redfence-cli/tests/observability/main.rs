@@ -13,14 +13,11 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use support::{Port, wait_until};
+use support::{DEADLINE, Port, wait_until};
 
 /// A configuration file that sets a long node timeout, and replaces the user's own.
 const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/patient.toml");
-
-const SOON: Duration = Duration::from_secs(60);
 
 fn main() {
     let mut tests = deploy::tests();
@@ -55,7 +52,7 @@ fn redfence(arguments: &[&str]) -> Command {
 /// The body of an HTTP response; `None` if the request fails or the status is not 200.
 fn get(address: SocketAddr, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(SOON)).ok()?;
+    stream.set_read_timeout(Some(DEADLINE)).ok()?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
@@ -66,10 +63,5 @@ fn get(address: SocketAddr, path: &str) -> Option<String> {
 /// Waits until the metrics at this port contain `part`, and returns them.
 #[track_caller]
 fn metrics_with(port: &Port, part: &str) -> String {
-    let mut text = String::new();
-    wait_until(SOON, || {
-        text = get(port.addr(), "/metrics").unwrap_or_default();
-        text.contains(part)
-    });
-    text
+    wait_until(DEADLINE, || get(port.addr(), "/metrics").filter(|text| text.contains(part)))
 }

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::deploy::{expressions_of_dashboard, expressions_of_rules, require_prometheus};
-use crate::support::{KillOnDrop, Live, Port, wait_until};
-use crate::{SOON, get, metrics_with, redfence};
+use crate::support::{DEADLINE, KillOnDrop, Live, Port, wait_until};
+use crate::{get, metrics_with, redfence};
 
 pub(crate) fn tests() -> Vec<Live> {
     let live = |name, test: fn()| Live::sync(name, test).needing(require_prometheus);
@@ -70,7 +70,7 @@ impl Prometheus {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = KillOnDrop::spawn(&mut command).expect("Prometheus starts");
         let prometheus = Self { port, _process: process, _folder: folder };
-        wait_until(SOON, || get(prometheus.port.addr(), "/-/ready").is_some());
+        wait_until(DEADLINE, || get(prometheus.port.addr(), "/-/ready").is_some());
         prometheus
     }
 
@@ -100,7 +100,7 @@ fn a_server_scrapes_commands() {
     let _simulation = serving(&simulation, &ENDLESS);
     let prometheus = Prometheus::start(&[("node", &node), ("job", &job), ("simulation", &simulation)]);
     let is = |expression: &str, expected: &[f64]| {
-        wait_until(SOON, || prometheus.query(expression).is_some_and(|values| values == expected));
+        wait_until(DEADLINE, || prometheus.query(expression).is_some_and(|values| values == expected));
     };
     is("sum(redfence_build_info)", &[3.0]);
     is("redfence_locks_held{job=\"job\"}", &[1.0]);
@@ -121,7 +121,7 @@ fn every_agent_has_a_port_of_its_own() {
     let _agents = serving(&port, &["agents", "--documents", "500", "--think", "20ms..40ms"]);
     metrics_with(&port, "redfence_build_info{");
     let works = |text: String| text.contains("redfence_locks_held{");
-    wait_until(SOON, || (1..=3).any(|number| get(next(number), "/metrics").is_some_and(works)));
+    wait_until(DEADLINE, || (1..=3).any(|number| get(next(number), "/metrics").is_some_and(works)));
 }
 
 fn an_address_that_is_taken() {

@@ -143,20 +143,19 @@ async fn nobody_who_listens_costs_little() {
 
 #[cfg(feature = "serve")]
 fn a_request_continues_the_callers_trace() {
-    use crate::support::{KillOnDrop, wait_until};
+    use crate::support::{DEADLINE, KillOnDrop, wait_until};
     let (collector, port) = (Collector::start(), Port::reserve());
     let mut serve =
         traced(&collector.url(), &["serve", "--embedded", "3", "--listen", &port.addr().to_string()]);
     let _server = KillOnDrop::spawn(serve.env("OTEL_BSP_SCHEDULE_DELAY", "50")).expect("it runs");
-    wait_until(crate::SOON, || crate::get(port.addr(), "/healthz").is_some());
+    wait_until(DEADLINE, || crate::get(port.addr(), "/healthz").is_some());
     ureq::post(format!("http://{}/v1/leases", port.addr()))
         .header("traceparent", format!("00-{}-{}-01", "ab".repeat(16), "cd".repeat(8)))
         .send_json(serde_json::json!({ "resource": "r", "ttl_ms": 60_000, "wait_ms": 60_000 }))
         .expect("a lease");
     let [request, acquire] = ["POST /v1/leases", "lock.acquire"].map(|name| {
         let find = || collector.spans().into_iter().find(|(_, span)| span.name == name);
-        wait_until(crate::SOON, || find().is_some());
-        find().expect("the span").1
+        wait_until(DEADLINE, find).1
     });
     assert_eq!(text(&request.attributes, "http.response.status_code"), "201");
     assert_eq!((request.trace_id, request.parent_span_id), (vec![0xab; 16], vec![0xcd; 8]));

@@ -3,11 +3,10 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use serde_json::Value;
 
-use redfence_testing::{EtcdCluster, KillOnDrop, Live, Members, ZooKeeperEnsemble, wait_until};
+use redfence_testing::{DEADLINE, EtcdCluster, KillOnDrop, Live, Members, ZooKeeperEnsemble, wait_until};
 
 use crate::common::CONFIG;
 use crate::{require_etcd_backend, require_zookeeper_backend};
@@ -117,7 +116,7 @@ fn a_command_runs_under_a_lock(at: &str, service: &Members) {
     let mut output = BufReader::new(second.child().stdout.take().expect("stdout is piped"));
     output.read_line(&mut line).expect("output is text");
     service.kill(0);
-    wait_until(Duration::from_secs(30), || second.has_ended());
+    wait_until(DEADLINE, || second.has_ended());
     assert_eq!(second.child().wait().expect("it ends").code(), Some(79));
 }
 
@@ -210,11 +209,11 @@ mod serve {
         let store = redfence_testing::RedisServer::start();
         let (_server, leases) = start(&["--embedded", "3", "--store", &store.url()]);
         let probe = || ureq::get(leases.replace("v1/leases", "readyz")).call();
-        wait_until(Duration::from_secs(60), || probe().is_ok());
+        wait_until(DEADLINE, || probe().is_ok());
         store.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
         assert!(matches!(probe(), Err(ureq::Error::StatusCode(503))));
         store.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
-        wait_until(Duration::from_secs(60), || probe().is_ok());
+        wait_until(DEADLINE, || probe().is_ok());
     }
 
     pub(super) fn continued(at: &str) {

@@ -4,11 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::support::{Certificates, Issued, Live, PostgresServer, live_tests, require_postgres, wait_until};
+use crate::support::{
+    Certificates, DEADLINE, Issued, Live, PostgresServer, live_tests, require_postgres, wait_until,
+};
 use crate::{CommandOutput, command, finish, needing};
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -118,7 +119,7 @@ impl Setup {
     fn present(&self, authority: &Issued, certificate: &Issued) {
         Certificates::write(self.server.folder(), authority, certificate);
         self.server.sql("SELECT pg_reload_conf()");
-        wait_until(Duration::from_secs(60), || self.psql(ENCRYPTED[0]).code == 0);
+        wait_until(DEADLINE, || self.psql(ENCRYPTED[0]).code == 0);
     }
 
     fn filled(&self, text: &str) -> String {

@@ -2,12 +2,11 @@
 //! other.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::support::{
-    Cluster, EtcdCluster, Live, Options, RedisServer, Restart, ZooKeeperEnsemble, live_tests,
+    Cluster, EtcdCluster, Live, Options, RedisServer, Restart, SHORT_DEADLINE, ZooKeeperEnsemble, live_tests,
     require_own_clock, wait_until,
 };
 use crate::{CommandOutput, command, finish, needing, require_etcd_backend, require_zookeeper_backend};
@@ -301,7 +300,7 @@ fn snapshots_that_fail_are_found_before_somebody_needs_a_lock() {
     std::fs::write(nodes[0].data_folder().join("dump.rdb/full"), "x").expect("a file");
     nodes[0].ask::<String>(&["BGSAVE"]);
     let failed = || nodes[0].ask::<String>(&["INFO", "persistence"]).contains("rdb_last_bgsave_status:err");
-    wait_until(Duration::from_secs(20), failed);
+    wait_until(SHORT_DEADLINE, failed);
     finds(&urls, &[], 2, &[("disk", &[0])]);
 }
 

@@ -2,13 +2,14 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::support::{
-    Cluster, KillOnDrop, Live, Options, Proxy, RedisServer, Restart, live_tests, wait_until,
+    Cluster, DEADLINE, KillOnDrop, Live, Options, Proxy, RedisServer, Restart, live_tests, wait_until,
 };
-use crate::{CommandOutput, LONG_LIMIT, SOON, command, finish};
+use crate::{CommandOutput, LONG_LIMIT, command, finish};
 
 pub(crate) fn tests() -> Vec<Live> {
     let long = live_tests![sync: a_join_with_an_outdated_list_ends_before_its_timeout];
@@ -54,7 +55,7 @@ fn a_quarantine_is_shown_and_outlasts_an_interrupted_join() {
     assert!(said.any(|line| line.starts_with("waiting") && line.contains("for the quarantine")));
     let pid = rustix::process::Pid::from_raw(i32::try_from(join.id()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-    wait_until(SOON, || join.has_ended());
+    wait_until(DEADLINE, || join.has_ended());
 
     for node in status(&urls) {
         assert_eq!((&node["empty"], &node["joining"]), (&false.into(), &true.into()), "{node}");
@@ -81,7 +82,8 @@ fn a_join_with_a_timeout_waits_for_a_replaced_node() {
     assert!(said.any(|line| line.starts_with("waiting for") && line.contains("was replaced")));
     // A server without data rejoins at once, without the one-minute wait of a replaced server.
     nodes[2].restart(Restart::Empty);
-    wait_until(SOON, || join.has_ended());
+    let replacement_wait = Duration::from_secs(60);
+    wait_until(replacement_wait / 2, || join.has_ended());
     assert!(join.child().wait().expect("a status").success(), "{:?}", said.collect::<Vec<_>>());
 }
 
@@ -92,7 +94,7 @@ fn a_join_with_an_outdated_list_ends_before_its_timeout() {
     redfence(&[&urls[..2], &urls[3..]].concat(), &["join"]).expect(0);
 
     let mut join = KillOnDrop::spawn(&mut on(&urls[..3], &["join", "--timeout", "1h"])).expect("it starts");
-    wait_until(SOON * 10, || join.has_ended());
+    wait_until(DEADLINE * 5, || join.has_ended());
     assert_eq!(join.child().wait().expect("a status").code(), Some(69));
 }
 
@@ -101,7 +103,7 @@ fn three_joins_may_run_at_once() {
     let urls = nodes.urls();
     redfence(&urls, &["acquire", "r", "--ttl", "10m"]).expect(0);
     nodes[2].restart(Restart::Empty);
-    wait_until(SOON * 2, || {
+    wait_until(DEADLINE, || {
         let three = [(); 3].map(|()| {
             let mut join = on(&urls, &["join"]);
             join.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")

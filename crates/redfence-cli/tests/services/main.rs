@@ -34,8 +34,6 @@ use std::time::Duration;
 use common::{CommandOutput, SHORT_NODE_TIMEOUT, command, finish, program, redfence, servers, stalls};
 use support::{Live, require_etcd, require_redis, require_zookeeper, run_live};
 
-const SOON: Duration = Duration::from_secs(30);
-
 /// The time limit of a long test.
 const LONG_LIMIT: Duration = Duration::from_secs(1_800);
 

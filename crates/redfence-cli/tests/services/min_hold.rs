@@ -2,9 +2,9 @@
 
 use rustix::process::Signal;
 
-use crate::common::job::{Job, SOON, runs};
+use crate::common::job::{Job, runs};
 use crate::servers::Servers;
-use crate::support::{Live, PostgresServer, require_postgres, wait_until};
+use crate::support::{Live, PostgresServer, SHORT_DEADLINE, require_postgres, wait_until};
 use crate::{command, nothing, redfence};
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -46,7 +46,7 @@ fn the_minimum_hold_outlives_the_process(service: &str) {
     for (name, signal, options) in cases {
         let mut job = Job::spawn(command(&[&["run", name, service, "-c", "echo $$"], options].concat()));
         let id = job.line();
-        wait_until(SOON, || !runs(&id));
+        wait_until(SHORT_DEADLINE, || !runs(&id));
         job.signal(signal);
         assert_eq!(job.ends(), (signal == Signal::TERM).then_some(0));
         let left = remaining(service, name);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 
 use crate::stalls::{conclusive, watched};
-use crate::support::{Cluster, Live, Options, RedisServer, Restart, live_tests};
-use crate::{CommandOutput, SOON, finish, needing, require_redis_cli};
+use crate::support::{Cluster, DEADLINE, Live, Options, RedisServer, Restart, live_tests};
+use crate::{CommandOutput, finish, needing, require_redis_cli};
 
 pub(crate) fn tests() -> Vec<Live> {
     let groups = [
@@ -172,7 +172,7 @@ fn cron_jobs_alone_bring_the_nodes_back() {
     site.nodes.iter().take(2).for_each(|node| node.restart(Restart::Empty));
     site.tick("--restart-after-total-loss");
     site.nodes[2].restart(Restart::Empty);
-    crate::support::wait_until(SOON, || site.tick("").stderr.is_empty() && site.nodes[2].votes());
+    crate::support::wait_until(DEADLINE, || site.tick("").stderr.is_empty() && site.nodes[2].votes());
 }
 
 fn a_leftover_beside_a_holder_is_listed_and_can_be_removed() {
@@ -253,9 +253,9 @@ fn an_idle_server_rejoins_nodes_and_is_ready_only_with_a_quorum() {
         stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
         stream.read_to_string(&mut response).ok().map(|_| response)
     };
-    wait_until(SOON, || readyz().is_some_and(|response| response.starts_with("HTTP/1.1 200")));
+    wait_until(DEADLINE, || readyz().is_some_and(|response| response.starts_with("HTTP/1.1 200")));
     site.nodes[0].restart(Restart::Empty);
-    wait_until(SOON, || site.nodes[0].votes());
+    wait_until(DEADLINE, || site.nodes[0].votes());
     site.nodes.iter().take(2).for_each(|node| node.ask::<()>(&["FLUSHALL"]));
     let response = readyz().unwrap();
     assert!(response.starts_with("HTTP/1.1 503") && response.contains("\"nodes\":3"), "{response}");

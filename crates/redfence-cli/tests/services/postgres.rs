@@ -1,12 +1,10 @@
 //! The commands with `--backend postgres://..`.
 
-use std::time::Duration;
-
 use serde_json::Value;
 
 use crate::support::{
-    LOCKED_USER, Live, PgBouncer, Port, PostgresServer, live_tests, require_pgbouncer, require_pgvector,
-    require_postgres, wait_until,
+    DEADLINE, LOCKED_USER, Live, PgBouncer, Port, PostgresServer, live_tests, require_pgbouncer,
+    require_pgvector, require_postgres, wait_until,
 };
 use crate::{CommandOutput, command, finish, needing};
 
@@ -147,7 +145,7 @@ fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
         scope.spawn(|| {
             server.sql("DO $$ BEGIN PERFORM pg_sleep(120); EXCEPTION WHEN query_canceled THEN END $$")
         });
-        wait_until(Duration::from_secs(60), || !server.sql(&format!("SELECT pid {sleeper}")).is_empty());
+        wait_until(DEADLINE, || !server.sql(&format!("SELECT pid {sleeper}")).is_empty());
         server.sql(
             "DO $$ BEGIN FOR n IN 1..1000 LOOP
                PERFORM set_config('synchronous_commit', 'off', true), txid_current(); COMMIT;
@@ -175,7 +173,7 @@ fn a_missing_synchronous_standby_is_named_and_leaves_no_holder() {
     run("run job --timeout 1m -- true").expect(0);
 
     standby.stop();
-    wait_until(Duration::from_secs(60), || primary.sql("SELECT count(*) FROM pg_stat_replication") == "0");
+    wait_until(DEADLINE, || primary.sql("SELECT count(*) FROM pg_stat_replication") == "0");
     run("ready").expect(69).reports("synchronous standby");
     assert_eq!(run("list").expect(69).stdout, "");
 }
@@ -187,7 +185,7 @@ fn a_waiter_behind_a_pooler_reports_an_outage_once() {
     on(&url, "acquire a --ttl 5m").expect(0);
     let waited = std::thread::scope(|scope| {
         let waiter = scope.spawn(|| on(&url, "run a --timeout 8s -- true"));
-        wait_until(Duration::from_secs(60), || server.sql("SELECT count(*) FROM redfence_lock.entry") == "2");
+        wait_until(DEADLINE, || server.sql("SELECT count(*) FROM redfence_lock.entry") == "2");
         server.shutdown();
         waiter.join().unwrap()
     });

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use crate::support::{Cluster, Live, Options, Restart, live_tests, wait_until};
-use crate::{LONG_LIMIT, SOON, command, finish};
+use crate::support::{Cluster, DEADLINE, Live, Options, Restart, live_tests, wait_until};
+use crate::{LONG_LIMIT, command, finish};
 
 const RESTARTS: usize = 200;
 
@@ -25,7 +25,7 @@ fn rolling_restarts_lose_no_lease_and_leave_no_lock() {
             let before = runs.load(Ordering::Relaxed);
             node.restart(if round % 4 == 3 { Restart::Empty } else { Restart::KeepData });
             finish(command(&["join", "--timeout", "20s", "--nodes", &list])).expect(0);
-            wait_until(SOON, || runs.load(Ordering::Relaxed) > before);
+            wait_until(DEADLINE, || runs.load(Ordering::Relaxed) > before);
         }
     };
     let run = |lock| {

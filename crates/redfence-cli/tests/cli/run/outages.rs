@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::{Job, SOON};
+use super::Job;
 use crate::servers::Servers;
-use crate::support::{KillOnDrop, Port, PostgresServer, Proxy, wait_until};
+use crate::support::{DEADLINE, KillOnDrop, Port, PostgresServer, Proxy, SHORT_DEADLINE, wait_until};
 use crate::{SHORT_NODE_TIMEOUT, command, finish};
 
 /// One node, and a proxy in front of it.
@@ -33,7 +33,7 @@ fn a_machine_that_returns_after_the_job_does_not_repeat_it() {
     let mut late = cron(&proxy.url(), "2m");
     late.env("RUST_LOG", "redfence=info").stderr(log.reopen().unwrap()).stdout(output.reopen().unwrap());
     let mut late = KillOnDrop::spawn(&mut late).unwrap();
-    wait_until(SOON, || fs::read_to_string(&log).unwrap().matches("not acquired").count() > 2);
+    wait_until(SHORT_DEADLINE, || fs::read_to_string(&log).unwrap().matches("not acquired").count() > 2);
 
     let mut first = Job::spawn(cron(&nodes.urls(), "2m"));
     assert_eq!(first.line(), "ran");
@@ -42,7 +42,7 @@ fn a_machine_that_returns_after_the_job_does_not_repeat_it() {
     assert!(nodes.ask::<u64>(0, &["PTTL", "r"]) > 120_000, "the lock outlasts the other machine's wait");
 
     proxy.pass();
-    wait_until(SOON, || late.has_ended());
+    wait_until(SHORT_DEADLINE, || late.has_ended());
     assert_eq!(late.child().wait().unwrap().code(), Some(0));
     assert_eq!(fs::read_to_string(&output).unwrap(), "");
 }
@@ -52,7 +52,7 @@ fn a_machine_whose_grant_was_lost_runs_the_job_that_the_others_skipped() {
     let (nodes, proxy) = proxied_node();
     proxy.delay(Duration::ZERO, Duration::from_millis(300));
     let mut unlucky = Job::spawn(cron(&proxy.url(), "2m"));
-    wait_until(SOON, || nodes.ask(0, &["EXISTS", "r"]));
+    wait_until(SHORT_DEADLINE, || nodes.ask(0, &["EXISTS", "r"]));
     proxy.cut();
     let other = finish(cron(&nodes.urls(), "2m")).expect(0);
     assert_eq!((other.stdout.as_str(), other.stderr.as_str()), ("", ""));
@@ -86,7 +86,7 @@ fn a_wait_for_an_outage_names_its_own_limit() {
         command(&["--backend", &url, "run", "a", "--nowait", "--outage-timeout", "1m", "--", "true"]);
     let mut run = run.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
     let printed = || fs::read_to_string(&log).unwrap();
-    wait_until(Duration::from_secs(60), || printed().contains("limits the wait"));
+    wait_until(DEADLINE, || printed().contains("limits the wait"));
     run.kill().unwrap();
     run.wait().unwrap();
     assert!(printed().contains("; --outage-timeout limits the wait"), "{}", printed());

@@ -4,12 +4,12 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
 
 use serde_json::json;
 
 use super::daemon::{Answer, Daemon, read_all};
 use crate::redfence;
+use crate::support::SHORT_DEADLINE;
 
 const TOKENS: &str = r#"[
     {"name": "planner", "token": "planner-secret-1", "prefix": "threads/", "rights": ["lock", "read", "write"]},
@@ -155,7 +155,7 @@ fn a_unix_socket_is_for_its_user_alone_and_replaces_one_that_is_dead() {
 
     let daemon = Daemon::start(&args);
     let mut client = UnixStream::connect(&socket).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    client.set_read_timeout(Some(SHORT_DEADLINE)).unwrap();
     client.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").unwrap();
     let answer = read_all(client);
     assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer}");

@@ -1,11 +1,9 @@
 //! Resent and conditional writes, embeddings, expiry and search.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use super::daemon::Daemon;
-use crate::support::wait_until;
+use crate::support::{DEADLINE, wait_until};
 
 pub(super) fn keys(page: &Value) -> Vec<&str> {
     let items = page["items"].as_array().unwrap_or_else(|| panic!("{page}"));
@@ -78,7 +76,7 @@ fn a_holder_is_overtaken_neither_by_optimistic_writers_nor_by_other_locks() {
     daemon.put("k", &[under, ("if-match", "0")], b"holder").expect(200);
     daemon.read("k", &[under, reserve]).expect(200);
     daemon.release(&lease);
-    wait_until(Duration::from_secs(60), || daemon.put("k", &[("if-match", "1")], b"x").status == 200);
+    wait_until(DEADLINE, || daemon.put("k", &[("if-match", "1")], b"x").status == 200);
 }
 
 #[test]
@@ -124,7 +122,7 @@ fn an_update_keeps_embeddings_and_expiry_and_a_replacement_clears_them() {
     daemon.put_entry("k", &[], &json!({ "value": "1", "embedding": [0.5], "ttl_ms": 600_000 })).expect(200);
     let deadline = || daemon.get("/v1/entries/k?refresh_ttl=true").json()["expires_at_ms"].as_u64();
     let first = deadline();
-    wait_until(Duration::from_secs(60), || deadline() > first);
+    wait_until(DEADLINE, || deadline() > first);
     daemon.put("k", &[("if-match", "1")], b"2").expect(200);
     assert_eq!(metadata(), json!([[[0.5]], 600_000]));
     daemon.put_entry("k", &[("if-match", "2")], &json!({ "value": "3", "ttl_ms": null })).expect(200);
@@ -132,7 +130,7 @@ fn an_update_keeps_embeddings_and_expiry_and_a_replacement_clears_them() {
     daemon.put("k", &[], b"4").expect(200);
     assert_eq!(metadata(), json!([null, null]));
     daemon.put_entry("k", &[], &json!({ "value": "5", "ttl_ms": 1 })).expect(200);
-    wait_until(Duration::from_secs(60), || daemon.read("k", &[]).status == 404);
+    wait_until(DEADLINE, || daemon.read("k", &[]).status == 404);
 }
 
 #[test]

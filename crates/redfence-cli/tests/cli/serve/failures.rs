@@ -6,9 +6,7 @@ use std::time::Duration;
 use super::daemon::Daemon;
 use crate::command;
 use crate::servers::Servers;
-use crate::support::{KillOnDrop, Stopwatch, wait_until};
-
-const LONG: Duration = Duration::from_secs(20);
+use crate::support::{DEADLINE, KillOnDrop, SHORT_DEADLINE, Stopwatch, wait_until};
 
 #[test]
 fn without_a_quorum_the_client_learns_which_nodes_are_missing() {
@@ -62,7 +60,7 @@ fn a_server_ends_with_the_program_that_started_it() {
     std::thread::sleep(Duration::from_millis(300));
     assert!(!process.has_ended());
     drop(process.child().stdin.take());
-    wait_until(LONG, || process.has_ended());
+    wait_until(SHORT_DEADLINE, || process.has_ended());
     assert_eq!(process.child().wait().unwrap().code(), Some(0));
 }
 
@@ -90,7 +88,7 @@ fn no_update_is_lost_or_done_twice_when_the_server_is_killed() {
         for _ in 0..KILLS {
             let version = || server.get("/v1/memory/counter").version.unwrap_or(0);
             let before = version();
-            wait_until(3 * LONG, || version() >= before + 5);
+            wait_until(DEADLINE, || version() >= before + 5);
             server.process.child().kill().unwrap();
             server.process.child().wait().unwrap();
             server = start();
@@ -105,7 +103,7 @@ fn no_update_is_lost_or_done_twice_when_the_server_is_killed() {
 
 fn add_until(url: &str, writer: u64, done: &std::sync::atomic::AtomicBool) -> u64 {
     let config = ureq::Agent::config_builder().http_status_as_error(false);
-    let agent = config.timeout_global(Some(LONG)).build().new_agent();
+    let agent = config.timeout_global(Some(SHORT_DEADLINE)).build().new_agent();
     let key = format!("{url}/v1/memory/counter");
     let mut added = 0;
     while !done.load(std::sync::atomic::Ordering::Relaxed) {

@@ -12,7 +12,7 @@ use redfence_server::serve::{Options, Server};
 use serde_json::json;
 
 use super::daemon::Api;
-use crate::support::wait_until;
+use crate::support::{DEADLINE, wait_until};
 
 /// Blocks the thread of a request while the gate is locked, as the encoding of a large value does.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ fn send_requests(api: &Api, store: &Gated) {
             let _closed = store.gate.write().expect("no panic");
             store.reached.store(false, SeqCst);
             threads.spawn(request);
-            wait_until(Duration::from_secs(60), || store.reached.load(SeqCst));
+            wait_until(DEADLINE, || store.reached.load(SeqCst));
             let lease = api.lease("r", 300_000);
             api.heartbeat(&lease).expect(200);
             assert_eq!(api.release(&lease), "released");

@@ -9,9 +9,10 @@ use serde_json::json;
 use super::daemon::Daemon;
 use crate::assert_fields;
 use crate::servers::Servers;
-use crate::support::{Stopwatch, wait_until};
+use crate::support::{DEADLINE, Deadline, SHORT_DEADLINE, Stopwatch, wait_until};
 
-const LONG: Duration = Duration::from_secs(60);
+/// The `wait_ms` of the waiters in these tests.
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// Runs a scenario that must act within a lease of the given milliseconds. If it returns [`too_late`], it is
 /// repeated with a longer lease.
@@ -38,7 +39,7 @@ fn a_lock_is_held_by_one_client_until_it_releases_it() {
     let least = 296_000 - sent.elapsed().as_millis() as u64;
     assert!((least..300_000).contains(&first["validity_ms"].as_u64().unwrap()), "{first}");
     // The holder's name is written in the background, after the grant and after each heartbeat.
-    wait_until(LONG, || {
+    wait_until(DEADLINE, || {
         daemon.heartbeat(id).expect(200);
         daemon.acquire("threads/42", 60_000, 0).problem(409, "contended")["holder"] == "planner: step 7"
     });
@@ -75,7 +76,7 @@ fn locks_of_other_servers_are_shown_and_an_administrator_may_break_them() {
     let agent = ("authorization", "Bearer 01234567890123456789agent");
     let look = || own.call("GET", "/v1/locks/jobs%2F1", &[agent], &[]).expect(200).json();
     // The holder's label is written in the background after the grant.
-    wait_until(LONG, || {
+    wait_until(DEADLINE, || {
         other.heartbeat(lease["lease_id"].as_str().unwrap()).expect(200);
         look()["holder"] == "importer"
     });
@@ -115,7 +116,7 @@ fn a_waiter_gets_the_lock_when_it_is_released() {
         assert_eq!(daemon.release(&first), "released");
         let released = Stopwatch::start();
         let answer = waiting.join().unwrap();
-        assert!(released.elapsed() < LONG / 2, "it was granted only at the end of its wait");
+        assert!(released.elapsed() < MAX_WAIT / 2, "it was granted only at the end of its wait");
         // The client counts from the time at which it sent the request.
         assert!(answer["elapsed_ms"].as_u64().unwrap() >= 250, "{answer}");
     });
@@ -137,7 +138,7 @@ fn without_heartbeats_a_lock_ends_one_ttl_after_the_last_and_not_earlier() {
         }
         daemon.lease("r", 60_000);
         let free = confirmed.elapsed();
-        assert!(free >= ttl - Duration::from_millis(2) && free < ttl + LONG / 3, "free after {free:?}");
+        assert!(free >= ttl - Duration::from_millis(2) && free < ttl + SHORT_DEADLINE, "free after {free:?}");
         daemon.heartbeat(&id).problem(410, "lost");
         Some(())
     });
@@ -148,13 +149,13 @@ fn no_heartbeat_extends_a_lock_beyond_its_longest_hold() {
     let daemon = Daemon::start(&[]);
     with_short_lease(|ms| {
         let asked = json!({ "resource": "r", "ttl_ms": 300_000, "wait_ms": 60_000, "max_hold_ms": ms });
-        let sent = Stopwatch::start();
+        let (sent, deadline) = (Stopwatch::start(), Deadline::after(DEADLINE));
         let lease = daemon.post("/v1/leases", &asked).expect(201).json();
         assert!(lease["validity_ms"].as_u64().unwrap() <= ms, "{lease}");
         let id = lease["lease_id"].as_str().unwrap();
         let mut events = daemon.events(id);
         while daemon.heartbeat(id).status == 200 {
-            assert!(sent.elapsed() < LONG, "it is extended for ever");
+            deadline.check("the lease is still being extended");
             std::thread::sleep(Duration::from_millis(100));
         }
         // A lease that has already ended has no stream.
@@ -211,7 +212,7 @@ fn a_client_that_goes_away_while_it_waits_gets_no_lock() {
     let left = Stopwatch::start();
     drop(gone);
     daemon.await_gauge("redfence_waiters", 0);
-    assert!(left.elapsed() < LONG / 2, "the wait was not cancelled");
+    assert!(left.elapsed() < MAX_WAIT / 2, "the wait was not cancelled");
     assert_eq!(daemon.release(&first), "released");
     daemon.lease("r", 60_000);
 }
@@ -234,5 +235,5 @@ fn arguments_that_cannot_work_are_refused() {
     let id = daemon.lease("r", 50_000);
     daemon.acquire("other", 50_000, 0).problem(429, "too_many_leases");
     daemon.release(&id);
-    wait_until(LONG, || daemon.acquire("other", 50_000, 0).status == 201);
+    wait_until(DEADLINE, || daemon.acquire("other", 50_000, 0).status == 201);
 }

@@ -2,14 +2,11 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use serde_json::json;
 
 use super::daemon::Daemon;
-use crate::support::wait_until;
-
-const LONG: Duration = Duration::from_secs(60);
+use crate::support::{DEADLINE, wait_until};
 
 /// Sends the head of a request and reads only the status, which must be `expected`.
 #[track_caller]
@@ -49,7 +46,7 @@ fn unfinished_uploads_and_unread_responses_share_one_budget() {
         daemon.get("/v1/memory/k").problem(503, "overloaded");
         daemon.call("PUT", "/v1/memory/small", &[], b"x").expect(200);
         drop(occupied);
-        wait_until(LONG, is_empty);
+        wait_until(DEADLINE, is_empty);
     }
 }
 
@@ -94,7 +91,7 @@ fn the_results_that_mcp_sessions_keep_are_limited() {
     };
     assert!(read(60_000).contains("too large"));
     assert!(read(40_000).contains("xxx"));
-    wait_until(LONG, || read(40_000).contains("no room"));
+    wait_until(DEADLINE, || read(40_000).contains("no room"));
     assert!(read(1_000).contains("xxx"));
 }
 

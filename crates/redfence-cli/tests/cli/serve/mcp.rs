@@ -7,12 +7,11 @@ mod embeddings;
 use std::cell::Cell;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::daemon::{Answer, Api, Daemon, Header};
-use crate::support::wait_until;
+use crate::support::{DEADLINE, wait_until};
 
 const TOKENS: &str = r#"[
     {"name": "planner", "token": "planner-secret-1", "prefix": "q/", "rights": ["lock", "read", "write"]},
@@ -22,8 +21,6 @@ const TOKENS: &str = r#"[
 const PLANNER: &str = "Bearer planner-secret-1";
 const WRITER: &str = "Bearer writer-secret-33";
 const READER: &str = "Bearer reader-secret-22";
-
-const LONG: Duration = Duration::from_secs(60);
 
 pub(super) struct Session<'a> {
     daemon: &'a Api,
@@ -160,7 +157,7 @@ fn both_protocols_share_holders_and_the_lease_limit() {
     assert_eq!(session.acquire("c")["code"], "busy");
     // Closing the session frees both its lock and its share of the limit.
     session.send("DELETE", PLANNER, &Value::Null);
-    wait_until(LONG, || daemon.acquire("a", 60_000, 0).status == 201);
+    wait_until(DEADLINE, || daemon.acquire("a", 60_000, 0).status == 201);
 }
 
 #[test]

@@ -1,15 +1,11 @@
 //! Leases that move between servers.
 
-use std::time::Duration;
-
 use serde_json::json;
 
 use super::daemon::{Answer, Daemon};
 use crate::command;
 use crate::servers::{Server, Servers};
-use crate::support::{Proxy, wait_until};
-
-const LONG: Duration = Duration::from_secs(60);
+use crate::support::{DEADLINE, Proxy, wait_until};
 
 fn server(nodes: &Servers, args: &[&str]) -> Daemon {
     Daemon::start_as(nodes.command(&["serve"]), args)
@@ -29,10 +25,10 @@ fn a_lease_outlives_the_server_that_granted_it() {
     let id = server(&nodes, &[]).lease("r", 120_000);
     let other = server(&nodes, &["--max-leases", "0"]);
     let restored = || other.heartbeat(&id).status == 200 && keys(&nodes) == 3;
-    wait_until(LONG, restored);
+    wait_until(DEADLINE, restored);
     // A key that one node has lost is set again, so that another node may fail.
     nodes.ask::<u64>(0, &["DEL", "r"]);
-    wait_until(LONG, restored);
+    wait_until(DEADLINE, restored);
     nodes.kill(1);
     let path = format!("/v1/leases/{id}/heartbeat");
     other.post(&path, &json!({ "ttl_ms": 300_001 })).problem(422, "invalid");
@@ -57,7 +53,7 @@ fn a_server_that_starts_during_a_store_outage_continues_leases() {
     let trial = ["serve", "--embedded=3", "--listen=127.0.0.1:0", "--stop-with-stdin", "--store", &url];
     crate::redfence(&trial).expect(78).reports("check --store");
     proxy.pass();
-    wait_until(LONG, || restarted.get("/readyz").status == 200);
+    wait_until(DEADLINE, || restarted.get("/readyz").status == 200);
     assert_eq!(write(&restarted, &id).expect(200).version, Some(1));
 }
 
@@ -93,7 +89,7 @@ fn the_granting_server_learns_what_others_do() {
     first.await_gauge("redfence_locks_held", 0);
     let id = &first.lease("r", 100_000);
     // While a bare quorum is being released, a check cannot tell the release from a loss.
-    wait_until(LONG, || first.heartbeat(id).status == 200 && keys(&nodes) == 3);
+    wait_until(DEADLINE, || first.heartbeat(id).status == 200 && keys(&nodes) == 3);
     let mut events = first.events(id);
     second.post(&format!("/v1/leases/{id}/heartbeat"), &json!({ "ttl_ms": 300_000 })).expect(200);
     assert!(events.any(|(_, data)| data["validity_ms"].as_u64() > Some(100_000)));

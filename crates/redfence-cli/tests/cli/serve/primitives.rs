@@ -5,9 +5,8 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::daemon::{Answer, Api, Daemon};
-use crate::common::job::SOON;
 use crate::servers::Servers;
-use crate::support::wait_until;
+use crate::support::{SHORT_DEADLINE, wait_until};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -38,7 +37,7 @@ fn lock(api: &Api, name: &str) -> Value {
 }
 
 fn await_state(api: &Api, name: &str, state: &str) {
-    wait_until(SOON, || lock(api, name)["state"] == state);
+    wait_until(SHORT_DEADLINE, || lock(api, name)["state"] == state);
 }
 
 #[test]
@@ -95,7 +94,7 @@ fn a_batch_renews_its_locks_during_a_wait_of_many_requests() {
     };
     // After a stall between two requests the wait starts again, and so does this count.
     let (mut since, mut requests) = (Value::Null, 0);
-    wait_until(SOON, || {
+    wait_until(SHORT_DEADLINE, || {
         let (answer, first) = (ask(3_500), lock(&daemon, "a"));
         let continued = answer.status == 409 && first["state"] == "held" && first["since_unix_ms"] == since;
         (since, requests) = (first["since_unix_ms"].clone(), if continued { requests + 1 } else { 1 });
@@ -134,7 +133,9 @@ fn the_wait_counts_towards_the_maximum_hold_of_an_earlier_lock() {
     thread::scope(|threads| {
         let batch = threads.spawn(|| batch(api, &["a", "b"], 300_000, 60_000).expect(201).json());
         let writer = threads.spawn(|| with_mode(api, "write", 60_000).expect(201).json());
-        wait_until(SOON, || lock(api, "b")["waiters"][0].is_object() && lock(api, "r")["state"] == "held");
+        wait_until(SHORT_DEADLINE, || {
+            lock(api, "b")["waiters"][0].is_object() && lock(api, "r")["state"] == "held"
+        });
         // Longer than the allowance for drift, which shortens every validity by 3 s.
         api.acquire("b", 300_000, 4_000).problem(409, "contended");
         api.release(&obstacle);
@@ -193,7 +194,7 @@ fn a_waiting_writer_holds_back_readers_until_it_gives_up() {
         daemon.call("POST", "/v1/leases", &[JSON, ("redfence-waiter", "w")], body.as_bytes())
     };
     // Retry, because a stall of the machine can cost the writer its position in the queue.
-    wait_until(SOON, || {
+    wait_until(SHORT_DEADLINE, || {
         write(500).problem(409, "contended");
         let reader = with_mode(&daemon, "read", 0);
         if reader.status == 201 {
@@ -256,7 +257,7 @@ fn a_resignation_hands_over_and_observers_never_go_back() {
     let first = campaign(api, "a", 300_000);
     let second = thread::scope(|threads| {
         let second = threads.spawn(|| campaign(api, "b", 300_000));
-        wait_until(SOON, || lock(api, "r")["waiters"][0]["label"] == "b");
+        wait_until(SHORT_DEADLINE, || lock(api, "r")["waiters"][0]["label"] == "b");
         api.release(id(&first));
         second.join().unwrap()
     });

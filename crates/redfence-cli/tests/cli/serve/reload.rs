@@ -6,7 +6,6 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustls::pki_types::CertificateDer;
@@ -18,7 +17,7 @@ use super::daemon::read_all;
 use crate::command;
 use crate::common::secrets::{MARKER, assert_hidden};
 use crate::servers::Server;
-use crate::support::{Certificates, KillOnDrop, Port, wait_until};
+use crate::support::{Certificates, DEADLINE, KillOnDrop, Port, wait_until};
 
 fn token(name: &str) -> String {
     format!("{MARKER}-bearer-token-{name}")
@@ -93,7 +92,7 @@ fn a_lease_survives_a_rotation_and_invalid_files_change_nothing() {
         let before = logged().matches(outcome).count();
         fs::write(&tokens, clients.to_string()).unwrap();
         kill_process(Pid::from_raw(process.id().cast_signed()).unwrap(), Signal::HUP).unwrap();
-        wait_until(Duration::from_secs(60), || logged().matches(outcome).count() > before);
+        wait_until(DEADLINE, || logged().matches(outcome).count() > before);
     };
 
     let outdated = Https::new(address, &files.authority);

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use crate::common::blocks;
 use crate::common::job::Job;
 use crate::servers::Servers;
-use crate::support::{Live, live_tests, wait_until};
-use crate::{SOON, finish, needing, nothing, program, require_shell_tools};
+use crate::support::{DEADLINE, Live, live_tests, wait_until};
+use crate::{finish, needing, nothing, program, require_shell_tools};
 
 pub(crate) fn tests() -> Vec<Live> {
     let groups = [
@@ -89,7 +89,7 @@ fn the_cron_line_runs_its_job_on_one_machine_of_three() {
     let (site, job) = (Site::start(), cron_job());
     let mut machines: Vec<_> = (0..3).map(|_| Job::spawn(site.cron(job))).collect();
     // On the machine that runs the job, the process remains until --min-hold ends.
-    wait_until(SOON, || {
+    wait_until(DEADLINE, || {
         machines.retain_mut(|machine| {
             let ended = machine.process.has_ended();
             assert!(!ended || machine.ends() == Some(0), "a machine that skips the job succeeds");

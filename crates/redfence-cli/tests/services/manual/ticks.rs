@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Site, cron_job};
 use crate::support::{
-    KillOnDrop, Live, Options, PostgresServer, RedisCluster, SentinelGroup, Stopwatch, live_tests,
+    DEADLINE, KillOnDrop, Live, Options, PostgresServer, RedisCluster, SentinelGroup, Stopwatch, live_tests,
     require_postgres, wait_until,
 };
 use crate::{LONG_LIMIT, needing};
@@ -33,7 +33,7 @@ const PERIOD: Duration = Duration::from_millis(300);
 const SKEW: u32 = 1_500;
 
 /// Longer than the cron line's `--outage-timeout`.
-const LIMIT: Duration = Duration::from_secs(180);
+const OUTAGE_DEADLINE: Duration = DEADLINE.saturating_mul(3);
 
 /// Simulated machines that share one lock service.
 struct Fleet {
@@ -49,7 +49,7 @@ impl Fleet {
     fn new(variable: &'static str, url: String) -> Self {
         let fleet = Self { site: Site::start(), variable, url, rng: fastrand::Rng::with_seed(1), ticks: 0 };
         let first = fleet.start("first");
-        wait_until(LIMIT, || fleet.runs("first") == 1);
+        wait_until(OUTAGE_DEADLINE, || fleet.runs("first") == 1);
         drop(first);
         fleet
     }
@@ -92,7 +92,7 @@ impl Fleet {
         for (name, machines) in names.iter().zip(&mut machines) {
             let mail = || fs::read_to_string(self.site.bin.path().join(name)).unwrap_or_default();
             // The process that has run the job remains for the minimum hold. The others exit.
-            wait_until(LIMIT, || {
+            wait_until(OUTAGE_DEADLINE, || {
                 machines.retain_mut(|machine| {
                     let status = machine.child().try_wait().expect("a status");
                     assert!(status.is_none_or(|status| status.success()), "{what}, {name}: {}", mail());

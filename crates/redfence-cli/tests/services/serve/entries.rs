@@ -1,9 +1,7 @@
 //! Reservations in a Redis store.
 
-use std::time::Duration;
-
 use super::Daemon;
-use crate::support::{Cluster, Live, Options, live_tests, wait_until};
+use crate::support::{Cluster, DEADLINE, Live, Options, live_tests, wait_until};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync: renewing_a_reservation_does_not_hide_the_write_of_another_lock]
@@ -21,7 +19,7 @@ fn renewing_a_reservation_does_not_hide_the_write_of_another_lock() {
     let before = scripts();
     daemon.put("k", &[theirs], b"second").expect(200);
     // Wait for three script calls: that write, the renewal that detects it, and the end of the reservation.
-    wait_until(Duration::from_secs(60), || scripts() >= before + 3);
+    wait_until(DEADLINE, || scripts() >= before + 3);
     daemon.put("k", &[ours], b"computed from first").problem(409, "fenced");
     assert_eq!(daemon.read("k", &[]).expect(200).bytes, b"second");
 }

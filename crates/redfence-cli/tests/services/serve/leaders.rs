@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use serde_json::{Value, json};
 
 use super::Daemon;
-use crate::common::job::SOON;
 use crate::support::{
-    EtcdCluster, Live, PostgresServer, RedisServer, live_tests, require_postgres, require_redis, wait_until,
+    EtcdCluster, Live, PostgresServer, RedisServer, SHORT_DEADLINE, live_tests, require_postgres,
+    require_redis, wait_until,
 };
 use crate::{command, needing, require_etcd_backend};
 
@@ -47,7 +47,7 @@ fn any_server_restores_the_value_of_a_leader() {
     let term = campaign(&granting);
     let labels = |node: &RedisServer| node.ask::<Vec<String>>(&["KEYS", "*label:*"]);
     let renew = |server: &Daemon| {
-        wait_until(SOON, || {
+        wait_until(SHORT_DEADLINE, || {
             server.heartbeat(term["lease_id"].as_str().expect("an id")).expect(200);
             nodes.iter().all(|node| !labels(node).is_empty())
         });
@@ -109,12 +109,12 @@ fn observers_share_a_poll() {
             stream
         };
         let (streams, cost): (Vec<_>, _) = ((0..observers).map(observe).collect(), after - before);
-        wait_until(SOON, || reads(&node) >= after + observers * cost);
+        wait_until(SHORT_DEADLINE, || reads(&node) >= after + observers * cost);
         (node, cost, (server, streams))
     });
-    wait_until(SOON, || {
+    wait_until(SHORT_DEADLINE, || {
         let before = (reads(&single), reads(&crowd));
-        wait_until(SOON, || reads(&single) >= before.0 + 4 * cost);
+        wait_until(SHORT_DEADLINE, || reads(&single) >= before.0 + 4 * cost);
         (cost..3 * (reads(&single) - before.0)).contains(&(reads(&crowd) - before.1))
     });
 }

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::{Daemon, LONG, PLANNER, Session};
+use super::{Daemon, PLANNER, Session};
 use crate::servers::Servers;
-use crate::support::wait_until;
+use crate::support::{DEADLINE, wait_until};
 
 fn acquire(session: &Session<'_>, purpose: &str, agent: Option<&str>) -> Value {
     session.tool("lock_acquire", &json!({ "resource": "main.py", "purpose": purpose, "agent": agent }))
@@ -106,7 +106,7 @@ fn a_holder_is_named_while_the_nodes_lack_its_label() {
     session.acquire("main.py");
     let owner = (0..3).find_map(|node| nodes.ask::<Option<String>>(node, &["GET", "main.py"])).unwrap();
     for node in 0..3 {
-        wait_until(LONG, || nodes.ask(node, &["DEL", &format!("redfence:label:{owner}")]));
+        wait_until(DEADLINE, || nodes.ask(node, &["DEL", &format!("redfence:label:{owner}")]));
     }
     assert_eq!(session.tool("lock_status", &json!({ "resource": "main.py" }))["holder"], "planning");
     assert_eq!(session.tool("lock_list", &json!({}))["locks"][0]["holder"], "planning");

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{Daemon, LONG, PLANNER, Session, TOKENS, headers};
-use crate::support::wait_until;
+use super::{Daemon, PLANNER, Session, TOKENS, headers};
+use crate::support::{DEADLINE, wait_until};
 
 const TOOLS: [&str; 2] = ["--tools", "tasks,budget"];
 
@@ -58,7 +58,7 @@ fn a_claim_fences_memory_calls() {
     let old = session.tool("task_claim", &json!({ "queue": "q", "claim_s": 1 }))["claim_id"].take();
     assert_eq!(write(&old, 0)["version"], 1);
     let mut new = Value::Null;
-    wait_until(LONG, || {
+    wait_until(DEADLINE, || {
         new = session.tool("task_claim", &json!({ "queue": "q" }));
         new["number"] == 2
     });
@@ -83,7 +83,7 @@ fn the_loss_of_a_claim_is_told_once_to_its_agent() {
     let lost =
         |agent| session.tool("memory_read", &json!({ "key": "k", "agent": agent }))["claims_lost"].take();
     let mut told = Value::Null;
-    wait_until(LONG, || {
+    wait_until(DEADLINE, || {
         assert_eq!(lost("b"), Value::Null);
         told = lost("a");
         !told.is_null()

@@ -9,8 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Runtime;
 
 use super::super::daemon::Daemon;
-use super::{CLIENTS, PATIENCE, Progress, rises};
-use crate::support::{Options, PostgresServer, Proxy, RedisServer, Restart, wait_until};
+use super::{CLIENTS, Progress, rises};
+use crate::support::{DEADLINE, Options, PostgresServer, Proxy, RedisServer, Restart, wait_until};
 
 /// Replies wait in the proxy, so a fault usually strikes between a write and its acknowledgement.
 const REPLY_DELAY: Duration = Duration::from_millis(20);
@@ -152,7 +152,7 @@ fn durable_redis() -> RedisServer {
 }
 
 fn await_info(server: &RedisServer, facts: &[&str]) {
-    wait_until(PATIENCE, || {
+    wait_until(DEADLINE, || {
         server.try_ask::<String>(&["INFO"]).is_ok_and(|info| facts.iter().all(|fact| info.contains(fact)))
     });
 }

@@ -8,16 +8,14 @@ mod clients;
 mod deployment;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::support::{Live, require_postgres, require_redis, wait_until};
+use crate::support::{DEADLINE, Live, require_postgres, require_redis, wait_until};
 use crate::{LONG_LIMIT, Requirement, nothing};
 use clients::Client;
 use deployment::{Deployment, Kind};
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 6;
 
 /// Calls that must succeed before and after each fault.
@@ -105,12 +103,12 @@ fn run(kind: Kind, seed: u64) {
         progress.failed
     );
     // The other clients may have made all the progress since the last fault.
-    wait_until(PATIENCE, || deployment.runtime.block_on(deployment.memory.store().ready()).is_ok());
+    wait_until(DEADLINE, || deployment.runtime.block_on(deployment.memory.store().ready()).is_ok());
     deployment.runtime.block_on(audit::check(deployment.memory.clone(), &history));
 }
 
 #[track_caller]
 fn rises(counter: &AtomicUsize, by: usize) {
     let target = counter.load(Relaxed) + by;
-    wait_until(PATIENCE, || counter.load(Relaxed) >= target);
+    wait_until(DEADLINE, || counter.load(Relaxed) >= target);
 }
