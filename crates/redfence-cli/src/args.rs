@@ -10,10 +10,10 @@ use redfence_proto::message::MAX_NUMBER;
 
 use crate::agents::args::AgentsArgs;
 use crate::doctor::DoctorArgs;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 #[cfg(feature = "mcp")]
 use crate::mcp::McpArgs;
-use crate::parse::{duration, duration_text, resource, ttl};
+use crate::parse::{duration, duration_text, lock_name, ttl};
 #[cfg(unix)]
 use crate::run::RunArgs;
 #[cfg(feature = "serve")]
@@ -27,7 +27,7 @@ use crate::workload::{Fault, Strategy};
 #[command(name = "redfence", version, max_term_width = 100, after_help = AFTER_HELP)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) global: Global,
+    pub(crate) global: GlobalArgs,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
 }
@@ -52,7 +52,7 @@ run returns the exit code of its command, or 128 + n if signal n terminated it.
 
 Results go to stdout, messages to stderr. RUST_LOG=redfence=info logs every lock event.";
 
-const CONFIG: &str = "\
+const CONFIG_HELP: &str = "\
 The listed options can be set in ~/.config/redfence/config.toml, or in the file named by
 REDFENCE_CONFIG. Paths are relative to that file. The environment overrides the file, and the
 command line overrides both.
@@ -61,13 +61,13 @@ Example:
   nodes = [\"redis://10.0.0.1:6379\", \"redis://10.0.0.2:6379\", \"redis://10.0.0.3:6379\"]
   prefix = \"locks:\"";
 
-const COMPLETIONS: &str = "\
+const COMPLETIONS_HELP: &str = "\
 Examples:
   redfence completions bash > /etc/bash_completion.d/redfence
   redfence completions fish > ~/.config/fish/completions/redfence.fish
   redfence completions zsh > \"${fpath[1]}/_redfence\"";
 
-const MAN: &str = "\
+const MAN_HELP: &str = "\
 Examples:
   redfence man run | man -l -
   redfence man > /usr/local/share/man/man1/redfence.1";
@@ -102,7 +102,7 @@ pub(crate) enum Command {
     /// Diagnose configuration and health problems, and suggest fixes.
     Doctor(DoctorArgs),
     /// Check that locks can be acquired, or that a node votes: for readiness probes.
-    Ready(crate::verbs::ready::ReadyArgs),
+    Ready(crate::commands::ready::ReadyArgs),
     /// Bootstrap new nodes or nodes that lost their data, or raise the token floor.
     Init(InitArgs),
     /// Rejoin nodes that restarted or lost their data, and succeed only when every node votes.
@@ -122,16 +122,16 @@ pub(crate) enum Command {
     /// Read, write, search, export, import and repair shared memory.
     Memory(crate::memory::MemoryArgs),
     /// Show the effective settings and their sources.
-    #[command(after_help = CONFIG)]
+    #[command(after_help = CONFIG_HELP)]
     Config,
     /// Print a shell completion script.
-    #[command(after_help = COMPLETIONS)]
+    #[command(after_help = COMPLETIONS_HELP)]
     Completions {
         /// The shell.
         shell: clap_complete::Shell,
     },
     /// Print the manual page of redfence, or of one of its commands.
-    #[command(after_help = MAN)]
+    #[command(after_help = MAN_HELP)]
     Man {
         /// The command.
         command: Option<String>,
@@ -175,7 +175,7 @@ Examples:
   owner=$(redfence acquire deploy --nowait | jq -r .owner)")]
 pub(crate) struct AcquireArgs {
     /// Name of the lock: the Redis key, after --prefix.
-    #[arg(value_parser = resource)]
+    #[arg(value_parser = lock_name)]
     pub(crate) resource: String,
     /// Time to live of the lock, such as 10s or 1500ms.
     #[arg(long, value_parser = ttl, default_value = duration_text(DEFAULT_TTL))]
@@ -198,7 +198,7 @@ pub(crate) struct AcquireArgs {
 #[command(after_help = "Example:\n  redfence extend deploy --owner \"$owner\" --ttl 60s")]
 pub(crate) struct ExtendArgs {
     /// Name of the lock.
-    #[arg(value_parser = resource)]
+    #[arg(value_parser = lock_name)]
     pub(crate) resource: String,
     /// The `owner` that `redfence acquire` printed.
     #[arg(long)]
@@ -212,7 +212,7 @@ pub(crate) struct ExtendArgs {
 #[command(after_help = "Example:\n  redfence release deploy --owner \"$owner\"")]
 pub(crate) struct ReleaseArgs {
     /// Name of the lock.
-    #[arg(value_parser = resource)]
+    #[arg(value_parser = lock_name)]
     pub(crate) resource: String,
     /// The `owner` that `redfence acquire` printed.
     #[arg(long)]
@@ -223,7 +223,7 @@ pub(crate) struct ReleaseArgs {
 #[command(after_help = "Examples:\n  redfence status deploy\n  redfence status deploy --json | jq -r .state")]
 pub(crate) struct StatusArgs {
     /// Name of the lock.
-    #[arg(value_parser = resource)]
+    #[arg(value_parser = lock_name)]
     pub(crate) resource: String,
     /// Show the semaphore of this name, which has K permits.
     #[arg(long, value_name = "K", value_parser = crate::parse::permits)]
@@ -247,7 +247,7 @@ pub(crate) struct ListArgs {
 #[command(after_help = "Examples:\n  redfence watch deploy\n  redfence watch deploy --json | jq -r .holder")]
 pub(crate) struct WatchArgs {
     /// Name of the lock.
-    #[arg(value_parser = resource)]
+    #[arg(value_parser = lock_name)]
     pub(crate) resource: String,
     /// Polling interval. Shorter holds may be missed.
     #[arg(long, value_parser = ttl, default_value = "500ms", value_name = "DURATION")]
@@ -264,7 +264,7 @@ store has seen a larger token: that of the next holder, or the one that this com
 is kept on the nodes for a week, and redfence status shows it.")]
 pub(crate) struct BreakArgs {
     /// Name of the lock.
-    #[arg(value_parser = resource)]
+    #[arg(value_parser = lock_name)]
     pub(crate) resource: String,
     /// Reason to record, shown by redfence status.
     #[arg(long)]
@@ -403,10 +403,10 @@ impl ValueEnum for FaultArg {
     fn value_variants<'a>() -> &'a [Self] {
         const ALL: [FaultArg; Fault::ALL.len() + 1] = {
             let mut all = [FaultArg::Mix; Fault::ALL.len() + 1];
-            let mut place = 0;
-            while place < Fault::ALL.len() {
-                all[place] = FaultArg::One(Fault::ALL[place]);
-                place += 1;
+            let mut index = 0;
+            while index < Fault::ALL.len() {
+                all[index] = FaultArg::One(Fault::ALL[index]);
+                index += 1;
             }
             all
         };

@@ -11,35 +11,35 @@ use serde::Serialize;
 use crate::args::{Cli, Command};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::{Global, ModeArg};
+use crate::global::{GlobalArgs, ModeArg};
 use crate::redact::{self, masked};
 use crate::{output, parse};
 
 /// Overrides the path of the configuration file.
-const FILE: &str = "REDFENCE_CONFIG";
+const CONFIG_VARIABLE: &str = "REDFENCE_CONFIG";
 
 /// The global options that the file may set.
-const KEYS: [(&str, Kind); 16] = [
-    ("nodes", Kind::Addresses),
-    ("backend", Kind::Addresses),
-    ("prefix", Kind::Text),
-    ("allow-weak-quorum", Kind::Flag),
-    ("mode", Kind::Mode),
-    ("node-timeout", Kind::Duration),
-    ("max-rejoin-wait", Kind::Duration),
-    ("restart-after-total-loss", Kind::Flag),
-    ("node-credentials", Kind::Path),
-    ("node-ca", Kind::Path),
-    ("node-certificate", Kind::Path),
-    ("node-key", Kind::Path),
-    ("store-credentials", Kind::Path),
-    ("namespace", Kind::Text),
-    ("no-upgrade-nodes", Kind::Flag),
-    ("shared", Kind::Shared),
+const KEYS: [(&str, ValueKind); 16] = [
+    ("nodes", ValueKind::Addresses),
+    ("backend", ValueKind::Addresses),
+    ("prefix", ValueKind::Text),
+    ("allow-weak-quorum", ValueKind::Flag),
+    ("mode", ValueKind::Mode),
+    ("node-timeout", ValueKind::Duration),
+    ("max-rejoin-wait", ValueKind::Duration),
+    ("restart-after-total-loss", ValueKind::Flag),
+    ("node-credentials", ValueKind::Path),
+    ("node-ca", ValueKind::Path),
+    ("node-certificate", ValueKind::Path),
+    ("node-key", ValueKind::Path),
+    ("store-credentials", ValueKind::Path),
+    ("namespace", ValueKind::Text),
+    ("no-upgrade-nodes", ValueKind::Flag),
+    ("shared", ValueKind::Shared),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ValueKind {
     /// May contain passwords.
     Addresses,
     Text,
@@ -53,32 +53,34 @@ enum Kind {
 }
 
 /// One setting in the file.
-struct Entry {
-    kind: Kind,
+struct FileSetting {
+    kind: ValueKind,
     /// As it would be written on the command line.
     value: String,
     line: usize,
 }
 
-type Entries = BTreeMap<&'static str, Entry>;
+type FileSettings = BTreeMap<&'static str, FileSetting>;
 
 /// Parses the arguments, with defaults from the file. Like clap, exits after `--help` or a usage error.
 pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
-    let file = file();
+    let file = config_path();
     let path = file.clone().unwrap_or_default();
-    let set = file.as_deref().map_or(Ok(Entries::new()), read);
+    let file_settings = file.as_deref().map_or(Ok(FileSettings::new()), read);
     let mut command = without_empty_variables(Cli::command());
-    for (key, Entry { kind, value, .. }) in set.iter().flatten() {
+    for (key, FileSetting { kind, value, .. }) in file_settings.iter().flatten() {
         let value = match kind {
-            Kind::Path => path.with_file_name(value).into_os_string(),
-            Kind::Shared if value.contains('/') && !value.starts_with("~/") && !value.contains("://") => {
+            ValueKind::Path => path.with_file_name(value).into_os_string(),
+            ValueKind::Shared
+                if value.contains('/') && !value.starts_with("~/") && !value.contains("://") =>
+            {
                 path.with_file_name(value).into_os_string()
             }
             _ => value.into(),
         };
         command = command.mut_arg(key.replace('-', "_"), |arg| {
             let hide = arg.is_hide_default_value_set()
-                || matches!(kind, Kind::Addresses | Kind::Path | Kind::Shared);
+                || matches!(kind, ValueKind::Addresses | ValueKind::Path | ValueKind::Shared);
             arg.default_value(value).hide_default_value(hide)
         });
     }
@@ -88,17 +90,17 @@ pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     cli.global.log_format.install();
     // Help is available even if the file is invalid.
-    let set = match cli.command {
-        Some(Command::Man { .. } | Command::Completions { .. }) => set.unwrap_or_default(),
+    let file_settings = match cli.command {
+        Some(Command::Man { .. } | Command::Completions { .. }) => file_settings.unwrap_or_default(),
         // Attaching to a running shared server must not depend on the file either.
         #[cfg(all(unix, feature = "serve"))]
-        Some(Command::Attach(_)) => set.unwrap_or_default(),
-        _ => set?,
+        Some(Command::Attach(_)) => file_settings.unwrap_or_default(),
+        _ => file_settings?,
     };
     crate::variables::warn_of_ignored(&command, &matches, &KEYS.map(|(key, _)| key));
-    let origins = Origins::of(&matches, file, &set);
-    for (key, _) in origins.of.iter().filter(|(_, origin)| *origin == "file") {
-        cli.global.from_file.insert(key, format!("{}, line {}", path.display(), set[key].line));
+    let origins = Origins::of(&matches, file, &file_settings);
+    for (key, _) in origins.by_key.iter().filter(|(_, origin)| *origin == "file") {
+        cli.global.from_file.insert(key, format!("{}, line {}", path.display(), file_settings[key].line));
     }
     // The demos choose their own mode, and reject only an explicit --mode.
     let is_demo =
@@ -108,19 +110,19 @@ pub(crate) fn arguments() -> Result<(Cli, Origins), Failure> {
     }
     cli.global.unset_empty_paths();
     let store = innermost(&matches).try_get_raw("store").ok().flatten().and_then(|mut values| values.next());
-    let store = store.map(ToOwned::to_owned).or_else(|| variable("REDFENCE_STORE"));
+    let store = store.map(ToOwned::to_owned).or_else(|| non_empty_variable("REDFENCE_STORE"));
     cli.global.store_url = store.map(|url| url.to_string_lossy().into_owned());
     Ok((cli, origins))
 }
 
 /// The value of `--shared`, if this command is to use that server.
 pub(crate) fn shared_name(
-    global: &Global,
+    global: &GlobalArgs,
     command: Option<&Command>,
     origins: &Origins,
 ) -> Result<Option<String>, Failure> {
     let Some(name) = global.shared.clone() else { return Ok(None) };
-    let is_explicit = origins.of.contains(&("shared", "command line"));
+    let is_explicit = origins.by_key.contains(&("shared", "command line"));
     let unsupported = match command {
         Some(Command::Config | Command::Completions { .. } | Command::Man { .. }) => return Ok(None),
         #[cfg(all(unix, feature = "serve"))]
@@ -139,8 +141,8 @@ pub(crate) fn shared_name(
         }
         Some(_) => None,
     };
-    let rival = ["nodes", "backend"].into_iter().find(|key| global.from_file.contains_key(key));
-    match (unsupported, global.from_file.get("shared").zip(rival)) {
+    let conflicting_key = ["nodes", "backend"].into_iter().find(|key| global.from_file.contains_key(key));
+    match (unsupported, global.from_file.get("shared").zip(conflicting_key)) {
         (Some(what), _) if is_explicit && !matches!(command, Some(Command::Memory(_))) => {
             Err(Failure::new(Exit::Usage, format!("--shared cannot be used with {what}")))
         }
@@ -149,9 +151,9 @@ pub(crate) fn shared_name(
             Ok(None)
         }
         (Some(_), _) => Ok(None),
-        (None, Some((place, key))) => {
+        (None, Some((location, key))) => {
             let failure =
-                Failure::new(Exit::Configuration, format!("{place}: shared and {key} are both set"));
+                Failure::new(Exit::Configuration, format!("{location}: shared and {key} are both set"));
             Err(failure.next("remove one of them"))
         }
         (None, None) => Ok(Some(name)),
@@ -183,7 +185,7 @@ fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
 }
 
 /// An empty environment variable counts as unset.
-fn variable(name: impl AsRef<std::ffi::OsStr>) -> Option<std::ffi::OsString> {
+fn non_empty_variable(name: impl AsRef<std::ffi::OsStr>) -> Option<std::ffi::OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
@@ -196,51 +198,51 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 }
 
 /// The file to read, if there is one.
-fn file() -> Option<PathBuf> {
-    if let Some(named) = variable(FILE) {
+fn config_path() -> Option<PathBuf> {
+    if let Some(named) = non_empty_variable(CONFIG_VARIABLE) {
         return Some(named.into());
     }
-    let home = || variable("HOME").map(|home| PathBuf::from(home).join(".config"));
-    let folder = variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
+    let home = || non_empty_variable("HOME").map(|home| PathBuf::from(home).join(".config"));
+    let folder = non_empty_variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
     Some(folder.join("redfence/config.toml")).filter(|file| file.is_file())
 }
 
-fn read(file: &Path) -> Result<Entries, Failure> {
-    let wrong = |what: String| {
+fn read(file: &Path) -> Result<FileSettings, Failure> {
+    let invalid_file = |what: String| {
         let what = format!("the configuration file {}: {what}", file.display());
         Failure::new(Exit::Configuration, what).next("see redfence config --help for an example")
     };
-    let text = redfence::text::read(file).map_err(|error| wrong(error.to_string()))?;
-    values(&text).map_err(wrong)
+    let text = redfence::text::read(file).map_err(|error| invalid_file(error.to_string()))?;
+    parse_settings(&text).map_err(invalid_file)
 }
 
 /// Parses the file, and omits settings whose value is empty.
-fn values(text: &str) -> Result<Entries, String> {
+fn parse_settings(text: &str) -> Result<FileSettings, String> {
     let line_at = |offset| 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
     // The parser's message would show the line, and there may be a password in it.
     let table: BTreeMap<toml::Spanned<String>, toml::Value> = toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(1, |span| line_at(span.start));
         format!("line {line}: invalid TOML: {}", error.message())
     })?;
-    let mut entries = Entries::new();
+    let mut entries = FileSettings::new();
     for (key, value) in table {
         let line = line_at(key.span().start);
-        let (key, kind) = known(key.get_ref()).map_err(|why| format!("line {line}: {why}"))?;
-        if kind == Kind::Duration && !value.is_str() && !value.is_array() {
+        let (key, kind) = find_key(key.get_ref()).map_err(|why| format!("line {line}: {why}"))?;
+        if kind == ValueKind::Duration && !value.is_str() && !value.is_array() {
             return Err(format!(
                 "line {line}: {key}: expected a quoted number with a unit, such as \"500ms\""
             ));
         }
-        let value = word(value).and_then(|value| kind.check(&value).map(|()| value));
+        let value = to_argument(value).and_then(|value| kind.check(&value).map(|()| value));
         let value = value.map_err(|why| format!("line {line}: {key}: {why}"))?;
-        if !value.is_empty() && entries.insert(key, Entry { kind, value, line }).is_some() {
+        if !value.is_empty() && entries.insert(key, FileSetting { kind, value, line }).is_some() {
             return Err(format!("line {line}: {key} is set twice"));
         }
     }
     Ok(entries)
 }
 
-fn known(key: &str) -> Result<(&'static str, Kind), String> {
+fn find_key(key: &str) -> Result<(&'static str, ValueKind), String> {
     let name = key.replace('_', "-");
     KEYS.into_iter().find(|(known, _)| *known == name).ok_or_else(|| {
         let all = KEYS.map(|(known, _)| known).join(", ");
@@ -248,19 +250,19 @@ fn known(key: &str) -> Result<(&'static str, Kind), String> {
     })
 }
 
-fn word(value: toml::Value) -> Result<String, String> {
+fn to_argument(value: toml::Value) -> Result<String, String> {
     match value {
         toml::Value::String(text) => Ok(text),
         toml::Value::Boolean(on) => Ok(on.to_string()),
         // An array, as of nodes, is equivalent to a comma-separated list.
         toml::Value::Array(parts) => {
-            Ok(parts.into_iter().map(word).collect::<Result<Vec<_>, _>>()?.join(","))
+            Ok(parts.into_iter().map(to_argument).collect::<Result<Vec<_>, _>>()?.join(","))
         }
         _ => Err("the value must be a string, a boolean or an array of strings".to_owned()),
     }
 }
 
-impl Kind {
+impl ValueKind {
     /// clap would report an invalid default as a mistake on the command line.
     fn check(self, value: &str) -> Result<(), String> {
         match self {
@@ -282,23 +284,23 @@ impl Kind {
 #[derive(Debug)]
 pub(crate) struct Origins {
     file: Option<PathBuf>,
-    of: Vec<(&'static str, &'static str)>,
+    by_key: Vec<(&'static str, &'static str)>,
 }
 
 impl Origins {
-    fn of(matches: &ArgMatches, file: Option<PathBuf>, set: &Entries) -> Self {
+    fn of(matches: &ArgMatches, file: Option<PathBuf>, file_settings: &FileSettings) -> Self {
         let innermost = innermost(matches);
-        let origin = |(key, _): &(&'static str, Kind)| {
+        let origin = |(key, _): &(&'static str, ValueKind)| {
             let origin = match innermost.value_source(&key.replace('-', "_")) {
                 Some(ValueSource::CommandLine) => "command line",
                 Some(ValueSource::EnvVariable) => "environment",
-                _ if set.contains_key(key) => "file",
+                _ if file_settings.contains_key(key) => "file",
                 _ => "default",
             };
             (*key, origin)
         };
-        let of = KEYS.iter().map(origin).collect();
-        Self { file, of }
+        let by_key = KEYS.iter().map(origin).collect();
+        Self { file, by_key }
     }
 }
 
@@ -317,7 +319,7 @@ struct Settings {
 }
 
 /// `redfence config`: the settings in force, and where each comes from.
-pub(crate) fn show(global: &Global, origins: &Origins) -> Result<Exit, Failure> {
+pub(crate) fn show(global: &GlobalArgs, origins: &Origins) -> Result<Exit, Failure> {
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let value = |name: &str| match name {
         "nodes" => global.nodes.as_deref().map(masked),
@@ -342,7 +344,7 @@ pub(crate) fn show(global: &Global, origins: &Origins) -> Result<Exit, Failure> 
     let settings = Settings {
         schema: "redfence.config/1",
         file: origins.file.as_ref().map(|file| file.display().to_string()),
-        settings: origins.of.iter().map(setting).collect(),
+        settings: origins.by_key.iter().map(setting).collect(),
     };
     if global.json {
         output::json(&settings)?;
@@ -362,12 +364,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_sets_what_every_command_takes_and_nothing_else() {
+    fn a_file_sets_only_global_options() {
         let text = "nodes = [\"redis://a\", \"redis://b\"]\nallow_weak_quorum = true\nmode = \"Classic\"\nbackend = ''";
-        let set = values(text).unwrap();
-        let set: Vec<_> = set.iter().map(|(key, entry)| (*key, entry.value.as_str(), entry.line)).collect();
+        let file_settings = parse_settings(text).unwrap();
+        let file_settings: Vec<_> =
+            file_settings.iter().map(|(key, entry)| (*key, entry.value.as_str(), entry.line)).collect();
         assert_eq!(
-            set,
+            file_settings,
             [("allow-weak-quorum", "true", 2), ("mode", "Classic", 3), ("nodes", "redis://a,redis://b", 1)]
         );
         for (text, part) in [
@@ -381,7 +384,7 @@ mod tests {
             ("node-timeout = 500", "number with a unit"),
             ("node-timeout = '5'", "a number with a unit"),
         ] {
-            let error = values(text).err().unwrap();
+            let error = parse_settings(text).err().unwrap();
             assert!(error.contains(part) && !error.contains("hunter2"), "{error}");
         }
     }

@@ -6,7 +6,7 @@ use redfence_server::Embedder;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 #[cfg(all(unix, feature = "serve"))]
 use crate::remote_store;
 
@@ -30,7 +30,7 @@ impl EmbeddingsArgs {
     /// all.
     pub(crate) async fn shared_embedder(
         &self,
-        global: &Global,
+        global: &GlobalArgs,
         store: &dyn Store,
     ) -> Result<Option<Embedder>, Failure> {
         let own = self.embedder(store)?;

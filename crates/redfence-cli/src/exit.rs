@@ -7,7 +7,7 @@ use std::process::{ExitCode, Termination};
 pub(crate) enum Exit {
     Ok,
     /// An experiment ran, and a protected strategy lost updates.
-    Inexact,
+    LostUpdates,
     /// A key has no value, or not the expected version.
     Mismatch,
     /// A store did not answer, so a write may have been applied.
@@ -42,7 +42,7 @@ impl Exit {
     pub(crate) fn code(self) -> u8 {
         match self {
             Self::Ok => 0,
-            Self::Inexact | Self::Mismatch => 1,
+            Self::LostUpdates | Self::Mismatch => 1,
             Self::Usage => 2,
             Self::NoQuorum => 69,
             Self::Internal => 70,

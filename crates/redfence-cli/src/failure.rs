@@ -92,11 +92,11 @@ impl From<AcquireError> for Failure {
             AcquireError::ValidityExhausted { .. } => {
                 (Exit::NotAcquired, "use a longer --ttl, or find out why the nodes are slow".to_owned())
             }
-            AcquireError::NoQuorum { report, .. } if report.count(|said| *said == NodeAnswer::Empty) > 0 => {
-                (Exit::NoQuorum, remedy::next(report.availability()).to_owned())
+            AcquireError::NoQuorum { report, .. } if report.count(|answer| *answer == NodeAnswer::Empty) > 0 => {
+                (Exit::NoQuorum, remedy::next_step(report.availability()).to_owned())
             }
             AcquireError::NoQuorum { needed, nodes, report, .. }
-                if report.count(|said| matches!(said, NodeAnswer::Taken { .. })) > nodes - needed =>
+                if report.count(|answer| matches!(answer, NodeAnswer::Taken { .. })) > nodes - needed =>
             {
                 (Exit::NoQuorum, "leftover keys block the lock: see redfence status RESOURCE, and redfence break".to_owned())
             }
@@ -114,7 +114,7 @@ impl From<AcquireError> for Failure {
                 (Exit::Configuration, "use another resource name, or a --prefix".to_owned())
             }
             AcquireError::Unusable { report, .. }
-                if report.count(|said| matches!(said, NodeAnswer::Failed(NodeError::Tls(_)))) > 0 =>
+                if report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Tls(_)))) > 0 =>
             {
                 (Exit::Configuration, "check --node-ca, --node-certificate and the nodes' certificates; for PostgreSQL, the URL".to_owned())
             }
@@ -140,7 +140,7 @@ pub(crate) async fn not_acquired(locks: &DistributedLock, error: AcquireError) -
         if report.availability().is_none() && report.count(|answer| *answer == NodeAnswer::Empty) > 0);
     let failure = Failure::from(error);
     match unexplained {
-        true => failure.next(remedy::next(locks.readiness().await.availability())),
+        true => failure.next(remedy::next_step(locks.readiness().await.availability())),
         false => failure,
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct StoreServer {
 
 /// The options of every command.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Global {
+pub(crate) struct GlobalArgs {
     /// Redis nodes, as URLs or HOST:PORT, separated by commas or whitespace.
     /// redis+sentinel://HOST:PORT,../NAME and redis+cluster://HOST:PORT,.. are one node each.
     /// Every client must use the same list. tour, simulate and agents also accept embedded:5, which
@@ -132,7 +132,7 @@ pub(crate) const LOG_FORMAT_VARIABLE: &str = "REDFENCE_LOG_FORMAT";
 /// In help, this heading lists the global options after a command's own.
 const HEADING: &str = "Global options";
 
-impl Global {
+impl GlobalArgs {
     pub(crate) fn mode(&self) -> ModeArg {
         self.mode.unwrap_or(ModeArg::Fenced)
     }
@@ -169,7 +169,7 @@ impl Global {
     }
 
     /// Fails if `--mode` is given, for commands that would ignore it.
-    pub(crate) fn without_mode(&self, instead: &str) -> Result<(), Failure> {
+    pub(crate) fn reject_mode(&self, instead: &str) -> Result<(), Failure> {
         match self.mode {
             None => Ok(()),
             Some(_) => Err(Failure::new(Exit::Usage, "this command does not support --mode").next(instead)),

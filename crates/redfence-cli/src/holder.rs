@@ -29,10 +29,11 @@ impl Holder {
     }
 
     /// Returns the holder and the start time as printable text.
-    pub(crate) fn words(&self, now: SystemTime) -> (String, String) {
+    pub(crate) fn display_parts(&self, now: SystemTime) -> (String, String) {
         let agent = self.agent.as_ref().map(|agent| format!("{agent}: ")).unwrap_or_default();
         let holder = output::escaped(&(agent + self.holder.as_deref().unwrap_or("-")));
-        let since = self.since_unix_ms.map(|since| ago(UNIX_EPOCH + Duration::from_millis(since), now));
+        let since =
+            self.since_unix_ms.map(|since| format_with_age(UNIX_EPOCH + Duration::from_millis(since), now));
         (holder, since.unwrap_or_else(|| "-".to_owned()))
     }
 }
@@ -58,15 +59,16 @@ impl Waiter {
 }
 
 pub(crate) fn print_waiters(waiters: &[Waiter], now: SystemTime) {
-    for (place, Waiter { label, agent, since_unix_ms }) in (1..).zip(waiters) {
+    for (position, Waiter { label, agent, since_unix_ms }) in (1..).zip(waiters) {
         let (who, since) =
-            Holder { holder: label.clone(), agent: agent.clone(), since_unix_ms: *since_unix_ms }.words(now);
-        output::line(format_args!("waiter {place}: {who}, since {since}"));
+            Holder { holder: label.clone(), agent: agent.clone(), since_unix_ms: *since_unix_ms }
+                .display_parts(now);
+        output::line(format_args!("waiter {position}: {who}, since {since}"));
     }
 }
 
 /// Formats a timestamp, followed by its age.
-pub(crate) fn ago(since: SystemTime, now: SystemTime) -> String {
+pub(crate) fn format_with_age(since: SystemTime, now: SystemTime) -> String {
     // `since` comes from another machine's clock, and may be in the future.
     let seconds = now.duration_since(since).unwrap_or_default().as_secs();
     let span = humantime::format_duration(Duration::from_secs(seconds));
@@ -74,7 +76,7 @@ pub(crate) fn ago(since: SystemTime, now: SystemTime) -> String {
 }
 
 /// The default label: this process's user, host and PID, followed by `purpose`.
-pub(crate) fn this_process(purpose: &str) -> String {
+pub(crate) fn process_label(purpose: &str) -> String {
     let user = ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
     let user = user.filter(|user| !user.is_empty()).map(|user| format!("{user}@")).unwrap_or_default();
     let purpose = if purpose.is_empty() { String::new() } else { format!(": {purpose}") };
@@ -96,16 +98,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_told_with_its_distance() {
+    fn a_timestamp_is_shown_with_its_age() {
         let since = UNIX_EPOCH + Duration::from_secs(1_700_000_000);
-        assert_eq!(ago(since, since + Duration::from_millis(61_900)), "2023-11-14T22:13:20Z (1m 1s ago)");
+        assert_eq!(
+            format_with_age(since, since + Duration::from_millis(61_900)),
+            "2023-11-14T22:13:20Z (1m 1s ago)"
+        );
         // A clock that is behind that of the holder.
-        assert_eq!(ago(since, since - Duration::from_secs(5)), "2023-11-14T22:13:20Z (0s ago)");
+        assert_eq!(format_with_age(since, since - Duration::from_secs(5)), "2023-11-14T22:13:20Z (0s ago)");
     }
 
     #[test]
-    fn a_process_tells_where_it_runs_and_what_for() {
-        let told = this_process("backup --full");
-        assert!(told.ends_with(&format!(", pid {}: backup --full", std::process::id())), "{told}");
+    fn the_default_label_has_the_pid_and_the_purpose() {
+        let label = process_label("backup --full");
+        assert!(label.ends_with(&format!(", pid {}: backup --full", std::process::id())), "{label}");
     }
 }

@@ -10,6 +10,7 @@
 mod agents;
 mod args;
 mod clock;
+mod commands;
 mod config;
 mod doctor;
 #[cfg(any(feature = "serve", feature = "mcp"))]
@@ -43,7 +44,6 @@ mod signals;
 mod store;
 mod telemetry;
 mod variables;
-mod verbs;
 
 use redfence_demo::workload;
 
@@ -99,7 +99,7 @@ fn main() -> Exit {
         // A shell leaves a loop on Ctrl-C only if its child dies by the signal.
         let _ = signal_hook::low_level::emulate_default_handler(signal_hook::consts::SIGINT);
     }
-    match (done, output::unwritten()) {
+    match (done, output::write_failure()) {
         (Ok(_), Some(failure)) | (Err(failure), _) => fail(&failure),
         (Ok(exit), _) => exit,
     }
@@ -111,26 +111,26 @@ async fn dispatch(cli: Cli, origins: &Origins) -> Result<Exit, Failure> {
         enter_shared(&mut global, &name, config::shared_usage(command.as_ref())).await?;
     }
     match command {
-        None => verbs::tour::run(&global, TourArgs::default()).await,
-        Some(Command::Tour(args)) => verbs::tour::run(&global, args).await,
-        Some(Command::Simulate(args)) => verbs::simulate::run(&global, args).await,
-        Some(Command::Acquire(args)) => verbs::acquire::run(&global, args).await,
+        None => commands::tour::run(&global, TourArgs::default()).await,
+        Some(Command::Tour(args)) => commands::tour::run(&global, args).await,
+        Some(Command::Simulate(args)) => commands::simulate::run(&global, args).await,
+        Some(Command::Acquire(args)) => commands::acquire::run(&global, args).await,
         #[cfg(unix)]
         Some(Command::Run(args)) => run::run(&global, args).await,
-        Some(Command::Extend(args)) => verbs::extend::run(&global, args).await,
-        Some(Command::Release(args)) => verbs::release::run(&global, args).await,
-        Some(Command::Status(args)) => verbs::status::run(&global, args).await,
-        Some(Command::List(args)) => verbs::list::run(&global, args).await,
+        Some(Command::Extend(args)) => commands::extend::run(&global, args).await,
+        Some(Command::Release(args)) => commands::release::run(&global, args).await,
+        Some(Command::Status(args)) => commands::status::run(&global, args).await,
+        Some(Command::List(args)) => commands::list::run(&global, args).await,
         #[cfg(feature = "serve")]
         Some(Command::Overview(args)) => overview::run(&global, args).await,
-        Some(Command::Watch(args)) => verbs::watch::run(&global, args).await,
-        Some(Command::Break(args)) => verbs::break_lock::run(&global, args).await,
+        Some(Command::Watch(args)) => commands::watch::run(&global, args).await,
+        Some(Command::Break(args)) => commands::break_lock::run(&global, args).await,
         Some(Command::Doctor(args)) => doctor::run(&global, args).await,
         Some(Command::Memory(args)) => memory::run(&global, args).await,
-        Some(Command::Init(args)) => verbs::join::init(&global, args).await,
-        Some(Command::Join(args)) => verbs::join::run(&global, args).await,
-        Some(Command::Ready(args)) => verbs::ready::run(&global, args).await,
-        Some(Command::Node(args)) => verbs::node::run(&global, args).await,
+        Some(Command::Init(args)) => commands::join::init(&global, args).await,
+        Some(Command::Join(args)) => commands::join::run(&global, args).await,
+        Some(Command::Ready(args)) => commands::ready::run(&global, args).await,
+        Some(Command::Node(args)) => commands::node::run(&global, args).await,
         #[cfg(feature = "mcp")]
         Some(Command::Mcp(args)) => mcp::run(&global, args).await,
         #[cfg(feature = "serve")]
@@ -138,15 +138,15 @@ async fn dispatch(cli: Cli, origins: &Origins) -> Result<Exit, Failure> {
         #[cfg(all(unix, feature = "serve"))]
         Some(Command::Attach(args)) => shared::attach::run(&global, args).await,
         Some(Command::Config) => config::show(&global, origins),
-        Some(Command::Completions { shell }) => verbs::manual::completions(shell),
-        Some(Command::Man { command }) => verbs::manual::man(command.as_deref()),
+        Some(Command::Completions { shell }) => commands::manual::completions(shell),
+        Some(Command::Man { command }) => commands::manual::man(command.as_deref()),
         Some(Command::Agents(args)) => agents::run(&global, args).await,
         Some(Command::Readmit) => readmit::run(&global).await,
     }
 }
 
 #[cfg(not(all(unix, feature = "serve")))]
-async fn enter_shared(_: &mut global::Global, _: &str, _: global::SharedUsage) -> Result<(), Failure> {
+async fn enter_shared(_: &mut global::GlobalArgs, _: &str, _: global::SharedUsage) -> Result<(), Failure> {
     let what = "--shared needs a Unix system, and a build with the cargo feature serve";
     Err(Failure::new(Exit::Configuration, what).next("pass --nodes or --backend instead"))
 }

@@ -11,7 +11,7 @@ use redfence_proto::tally::MAX_NODES;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::{parse, redact, remedy};
 
 /// The prefix of `--nodes` for nodes inside this process.
@@ -28,13 +28,13 @@ pub(crate) enum Nodes {
 
 impl Nodes {
     pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
-        if let Some(number) = text.trim().to_ascii_lowercase().strip_prefix(EMBEDDED) {
-            let wrong = || {
-                let number = redact::argument(number);
-                let what = format!("--nodes {EMBEDDED}{number}: {number:?} is not a number of nodes");
+        if let Some(count) = text.trim().to_ascii_lowercase().strip_prefix(EMBEDDED) {
+            let invalid = || {
+                let count = redact::argument(count);
+                let what = format!("--nodes {EMBEDDED}{count}: {count:?} is not a number of nodes");
                 Failure::new(Exit::Configuration, what).next("use embedded:3 or embedded:5")
             };
-            return number.trim().parse().map(Self::Embedded).map_err(|_| wrong());
+            return count.trim().parse().map(Self::Embedded).map_err(|_| invalid());
         }
         if parse::postgres_url(text).is_some() {
             let failure = Failure::new(Exit::Configuration, "--nodes takes Redis URLs");
@@ -50,43 +50,47 @@ impl Nodes {
     }
 
     /// The value of `--nodes`, or else `default`.
-    pub(crate) fn given(global: &Global, default: Self) -> Result<Self, Failure> {
+    pub(crate) fn configured_or(global: &GlobalArgs, default: Self) -> Result<Self, Failure> {
         global
             .nodes
             .as_deref()
             .map_or(Ok(default), Self::parse)
-            .map_err(|failure| located(failure, global, &["nodes"]))
+            .map_err(|failure| with_config_location(failure, global, &["nodes"]))
     }
 }
 
 /// Returns the URLs of the configured nodes, by default of five embedded ones. Embedded nodes stop when the
 /// returned cluster is dropped.
-pub(crate) async fn servers(global: &Global) -> Result<(Vec<String>, Option<EmbeddedCluster>), Failure> {
+pub(crate) async fn urls_or_embedded(
+    global: &GlobalArgs,
+) -> Result<(Vec<String>, Option<EmbeddedCluster>), Failure> {
     if global.backend.is_some() {
         let next = "omit it, and unset REDFENCE_BACKEND; run, acquire, extend, release, status, agents and the strategies \
                     etcd and zookeeper support it";
         return Err(Failure::new(Exit::Usage, "this command does not support --backend").next(next));
     }
-    match Nodes::given(global, Nodes::Embedded(5))? {
-        Nodes::Urls(urls) if !global.namespace.is_empty() || urls.iter().any(|url| group(url).is_some()) => {
+    match Nodes::configured_or(global, Nodes::Embedded(5))? {
+        Nodes::Urls(urls)
+            if !global.namespace.is_empty() || urls.iter().any(|url| split_group_url(url).is_some()) =>
+        {
             let what = "the demos do not support --namespace, Sentinel or Cluster";
             Err(Failure::new(Exit::Usage, what).next("pass --nodes embedded:5, or independent Redis servers"))
         }
         Nodes::Urls(urls) if global.no_upgrade_nodes => {
             // The demos build their own locks, which convert any node that they reach.
-            require_current(global, &lock(global)?).await?;
+            require_current_format(global, &client(global)?).await?;
             Ok((urls, None))
         }
         Nodes::Urls(urls) => Ok((urls, None)),
-        Nodes::Embedded(number) => {
+        Nodes::Embedded(count) => {
             let max = MAX_NODES;
-            match number {
+            match count {
                 0 => return Err(ConfigError::NoNodes.into()),
                 given if given > max => return Err(ConfigError::TooManyNodes { given, max }.into()),
                 _ => {}
             }
-            let cluster = EmbeddedCluster::start(number).await.map_err(|error| {
-                let what = format!("cannot start {number} nodes on ports of 127.0.0.1: {error}");
+            let cluster = EmbeddedCluster::start(count).await.map_err(|error| {
+                let what = format!("cannot start {count} nodes on ports of 127.0.0.1: {error}");
                 Failure::new(Exit::NoQuorum, what).next("start servers, and pass their URLs with --nodes")
             })?;
             Ok((cluster.urls(), Some(cluster)))
@@ -95,10 +99,13 @@ pub(crate) async fn servers(global: &Global) -> Result<(Vec<String>, Option<Embe
 }
 
 /// For `--no-upgrade-nodes`: fails unless every node responds and needs no conversion.
-pub(crate) async fn require_current(global: &Global, locks: &DistributedLock) -> Result<(), Failure> {
+pub(crate) async fn require_current_format(
+    global: &GlobalArgs,
+    locks: &DistributedLock,
+) -> Result<(), Failure> {
     for node in &locks.inspect("redfence-start").await? {
         let failure = match &node.answer {
-            Ok(seen) if !seen.older_format => continue,
+            Ok(inspection) if !inspection.older_format => continue,
             Err(NodeError::NotALock(_)) => continue,
             Ok(_) => {
                 let what = "the nodes were written by an older release, and --no-upgrade-nodes forbids converting them";
@@ -110,14 +117,14 @@ pub(crate) async fn require_current(global: &Global, locks: &DistributedLock) ->
                     .next("start or repair that node, or omit --no-upgrade-nodes")
             }
         };
-        return Err(located(failure, global, &["no-upgrade-nodes"]));
+        return Err(with_config_location(failure, global, &["no-upgrade-nodes"]));
     }
     Ok(())
 }
 
 /// The URLs of the user's nodes.
-pub(crate) fn urls(global: &Global) -> Result<Vec<String>, Failure> {
-    match Nodes::given(global, Nodes::Urls(Vec::new()))? {
+pub(crate) fn urls(global: &GlobalArgs) -> Result<Vec<String>, Failure> {
+    match Nodes::configured_or(global, Nodes::Urls(Vec::new()))? {
         Nodes::Urls(urls) => Ok(urls),
         Nodes::Embedded(_) => {
             let what = "embedded nodes end with this command, and their locks with them";
@@ -129,13 +136,13 @@ pub(crate) fn urls(global: &Global) -> Result<Vec<String>, Failure> {
 }
 
 /// Builds a client for the configured nodes or back end.
-pub(crate) fn lock(global: &Global) -> Result<DistributedLock, Failure> {
-    lock_with(global, |builder| builder)
+pub(crate) fn client(global: &GlobalArgs) -> Result<DistributedLock, Failure> {
+    client_with(global, |builder| builder)
 }
 
 /// Like [`client`], with additional builder settings.
-pub(crate) fn lock_with(
-    global: &Global,
+pub(crate) fn client_with(
+    global: &GlobalArgs,
     settings: impl FnOnce(LockBuilder) -> LockBuilder,
 ) -> Result<DistributedLock, Failure> {
     let mut builder = DistributedLock::builder()
@@ -160,8 +167,8 @@ pub(crate) fn lock_with(
     }
     let builder = match &global.backend {
         // The builder rejects `--nodes` together with `--backend`, so neither silently overrides the other.
-        Some(backend) => on_backend(builder.nodes(global.nodes.as_deref()), backend)
-            .map_err(|failure| located(failure, global, &["backend"]))?,
+        Some(backend) => with_backend(builder.nodes(global.nodes.as_deref()), backend)
+            .map_err(|failure| with_config_location(failure, global, &["backend"]))?,
         None => builder.nodes(urls(global)?),
     };
     settings(builder).build().map_err(|error| {
@@ -175,7 +182,7 @@ pub(crate) fn lock_with(
                     .next("check --node-ca, --node-certificate and --node-key");
             }
             ConfigError::WeakQuorum { nodes: 1, .. } => {
-                return located(Failure::from(error).next(remedy::ONE_NODE), global, &["nodes"]);
+                return with_config_location(Failure::from(error).next(remedy::ONE_NODE), global, &["nodes"]);
             }
             ConfigError::OutOfRange { .. } => &["node-timeout", "max-rejoin-wait"],
             ConfigError::Namespace { .. } => &["namespace", "prefix"],
@@ -183,18 +190,18 @@ pub(crate) fn lock_with(
             ConfigError::Ttl(_) | ConfigError::NoValidity { .. } | ConfigError::ExtendTooRare { .. } => &[],
             _ => &["nodes", "backend"],
         };
-        located(error.into(), global, keys)
+        with_config_location(error.into(), global, keys)
     })
 }
 
 /// Adds a note with the file and line of each of these keys that the configuration file sets.
-fn located(failure: Failure, global: &Global, keys: &[&str]) -> Failure {
-    let places = global.from_file.iter().filter(|(key, _)| keys.contains(key));
-    places.fold(failure, |failure, (key, place)| failure.note(format!("{key} is set in {place}")))
+fn with_config_location(failure: Failure, global: &GlobalArgs, keys: &[&str]) -> Failure {
+    let locations = global.from_file.iter().filter(|(key, _)| keys.contains(key));
+    locations.fold(failure, |failure, (key, location)| failure.note(format!("{key} is set in {location}")))
 }
 
 /// The scheme of the members of a Sentinel or Cluster URL, and what follows `://`.
-pub(crate) fn group(url: &str) -> Option<(String, &str)> {
+pub(crate) fn split_group_url(url: &str) -> Option<(String, &str)> {
     let (scheme, rest) = url.split_once("://")?;
     let scheme = scheme.to_ascii_lowercase();
     Some((scheme.strip_suffix("+sentinel").or_else(|| scheme.strip_suffix("+cluster"))?.to_owned(), rest))
@@ -203,24 +210,24 @@ pub(crate) fn group(url: &str) -> Option<(String, &str)> {
 /// Builds a server's client for the configured nodes, or for this many embedded ones. Embedded nodes stop
 /// when the returned cluster is dropped.
 #[cfg(any(feature = "serve", feature = "mcp"))]
-pub(crate) async fn lock_or_embedded(
-    global: &Global,
+pub(crate) async fn client_or_embedded(
+    global: &GlobalArgs,
     embedded: Option<usize>,
     clock: &std::sync::Arc<dyn redfence::lock::clock::Clock>,
 ) -> Result<(DistributedLock, Option<EmbeddedCluster>), Failure> {
     require_fencing(global)?;
     let mut global = global.clone();
-    if let Some(number) = embedded {
-        (global.nodes, global.backend) = (Some(format!("{EMBEDDED}{number}")), None);
+    if let Some(count) = embedded {
+        (global.nodes, global.backend) = (Some(format!("{EMBEDDED}{count}")), None);
     }
     let mut cluster = None;
     if matches!(global.nodes.as_deref().map(Nodes::parse), Some(Ok(Nodes::Embedded(_)))) {
         let urls;
-        (urls, cluster) = servers(&global).await?;
-        global = Global { nodes: Some(urls.join(",")), ..global.without_node_files() };
+        (urls, cluster) = urls_or_embedded(&global).await?;
+        global = GlobalArgs { nodes: Some(urls.join(",")), ..global.without_node_files() };
         global.from_file.remove("nodes");
     }
-    let locks = lock_with(&global, |builder| builder.clock(std::sync::Arc::clone(clock)))?;
+    let locks = client_with(&global, |builder| builder.clock(std::sync::Arc::clone(clock)))?;
     if cluster.is_none() {
         let locks = locks.clone();
         tokio::spawn(async move { locks.monitor().await });
@@ -229,7 +236,7 @@ pub(crate) async fn lock_or_embedded(
 }
 
 #[cfg(any(feature = "serve", feature = "mcp"))]
-pub(crate) fn require_fencing(global: &Global) -> Result<(), Failure> {
+pub(crate) fn require_fencing(global: &GlobalArgs) -> Result<(), Failure> {
     if global.mode() == crate::global::ModeArg::Classic {
         let next = "use --mode fenced: the shared memory requires fencing tokens";
         return Err(Failure::new(Exit::Usage, "this command does not support --mode classic").next(next));
@@ -240,26 +247,33 @@ pub(crate) fn require_fencing(global: &Global) -> Result<(), Failure> {
 /// Fails if too many Redis nodes are of a kind that cannot serve locks. Nodes that are down, slow or reject
 /// the credentials do not prevent the start.
 #[cfg(any(feature = "serve", feature = "mcp"))]
-pub(crate) async fn refuse_unsupported(global: &Global, locks: &DistributedLock) -> Result<(), Failure> {
+pub(crate) async fn refuse_unsupported(global: &GlobalArgs, locks: &DistributedLock) -> Result<(), Failure> {
     use redfence::lock::report::NodeError::{ClusterShard, Unsupported};
     if locks.backend_name() != "redlock" {
         return Ok(());
     }
-    let asking = tokio::time::timeout(Duration::from_secs(2), locks.inspect("redfence-start"));
-    let Ok(Ok(seen)) = asking.await else { return Ok(()) };
-    let refusals = seen.iter().filter_map(|node| match &node.answer {
+    let inspecting = tokio::time::timeout(Duration::from_secs(2), locks.inspect("redfence-start"));
+    let Ok(Ok(inspections)) = inspecting.await else { return Ok(()) };
+    let refusals = inspections.iter().filter_map(|node| match &node.answer {
         Err(error @ (Unsupported(_) | ClusterShard(_))) => Some(format!("{}: {error}", node.address)),
         _ => None,
     });
     let refusals: Vec<_> = refusals.collect();
     match locks.quorum().is_blocked_by(refusals.len()) {
-        true => Err(located(Failure::new(Exit::Configuration, refusals.join("; ")), global, &["nodes"])),
+        true => Err(with_config_location(
+            Failure::new(Exit::Configuration, refusals.join("; ")),
+            global,
+            &["nodes"],
+        )),
         false => Ok(()),
     }
 }
 
 /// The configured nodes that have these addresses or URLs.
-pub(crate) fn named(locks: &DistributedLock, names: &[String]) -> Result<redfence::lock::Nodes, Failure> {
+pub(crate) fn by_addresses(
+    locks: &DistributedLock,
+    names: &[String],
+) -> Result<redfence::lock::Nodes, Failure> {
     let addresses = locks.addresses();
     let find = |name: &String| {
         let url = redis::IntoConnectionInfo::into_connection_info(name.trim());
@@ -274,12 +288,12 @@ pub(crate) fn named(locks: &DistributedLock, names: &[String]) -> Result<redfenc
 }
 
 /// How long a command may delay its exit to deliver releases and to finish a rejoin or a conversion.
-pub(crate) fn drain_timeout(global: &Global) -> Duration {
+pub(crate) fn drain_timeout(global: &GlobalArgs) -> Duration {
     global.node_timeout * 2
 }
 
 /// How long `run`, `join` and `init` may delay their exit for a rejoin or a conversion.
-pub(crate) fn recovery_timeout(global: &Global) -> Duration {
+pub(crate) fn recovery_timeout(global: &GlobalArgs) -> Duration {
     global.node_timeout * 60
 }
 
@@ -314,7 +328,7 @@ impl Service {
     }
 }
 
-fn on_backend(builder: LockBuilder, backend: &str) -> Result<LockBuilder, Failure> {
+fn with_backend(builder: LockBuilder, backend: &str) -> Result<LockBuilder, Failure> {
     if let Some(url) = parse::postgres_url(backend) {
         return Ok(builder.postgres(url));
     }
@@ -330,12 +344,12 @@ mod tests {
 
     #[test]
     fn a_back_end_is_etcd_or_zookeeper() {
-        let builder = |backend| on_backend(DistributedLock::builder(), backend);
+        let builder = |backend| with_backend(DistributedLock::builder(), backend);
         for good in ["etcd://a:1,b:2", "zookeeper://a:1,b:2/chroot"] {
             assert!(builder(good).is_ok(), "{good:?}");
         }
-        for wrong in ["", "etcd", "redis://a:1", "consul://a:1"] {
-            assert_eq!(builder(wrong).unwrap_err().exit, Exit::Configuration, "{wrong:?}");
+        for invalid in ["", "etcd", "redis://a:1", "consul://a:1"] {
+            assert_eq!(builder(invalid).unwrap_err().exit, Exit::Configuration, "{invalid:?}");
         }
     }
 
@@ -353,8 +367,8 @@ mod tests {
     fn nodes_are_urls_or_a_number_of_embedded_ones() {
         assert_eq!(Nodes::parse("embedded:5").unwrap(), Nodes::Embedded(5));
         assert_eq!(Nodes::parse("a, b").unwrap(), Nodes::Urls(vec!["a".to_owned(), "b".to_owned()]));
-        for wrong in ["", " , ", "embedded:", "embedded:five", "embedded:-1"] {
-            assert_eq!(Nodes::parse(wrong).unwrap_err().exit, Exit::Configuration, "{wrong:?}");
+        for invalid in ["", " , ", "embedded:", "embedded:five", "embedded:-1"] {
+            assert_eq!(Nodes::parse(invalid).unwrap_err().exit, Exit::Configuration, "{invalid:?}");
         }
     }
 

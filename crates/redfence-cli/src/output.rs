@@ -12,7 +12,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 
 /// The first error in writing to stdout.
-static UNWRITTEN: OnceLock<std::io::Error> = OnceLock::new();
+static WRITE_ERROR: OnceLock<std::io::Error> = OnceLock::new();
 
 /// Prints one line to stdout. A broken pipe (`| head`) is ignored. Other errors are recorded for
 /// [`write_failure`], and reported at exit.
@@ -20,7 +20,7 @@ pub(crate) fn line(text: impl std::fmt::Display) {
     if let Err(error) = write(&text)
         && error.kind() != ErrorKind::BrokenPipe
     {
-        let _ = UNWRITTEN.set(error);
+        let _ = WRITE_ERROR.set(error);
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn printable(text: &str) -> String {
 /// device in its place, for reading and writing; a shell redirection opens it for writing alone. Python's
 /// `DEVNULL` and `daemon(3)` look the same as `>&-`, so only output that must be read may depend on this.
 #[cfg(unix)]
-fn is_closed() -> bool {
+fn is_stdout_closed() -> bool {
     use rustix::fs::{OFlags, fcntl_getfl, fstat};
     use std::os::unix::fs::MetadataExt;
     let null = std::fs::metadata("/dev/null").map(|null| null.rdev());
@@ -64,16 +64,16 @@ fn is_closed() -> bool {
 }
 
 #[cfg(not(unix))]
-fn is_closed() -> bool {
+fn is_stdout_closed() -> bool {
     false
 }
 
 /// Returns a failure if an earlier write to stdout has failed.
-pub(crate) fn unwritten() -> Option<Failure> {
-    UNWRITTEN.get().map(not_written)
+pub(crate) fn write_failure() -> Option<Failure> {
+    WRITE_ERROR.get().map(stdout_failure)
 }
 
-fn not_written(error: &std::io::Error) -> Failure {
+fn stdout_failure(error: &std::io::Error) -> Failure {
     Failure::new(Exit::Output, format!("the result cannot be written to stdout: {error}"))
 }
 
@@ -84,12 +84,12 @@ pub(crate) fn json(document: &impl Serialize) -> Result<(), Failure> {
 }
 
 /// Prints a JSON document that must be delivered. Unlike [`json`], fails on a broken pipe or a closed stdout.
-pub(crate) fn hand_over(document: &impl Serialize) -> Result<(), Failure> {
+pub(crate) fn json_or_fail(document: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(document).map_err(|error| Failure::new(Exit::Internal, error))?;
-    if is_closed() {
-        return Err(not_written(&std::io::Error::other("it is closed")));
+    if is_stdout_closed() {
+        return Err(stdout_failure(&std::io::Error::other("it is closed")));
     }
-    write(&text).map_err(|error| not_written(&error))
+    write(&text).map_err(|error| stdout_failure(&error))
 }
 
 /// The format of stderr.
@@ -145,12 +145,12 @@ macro_rules! note {
 pub(crate) use note;
 
 /// How long an operation may take before a terminal shows what it is waiting for.
-pub(crate) const QUIET: Duration = Duration::from_secs(1);
+pub(crate) const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs `work`. If it takes longer than [`NOTICE_DELAY`], prints `what` on a terminal.
-pub(crate) async fn patiently<T>(what: &str, work: impl Future<Output = T>) -> T {
+pub(crate) async fn with_wait_notice<T>(what: &str, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
-    match tokio::time::timeout(QUIET, &mut work).await {
+    match tokio::time::timeout(NOTICE_DELAY, &mut work).await {
         Ok(done) => done,
         Err(_) => {
             if std::io::stderr().is_terminal() {
@@ -162,8 +162,8 @@ pub(crate) async fn patiently<T>(what: &str, work: impl Future<Output = T>) -> T
 }
 
 /// A duration in whole milliseconds, for reports.
-pub(crate) fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+pub(crate) fn millis(length: Duration) -> u64 {
+    u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// An empty table that fits the terminal. Without a terminal, it has ASCII borders.

@@ -14,7 +14,7 @@ use crate::output::note;
 pub(crate) const RUN_TTL: &str = "30s";
 
 /// Rejects an empty lock name. The library checks the limits that depend on the back end.
-pub(crate) fn resource(text: &str) -> Result<String, String> {
+pub(crate) fn lock_name(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("the resource name is empty".to_owned());
     }
@@ -23,9 +23,9 @@ pub(crate) fn resource(text: &str) -> Result<String, String> {
 
 /// Parses a duration that is a valid TTL.
 pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
-    let span = duration(text)?;
-    match Ttl::from_duration(span) {
-        Some(_) => Ok(span),
+    let length = duration(text)?;
+    match Ttl::from_duration(length) {
+        Some(_) => Ok(length),
         None => Err("it must be a whole number of milliseconds, from 1ms to about 24 days".to_owned()),
     }
 }
@@ -105,7 +105,8 @@ pub(crate) fn addresses(text: &str) -> Vec<String> {
     entries
 }
 
-/// The value of `--backend` as a PostgreSQL connection string, if it is one. Its commas separate hosts, not URLs.
+/// The value of `--backend` as a PostgreSQL connection string, if it is one. Its commas separate hosts, not
+/// URLs.
 pub(crate) fn postgres_url(backend: &str) -> Option<String> {
     let backend = backend.trim_start_matches('\u{feff}').trim();
     if let Ok(redfence::memory::StoreUrl::Postgres(url)) = backend.parse() {

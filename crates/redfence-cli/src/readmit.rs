@@ -7,11 +7,11 @@ use serde_json::json;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::{nodes, output};
 
-pub(crate) async fn run(global: &Global) -> Result<Exit, Failure> {
-    let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
+pub(crate) async fn run(global: &GlobalArgs) -> Result<Exit, Failure> {
+    let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
     let addresses = locks.addresses();
     let names = |nodes: Nodes| -> Vec<String> {
         nodes.iter().filter_map(|node| addresses.get(node.index()).cloned()).collect()

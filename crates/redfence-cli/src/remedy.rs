@@ -42,7 +42,7 @@ pub(crate) fn of_report(report: &Report) -> Option<&'static str> {
 }
 
 /// The advice for restoring the nodes' votes.
-pub(crate) fn next(availability: Option<Availability>) -> &'static str {
+pub(crate) fn next_step(availability: Option<Availability>) -> &'static str {
     match availability {
         Some(Availability::Blocked(JoinOutcome::NumbersLost { .. })) => {
             "run redfence init: a majority of the nodes lost its data, so waiting does not help"
@@ -64,7 +64,7 @@ pub(crate) fn is_blocked(availability: Option<Availability>) -> bool {
 }
 
 /// Describes a node that grants no locks. `quarantine` is what it has left, or will have after its rejoin.
-pub(crate) fn no_grants(
+pub(crate) fn describe_unavailable_node(
     has_rejoined: bool,
     quarantine: Duration,
     availability: Option<Availability>,

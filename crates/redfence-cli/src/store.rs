@@ -8,13 +8,13 @@ use redfence_proto::namespace::Namespace;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::{Global, StoreServer};
+use crate::global::{GlobalArgs, StoreServer};
 
 /// The prefix that `serve` and `mcp` use in a Redis server.
 pub(crate) const REDIS_PREFIX: &str = "memory:";
 
 /// A store's prefix in a Redis server, within `--namespace`.
-pub(crate) fn redis_prefix(global: &Global, prefix: &str) -> Result<String, Failure> {
+pub(crate) fn redis_prefix(global: &GlobalArgs, prefix: &str) -> Result<String, Failure> {
     let namespace =
         Namespace::new(&global.namespace, false).map_err(|reason| ConfigError::Namespace { reason })?;
     Ok(namespace.own(prefix))
@@ -38,7 +38,7 @@ pub(crate) async fn open(
 }
 
 /// Parses `--store`. The error does not repeat the URL, which may contain a password.
-pub(crate) fn durable(url: &str) -> Result<StoreUrl, Failure> {
+pub(crate) fn parse_durable_url(url: &str) -> Result<StoreUrl, Failure> {
     match url.parse() {
         Ok(StoreUrl::InProcess) | Err(_) => Err(not_durable()),
         Ok(url) => Ok(url),
@@ -54,7 +54,7 @@ pub(crate) fn not_durable() -> Failure {
 
 /// The settings for the store at `url`. A Redis store with TLS, and the back end's own database, also get
 /// the certificates of the nodes.
-pub(crate) fn options(global: &Global, url: &StoreUrl) -> Result<StoreOptions, Failure> {
+pub(crate) fn options(global: &GlobalArgs, url: &StoreUrl) -> Result<StoreOptions, Failure> {
     let mut options = match global.store_credentials()? {
         Some(provider) => StoreOptions::default().credentials(provider),
         None => StoreOptions::default(),
@@ -64,7 +64,7 @@ pub(crate) fn options(global: &Global, url: &StoreUrl) -> Result<StoreOptions, F
         // The nodes may use a private CA while the store uses a public one.
         options = options.tls_system_authorities();
     }
-    if is_redis || is_of_backend(global, url) {
+    if is_redis || is_backend_database(global, url) {
         // Skip pipes: they can be read only once, and the lock client reads them.
         let is_file = |path: &std::path::Path| !path.metadata().is_ok_and(|file| !file.is_file());
         if let Some(file) = global.node_ca.as_deref().filter(|file| is_file(file)) {
@@ -83,33 +83,35 @@ fn is_tls(redis_url: &str) -> bool {
     matches!(redis_url.to_ascii_lowercase().split([':', '+']).next(), Some("rediss" | "valkeys"))
 }
 
-fn is_of_backend(global: &Global, url: &StoreUrl) -> bool {
+fn is_backend_database(global: &GlobalArgs, url: &StoreUrl) -> bool {
     let backend = global.backend.as_deref().and_then(crate::parse::postgres_url);
     backend.is_some_and(|backend| StoreUrl::Postgres(backend) == *url)
 }
 
 /// What to do if the store of a server cannot be opened.
 #[cfg(any(feature = "serve", feature = "mcp"))]
-pub(crate) fn advice(global: &Global, url: &StoreUrl) -> &'static str {
-    if is_of_backend(global, url) {
+pub(crate) fn advice(global: &GlobalArgs, url: &StoreUrl) -> &'static str {
+    if is_backend_database(global, url) {
         "check the database and the schema that --backend names; if you use only locks, pass --store in-process"
     } else {
         "check --store, and that its server is running"
     }
 }
 
-/// The database of a PostgreSQL `--backend` as a store. Unless it has its own credentials, it uses the back end's.
-pub(crate) fn of_backend(global: &Global) -> Result<Option<(StoreUrl, StoreOptions)>, Failure> {
+/// The database of a PostgreSQL `--backend` as a store. Unless it has its own credentials, it uses the back
+/// end's.
+pub(crate) fn of_backend(global: &GlobalArgs) -> Result<Option<(StoreUrl, StoreOptions)>, Failure> {
     let Some(url) = global.backend.as_deref().and_then(crate::parse::postgres_url) else { return Ok(None) };
     let store_credentials = global.store_credentials.clone().or(global.node_credentials.clone());
-    let url = durable(&url)?;
-    options(&Global { store_credentials, ..global.clone() }, &url).map(|options| Some((url, options)))
+    let url = parse_durable_url(&url)?;
+    options(&GlobalArgs { store_credentials, ..global.clone() }, &url).map(|options| Some((url, options)))
 }
 
-/// The store of a server: the given one, that of `--shared`, or the database of a PostgreSQL back end that it uses.
+/// The store of a server: the given one, that of `--shared`, or the database of a PostgreSQL back end that it
+/// uses.
 #[cfg(any(feature = "serve", feature = "mcp"))]
 pub(crate) fn of_server(
-    global: &Global,
+    global: &GlobalArgs,
     given: Option<StoreUrl>,
     locks: &redfence::DistributedLock,
 ) -> Result<(StoreUrl, StoreOptions), Failure> {

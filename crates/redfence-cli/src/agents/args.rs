@@ -17,7 +17,7 @@ use crate::parse::{duration, ttl};
 )]
 pub(crate) struct AgentsArgs {
     #[command(subcommand)]
-    pub(crate) part: Option<Part>,
+    pub(crate) part: Option<AgentsCommand>,
     /// Number of agents; each is a process.
     #[arg(long, default_value_t = 3)]
     pub(crate) agents: u32,
@@ -26,7 +26,7 @@ pub(crate) struct AgentsArgs {
     #[command(flatten)]
     pub(crate) pace: PaceArgs,
     /// SQLite file of the store, which must be new [default: a temporary file].
-    #[arg(long, value_parser = sqlite, value_name = "sqlite:PATH")]
+    #[arg(long, value_parser = parse_sqlite_url, value_name = "sqlite:PATH")]
     pub(crate) memory: Option<PathBuf>,
     /// Do not kill an agent.
     #[arg(long)]
@@ -38,7 +38,7 @@ pub(crate) struct AgentsArgs {
 
 /// The steps of `redfence agents`, one by one: for agents in several containers or terminals.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Part {
+pub(crate) enum AgentsCommand {
     /// Add the tasks to a store; repeating it does no harm.
     Fill(FillArgs),
     /// Run one agent until no task is left.
@@ -65,8 +65,8 @@ pub(crate) struct CorpusArgs {
 #[derive(Debug, Args)]
 pub(crate) struct PaceArgs {
     /// How long an agent works on a document; a language model takes about 500ms..1s.
-    #[arg(long, value_parser = think, default_value = "50ms..150ms", value_name = "FROM..TO")]
-    pub(crate) think: Think,
+    #[arg(long, value_parser = parse_think_time, default_value = "50ms..150ms", value_name = "FROM..TO")]
+    pub(crate) think: ThinkTime,
     /// TTL of the locks: how long a killed or frozen agent blocks its document.
     #[arg(long, value_parser = ttl, default_value = "2s")]
     pub(crate) ttl: Duration,
@@ -77,19 +77,19 @@ pub(crate) struct FillArgs {
     #[command(flatten)]
     pub(crate) corpus: CorpusArgs,
     /// SQLite file of the store.
-    #[arg(long, value_parser = sqlite, value_name = "sqlite:PATH")]
+    #[arg(long, value_parser = parse_sqlite_url, value_name = "sqlite:PATH")]
     pub(crate) memory: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct WorkArgs {
     /// Name of the agent.
-    #[arg(long, value_parser = name)]
+    #[arg(long, value_parser = parse_agent_name)]
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) pace: PaceArgs,
     /// SQLite file of the store.
-    #[arg(long, value_parser = sqlite, value_name = "sqlite:PATH")]
+    #[arg(long, value_parser = parse_sqlite_url, value_name = "sqlite:PATH")]
     pub(crate) memory: PathBuf,
     /// Report to a supervisor on stdout, and wait on stdin for its permission to write.
     #[arg(long, hide = true)]
@@ -102,7 +102,7 @@ pub(crate) struct WorkArgs {
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
     /// SQLite file of the store.
-    #[arg(long, value_parser = sqlite, value_name = "sqlite:PATH")]
+    #[arg(long, value_parser = parse_sqlite_url, value_name = "sqlite:PATH")]
     pub(crate) memory: PathBuf,
 }
 
@@ -122,15 +122,15 @@ impl CorpusArgs {
 
 /// The shortest and the longest time that an agent works on a document.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Think {
+pub(crate) struct ThinkTime {
     pub(crate) min: Duration,
     pub(crate) max: Duration,
 }
 
 /// An upper bound, so that a wrong unit does not make a run that seems to hang.
-const MAX_THINK: Duration = Duration::from_secs(3600);
+const MAX_THINK_TIME: Duration = Duration::from_secs(3600);
 
-fn think(text: &str) -> Result<Think, String> {
+fn parse_think_time(text: &str) -> Result<ThinkTime, String> {
     let (min, max) = match text.split_once("..") {
         Some((min, max)) => (duration(min)?, duration(max)?),
         None => (duration(text)?, duration(text)?),
@@ -138,22 +138,22 @@ fn think(text: &str) -> Result<Think, String> {
     if min > max {
         return Err(format!("{min:?} is more than {max:?}; write the shorter time first"));
     }
-    match max <= MAX_THINK {
-        true => Ok(Think { min, max }),
-        false => Err(format!("{max:?} is too long; use at most {MAX_THINK:?}")),
+    match max <= MAX_THINK_TIME {
+        true => Ok(ThinkTime { min, max }),
+        false => Err(format!("{max:?} is too long; use at most {MAX_THINK_TIME:?}")),
     }
 }
 
-fn sqlite(text: &str) -> Result<PathBuf, String> {
+fn parse_sqlite_url(text: &str) -> Result<PathBuf, String> {
     match text.strip_prefix("sqlite:") {
         Some(path) if !["", ":memory:"].contains(&path) => Ok(path.into()),
         _ => Err("the store must be an SQLite file; write sqlite:PATH".to_owned()),
     }
 }
 
-fn name(text: &str) -> Result<String, String> {
-    let fits = (1..=100).contains(&text.len()) && !text.contains(char::is_control);
-    if fits {
+fn parse_agent_name(text: &str) -> Result<String, String> {
+    let is_valid = (1..=100).contains(&text.len()) && !text.contains(char::is_control);
+    if is_valid {
         Ok(text.to_owned())
     } else {
         Err("a name has 1 to 100 bytes and no control characters".to_owned())
@@ -165,24 +165,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_to_think_is_one_or_a_range() {
+    fn think_time_is_a_duration_or_a_range() {
         let millis = |min, max| {
             let span = Duration::from_millis;
-            Ok(Think { min: span(min), max: span(max) })
+            Ok(ThinkTime { min: span(min), max: span(max) })
         };
-        assert_eq!(think("20ms"), millis(20, 20));
-        assert_eq!(think("500ms..1s"), millis(500, 1_000));
-        assert_eq!(think("0s"), millis(0, 0));
+        assert_eq!(parse_think_time("20ms"), millis(20, 20));
+        assert_eq!(parse_think_time("500ms..1s"), millis(500, 1_000));
+        assert_eq!(parse_think_time("0s"), millis(0, 0));
         for wrong in ["", "1s..", "..1s", "1s..500ms", "5", "2h"] {
-            assert!(think(wrong).is_err(), "{wrong:?}");
+            assert!(parse_think_time(wrong).is_err(), "{wrong:?}");
         }
     }
 
     #[test]
     fn a_store_is_an_sqlite_file() {
-        assert_eq!(sqlite("sqlite:/tmp/a:b"), Ok("/tmp/a:b".into()));
+        assert_eq!(parse_sqlite_url("sqlite:/tmp/a:b"), Ok("/tmp/a:b".into()));
         for wrong in ["", "sqlite:", "sqlite::memory:", "/tmp/a", "redis:redis://x"] {
-            assert!(sqlite(wrong).is_err(), "{wrong:?}");
+            assert!(parse_sqlite_url(wrong).is_err(), "{wrong:?}");
         }
     }
 }

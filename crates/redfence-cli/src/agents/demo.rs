@@ -19,20 +19,20 @@ use tokio::process::Command;
 
 use super::args::AgentsArgs;
 use super::print;
-use super::stopping::Stopping;
+use super::shutdown::Shutdown;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::{nodes, output, telemetry};
 
 /// Acquired before any agent starts, so that unusable nodes are reported once and not by every agent.
-const TRIAL_RESOURCE: &str = "redfence-agents-trial";
+const TEST_LOCK_NAME: &str = "redfence-agents-trial";
 
 /// Builds the command that starts an agent's process.
 struct AgentLauncher<'a> {
     program: PathBuf,
-    global: &'a Global,
+    global: &'a GlobalArgs,
     args: &'a AgentsArgs,
     memory: PathBuf,
     service: &'a LockService,
@@ -46,9 +46,9 @@ struct LockService {
     embedded: Option<EmbeddedCluster>,
 }
 
-pub(super) async fn run(global: &Global, args: AgentsArgs) -> Result<Exit, Failure> {
+pub(super) async fn run(global: &GlobalArgs, args: AgentsArgs) -> Result<Exit, Failure> {
     telemetry::serve_metrics(global)?;
-    let stopping = Stopping::listen();
+    let shutdown = Shutdown::listen();
     let corpus = args.corpus.corpus()?;
     let pace = Pace::new(args.pace.think.min, args.pace.think.max, args.pace.ttl);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
@@ -63,10 +63,10 @@ pub(super) async fn run(global: &Global, args: AgentsArgs) -> Result<Exit, Failu
     };
     supervisor.check()?;
     let service = LockService::open(global, &args).await?;
-    stopping.or(trial(&service.locks)).await?;
-    let (memory, _folder) = file(args.memory.as_deref())?;
-    let store = stopping.or(async { DocumentStore::open(&memory).await }).await?;
-    if !stopping.or(store.fill(&corpus)).await? {
+    shutdown.run_until_cancelled(acquire_test_lock(&service.locks)).await?;
+    let (memory, _folder) = store_file(args.memory.as_deref())?;
+    let store = shutdown.run_until_cancelled(async { DocumentStore::open(&memory).await }).await?;
+    if !shutdown.run_until_cancelled(store.fill(&corpus)).await? {
         return Err(AgentsError::AlreadyThere.into());
     }
     note!(
@@ -79,26 +79,26 @@ pub(super) async fn run(global: &Global, args: AgentsArgs) -> Result<Exit, Failu
     let program = std::env::current_exe().map_err(|error| Failure::new(Exit::Internal, error))?;
     let launcher = AgentLauncher { program, global, args: &args, memory, service: &service };
     let stopwatch = Stopwatch::start(&clock);
-    let (agents, happened) = watched(&supervisor, &launcher, &stopping).await?;
+    let (agents, event_log) = run_with_progress(&supervisor, &launcher, &shutdown).await?;
     let wall_ms = u64::try_from(stopwatch.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let report = Report::new(agents, stopping.or(store.check()).await?, wall_ms);
+    let report = Report::new(agents, shutdown.run_until_cancelled(store.check()).await?, wall_ms);
     match global.json {
         true => output::json(&report)?,
-        false => print::report(&report, &happened),
+        false => print::report(&report, &event_log),
     }
-    Ok(if report.documents.are_exact() { Exit::Ok } else { Exit::Inexact })
+    Ok(if report.documents.are_exact() { Exit::Ok } else { Exit::LostUpdates })
 }
 
 impl LockService {
-    async fn open(global: &Global, args: &AgentsArgs) -> Result<Self, Failure> {
+    async fn open(global: &GlobalArgs, args: &AgentsArgs) -> Result<Self, Failure> {
         let ttl = args.pace.ttl;
         if global.backend.is_some() {
-            let locks = nodes::lock_with(global, |builder| builder.ttl(ttl))?;
+            let locks = nodes::client_with(global, |builder| builder.ttl(ttl))?;
             return Ok(Self { locks, urls: None, embedded: None });
         }
-        let (urls, embedded) = nodes::servers(global).await?;
+        let (urls, embedded) = nodes::urls_or_embedded(global).await?;
         if embedded.is_none() {
-            let locks = nodes::lock_with(global, |builder| builder.ttl(ttl))?;
+            let locks = nodes::client_with(global, |builder| builder.ttl(ttl))?;
             return Ok(Self { locks, urls: Some(urls.join(",")), embedded });
         }
         // Each run has a new cluster, whose tokens must not be compared with those of an earlier one.
@@ -113,25 +113,25 @@ impl LockService {
     }
 
     fn name(&self) -> String {
-        let number = self.locks.addresses().len();
+        let node_count = self.locks.addresses().len();
         match (&self.embedded, &self.urls) {
-            (Some(_), _) => format!("{number} embedded nodes"),
-            (None, Some(_)) => format!("{number} nodes"),
+            (Some(_), _) => format!("{node_count} embedded nodes"),
+            (None, Some(_)) => format!("{node_count} nodes"),
             (None, None) => self.locks.backend_name().to_owned(),
         }
     }
 }
 
 /// Acquires and releases once: this initialises fresh nodes and finds wrong configurations.
-async fn trial(locks: &DistributedLock) -> Result<(), AgentsError> {
-    let guard = locks.acquire_timeout(TRIAL_RESOURCE, Duration::from_secs(10)).await?;
+async fn acquire_test_lock(locks: &DistributedLock) -> Result<(), AgentsError> {
+    let guard = locks.acquire_timeout(TEST_LOCK_NAME, Duration::from_secs(10)).await?;
     guard.release().await;
     locks.drain(Duration::from_secs(2)).await;
     Ok(())
 }
 
 /// Returns the user's file, or one in a temporary directory together with that directory's guard.
-fn file(memory: Option<&Path>) -> Result<(PathBuf, Option<tempfile::TempDir>), Failure> {
+fn store_file(memory: Option<&Path>) -> Result<(PathBuf, Option<tempfile::TempDir>), Failure> {
     if let Some(file) = memory {
         return Ok((file.to_owned(), None));
     }
@@ -142,29 +142,29 @@ fn file(memory: Option<&Path>) -> Result<(PathBuf, Option<tempfile::TempDir>), F
 }
 
 /// Runs the supervisor with a progress bar. Returns the agents' reports and a description of each event.
-async fn watched(
+async fn run_with_progress(
     supervisor: &Supervisor,
     launcher: &AgentLauncher<'_>,
-    stopping: &Stopping,
+    shutdown: &Shutdown,
 ) -> Result<(Vec<AgentReport>, Vec<String>), Failure> {
     let bar = ProgressBar::with_draw_target(Some(supervisor.documents), ProgressDrawTarget::stderr());
     let style = ProgressStyle::with_template("  {bar:30} {pos}/{len} documents, {elapsed}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     bar.enable_steady_tick(Duration::from_millis(200));
-    let mut happened = Vec::new();
+    let mut event_log = Vec::new();
     let on_event = |event: Event| {
         if let Event::Written(documents) = event {
             bar.set_position(documents);
         }
-        if let Some(sentence) = print::sentence(&event) {
+        if let Some(sentence) = print::describe_event(&event) {
             bar.println(format!("  {sentence}"));
-            happened.push(sentence);
+            event_log.push(sentence);
         }
     };
-    let agents = supervisor.run(|name| launcher.command(name), &stopping.token, on_event).await;
+    let agents = supervisor.run(|name| launcher.command(name), &shutdown.token, on_event).await;
     bar.finish_and_clear();
-    let agents = agents.map_err(|error| stopping.failure(error))?;
-    Ok((agents, happened))
+    let agents = agents.map_err(|error| shutdown.failure(error))?;
+    Ok((agents, event_log))
 }
 
 impl AgentLauncher<'_> {
@@ -174,7 +174,7 @@ impl AgentLauncher<'_> {
         let mut command = Command::new(&self.program);
         command
             .args(["agents", "work", "--supervised", "--name", name, "--memory"])
-            .arg(sqlite(&self.memory))
+            .arg(sqlite_url(&self.memory))
             .arg(format!("--think={}us..{}us", pace.think.min.as_micros(), pace.think.max.as_micros()))
             .arg(format!("--ttl={}ms", pace.ttl.as_millis()))
             .arg(format!("--prefix={}", self.global.prefix))
@@ -185,7 +185,7 @@ impl AgentLauncher<'_> {
             (None, Some(backend)) => command.env("REDFENCE_BACKEND", backend).env_remove("REDFENCE_NODES"),
             (None, None) => &mut command,
         };
-        let Global { node_credentials, node_ca, node_certificate, node_key, .. } = self.global;
+        let GlobalArgs { node_credentials, node_ca, node_certificate, node_key, .. } = self.global;
         for (option, file) in [
             ("--node-credentials", node_credentials),
             ("--node-ca", node_ca),
@@ -197,7 +197,7 @@ impl AgentLauncher<'_> {
                 .arg(option)
                 .arg(file.clone().filter(|_| self.service.embedded.is_none()).unwrap_or_default());
         }
-        telemetry::for_agent(self.global, &mut command, name);
+        telemetry::configure_agent_metrics(self.global, &mut command, name);
         if self.global.no_upgrade_nodes {
             command.arg("--no-upgrade-nodes");
         }
@@ -209,7 +209,7 @@ impl AgentLauncher<'_> {
 }
 
 /// The `--memory` argument for a path, which need not be UTF-8.
-fn sqlite(path: &Path) -> std::ffi::OsString {
+fn sqlite_url(path: &Path) -> std::ffi::OsString {
     let mut text = std::ffi::OsString::from("sqlite:");
     text.push(path);
     text

@@ -31,7 +31,7 @@ impl From<AgentsError> for Failure {
                 Some("check that the directory of the --memory file exists and is writable"),
             ),
             AgentsError::Stopped => (Exit::Interrupted, None),
-            AgentsError::Exited { status, .. } => (died(status.code()), None),
+            AgentsError::Exited { status, .. } => (exit_of_agent(status.code()), None),
             _ => (Exit::Internal, None),
         };
         let failure = Self::new(exit, error);
@@ -43,7 +43,7 @@ impl From<AgentsError> for Failure {
 }
 
 /// Passes on the exit code of an agent, which names the cause.
-fn died(code: Option<i32>) -> Exit {
+fn exit_of_agent(code: Option<i32>) -> Exit {
     let known = [Exit::Usage, Exit::NoQuorum, Exit::NotAcquired, Exit::Configuration];
     known.into_iter().find(|exit| code == Some(i32::from(exit.code()))).unwrap_or(Exit::Internal)
 }

@@ -4,10 +4,10 @@
 
 pub(crate) mod args;
 mod demo;
+mod dispatch;
 mod failure;
-mod parts;
 mod print;
-mod stopping;
-mod verb;
+mod shutdown;
+mod subcommands;
 
-pub(crate) use verb::run;
+pub(crate) use dispatch::run;

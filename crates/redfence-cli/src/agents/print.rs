@@ -6,7 +6,7 @@ use redfence_demo::agents::supervisor::Event;
 use crate::output;
 
 /// One event, as a sentence; `None` for an event that only moves the progress bar.
-pub(super) fn sentence(event: &Event) -> Option<String> {
+pub(super) fn describe_event(event: &Event) -> Option<String> {
     Some(match event {
         Event::Written(_) => return None,
         Event::Killed { name, document, token, replacement } => {
@@ -28,7 +28,7 @@ pub(super) fn sentence(event: &Event) -> Option<String> {
     })
 }
 
-pub(super) fn report(report: &Report, happened: &[String]) {
+pub(super) fn report(report: &Report, event_log: &[String]) {
     let mut table = output::table(&["agent", "documents", "conflicts", "retries", "rejected", "fault"]);
     for agent in &report.agents {
         let fault = match (agent.killed, agent.frozen) {
@@ -47,7 +47,7 @@ pub(super) fn report(report: &Report, happened: &[String]) {
         ]);
     }
     output::line(table);
-    happened.iter().for_each(output::line);
+    event_log.iter().for_each(output::line);
     output::line(documents(&report.documents));
     output::line(format_args!(
         "late writes rejected: {}; {:.1} s",

@@ -1,14 +1,14 @@
 //! The lock node inside the server of `--shared`. It speaks the Redis protocol, but has no settings.
 
-use super::facts::Facts;
 use super::finding::Finding;
-use crate::global::Global;
+use super::node_info::NodeInfo;
+use crate::global::GlobalArgs;
 
 pub(super) const NOTE: &str = "this is the built-in node of --shared: it evicts nothing, and syncs each grant to \
     disk (see docs/one-machine.md)";
 
 /// With `REDFENCE_NODES` or `REDFENCE_BACKEND`, `--shared` uses those instead.
-pub(super) fn is_used(global: &Global, nodes: &[Facts]) -> bool {
+pub(super) fn is_used(global: &GlobalArgs, nodes: &[NodeInfo]) -> bool {
     global.shared.is_some() && matches!(nodes, [node] if node.address.ends_with("/node.socket"))
 }
 

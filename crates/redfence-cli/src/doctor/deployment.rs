@@ -3,9 +3,9 @@
 use redfence::lock::{Incarnation, PostgresReplication, Topology};
 use serde::Serialize;
 
-use super::facts::Facts;
+use super::node_info::NodeInfo;
 
-/// One row of the table.
+/// A kind of deployment and its guarantees, as in `docs/backends.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub(super) struct Deployment {
     /// A stable identifier, for scripts.
@@ -42,7 +42,7 @@ const REPLICATED: Deployment = Deployment {
     tested: REDIS_VERSIONS,
 };
 
-const HIDDEN: Deployment = Deployment {
+const INFO_DENIED: Deployment = Deployment {
     kind: "redis-hidden",
     name: "One Redis address that denies INFO",
     guaranteed: "Increasing tokens, as far as the servers' clocks agree. A failover can admit a second holder at once, unless replicas are waited for (wait=N).",
@@ -104,7 +104,7 @@ impl Deployment {
     }
 
     /// `None` for a single Redis node that did not answer, or for two, which tolerate no failure.
-    pub(super) fn of(backend: &str, nodes: &[Facts]) -> Option<Self> {
+    pub(super) fn of(backend: &str, nodes: &[NodeInfo]) -> Option<Self> {
         match (backend, nodes) {
             ("etcd", _) => Some(ETCD),
             ("zookeeper", _) => Some(ZOOKEEPER),
@@ -113,8 +113,8 @@ impl Deployment {
                 Some(match server.topology {
                     Topology::Sentinel => SENTINEL,
                     Topology::Cluster => CLUSTER,
-                    _ if server.incarnation == Incarnation::Hidden => HIDDEN,
-                    _ if node.replicas() > Some(0) || node.waits() => REPLICATED,
+                    _ if server.incarnation == Incarnation::Hidden => INFO_DENIED,
+                    _ if node.replicas() > Some(0) || node.waits_for_replicas() => REPLICATED,
                     _ => SINGLE,
                 })
             }
@@ -143,7 +143,7 @@ mod tests {
             QUORUM,
             SINGLE,
             REPLICATED,
-            HIDDEN,
+            INFO_DENIED,
             SENTINEL,
             CLUSTER,
             POSTGRES,

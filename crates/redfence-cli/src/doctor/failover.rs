@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use redfence::lock::Topology;
 
-use super::facts::Facts;
 use super::finding::{Finding, Severity, finding};
+use super::node_info::NodeInfo;
 
 /// An allowance for the election, the promotion and reconnecting, after the crash has been detected.
-const PROMOTION: Duration = Duration::from_secs(2);
+const PROMOTION_TIME: Duration = Duration::from_secs(2);
 
-pub(super) fn judge(node: &Facts, ttl: Duration) -> Vec<Finding> {
-    let silent = node.sentinels.iter().filter_map(|sentinel| {
+pub(super) fn check(node: &NodeInfo, ttl: Duration) -> Vec<Finding> {
+    let unreachable = node.sentinels.iter().filter_map(|sentinel| {
         let what = format!(
             "the Sentinel {} does not answer: {}",
             sentinel.address,
@@ -26,13 +26,13 @@ pub(super) fn judge(node: &Facts, ttl: Duration) -> Vec<Finding> {
             "repair that Sentinel, or remove it from the URL",
         ))
     });
-    silent
-        .chain(detection(node, ttl))
+    unreachable
+        .chain(check_detection_time(node, ttl))
         .map(|found| Finding { nodes: vec![node.address.clone()], ..found })
         .collect()
 }
 
-fn detection(node: &Facts, ttl: Duration) -> Option<Finding> {
+fn check_detection_time(node: &NodeInfo, ttl: Duration) -> Option<Finding> {
     let (setting, time, command) = match node.primary()?.topology {
         Topology::Sentinel => (
             "down-after-milliseconds",
@@ -47,13 +47,13 @@ fn detection(node: &Facts, ttl: Duration) -> Option<Finding> {
         _ => return None,
     };
     // A lease is extended after a third of its TTL, so only the other two thirds are certain to remain.
-    let needed = (time + PROMOTION) * 3 / 2;
+    let needed = (time + PROMOTION_TIME) * 3 / 2;
     (ttl < needed && node.replicas() != Some(0)).then(|| {
         let what = format!("{setting} is {time:?}, so a TTL of {ttl:?} is too short; a lease needs at least {needed:?}");
         let why = "when the primary crashes, held locks can expire before it is replaced, and their jobs are stopped";
         let longer = format!("use a TTL of at least {}s", needed.as_millis().div_ceil(1_000));
         // The longest detection time, in whole seconds, that this TTL outlasts.
-        let next = match (ttl * 2 / 3).saturating_sub(PROMOTION).as_secs() {
+        let next = match (ttl * 2 / 3).saturating_sub(PROMOTION_TIME).as_secs() {
             0 => longer,
             seconds => format!("{longer}, or {command} {setting} {}", seconds * 1_000),
         };

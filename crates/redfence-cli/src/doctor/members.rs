@@ -19,10 +19,10 @@ use crate::nodes::Service;
 #[cfg(feature = "etcd")]
 use etcd::status as etcd_status;
 pub(super) use status::Member;
-use status::Said;
+use status::MemberStatus;
 
 /// The threshold for a warning. ZooKeeper throttles its clients at 1000 outstanding requests.
-const MANY_WAIT: u64 = 100;
+const OVERLOAD_THRESHOLD: u64 = 100;
 
 /// Queries each member separately. The lock client uses any member that responds, which hides failures.
 pub(super) async fn collect(locks: &DistributedLock, service: &Service, timeout: Duration) -> Vec<Member> {
@@ -35,59 +35,64 @@ pub(super) async fn collect(locks: &DistributedLock, service: &Service, timeout:
         }
     };
     let clock = SystemClock::default();
-    let ask = async |(index, address): (usize, String)| {
+    let query_member = async |(index, address): (usize, String)| {
         let stream = locks.admin().connect_timeout(NodeId::new(index), timeout).await;
-        let begun = clock.now();
-        let asking = async {
+        let started_at = clock.now();
+        let request = async {
             let stream = stream.map_err(|error| error.to_string())?;
             match service {
                 Service::Etcd(_) => etcd_status(stream, &address).await,
-                Service::ZooKeeper(_) => zookeeper(stream).await,
+                Service::ZooKeeper(_) => zookeeper_status(stream).await,
             }
         };
-        let said = tokio::time::timeout(timeout, asking).await;
-        let said = said.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
+        let status = tokio::time::timeout(timeout, request).await;
+        let status = status.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
         let address = address.rsplit(['/', '@']).next().unwrap_or_default().to_owned();
-        Member { address, round_trip: clock.now().since(begun), said }
+        Member { address, round_trip: clock.now().since(started_at), status }
     };
-    join_all(members.into_iter().enumerate().map(ask)).await
+    join_all(members.into_iter().enumerate().map(query_member)).await
 }
 
 #[cfg(not(feature = "etcd"))]
-async fn etcd_status(_: Box<dyn ByteStream>, _: &str) -> Result<Said, String> {
+async fn etcd_status(_: Box<dyn ByteStream>, _: &str) -> Result<MemberStatus, String> {
     Err("this build has no etcd".to_owned())
 }
 
 /// Sends `srvr`, the only four-letter command that ZooKeeper allows by default.
-async fn zookeeper(mut server: Box<dyn ByteStream>) -> Result<Said, String> {
+async fn zookeeper_status(mut server: Box<dyn ByteStream>) -> Result<MemberStatus, String> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let asked = async {
+    let exchange = async {
         server.write_all(b"srvr").await?;
-        let mut answer = String::new();
-        server.read_to_string(&mut answer).await?;
-        Ok::<_, std::io::Error>(answer)
+        let mut reply = String::new();
+        server.read_to_string(&mut reply).await?;
+        Ok::<_, std::io::Error>(reply)
     };
-    let answer = asked.await.map_err(|error| error.to_string())?;
-    let field = |name: &str| answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-    if answer.contains("not currently serving") {
-        return Ok(Said { server: "ZooKeeper".to_owned(), led: Some(false), ..Said::default() });
+    let reply = exchange.await.map_err(|error| error.to_string())?;
+    let field = |name: &str| reply.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    if reply.contains("not currently serving") {
+        return Ok(MemberStatus {
+            server: "ZooKeeper".to_owned(),
+            has_leader: Some(false),
+            ..MemberStatus::default()
+        });
     }
     let version =
         field("Zookeeper version").ok_or("it does not answer srvr: allow 4lw.commands.whitelist=srvr")?;
-    Ok(Said {
+    Ok(MemberStatus {
         server: format!("ZooKeeper {}", version.split(['-', ',']).next().unwrap_or_default()),
-        led: Some(true),
-        alone: field("Mode") == Some("standalone"),
-        waiting: field("Outstanding").and_then(|number| number.parse().ok()).unwrap_or(0),
-        ..Said::default()
+        has_leader: Some(true),
+        is_standalone: field("Mode") == Some("standalone"),
+        outstanding_requests: field("Outstanding").and_then(|number| number.parse().ok()).unwrap_or(0),
+        ..MemberStatus::default()
     })
 }
 
-pub(super) fn judge(members: &[Member]) -> Vec<Finding> {
-    let mut findings: Vec<_> = members.iter().filter_map(|member| judge_one(member, members.len())).collect();
-    findings.extend(versions::judge(members));
+pub(super) fn check(members: &[Member]) -> Vec<Finding> {
+    let mut findings: Vec<_> =
+        members.iter().filter_map(|member| check_member(member, members.len())).collect();
+    findings.extend(versions::check(members));
     let clusters: BTreeSet<_> =
-        members.iter().filter_map(|member| member.said.as_ref().ok()?.cluster).collect();
+        members.iter().filter_map(|member| member.status.as_ref().ok()?.cluster_id).collect();
     if clusters.len() > 1 {
         let what = format!("the list has members of {} clusters", clusters.len());
         let why = "each cluster grants locks by itself, so there can be two holders";
@@ -104,8 +109,8 @@ pub(super) fn judge(members: &[Member]) -> Vec<Finding> {
     findings
 }
 
-fn judge_one(member: &Member, members: usize) -> Option<Finding> {
-    let found = match &member.said {
+fn check_member(member: &Member, members: usize) -> Option<Finding> {
+    let found = match &member.status {
         Err(why) => finding(
             Severity::Problem,
             "unreachable",
@@ -113,38 +118,38 @@ fn judge_one(member: &Member, members: usize) -> Option<Finding> {
             "the cluster tolerates fewer further failures",
             "start the member, and check that no firewall blocks it",
         ),
-        Ok(Said { led: None, .. }) => finding(
+        Ok(MemberStatus { has_leader: None, .. }) => finding(
             Severity::Unknown,
             "members",
             "reports its status only to an authenticated user",
             "its version, leader and alarms were not checked",
             "run etcdctl endpoint status as root, and compare the version with docs/backends.md",
         ),
-        Ok(said) if said.alone && members > 1 => finding(
+        Ok(status) if status.is_standalone && members > 1 => finding(
             Severity::Problem,
             "alone",
             "runs as a standalone server beside others",
             "it grants locks by itself, so there can be two holders",
             "give all servers the same list of server.N=.. and restart them",
         ),
-        Ok(said) if said.led == Some(false) => finding(
+        Ok(status) if status.has_leader == Some(false) => finding(
             Severity::Problem,
             "no-leader",
             "has no leader",
             "no lock can be acquired without a majority of the members",
             "start the other members, and check that they can reach each other",
         ),
-        Ok(said) if !said.alarms.is_empty() => finding(
+        Ok(status) if !status.alarms.is_empty() => finding(
             Severity::Problem,
             "alarm",
-            said.alarms.join("; "),
+            status.alarms.join("; "),
             "a member with an alarm refuses writes, and so locks",
             "for NOSPACE: etcdctl compact, etcdctl defrag, then etcdctl alarm disarm",
         ),
-        Ok(said) if said.waiting >= MANY_WAIT => finding(
+        Ok(status) if status.outstanding_requests >= OVERLOAD_THRESHOLD => finding(
             Severity::Warning,
             "overloaded",
-            format!("{} requests are outstanding", said.waiting),
+            format!("{} requests are outstanding", status.outstanding_requests),
             "sessions expire when their pings are delayed, and their locks are lost",
             "find out what else uses these servers",
         ),

@@ -6,15 +6,15 @@
 
 mod built_in;
 mod deployment;
-mod facts;
 mod failover;
 mod finding;
 mod members;
+mod node_info;
 mod node_row;
 mod postgres;
 mod rules;
 mod store;
-mod trial;
+mod test_lock;
 
 use std::time::Duration;
 
@@ -24,15 +24,15 @@ use serde::Serialize;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::{Global, ModeArg};
+use crate::global::{GlobalArgs, ModeArg};
 use crate::nodes::Service;
 use crate::parse::{RUN_TTL, duration, duration_text, ttl};
 use crate::{nodes, output};
 use deployment::Deployment;
 use finding::{Finding, Severity};
-use node_row::{NodeLine, millis};
-use rules::Wanted;
-use trial::Trial;
+use node_row::{NodeRow, millis};
+use rules::Requirements;
+use test_lock::TestLockResult;
 
 const SCHEMA: &str = "redfence.doctor/1";
 
@@ -76,7 +76,7 @@ struct Diagnosis<'a> {
     schema: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     deployment: Option<Deployment>,
-    nodes: Vec<NodeLine<'a>>,
+    nodes: Vec<NodeRow<'a>>,
     /// The total time to acquire, extend and release the test lock.
     trial_ms: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -87,7 +87,7 @@ struct Diagnosis<'a> {
     findings: &'a [Finding],
 }
 
-pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: DoctorArgs) -> Result<Exit, Failure> {
     let has_locks = global.nodes.is_some() || global.backend.is_some();
     let store_url = args.store.as_deref().filter(|url| !url.is_empty());
     let (store, store_findings) = match store_url.filter(|url| !has_locks || *url != "in-process") {
@@ -112,20 +112,22 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
     // Redis nodes record the longest TTL granted, which sets the length of a quarantine.
     let ttl = if global.backend.is_some() { args.ttl } else { args.ttl.min(global.node_timeout * 2) };
     // A join would hide the problems to diagnose, and a conversion would stop older clients.
-    let locks = nodes::lock_with(global, |builder| builder.auto_join(false).upgrade_nodes(false).ttl(ttl))?;
-    if let Some(server) = postgres::examine(&locks).await {
+    let locks = nodes::client_with(global, |builder| builder.auto_join(false).upgrade_nodes(false).ttl(ttl))?;
+    if let Some(server) = postgres::inspect(&locks).await {
         let missing = (args.require_existing && server.is_new())
             .then(|| finding::missing("this database has no lock tables"));
         // A test lock would create the missing tables.
-        let trial = if missing.is_some() { Trial::default() } else { trial::run(&locks, ttl).await };
+        let test_lock =
+            if missing.is_some() { TestLockResult::default() } else { test_lock::run(&locks, ttl).await };
         locks.drain(nodes::drain_timeout(global)).await;
         let (store, store_findings) = match store_url.is_none() && server.replication().is_some() {
             true => store::check_default(global).await?,
             false => (store, store_findings),
         };
-        let findings = &[Vec::from_iter(missing), trial.explain(server.findings()), store_findings].concat();
+        let findings =
+            &[Vec::from_iter(missing), test_lock.add_failure(server.findings()), store_findings].concat();
         let deployment = server.replication().map(Deployment::of_postgres);
-        let (nodes, trial_ms) = (vec![server.line()], trial.took.map(millis));
+        let (nodes, trial_ms) = (vec![server.row()], test_lock.elapsed.map(millis));
         let notes = server.note().into_iter().collect();
         return report(
             global,
@@ -133,30 +135,31 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
         );
     }
     locks.admin().connect(locks.quorum().all()).await;
-    let seen = locks.inspect(trial::NAME).await?;
-    let (outage, availability) = (rules::outage(&seen), seen.availability());
-    let are_new = rules::are_new(&seen);
+    let inspections = locks.inspect(test_lock::NAME).await?;
+    let (outage, availability) = (rules::outage(&inspections), inspections.availability());
+    let are_new = rules::are_new(&inspections);
     let timeout = global.node_timeout.max(MIN_TIMEOUT);
-    let is_current = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format)) == 0;
-    let index = facts::index_key(global)?;
-    let asking = facts::collect(seen, &locks, index.as_deref(), args.watch, timeout);
-    let facts = output::patiently("probing the nodes and measuring their clocks", asking).await;
-    let trial = if is_current { trial::run(&locks, ttl).await } else { Trial::default() };
+    let is_current = inspections.count(|node| node.as_ref().is_ok_and(|node| node.older_format)) == 0;
+    let index = node_info::index_key(global)?;
+    let collecting = node_info::collect(inspections, &locks, index.as_deref(), args.watch, timeout);
+    let node_infos =
+        output::with_wait_notice("probing the nodes and measuring their clocks", collecting).await;
+    let test_lock = if is_current { test_lock::run(&locks, ttl).await } else { TestLockResult::default() };
     locks.drain(nodes::drain_timeout(global)).await;
     let may_upgrade = !global.no_upgrade_nodes || global.mode() == ModeArg::Classic;
-    let wanted = Wanted { quorum: locks.quorum(), ttl: args.ttl, may_upgrade };
+    let requirements = Requirements { quorum: locks.quorum(), ttl: args.ttl, may_upgrade };
     let members = match &global.backend {
         Some(backend) => members::collect(&locks, &Service::parse(backend)?, timeout).await,
         None => Vec::new(),
     };
     let mut findings = match members.is_empty() {
-        true => rules::judge(&facts, &trial, &wanted, availability),
-        false => members::judge(&members),
+        true => rules::check(&node_infos, &test_lock, &requirements, availability),
+        false => members::check(&members),
     };
     findings.extend(outage);
-    findings.extend(facts.iter().flat_map(|node| failover::judge(node, args.ttl)));
+    findings.extend(node_infos.iter().flat_map(|node| failover::check(node, args.ttl)));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    let mut findings = trial.explain(findings);
+    let mut findings = test_lock.add_failure(findings);
     let mut notes = Vec::new();
     if are_new {
         findings.retain(|finding| finding.check != "empty");
@@ -169,26 +172,26 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<Exit, Failu
                 .to_owned(),
         );
     }
-    let is_built_in = built_in::is_used(global, &facts);
+    let is_built_in = built_in::is_used(global, &node_infos);
     if is_built_in {
         findings.retain(built_in::applies);
         notes.push(built_in::NOTE.to_owned());
     }
     findings.extend(store_findings);
-    let lines = facts.iter().map(NodeLine::of).filter(|_| members.is_empty());
+    let lines = node_infos.iter().map(NodeRow::of).filter(|_| members.is_empty());
     let diagnosis = Diagnosis {
         schema: SCHEMA,
-        deployment: Deployment::of(locks.backend_name(), &facts).filter(|_| !is_built_in),
+        deployment: Deployment::of(locks.backend_name(), &node_infos).filter(|_| !is_built_in),
         store,
-        nodes: lines.chain(members.iter().map(NodeLine::of_member)).collect(),
-        trial_ms: trial.took.map(millis),
+        nodes: lines.chain(members.iter().map(NodeRow::of_member)).collect(),
+        trial_ms: test_lock.elapsed.map(millis),
         notes,
         findings: &findings,
     };
     report(global, &diagnosis)
 }
 
-fn report(global: &Global, diagnosis: &Diagnosis<'_>) -> Result<Exit, Failure> {
+fn report(global: &GlobalArgs, diagnosis: &Diagnosis<'_>) -> Result<Exit, Failure> {
     match global.json {
         true => output::json(diagnosis)?,
         false => print(diagnosis),
@@ -227,8 +230,8 @@ fn print(diagnosis: &Diagnosis<'_>) {
             output::line(format_args!("  {note}"));
         }
     }
-    if let Some(took) = diagnosis.trial_ms {
-        output::line(format_args!("a lock was acquired, extended and released in {took} ms"));
+    if let Some(elapsed) = diagnosis.trial_ms {
+        output::line(format_args!("a lock was acquired, extended and released in {elapsed} ms"));
     }
     for note in &diagnosis.notes {
         output::line(format_args!("note: {note}"));

@@ -7,11 +7,11 @@ use redfence::lock::report::NodeError;
 use redfence::lock::{PostgresDeployment, PostgresReplication};
 
 use super::finding::{Finding, Severity, finding};
-use super::node_row::NodeLine;
+use super::node_row::NodeRow;
 
 /// An open transaction is reported once this many others have followed it, unless it is known to be short.
-const OLD_AGE: u64 = 1000;
-const SHORT: Duration = Duration::from_secs(60);
+const OLD_TRANSACTION_AGE: u64 = 1000;
+const SHORT_TRANSACTION: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Server {
@@ -20,7 +20,7 @@ pub(super) struct Server {
 }
 
 /// Returns `None` on other back ends.
-pub(super) async fn examine(locks: &DistributedLock) -> Option<Server> {
+pub(super) async fn inspect(locks: &DistributedLock) -> Option<Server> {
     Some(Server { deployment: locks.postgres_deployment().await?, address: locks.addresses().join(",") })
 }
 
@@ -34,7 +34,7 @@ impl Server {
         self.deployment.as_ref().is_ok_and(|server| !server.has_schema)
     }
 
-    pub(super) fn line(&self) -> NodeLine<'_> {
+    pub(super) fn row(&self) -> NodeRow<'_> {
         let deployment = self.deployment.as_ref().ok();
         let server = |server: &PostgresDeployment| {
             let waiting = match (server.pooled, server.notifications) {
@@ -57,7 +57,7 @@ impl Server {
             let fsync = if server.fsync { "on" } else { "off" };
             format!("fsync {fsync}, synchronous_commit {}, {standbys}", server.synchronous_commit)
         };
-        NodeLine {
+        NodeRow {
             node: &self.address,
             primary: None,
             server: deployment.map(server),
@@ -71,7 +71,7 @@ impl Server {
     /// Describes a long-running transaction. It may be intended, as in a backup, so it is only a note.
     pub(super) fn note(&self) -> Option<String> {
         let oldest = self.deployment.as_ref().ok()?.oldest_transaction.as_ref()?;
-        (oldest.age >= OLD_AGE && oldest.open_for.is_none_or(|time| time > SHORT)).then(|| {
+        (oldest.age >= OLD_TRANSACTION_AGE && oldest.open_for.is_none_or(|time| time > SHORT_TRANSACTION)).then(|| {
             let time = oldest.open_for.map(|time| format!("{time:?} and ")).unwrap_or_default();
             format!(
                 "the transaction of process {} (role {}, application {:?}) has been open for {time}{} later \
@@ -84,7 +84,7 @@ impl Server {
     /// In descending order of severity.
     pub(super) fn findings(&self) -> Vec<Finding> {
         let findings = match &self.deployment {
-            Ok(server) => judge(server),
+            Ok(server) => check(server),
             Err(error) => vec![finding(
                 Severity::Problem,
                 "unreachable",
@@ -97,7 +97,7 @@ impl Server {
     }
 }
 
-fn judge(server: &PostgresDeployment) -> Vec<Finding> {
+fn check(server: &PostgresDeployment) -> Vec<Finding> {
     let mut findings: Vec<_> = server.risks().into_iter().map(Finding::from).collect();
     if !server.pooled && !server.notifications {
         let what = "a test notification did not arrive";

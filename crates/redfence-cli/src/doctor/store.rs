@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::finding::{Finding, Severity, finding, missing};
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::remedy::FINISH_IMPORT;
 
 const UNFINISHED_IMPORT: &str = "store-unfinished-import";
@@ -20,7 +20,7 @@ pub(super) struct Summary {
 
 /// What the deployment needs of its store.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Need {
+enum StoreRequirement {
     Existing,
     Creatable,
     /// The store is only the default, and the database role may be one that uses only locks.
@@ -29,22 +29,22 @@ enum Need {
 
 /// The summary is `None` if the store cannot be opened.
 pub(super) async fn check(
-    global: &Global,
+    global: &GlobalArgs,
     url: &str,
     prefix: &str,
     require_existing: bool,
 ) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
-    let url = crate::store::durable(url)?;
+    let url = crate::store::parse_durable_url(url)?;
     let options = crate::store::options(global, &url)?;
-    let need = if require_existing { Need::Existing } else { Need::Creatable };
-    Ok(examine(&url, &crate::store::redis_prefix(global, prefix)?, options, need).await)
+    let requirement = if require_existing { StoreRequirement::Existing } else { StoreRequirement::Creatable };
+    Ok(inspect(&url, &crate::store::redis_prefix(global, prefix)?, options, requirement).await)
 }
 
 /// Checks the store that `serve` uses by default with a PostgreSQL back end. Returns only problems, because
 /// the back end's check already warns about the server's settings.
-pub(super) async fn check_default(global: &Global) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
+pub(super) async fn check_default(global: &GlobalArgs) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
     let Some((url, options)) = crate::store::of_backend(global)? else { return Ok((None, Vec::new())) };
-    let (summary, mut findings) = examine(&url, "", options, Need::Optional).await;
+    let (summary, mut findings) = inspect(&url, "", options, StoreRequirement::Optional).await;
     findings.retain(|finding| finding.severity == Severity::Problem);
     for finding in findings.iter_mut().filter(|finding| finding.check != UNFINISHED_IMPORT) {
         finding.why = "this database is the default store of serve and mcp, which need it to start; if you use \
@@ -58,14 +58,16 @@ pub(super) async fn check_default(global: &Global) -> Result<(Option<Summary>, V
     Ok((summary, findings))
 }
 
-async fn examine(
+async fn inspect(
     url: &StoreUrl,
     prefix: &str,
     options: StoreOptions,
-    need: Need,
+    requirement: StoreRequirement,
 ) -> (Option<Summary>, Vec<Finding>) {
     let (options, mut findings) = (options.existing_only(), Vec::new());
-    let is_unused = |error: &StoreError| need == Need::Optional && matches!(error, StoreError::Denied { .. });
+    let is_unused = |error: &StoreError| {
+        requirement == StoreRequirement::Optional && matches!(error, StoreError::Denied { .. })
+    };
     let (mut summary, checked) = match url.open_with(prefix, &options).await {
         Ok(store) => {
             let why = "the store may hold only a part of that dump, and cannot be exported";
@@ -80,7 +82,7 @@ async fn examine(
             }
             (Summary { name: store.name().to_owned(), notes: Vec::new() }, store.check().await)
         }
-        Err(StoreError::NotCreated { store }) if need == Need::Existing => {
+        Err(StoreError::NotCreated { store }) if requirement == StoreRequirement::Existing => {
             return (None, vec![missing(format!("the store {store} does not exist"))]);
         }
         Err(StoreError::NotCreated { store: name }) => match url.check_creation(prefix, &options).await {
@@ -88,7 +90,9 @@ async fn examine(
                 let note = "it does not exist yet; serve, mcp or the first write creates it".to_owned();
                 (Summary { name, notes: vec![note] }, Ok(checked))
             }
-            Err(error) if need == Need::Optional => return as_note(&not_creatable(url, &error)),
+            Err(error) if requirement == StoreRequirement::Optional => {
+                return as_note(&not_creatable(url, &error));
+            }
             Err(error) => return (None, vec![not_creatable(url, &error)]),
         },
         Err(error) if is_unused(&error) => return as_note(&unusable(&error)),

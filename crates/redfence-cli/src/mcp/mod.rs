@@ -16,12 +16,12 @@ pub(crate) use args::Tools;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::telemetry::probes::{self, State};
 use crate::{nodes, signals, telemetry};
 
-pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Failure> {
     probes::set(State::NotReady);
     telemetry::serve_metrics(global)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
@@ -30,7 +30,7 @@ pub(crate) async fn run(global: &Global, args: McpArgs) -> Result<Exit, Failure>
             "pass --shared NAME for the agents of this machine, or --nodes URL,URL,.. or set REDFENCE_NODES";
         return Err(Failure::from(ConfigError::NoNodes).next(next));
     }
-    let (locks, embedded) = nodes::lock_or_embedded(global, args.embedded, &clock).await?;
+    let (locks, embedded) = nodes::client_or_embedded(global, args.embedded, &clock).await?;
     nodes::refuse_unsupported(global, &locks).await?;
     let (store_url, options) = crate::store::of_server(global, args.store, &locks)?;
     let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;

@@ -84,7 +84,7 @@ pub(super) enum Action {
     /// Reclaim the space of expired values, and of operations that are over an hour old.
     Purge,
     /// Build an HNSW index on PostgreSQL. All vector searches of the store then become approximate.
-    VectorIndex(super::upkeep::IndexArgs),
+    VectorIndex(super::maintenance::IndexArgs),
     /// Upgrade the store of an earlier release. This cannot be undone.
     ///
     /// Clients of 0.2.0 and earlier cannot use the store afterwards. Stop them and back up the database

@@ -14,7 +14,7 @@ use tempfile::{NamedTempFile, SpooledTempFile};
 use super::{print, queues};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::remedy::FINISH_IMPORT;
 
@@ -30,7 +30,7 @@ trait Dump: Read + Seek + Send {}
 impl<T: Read + Seek + Send> Dump for T {}
 
 pub(super) async fn export(
-    global: &Global,
+    global: &GlobalArgs,
     store: &dyn Store,
     prefix: &str,
     path: &Path,
@@ -51,12 +51,12 @@ pub(super) async fn export(
         }
         Err(error) => return Err(Failure::new(Exit::Internal, error)),
     };
-    let sentence = format!("records exported: {records}");
+    let message = format!("records exported: {records}");
     if to_stdout {
-        note!("{sentence}");
+        note!("{message}");
         return Ok(());
     }
-    print::result(global, "export", json!({ "records": records }), &sentence)
+    print::result(global, "export", json!({ "records": records }), &message)
 }
 
 /// Refuses to export over an SQLite database or its journal.
@@ -87,13 +87,13 @@ async fn export_to(store: &dyn Store, prefix: &str, out: &mut (dyn Write + Send)
 }
 
 /// Imports a small dump in one transaction, and a large one in batches.
-pub(super) async fn import(global: &Global, store: &Arc<dyn Store>, path: &Path) -> Result<(), Failure> {
-    write(global, store, path, check(path, rereadable(path)?)?).await
+pub(super) async fn import(global: &GlobalArgs, store: &Arc<dyn Store>, path: &Path) -> Result<(), Failure> {
+    write(global, store, path, check(path, open_seekable(path)?)?).await
 }
 
 /// Imports a dump of any size in one transaction.
 pub(super) async fn import_atomically(
-    global: &Global,
+    global: &GlobalArgs,
     store: &Arc<dyn Store>,
     path: &Path,
 ) -> Result<(), Failure> {
@@ -103,7 +103,7 @@ pub(super) async fn import_atomically(
 }
 
 /// Opens a regular file. Anything else can be read only once, and is copied first.
-fn rereadable(path: &Path) -> Result<Box<dyn Dump>, Failure> {
+fn open_seekable(path: &Path) -> Result<Box<dyn Dump>, Failure> {
     if path != Path::new("-") && path.is_file() {
         return Ok(Box::new(File::open(path).map_err(|error| unreadable(path, &error))?));
     }
@@ -119,10 +119,10 @@ fn rereadable(path: &Path) -> Result<Box<dyn Dump>, Failure> {
 }
 
 fn check(path: &Path, input: Box<dyn Dump>) -> Result<Import<BufReader<Box<dyn Dump>>>, Failure> {
-    Import::check(BufReader::new(input), progress("read")).map_err(|error| not_imported(path, error))
+    Import::check(BufReader::new(input), progress("read")).map_err(|error| import_failure(path, error))
 }
 
-fn not_imported(path: &Path, error: DumpError) -> Failure {
+fn import_failure(path: &Path, error: DumpError) -> Failure {
     match error {
         DumpError::Store(error) => error.into(),
         DumpError::Io(error) => unreadable(path, &error),
@@ -134,7 +134,7 @@ fn not_imported(path: &Path, error: DumpError) -> Failure {
 }
 
 async fn write(
-    global: &Global,
+    global: &GlobalArgs,
     store: &Arc<dyn Store>,
     path: &Path,
     import: Import<BufReader<Box<dyn Dump>>>,
@@ -146,7 +146,7 @@ async fn write(
         note!("the dump is valid; writing it in batches, so repeat the command if it is interrupted");
     }
     let records =
-        import.write(&**store, progress("written")).await.map_err(|error| not_imported(path, error))?;
+        import.write(&**store, progress("written")).await.map_err(|error| import_failure(path, error))?;
     print::result(global, "import", json!({ "records": records }), &format!("records imported: {records}"))?;
     crate::store::warn_of_imports(&**store).await;
     if merges_tasks {
@@ -159,13 +159,13 @@ async fn write(
     Ok(())
 }
 
-pub(super) async fn abandon_import(global: &Global, store: &dyn Store) -> Result<(), Failure> {
+pub(super) async fn abandon_import(global: &GlobalArgs, store: &dyn Store) -> Result<(), Failure> {
     let imports = dump::unfinished_imports(store).await?;
     for import in &imports {
         import.abandon(store).await?;
     }
-    let sentence = format!("imports abandoned: {}", imports.len());
-    print::result(global, "abandon-import", json!({ "imports": imports.len() }), &sentence)
+    let message = format!("imports abandoned: {}", imports.len());
+    print::result(global, "abandon-import", json!({ "imports": imports.len() }), &message)
 }
 
 pub(super) fn value(path: &Path) -> Result<Vec<u8>, Failure> {
@@ -188,14 +188,14 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Usage, format!("cannot read {}: {error}", path.display()))
 }
 
-fn progress(verb: &'static str) -> impl FnMut(u64) + Send {
+fn progress(action: &'static str) -> impl FnMut(u64) + Send {
     let style =
         ProgressStyle::with_template("{spinner} {human_pos} records {msg}").expect("a valid template");
     let bar =
-        ProgressBar::no_length().with_style(style).with_message(verb).with_finish(ProgressFinish::AndClear);
+        ProgressBar::no_length().with_style(style).with_message(action).with_finish(ProgressFinish::AndClear);
     move |records| {
         if bar.is_hidden() && records / PROGRESS_STEP > bar.position() / PROGRESS_STEP {
-            note!("{records} records {verb}");
+            note!("{records} records {action}");
         }
         bar.set_position(records);
     }

@@ -2,9 +2,9 @@
 
 mod args;
 mod files;
+mod maintenance;
 mod print;
 mod queues;
-mod upkeep;
 
 use std::sync::Arc;
 
@@ -16,17 +16,17 @@ use serde_json::json;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::{Global, StoreServer};
+use crate::global::{GlobalArgs, StoreServer};
 use crate::{output, store};
 pub(crate) use args::MemoryArgs;
 use args::{Action, PutArgs, SearchArgs};
 
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 /// How long a shared server may take for a request, which can be the purge of a large store.
 const SERVER_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(5);
 
-pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, Failure> {
     let MemoryArgs { store: url, redis_prefix, timeout, prefix, action } = args;
     if !prefix.is_empty()
         && !matches!(action, Action::List { .. } | Action::Search(_) | Action::Export { .. })
@@ -35,7 +35,9 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
     }
     let redis_prefix = store::redis_prefix(global, &redis_prefix)?;
     let (url, mut options) = match url.or_else(|| global.store_url.clone()) {
-        Some(url) => (store::durable(&url)?, store::options(global, &store::durable(&url)?)?),
+        Some(url) => {
+            (store::parse_durable_url(&url)?, store::options(global, &store::parse_durable_url(&url)?)?)
+        }
         None => store::of_backend(global)?.ok_or_else(store::not_durable)?,
     };
     if let Some(timeout) = timeout {
@@ -48,9 +50,11 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
         .store_server
         .clone()
         .map(|server| StoreServer { timeout: timeout.unwrap_or(SERVER_TIMEOUT), ..server });
-    let opened =
-        output::patiently("opening the store", open(server.as_ref(), &url, &redis_prefix, &options, &action))
-            .await?;
+    let opened = output::with_wait_notice(
+        "opening the store",
+        open(server.as_ref(), &url, &redis_prefix, &options, &action),
+    )
+    .await?;
     let store = &*opened;
     match action {
         Action::Get { key } => get(global, store, &key).await,
@@ -63,8 +67,8 @@ pub(crate) async fn run(global: &Global, args: MemoryArgs) -> Result<Exit, Failu
         Action::Import { file, atomic: false } => files::import(global, &opened, &file).await,
         Action::Import { file, atomic: true } => files::import_atomically(global, &opened, &file).await,
         Action::AbandonImport => files::abandon_import(global, store).await,
-        Action::Purge => upkeep::purge(global, store).await,
-        Action::VectorIndex(args) => upkeep::vector_index(global, store, args).await,
+        Action::Purge => maintenance::purge(global, store).await,
+        Action::VectorIndex(args) => maintenance::vector_index(global, store, args).await,
         Action::Upgrade => print::result(global, "upgrade", json!({}), "the store has the current schema"),
         Action::MigrateQueue { queue, task_prefix } => {
             queues::migrate(global, &opened, &queue, &task_prefix).await
@@ -123,7 +127,7 @@ async fn open(
     Err(Failure::new(Exit::Configuration, format!("{store}: {problem}")).next(next))
 }
 
-async fn get(global: &Global, store: &dyn Store, key: &str) -> Result<(), Failure> {
+async fn get(global: &GlobalArgs, store: &dyn Store, key: &str) -> Result<(), Failure> {
     match store.fetch(key, Fetch::default().with_embeddings()).await? {
         Read::Value { value: entry, .. } if global.json => print::document("get", print::record(&entry)),
         Read::Value { value: entry, .. } => print::value(&entry.value),
@@ -131,7 +135,7 @@ async fn get(global: &Global, store: &dyn Store, key: &str) -> Result<(), Failur
     }
 }
 
-async fn put(global: &Global, store: &dyn Store, args: PutArgs) -> Result<(), Failure> {
+async fn put(global: &GlobalArgs, store: &dyn Store, args: PutArgs) -> Result<(), Failure> {
     let value = match &args.file {
         Some(file) => files::value(file)?,
         None => args.value.unwrap_or_default().into_bytes(),
@@ -158,7 +162,7 @@ async fn put(global: &Global, store: &dyn Store, args: PutArgs) -> Result<(), Fa
 
 /// Adds the embeddings that a shared server computes, if the value has none.
 #[cfg_attr(not(all(unix, feature = "serve")), allow(unused_variables))]
-async fn commit(global: &Global, store: &dyn Store, put: Put<'_>) -> Result<Committed, StoreError> {
+async fn commit(global: &GlobalArgs, store: &dyn Store, put: Put<'_>) -> Result<Committed, StoreError> {
     #[cfg(all(unix, feature = "serve"))]
     if let (Some(server), redfence::memory::Action::Set(value), redfence::memory::Embeddings::Set([])) =
         (&global.store_server, put.action, put.embeddings)
@@ -175,7 +179,7 @@ async fn commit(global: &Global, store: &dyn Store, put: Put<'_>) -> Result<Comm
 }
 
 async fn list(
-    global: &Global,
+    global: &GlobalArgs,
     store: &dyn Store,
     prefix: &str,
     mut after: Option<String>,
@@ -183,7 +187,7 @@ async fn list(
 ) -> Result<(), Failure> {
     let mut keys = Vec::new();
     while limit > 0 {
-        let page = store.keys(prefix, after.as_deref(), limit.min(PAGE)).await?;
+        let page = store.keys(prefix, after.as_deref(), limit.min(PAGE_SIZE)).await?;
         let Some(last) = page.last() else { break };
         after = Some(last.clone());
         limit -= page.len();
@@ -195,7 +199,12 @@ async fn list(
     if global.json { print::document("list", json!({ "keys": keys })) } else { Ok(()) }
 }
 
-async fn search(global: &Global, store: &dyn Store, prefix: String, args: SearchArgs) -> Result<(), Failure> {
+async fn search(
+    global: &GlobalArgs,
+    store: &dyn Store,
+    prefix: String,
+    args: SearchArgs,
+) -> Result<(), Failure> {
     let mut query =
         Query::prefix(prefix).filter(args.filter.unwrap_or_default()).offset(args.offset).limit(args.limit);
     query.text = (!args.words.is_empty()).then(|| args.words.join(" "));
@@ -213,7 +222,7 @@ async fn search(global: &Global, store: &dyn Store, prefix: String, args: Search
     Ok(())
 }
 
-async fn change_backend(global: &Global, store: &dyn Store, from: &str, to: &str) -> Result<(), Failure> {
+async fn change_backend(global: &GlobalArgs, store: &dyn Store, from: &str, to: &str) -> Result<(), Failure> {
     if from == to {
         let next = "for a rebuilt lock service, run redfence memory reset-tokens, or on Redis nodes redfence init --floor";
         return Err(Failure::new(Exit::Usage, "the two back ends are the same").next(next));

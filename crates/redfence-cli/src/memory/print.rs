@@ -9,16 +9,16 @@ use serde_json::{Value, json};
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output;
 
 const PREVIEW_CHARS: usize = 100;
 
-pub(super) fn result(global: &Global, action: &str, fields: Value, sentence: &str) -> Result<(), Failure> {
+pub(super) fn result(global: &GlobalArgs, action: &str, fields: Value, message: &str) -> Result<(), Failure> {
     if global.json {
         return document(action, fields);
     }
-    output::line(sentence);
+    output::line(message);
     Ok(())
 }
 

@@ -9,11 +9,11 @@ use serde_json::json;
 use super::print;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output;
 
 pub(super) async fn migrate(
-    global: &Global,
+    global: &GlobalArgs,
     store: &Arc<dyn Store>,
     name: &str,
     prefix: &str,
@@ -30,8 +30,9 @@ pub(super) async fn migrate(
         };
         Failure::new(exit, error).next("some tasks may have been migrated; repeat the command for the others")
     };
-    let tasks =
-        output::patiently("migrating the tasks", queue.migrate_old_tasks(prefix)).await.map_err(failed)?;
+    let tasks = output::with_wait_notice("migrating the tasks", queue.migrate_old_tasks(prefix))
+        .await
+        .map_err(failed)?;
     let fields = json!({ "queue": name, "tasks": tasks });
     print::result(global, "migrate-queue", fields, &format!("tasks migrated: {tasks}"))
 }
@@ -39,7 +40,7 @@ pub(super) async fn migrate(
 /// Repairs all queues and returns the lost tasks.
 pub(super) async fn repair(store: &Arc<dyn Store>) -> Result<Vec<serde_json::Value>, Failure> {
     let memory = SharedMemory::shared(Arc::clone(store));
-    let lost = output::patiently("checking the task queues", repair_queues(&memory)).await;
+    let lost = output::with_wait_notice("checking the task queues", repair_queues(&memory)).await;
     let lost = lost.map_err(|error| {
         Failure::new(Exit::OutcomeUnknown, error).next("run redfence memory repair-queues")
     })?;

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::{nodes, output, parse, store};
 
@@ -46,8 +46,8 @@ struct Report<'a> {
     overview: &'a Overview,
 }
 
-pub(crate) async fn run(global: &Global, args: OverviewArgs) -> Result<Exit, Failure> {
-    let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
+pub(crate) async fn run(global: &GlobalArgs, args: OverviewArgs) -> Result<Exit, Failure> {
+    let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
     let store = open_store(global, args.store, &locks).await?;
     if args.open {
         return page::serve(global, locks, store, args.port.unwrap_or(0), !args.no_browser).await;
@@ -55,7 +55,8 @@ pub(crate) async fn run(global: &Global, args: OverviewArgs) -> Result<Exit, Fai
     let mut selection = Selection::default();
     (selection.filter, selection.limit) = (args.filter.unwrap_or_default(), args.limit);
     let overview =
-        output::patiently("collecting the overview", Collector::new(locks, store).collect(&selection)).await;
+        output::with_wait_notice("collecting the overview", Collector::new(locks, store).collect(&selection))
+            .await;
     match global.json {
         true => output::json(&Report { schema: "redfence.overview/1", overview: &overview })?,
         false => print::overview(&overview),
@@ -67,7 +68,7 @@ pub(crate) async fn run(global: &Global, args: OverviewArgs) -> Result<Exit, Fai
 }
 
 async fn open_store(
-    global: &Global,
+    global: &GlobalArgs,
     given: Option<StoreUrl>,
     locks: &DistributedLock,
 ) -> Result<Option<Arc<dyn Store>>, Failure> {

@@ -17,12 +17,12 @@ use tempfile::NamedTempFile;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::{output, signals};
 
 pub(super) async fn serve(
-    global: &Global,
+    global: &GlobalArgs,
     locks: DistributedLock,
     store: Option<Arc<dyn Store>>,
     port: u16,

@@ -7,21 +7,21 @@ use redfence::memory::{
     Store, StoreError, Written, checked_embedding, new_operation,
 };
 
-use super::link::{Address, Link};
+use super::pool::{ConnectionPool, OpenArgs};
 use super::wire::{self, Description, Request};
 use crate::global::StoreServer;
 
 #[derive(Debug)]
 pub(crate) struct RemoteStore {
-    link: Link,
+    pool: ConnectionPool,
     description: Description,
 }
 
 impl RemoteStore {
-    pub(crate) async fn connect(server: StoreServer, address: Address) -> Result<Self, StoreError> {
+    pub(crate) async fn connect(server: StoreServer, open_args: OpenArgs) -> Result<Self, StoreError> {
         let timeout = server.timeout;
-        let link = Link::new(server, address, timeout);
-        Ok(Self { description: link.call(Request::Describe).await?, link })
+        let pool = ConnectionPool::new(server, open_args, timeout);
+        Ok(Self { description: pool.call(Request::Describe).await?, pool })
     }
 
     async fn get(
@@ -31,7 +31,7 @@ impl RemoteStore {
         options: Fetch<'_>,
     ) -> Result<wire::Read, StoreError> {
         let (fence, Fetch { embeddings, reserve, renew, .. }) = (fence.cloned().map(wire::Fence), options);
-        self.link.call(Request::Fetch { key: key.to_owned(), fence, embeddings, reserve, renew }).await
+        self.pool.call(Request::Fetch { key: key.to_owned(), fence, embeddings, reserve, renew }).await
     }
 }
 
@@ -48,7 +48,7 @@ impl Store for RemoteStore {
     }
 
     fn request_timeout(&self) -> Duration {
-        self.link.timeout
+        self.pool.timeout
     }
 
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
@@ -65,7 +65,7 @@ impl Store for RemoteStore {
         Operation(operation): Operation,
     ) -> Result<Committed, StoreError> {
         let puts = puts.iter().map(wire::Put::of).collect::<Result<_, _>>()?;
-        self.link.call::<wire::Committed>(Request::Commit { puts, operation }).await.map(Into::into)
+        self.pool.call::<wire::Committed>(Request::Commit { puts, operation }).await.map(Into::into)
     }
 
     async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
@@ -79,45 +79,45 @@ impl Store for RemoteStore {
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
         query.near.as_deref().map(checked_embedding).transpose()?;
-        let (entries, more): (Vec<wire::Entry>, _) = self.link.call(Request::Search(query.clone())).await?;
+        let (entries, more): (Vec<wire::Entry>, _) = self.pool.call(Request::Search(query.clone())).await?;
         Ok(Page { entries: entries.into_iter().map(Into::into).collect(), more })
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        Ok(self.link.call::<Option<String>>(Request::Backend).await?.map(BackendId::new))
+        Ok(self.pool.call::<Option<String>>(Request::Backend).await?.map(BackendId::new))
     }
 
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        self.link
+        self.pool
             .call(Request::Keys { prefix: prefix.to_owned(), after: after.map(str::to_owned), limit })
             .await
     }
 
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
-        self.link.call(Request::Count(prefix.to_owned())).await
+        self.pool.call(Request::Count(prefix.to_owned())).await
     }
 
     async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
-        self.link.call(Request::CountUnembedded(prefix.to_owned())).await
+        self.pool.call(Request::CountUnembedded(prefix.to_owned())).await
     }
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
-        self.link.call(Request::Touch(keys.iter().map(|&key| key.to_owned()).collect())).await
+        self.pool.call(Request::Touch(keys.iter().map(|&key| key.to_owned()).collect())).await
     }
 
     async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
-        self.link.call(Request::ChangeBackend { from: from.to_string(), to: to.to_string() }).await
+        self.pool.call(Request::ChangeBackend { from: from.to_string(), to: to.to_string() }).await
     }
 
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
-        self.link.call(Request::PurgeExpired(limit)).await
+        self.pool.call(Request::PurgeExpired(limit)).await
     }
 
     async fn purge_history(&self) -> Result<u64, StoreError> {
-        self.link.call(Request::PurgeHistory).await
+        self.pool.call(Request::PurgeHistory).await
     }
 
     async fn ready(&self) -> Result<(), StoreError> {
-        self.link.call(Request::Ready).await
+        self.pool.call(Request::Ready).await
     }
 }

@@ -9,7 +9,7 @@ use redfence_server::{Delegate, EmbedFuture, Embedder, EmbedderError};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
-use super::link::Link;
+use super::pool::ConnectionPool;
 use super::wire::{EmbeddingsService, Request};
 use crate::global::StoreServer;
 use crate::output::note;
@@ -20,22 +20,26 @@ const TIMEOUT: Duration = Duration::from_secs(55);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Embedding requests never access the store, so its URL is a placeholder.
-fn link(server: &StoreServer) -> Link {
-    Link::new(server.clone(), (StoreUrl::InProcess, String::new(), StoreOptions::default()), TIMEOUT)
+fn pool(server: &StoreServer) -> ConnectionPool {
+    ConnectionPool::new(
+        server.clone(),
+        (StoreUrl::InProcess, String::new(), StoreOptions::default()),
+        TIMEOUT,
+    )
 }
 
 /// An embedder that uses the service that some client has registered with the server.
 pub(crate) fn embedder(server: &StoreServer) -> Embedder {
-    Embedder::delegating(Arc::new(link(server)))
+    Embedder::delegating(Arc::new(pool(server)))
 }
 
 /// Registers this service with the server, and again after each restart. The registration lasts as long as
 /// the pool's idle connection.
 pub(crate) async fn register(server: &StoreServer, service: EmbeddingsService) {
-    let (link, socket) = (link(server), server.socket.clone());
+    let (pool, socket) = (pool(server), server.socket.clone());
     // The connection comes first, so that no restart after the registration is missed.
     let mut connection = UnixStream::connect(&socket).await;
-    link.register(&service).await;
+    pool.register(&service).await;
     tokio::spawn(async move {
         loop {
             if let Ok(connection) = &mut connection {
@@ -44,13 +48,13 @@ pub(crate) async fn register(server: &StoreServer, service: EmbeddingsService) {
             tokio::time::sleep(RECONNECT_PAUSE).await;
             connection = UnixStream::connect(&socket).await;
             if connection.is_ok() {
-                link.register(&service).await;
+                pool.register(&service).await;
             }
         }
     });
 }
 
-impl Link {
+impl ConnectionPool {
     async fn register(&self, service: &EmbeddingsService) {
         match self.call::<Option<String>>(Request::Register(service.clone())).await {
             Ok(Some(model)) if model != service.model => {
@@ -64,7 +68,7 @@ impl Link {
     }
 }
 
-impl Delegate for Link {
+impl Delegate for ConnectionPool {
     fn embed<'a>(&'a self, text: &'a str, pieces: usize) -> EmbedFuture<'a> {
         Box::pin(async move {
             let response = self.call(Request::Embed { text: text.to_owned(), pieces }).await;

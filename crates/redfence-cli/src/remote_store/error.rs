@@ -7,16 +7,16 @@ use redfence::memory::{BackendId, StoreError};
 use serde::{Deserialize, Serialize};
 
 /// `copied` variants have only plain fields. The cause of the others is sent as text.
-macro_rules! sent_error {
+macro_rules! wire_error {
     (copied: $($copied:ident { $($field:ident: $type:ty),* }),*; with_source: $($sourced:ident),*) => {
         #[derive(Serialize, Deserialize)]
-        pub(super) enum SentError {
+        pub(super) enum WireError {
             $($copied { $($field: $type),* },)*
             $($sourced { store: String, source: String },)*
             OtherBackend { stored: String, shown: String },
         }
 
-        impl From<StoreError> for SentError {
+        impl From<StoreError> for WireError {
             fn from(error: StoreError) -> Self {
                 match error {
                     $(StoreError::$copied { $($field),* } => Self::$copied { $($field),* },)*
@@ -24,17 +24,17 @@ macro_rules! sent_error {
                     StoreError::OtherBackend { stored, shown } => {
                         Self::OtherBackend { stored: stored.to_string(), shown: shown.to_string() }
                     }
-                    other => Self::Refused { store: SERVER.to_owned(), source: text(&other) },
+                    other => Self::Refused { store: SERVER_NAME.to_owned(), source: text(&other) },
                 }
             }
         }
 
-        impl From<SentError> for StoreError {
-            fn from(error: SentError) -> Self {
+        impl From<WireError> for StoreError {
+            fn from(error: WireError) -> Self {
                 match error {
-                    $(SentError::$copied { $($field),* } => Self::$copied { $($field),* },)*
-                    $(SentError::$sourced { store, source } => Self::$sourced { store, source: source.into() },)*
-                    SentError::OtherBackend { stored, shown } => {
+                    $(WireError::$copied { $($field),* } => Self::$copied { $($field),* },)*
+                    $(WireError::$sourced { store, source } => Self::$sourced { store, source: source.into() },)*
+                    WireError::OtherBackend { stored, shown } => {
                         Self::OtherBackend { stored: BackendId::new(stored), shown: BackendId::new(shown) }
                     }
                 }
@@ -43,7 +43,7 @@ macro_rules! sent_error {
     };
 }
 
-sent_error! {
+wire_error! {
     copied:
         Key { key: String },
         TooLarge { bytes: usize },
@@ -58,7 +58,7 @@ sent_error! {
 }
 
 /// The store's name in errors of the connection.
-pub(super) const SERVER: &str = "the shared server";
+pub(super) const SERVER_NAME: &str = "the shared server";
 
 fn text(error: &(dyn Error + 'static)) -> String {
     successors(Some(error), |&error| error.source()).map(ToString::to_string).collect::<Vec<_>>().join(": ")

@@ -10,11 +10,11 @@ use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream};
 use tokio::task::block_in_place;
 
-use super::error::{SERVER, SentError};
+use super::error::{SERVER_NAME, WireError};
 use super::wire::{Committed, Description, EmbeddingsService, Entry, Put, Read, Request};
 
 /// Bytes in transit on one connection. A larger request is decoded without holding up other tasks.
-const BUFFER: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Clones share the embedder.
 #[derive(Clone, Debug)]
@@ -38,7 +38,8 @@ impl StoreService {
         Self { store, registrations: Arc::default() }
     }
 
-    /// The service in use, after adding `new`. It changes only when its client has left and another's is connected.
+    /// The service in use, after adding `new`. It changes only when its client has left and another's is
+    /// connected.
     fn current(&self, new: Option<Registration>) -> Option<Registration> {
         let mut all = self.registrations.lock().unwrap_or_else(PoisonError::into_inner);
         all.extend(new);
@@ -51,18 +52,20 @@ impl StoreService {
     }
 
     async fn serve(self, stream: DuplexStream) -> io::Result<()> {
-        let (mut stream, connection) = (BufReader::with_capacity(BUFFER, stream), Arc::new(()));
+        let (mut stream, connection) = (BufReader::with_capacity(BUFFER_BYTES, stream), Arc::new(()));
         loop {
             let mut line = Vec::new();
             stream.read_until(b'\n', &mut line).await?;
             // Discard an incomplete request: its client assumes that it was not executed.
             let Some(store) = self.store.upgrade().filter(|_| line.ends_with(b"\n")) else { return Ok(()) };
             let decode = || serde_json::from_slice(&line);
-            let mut response = match if line.len() > BUFFER { block_in_place(decode) } else { decode() } {
+            let mut response = match if line.len() > BUFFER_BYTES { block_in_place(decode) } else { decode() }
+            {
                 Ok(request) => self.respond(&*store, request, &connection).await,
-                Err(error) => {
-                    encoded::<()>(Err(StoreError::Refused { store: SERVER.to_owned(), source: error.into() }))
-                }
+                Err(error) => encoded::<()>(Err(StoreError::Refused {
+                    store: SERVER_NAME.to_owned(),
+                    source: error.into(),
+                })),
             }?;
             drop(store);
             response.push(b'\n');
@@ -134,7 +137,7 @@ impl StoreService {
 }
 
 fn encoded<T: Serialize>(result: Result<T, StoreError>) -> serde_json::Result<Vec<u8>> {
-    serde_json::to_vec(&result.map_err(SentError::from))
+    serde_json::to_vec(&result.map_err(WireError::from))
 }
 
 impl Delegate for StoreService {
@@ -148,8 +151,8 @@ impl Delegate for StoreService {
 
 impl Connector for StoreService {
     fn connect<'a>(&'a self, _: &'a str) -> ConnectFuture<'a> {
-        let (near, far) = tokio::io::duplex(BUFFER);
-        tokio::spawn(self.clone().serve(far));
-        Box::pin(async { Ok(Box::new(near) as Box<dyn ByteStream>) })
+        let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
+        tokio::spawn(self.clone().serve(server_end));
+        Box::pin(async { Ok(Box::new(client_end) as Box<dyn ByteStream>) })
     }
 }

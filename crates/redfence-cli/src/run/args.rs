@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use crate::parse::{RUN_TTL, duration, permits, resource, ttl};
+use crate::parse::{RUN_TTL, duration, lock_name, permits, ttl};
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP, override_usage = USAGE)]
 pub(crate) struct RunArgs {
     /// Name of the lock: the Redis key, after --prefix.
-    #[arg(value_parser = resource)]
+    #[arg(value_parser = lock_name)]
     pub(super) resource: String,
     /// The command and its arguments. No shell reads them; use -c for one.
     #[arg(last = true, required_unless_present = "shell_command", value_name = "COMMAND")]
@@ -29,7 +29,7 @@ pub(crate) struct RunArgs {
     pub(super) permits: Option<u32>,
     /// Hold this lock too; can be repeated. The command runs with all locks or not at all, and is stopped if
     /// one is lost.
-    #[arg(long, value_name = "RESOURCE", value_parser = resource, group = "kind")]
+    #[arg(long, value_name = "RESOURCE", value_parser = lock_name, group = "kind")]
     pub(super) also: Vec<String>,
     /// Treat RESOURCE as a read-write lock, and share it with up to 15 other readers.
     #[arg(long, group = "kind")]

@@ -16,18 +16,18 @@ pub(super) struct Launch {
     pub(super) arguments: Vec<OsString>,
     /// The process group that the command joins.
     pub(super) group: i32,
-    /// The first [`Order::KillAt`], or `None` if the command may outlive the lock.
+    /// The first [`Instruction::KillAt`], or `None` if the command may outlive the lock.
     pub(super) kill_at: Option<u64>,
     /// The directory to remove if the supervisor dies.
     pub(super) state_directory: Option<OsString>,
 }
 
 /// The reply to [`Launch`]: the process ID of the command, or an `errno`.
-pub(super) type Launched = Result<u32, i32>;
+pub(super) type LaunchResult = Result<u32, i32>;
 
 /// Later messages to the reaper.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum Instruction {
     /// Move the deadline, in microseconds on the clock of the lock.
     KillAt(u64),
     /// Exit without killing anything.

@@ -21,7 +21,8 @@ mod tests {
 
     #[test]
     fn only_a_lock_on_zookeeper_is_extended_early() {
-        let seconds = |backend, ttl| interval(backend, Duration::from_secs(ttl)).map(|span| span.as_secs());
+        let seconds =
+            |backend, ttl| interval(backend, Duration::from_secs(ttl)).map(|length| length.as_secs());
         assert_eq!([12, 600].map(|ttl| seconds(Some("zookeeper://a"), ttl)), [Some(1), Some(3)]);
         assert_eq!([None, Some("etcd://a:1")].map(|backend| seconds(backend, 12)), [None, None]);
     }

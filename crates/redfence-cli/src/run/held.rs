@@ -8,7 +8,7 @@ use redfence::primitives::{MultiGuard, ReadGuard, Term};
 use redfence::{FencingToken, Lease};
 
 /// Dereferences to a single lease that represents all of the locks.
-pub(super) enum Held {
+pub(super) enum HeldLocks {
     One(LockGuard),
     Read(ReadGuard),
     All(MultiGuard, Lease),
@@ -16,10 +16,10 @@ pub(super) enum Held {
     Term(Term),
 }
 
-impl Held {
+impl HeldLocks {
     pub(super) fn all(guard: MultiGuard) -> Self {
-        let whole = guard.as_lease();
-        Self::All(guard, whole)
+        let combined = guard.as_lease();
+        Self::All(guard, combined)
     }
 
     /// For a reader, the token that rejects earlier writers.
@@ -38,7 +38,7 @@ impl Held {
 
     /// The lease that was lost, or else the one that ends first. Unlike the combined lease, it reflects an
     /// extension immediately.
-    pub(super) fn weakest(&self) -> &Lease {
+    pub(super) fn weakest_lease(&self) -> &Lease {
         self.leases().iter().min_by_key(|lease| (lease.is_held(), lease.valid_until())).unwrap_or(self)
     }
 
@@ -72,14 +72,14 @@ impl Held {
     }
 }
 
-impl Deref for Held {
+impl Deref for HeldLocks {
     type Target = Lease;
 
     fn deref(&self) -> &Lease {
         match self {
             Self::One(guard) => guard.lease(),
             Self::Read(guard) => guard.lease(),
-            Self::All(_, whole) => whole,
+            Self::All(_, combined) => combined,
             Self::Term(term) => term.lease(),
         }
     }

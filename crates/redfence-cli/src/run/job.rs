@@ -15,22 +15,22 @@ use redfence_proto::Timestamp;
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait, waitpid};
 
-use super::channel::{self, Channel, Event, Launch, Launched, Order};
+use super::channel::{self, Channel, Event, Instruction, Launch, LaunchResult};
 use super::reaper;
-use super::state::State;
-use super::tree::{self, Reach, Tree};
+use super::state::LeaseState;
+use super::tree::{self, ProcessScope, ProcessTree};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::METRICS_VARIABLE;
 use crate::output::note;
 
 /// How often to check for changes that no signal or message announces.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running job. Dropping it makes the reaper kill the job, unless it may outlive the lock.
 #[derive(Debug)]
 pub(super) struct Job {
-    tree: Tree,
+    tree: ProcessTree,
     /// `None` once the reaper has died and was waited for.
     reaper: Option<Pid>,
     /// `None` once the last message of a dead reaper was read.
@@ -40,7 +40,7 @@ pub(super) struct Job {
     /// Events that this process observed itself after the reaper died.
     observed: VecDeque<Event>,
     /// SIGKILL was sent, and is repeated until these processes are gone.
-    killing: Option<Reach>,
+    killing: Option<ProcessScope>,
 }
 
 impl Job {
@@ -49,12 +49,12 @@ impl Job {
     pub(super) async fn start(
         program: &OsStr,
         arguments: &[OsString],
-        state: &State,
+        state: &LeaseState,
         kill_at: Option<Timestamp>,
     ) -> Result<Self, Failure> {
         let has_other_children = wait(WaitOptions::NOHANG).is_ok();
         tree::adopt_orphans();
-        let leader = GroupLeader::start().map_err(no_reaper)?;
+        let leader = GroupLeader::start().map_err(reaper_failure)?;
         let group = Pid::from_child(&leader.0);
         let launch = Launch {
             program: program.to_owned(),
@@ -63,10 +63,10 @@ impl Job {
             kill_at: kill_at.map(Timestamp::as_micros),
             state_directory: state.folder().map(OsString::from),
         };
-        let (reaper, mut channel) = start_reaper(&launch, state).map_err(no_reaper)?;
-        let launched: Option<Launched> = channel.receive().await;
+        let (reaper, mut channel) = start_reaper(&launch, state).map_err(reaper_failure)?;
+        let launched: Option<LaunchResult> = channel.receive().await;
         drop(leader);
-        let command = launched.transpose().map_err(|errno| not_started(program, errno))?;
+        let command = launched.transpose().map_err(|errno| spawn_failure(program, errno))?;
         let command = command.and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         if command.is_none() {
             note!(
@@ -74,12 +74,12 @@ impl Job {
             );
         }
         Ok(Self {
-            tree: Tree { root: reaper, shared_root: false, group, command },
+            tree: ProcessTree { root: reaper, shared_root: false, group, command },
             reaper: Some(reaper),
             channel: Some(channel),
             has_other_children,
             observed: VecDeque::new(),
-            killing: command.is_none().then_some(Reach::All),
+            killing: command.is_none().then_some(ProcessScope::All),
         })
     }
 
@@ -88,12 +88,12 @@ impl Job {
         self.tree.group
     }
 
-    pub(super) fn signal(&mut self, signal: Signal, reach: Reach) {
+    pub(super) fn signal(&mut self, signal: Signal, scope: ProcessScope) {
         self.reap();
         if signal == Signal::KILL {
-            self.killing = Some(reach);
+            self.killing = Some(scope);
         }
-        if !self.tree.signal(signal, reach) {
+        if !self.tree.signal(signal, scope) {
             note!("the command cannot be sent signal {}: {}", signal.as_raw(), Errno::PERM);
         }
     }
@@ -101,14 +101,14 @@ impl Job {
     /// Moves the time at which the reaper kills the job.
     pub(super) fn kill_at(&self, at: Timestamp) {
         if let Some(channel) = &self.channel {
-            channel.send(&Order::KillAt(at.as_micros()));
+            channel.send(&Instruction::KillAt(at.as_micros()));
         }
     }
 
     /// The next event. [`Event::Gone`] refers to the processes in `reach`. Cancel safe.
-    pub(super) async fn next(&mut self, reach: Reach) -> Event {
+    pub(super) async fn next(&mut self, scope: ProcessScope) -> Event {
         let event = loop {
-            let polling = self.channel.is_none() || self.killing.is_some() || reach == Reach::Session;
+            let polling = self.channel.is_none() || self.killing.is_some() || scope == ProcessScope::Session;
             let connected = self.channel.is_some();
             tokio::select! {
                 biased;
@@ -116,7 +116,7 @@ impl Job {
                     Some(event) => break event,
                     None => self.channel = None,
                 },
-                () = tokio::time::sleep(POLL), if polling => if let Some(event) = self.poll(reach) {
+                () = tokio::time::sleep(POLL_INTERVAL), if polling => if let Some(event) = self.poll(scope) {
                     break event;
                 },
             }
@@ -125,14 +125,14 @@ impl Job {
         event
     }
 
-    fn poll(&mut self, reach: Reach) -> Option<Event> {
+    fn poll(&mut self, scope: ProcessScope) -> Option<Event> {
         self.reap();
-        if let Some(reach) = self.killing {
-            self.tree.signal(Signal::KILL, reach);
+        if let Some(scope) = self.killing {
+            self.tree.signal(Signal::KILL, scope);
         }
         let unreported = self.reaper.is_none() && self.channel.is_none();
-        let gone =
-            (unreported && self.tree.is_empty()) || (reach == Reach::Session && self.tree.has_only_daemons());
+        let gone = (unreported && self.tree.is_empty())
+            || (scope == ProcessScope::Session && self.tree.has_only_daemons());
         self.observed.pop_front().or(gone.then_some(Event::Gone))
     }
 
@@ -145,28 +145,28 @@ impl Job {
                 let _ = kill_process(child, Signal::CONT);
             } else if Some(child) == self.reaper {
                 self.reaper = None;
-                self.tree = Tree { root: getpid(), shared_root: self.has_other_children, ..self.tree };
+                self.tree = ProcessTree { root: getpid(), shared_root: self.has_other_children, ..self.tree };
             }
         }
     }
 
     /// Names the remaining processes for a message, if any can be listed.
-    pub(super) fn describe(&self, reach: Reach) -> Option<String> {
-        const SHOWN: usize = 5;
-        let processes = self.tree.processes(reach);
-        let shown = processes.iter().take(SHOWN);
+    pub(super) fn describe(&self, scope: ProcessScope) -> Option<String> {
+        const MAX_SHOWN: usize = 5;
+        let processes = self.tree.processes(scope);
+        let shown = processes.iter().take(MAX_SHOWN);
         let mut names: Vec<_> =
             shown.map(|process| format!("{:?} (pid {})", process.name, process.id)).collect();
-        if processes.len() > SHOWN {
-            names.push(format!("and {} more", processes.len() - SHOWN));
+        if processes.len() > MAX_SHOWN {
+            names.push(format!("and {} more", processes.len() - MAX_SHOWN));
         }
         (!names.is_empty()).then(|| names.join(", "))
     }
 
     /// Lets the reaper exit without killing anything.
-    pub(super) fn dismiss(self) {
+    pub(super) fn stop_reaper(self) {
         if let Some((reaper, channel)) = self.reaper.zip(self.channel) {
-            channel.send(&Order::Exit);
+            channel.send(&Instruction::Exit);
             drop(channel);
             let _ = kill_process(reaper, Signal::CONT);
             // Waiting also passes the job's CPU time on to callers such as `time`.
@@ -193,11 +193,11 @@ impl Drop for GroupLeader {
 }
 
 /// The command inherits its environment and standard streams from the reaper.
-fn start_reaper(launch: &Launch, state: &State) -> io::Result<(Pid, Channel)> {
+fn start_reaper(launch: &Launch, state: &LeaseState) -> io::Result<(Pid, Channel)> {
     let (ours, theirs) = UnixStream::pair()?;
     fcntl_setfd(&theirs, FdFlags::empty())?;
     let mut command = reaper::command(&theirs.as_raw_fd().to_string())?;
-    state.put_into(command.env_remove(METRICS_VARIABLE));
+    state.set_variables(command.env_remove(METRICS_VARIABLE));
     let reaper = Pid::from_child(&command.spawn()?);
     drop(theirs);
     // Write before the socket becomes non-blocking, because a long command line exceeds its buffer.
@@ -205,11 +205,11 @@ fn start_reaper(launch: &Launch, state: &State) -> io::Result<(Pid, Channel)> {
     Ok((reaper, Channel::new(ours)?))
 }
 
-fn no_reaper(error: io::Error) -> Failure {
+fn reaper_failure(error: io::Error) -> Failure {
     Failure::new(Exit::Internal, format!("the process that guards the command cannot be started: {error}"))
 }
 
-pub(super) fn not_started(program: &OsStr, errno: i32) -> Failure {
+pub(super) fn spawn_failure(program: &OsStr, errno: i32) -> Failure {
     let error = Errno::from_raw_os_error(errno);
     let what = format!("{program:?} cannot be started: {error}");
     match error {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::args::RunArgs;
 use super::waiting;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::{nodes, telemetry};
 
 /// The previous run closes its port slightly after it releases its lock. The retries cover that gap.
@@ -19,9 +19,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// An address that is in use while the lock is free is a configuration error, unless a `run --read` may be
 /// using it.
-pub(super) async fn serve(global: &Global, args: &RunArgs) -> Result<Option<SocketAddr>, Failure> {
+pub(super) async fn serve(global: &GlobalArgs, args: &RunArgs) -> Result<Option<SocketAddr>, Failure> {
     if let Some(address) = global.metrics.filter(|address| in_use(*address)) {
-        let locks = nodes::lock(global)?;
+        let locks = nodes::client(global)?;
         for _ in (0..RETRIES).take_while(|_| in_use(address)) {
             if args.read || args.write || waiting::holder(&locks, &args.resource).await.is_some() {
                 return Ok(Some(address));

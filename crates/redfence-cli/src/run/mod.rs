@@ -43,21 +43,21 @@ use rustix::process::Signal;
 use args::OnLost;
 pub(crate) use args::RunArgs;
 
+use crate::commands::acquire::outage::OutageWait;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::nodes;
 use crate::output::note;
 use crate::telemetry::probes;
-use crate::verbs::acquire::outage::OutageWait;
-use held::Held;
+use held::HeldLocks;
 use request::Request;
 use schedule::Schedule;
 use signals::Signals;
-use state::State;
-use supervisor::{Ended, Supervisor};
+use state::LeaseState;
+use supervisor::{RunOutcome, Supervisor};
 
-pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, Failure> {
     if global.json {
         let what = "this command does not support --json: what it prints is the output of the command";
         return Err(Failure::new(Exit::Usage, what).next("read the file that REDFENCE_STATE_FILE names"));
@@ -77,7 +77,7 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     probes::set(probes::State::NotReady);
     let busy_address = metrics::serve(global, &args).await?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-    let locks = nodes::lock_with(global, |mut builder| {
+    let locks = nodes::client_with(global, |mut builder| {
         if let Some(interval) = extension::interval(global.backend.as_deref(), args.ttl) {
             builder = builder.extend_interval(interval);
         }
@@ -92,17 +92,17 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
     nested_read::resolve(&locks, &mut args).await?;
     // Listen before acquiring, so that no signal is missed between the grant and the start of the command.
     let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Internal, error))?;
-    let mut run = Run { locks: &locks, clock, args: &args, hold: &hold, schedule, busy_address };
+    let mut run = Runner { locks: &locks, clock, args: &args, hold: &hold, schedule, busy_address };
     let request = Request::new(&locks, &args, &hold);
     let ended = if args.leader {
-        run.lead(&request, &mut signals).await
+        run.run_as_leader(&request, &mut signals).await
     } else {
-        run.once(acquire(global, &locks, &args, &request, outage.as_ref()), &mut signals).await
+        run.run_once(acquire(global, &locks, &args, &request, outage.as_ref()), &mut signals).await
     };
     let ended = match ended {
         Ok(ended) => ended.outcome,
-        Err(NoLock::Stopped(signal)) => Ok(Exit::killed_by(signal.as_raw())),
-        Err(NoLock::Error(error)) => not_acquired(&locks, error, &args).await,
+        Err(AcquireFailure::Stopped(signal)) => Ok(Exit::killed_by(signal.as_raw())),
+        Err(AcquireFailure::Error(error)) => not_acquired(&locks, error, &args).await,
     };
     locks.drain(nodes::drain_timeout(global)).await;
     let ended = ended.map(|exit| signals.finish(exit));
@@ -114,7 +114,7 @@ pub(crate) async fn run(global: &Global, args: RunArgs) -> Result<Exit, Failure>
 }
 
 /// Cron jobs may be the only clients, so a run finishes a rejoin or a conversion that it has begun.
-async fn finish_rejoin(global: &Global, locks: &DistributedLock, signals: &mut Signals) {
+async fn finish_rejoin(global: &GlobalArgs, locks: &DistributedLock, signals: &mut Signals) {
     tokio::select! {
         biased;
         () = locks.finish_rejoin() => {}
@@ -123,13 +123,13 @@ async fn finish_rejoin(global: &Global, locks: &DistributedLock, signals: &mut S
     }
 }
 
-enum NoLock {
+enum AcquireFailure {
     Error(AcquireError),
     Stopped(Signal),
 }
 
 /// The state that is shared by all starts of the command. Only `--leader` starts it more than once.
-struct Run<'a> {
+struct Runner<'a> {
     locks: &'a DistributedLock,
     clock: Arc<dyn Clock>,
     args: &'a RunArgs,
@@ -139,12 +139,17 @@ struct Run<'a> {
     busy_address: Option<SocketAddr>,
 }
 
-impl Run<'_> {
+impl Runner<'_> {
     /// Runs the command in each term, until it ends for a reason other than a loss.
-    async fn lead(&mut self, request: &Request<'_>, signals: &mut Signals) -> Result<Ended, NoLock> {
-        let mut candidate = request.candidate().map_err(|error| NoLock::Error(error.into()))?;
+    async fn run_as_leader(
+        &mut self,
+        request: &Request<'_>,
+        signals: &mut Signals,
+    ) -> Result<RunOutcome, AcquireFailure> {
+        let mut candidate = request.candidate().map_err(|error| AcquireFailure::Error(error.into()))?;
         loop {
-            let ended = self.once(async { candidate.campaign().await.map(Held::Term) }, signals).await?;
+            let ended =
+                self.run_once(async { candidate.campaign().await.map(HeldLocks::Term) }, signals).await?;
             if !ended.gone {
                 candidate.keep();
                 return Ok(ended);
@@ -155,33 +160,34 @@ impl Run<'_> {
             if !ended.can_restart {
                 return Ok(ended);
             }
-            let resource = &self.args.resource;
+            let lock_name = &self.args.resource;
             note!(
-                "warning: the term as leader of {resource:?} has ended and the command has stopped; campaigning again"
+                "warning: the term as leader of {lock_name:?} has ended and the command has stopped; campaigning again"
             );
         }
     }
 
     /// Waits for the lock, and runs the command to its end.
-    async fn once(
+    async fn run_once(
         &mut self,
-        acquiring: impl Future<Output = Result<Held, AcquireError>>,
+        acquiring: impl Future<Output = Result<HeldLocks, AcquireError>>,
         signals: &mut Signals,
-    ) -> Result<Ended, NoLock> {
+    ) -> Result<RunOutcome, AcquireFailure> {
         let guard = tokio::select! {
             biased;
-            signal = signals.stop() => return Err(NoLock::Stopped(signal)),
-            acquired = acquiring => acquired.map_err(NoLock::Error)?,
+            signal = signals.stop() => return Err(AcquireFailure::Stopped(signal)),
+            acquired = acquiring => acquired.map_err(AcquireFailure::Error)?,
             never = waiting::explain(self.locks, self.args) => match never {},
         };
         if let Some(address) = self.busy_address.take() {
             note!("warning: this run serves no metrics, because {address} was in use when it started");
         }
-        if let Held::Term(term) = &guard {
+        if let HeldLocks::Term(term) = &guard {
             probes::set(probes::State::Leading(term.clone()));
         }
-        let lease = guard.weakest().clone();
-        let state = State::new(&guard, &self.args.resource, self.locks.backend_id(), Arc::clone(&self.clock));
+        let lease = guard.weakest_lease().clone();
+        let state =
+            LeaseState::new(&guard, &self.args.resource, self.locks.backend_id(), Arc::clone(&self.clock));
         let supervisor = Supervisor::new(guard, Arc::clone(&self.clock), self.schedule.clone(), state);
         let ended = supervisor.run(self.args, self.hold, signals).await;
         // The command is stopped while the term is still valid, so the library will see only a release.
@@ -193,12 +199,12 @@ impl Run<'_> {
 }
 
 async fn acquire(
-    global: &Global,
+    global: &GlobalArgs,
     locks: &DistributedLock,
     args: &RunArgs,
     request: &Request<'_>,
     outage: Option<&OutageWait>,
-) -> Result<Held, AcquireError> {
+) -> Result<HeldLocks, AcquireError> {
     match outage {
         Some(wait) => wait.repeat(locks, &args.resource, || request.try_acquire()).await,
         None if args.nowait => nowait::acquire(locks, || request.try_acquire(), global.max_rejoin_wait).await,

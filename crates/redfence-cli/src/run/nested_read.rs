@@ -7,7 +7,7 @@ use std::process::Command;
 use redfence::DistributedLock;
 
 use super::args::RunArgs;
-use super::job::not_started;
+use super::job::spawn_failure;
 use super::{state, waiting};
 use crate::failure::Failure;
 
@@ -30,7 +30,7 @@ pub(super) async fn resolve(locks: &DistributedLock, args: &mut RunArgs) -> Resu
             && let Some((program, arguments)) = args.command.split_first()
         {
             let error = Command::new(program).args(arguments).exec();
-            return Err(not_started(
+            return Err(spawn_failure(
                 program,
                 error.raw_os_error().unwrap_or(rustix::io::Errno::INVAL.raw_os_error()),
             ));

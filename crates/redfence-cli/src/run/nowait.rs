@@ -13,7 +13,7 @@ use crate::output::note;
 /// Allows for drift and for the round trips of a rejoin.
 const MARGIN: Duration = Duration::from_secs(10);
 
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Attempts once, and retries while a recovery is expected to end within `cap`. Waits at most twice `cap` in
 /// total, plus a margin.
@@ -41,7 +41,7 @@ pub(super) async fn acquire<T, F: Future<Output = Result<T, AcquireError>>>(
                         "waiting {seconds:.1} s for restarted nodes to vote again, when their quarantine ends"
                     );
                 }
-                clock.sleep(PAUSE).await;
+                clock.sleep(RETRY_PAUSE).await;
             }
             // The attempt overlapped with a rejoin.
             Some(Availability::Ready) if !retried => retried = true,

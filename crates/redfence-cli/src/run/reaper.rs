@@ -18,20 +18,20 @@ use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, setpriority_process, wait};
 
 use super::alarm;
-use super::channel::{Channel, Event, Launch, Launched, Order};
+use super::channel::{Channel, Event, Instruction, Launch, LaunchResult};
 use super::signals::Signals;
-use super::tree::{self, Reach, Tree};
+use super::tree::{self, ProcessScope, ProcessTree};
 use crate::exit::Exit;
 
 /// The first argument of the helper processes. It is not a documented subcommand.
-const NAME: &str = "reaper";
+const SUBCOMMAND: &str = "reaper";
 
 /// The second argument of a process that only leads a process group until its stdin ends.
 pub(super) const GROUP_LEADER: &str = "group-leader";
 
 /// The interval between two rounds of SIGKILL doubles until it reaches [`MAX_KILL_INTERVAL`].
-const FIRST_RETRY: Duration = Duration::from_millis(5);
-const LAST_RETRY: Duration = Duration::from_millis(250);
+const MIN_KILL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_KILL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Signals that are passed to the supervisor. SIGINT is not: sent to both, it would count as two Ctrl-C.
 const RELAYED: [Signal; 5] = [Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
@@ -41,14 +41,14 @@ pub(super) fn command(role: &str) -> io::Result<Command> {
     // This link leads to the running executable even after an upgrade has replaced or deleted its file.
     let running = PathBuf::from("/proc/self/exe");
     let mut command = Command::new(if running.exists() { running } else { std::env::current_exe()? });
-    command.arg0("redfence").args([NAME, role]).process_group(0);
+    command.arg0("redfence").args([SUBCOMMAND, role]).process_group(0);
     Ok(command)
 }
 
 /// Runs this process as a helper, if [`command`] started it.
 pub(crate) fn main() -> Option<Exit> {
     let mut arguments = std::env::args_os().skip(1);
-    arguments.next().filter(|name| name == NAME)?;
+    arguments.next().filter(|name| name == SUBCOMMAND)?;
     let result = match arguments.next()?.to_str()? {
         GROUP_LEADER => io::copy(&mut io::stdin(), &mut io::sink()).map(drop),
         descriptor => {
@@ -94,13 +94,13 @@ async fn run(socket: UnixStream) -> io::Result<()> {
     // only now, or the command would inherit the priority.
     let _ = setpriority_process(None, -20);
     let command = i32::try_from(command).ok().and_then(Pid::from_raw);
-    let tree = Tree { root: getpid(), shared_root: false, group, command };
+    let tree = ProcessTree { root: getpid(), shared_root: false, group, command };
     let reaper = Reaper { channel, tree, signals, clock };
-    let dismissed = reaper.guard(launch.kill_at.map(Timestamp::from_micros)).await;
+    let dismissed = reaper.monitor(launch.kill_at.map(Timestamp::from_micros)).await;
     launch.state_directory.filter(|_| !dismissed).map_or(Ok(()), std::fs::remove_dir_all)
 }
 
-fn spawn(launch: &Launch) -> Launched {
+fn spawn(launch: &Launch) -> LaunchResult {
     let spawn = |command: &mut Command| {
         let child = command.args(&launch.arguments).process_group(launch.group).spawn();
         child.map(|child| child.id()).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::INVAL))
@@ -117,19 +117,19 @@ fn spawn(launch: &Launch) -> Launched {
 
 struct Reaper {
     channel: Channel,
-    tree: Tree,
+    tree: ProcessTree,
     signals: Signals,
     clock: SystemClock,
 }
 
 impl Reaper {
     /// Monitors the job. Returns true if the supervisor sent [`Instruction::Exit`], and false if it died.
-    async fn guard(mut self, mut deadline: Option<Timestamp>) -> bool {
+    async fn monitor(mut self, mut deadline: Option<Timestamp>) -> bool {
         let (mut supervised, mut killing, mut gone) = (true, false, false);
-        let mut retry = FIRST_RETRY;
+        let mut retry = MIN_KILL_INTERVAL;
         loop {
             if killing && !gone {
-                self.tree.signal(Signal::KILL, Reach::All);
+                self.tree.signal(Signal::KILL, ProcessScope::All);
             }
             let childless = self.reap();
             if !gone && childless && self.tree.is_empty() {
@@ -145,9 +145,9 @@ impl Reaper {
             };
             tokio::select! {
                 biased;
-                order = self.channel.receive(), if supervised => match order {
-                    Some(Order::KillAt(at)) => deadline = deadline.and(Some(Timestamp::from_micros(at))),
-                    Some(Order::Exit) => return true,
+                instruction = self.channel.receive(), if supervised => match instruction {
+                    Some(Instruction::KillAt(at)) => deadline = deadline.and(Some(Timestamp::from_micros(at))),
+                    Some(Instruction::Exit) => return true,
                     None => (supervised, killing) = (false, deadline.is_some()),
                 },
                 Some(()) = expiry, if !killing && !gone => {
@@ -159,7 +159,7 @@ impl Reaper {
                 },
                 // Where orphans cannot be adopted, no SIGCHLD announces their end.
                 () = tokio::time::sleep(retry), if !gone && (killing || childless) => {
-                    retry = LAST_RETRY.min(retry * 2);
+                    retry = MAX_KILL_INTERVAL.min(retry * 2);
                 }
             }
         }

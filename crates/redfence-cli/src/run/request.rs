@@ -10,7 +10,7 @@ use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::primitives::Candidate;
 
 use super::args::RunArgs;
-use super::held::Held;
+use super::held::HeldLocks;
 use crate::holder;
 
 /// The maximum hold that is passed to the library. The supervisor enforces `--max-hold` itself, with a grace
@@ -30,7 +30,7 @@ impl<'a> Request<'a> {
         let program = args.command.first().and_then(|program| Path::new(program).file_name());
         let program = program.filter(|_| !args.leader).unwrap_or_default().to_string_lossy();
         let label = args.value.as_ref().or(args.label.as_ref());
-        Self { locks, args, hold, label: label.cloned().unwrap_or_else(|| holder::this_process(&program)) }
+        Self { locks, args, hold, label: label.cloned().unwrap_or_else(|| holder::process_label(&program)) }
     }
 
     /// The election candidate that `--leader` uses instead of acquiring a lock directly.
@@ -42,24 +42,24 @@ impl<'a> Request<'a> {
         election.candidate(&self.label)
     }
 
-    pub(super) async fn try_acquire(&self) -> Result<Held, AcquireError> {
-        self.within(Some(Duration::ZERO)).await
+    pub(super) async fn try_acquire(&self) -> Result<HeldLocks, AcquireError> {
+        self.acquire_within(Some(Duration::ZERO)).await
     }
 
     /// Waits until `--timeout`. Starts again if one lock is lost during the wait for another.
-    pub(super) async fn acquire(&self) -> Result<Held, AcquireError> {
+    pub(super) async fn acquire(&self) -> Result<HeldLocks, AcquireError> {
         let clock = SystemClock::default();
-        let (begun, mut left) = (clock.now(), self.args.timeout);
+        let (started_at, mut left) = (clock.now(), self.args.timeout);
         loop {
-            let result = self.within(left).await;
-            left = self.args.timeout.map(|timeout| timeout.saturating_sub(clock.now().since(begun)));
+            let result = self.acquire_within(left).await;
+            left = self.args.timeout.map(|timeout| timeout.saturating_sub(clock.now().since(started_at)));
             if left == Some(Duration::ZERO) || !matches!(result, Err(AcquireError::LostWhileWaiting { .. })) {
                 return result;
             }
         }
     }
 
-    async fn within(&self, timeout: Option<Duration>) -> Result<Held, AcquireError> {
+    async fn acquire_within(&self, timeout: Option<Duration>) -> Result<HeldLocks, AcquireError> {
         let Self { locks, args, hold, label } = self;
         // The library's request types have the same methods.
         macro_rules! acquire {
@@ -74,14 +74,14 @@ impl<'a> Request<'a> {
         }
         let name = &args.resource;
         if !args.also.is_empty() {
-            return Ok(Held::all(acquire!(
+            return Ok(HeldLocks::all(acquire!(
                 locks.lock_all(args.also.iter().chain([name])).max_hold(MAX_HOLD)
             )));
         }
         if args.read {
-            return Ok(Held::Read(acquire!(locks.read(name).max_hold(MAX_HOLD))));
+            return Ok(HeldLocks::Read(acquire!(locks.read(name).max_hold(MAX_HOLD))));
         }
-        Ok(Held::One(match args.permits {
+        Ok(HeldLocks::One(match args.permits {
             Some(permits) => acquire!(locks.semaphore(name, permits).max_hold(MAX_HOLD)),
             None if args.write => acquire!(locks.write(name).max_hold(MAX_HOLD)).into_inner(),
             None => acquire!(locks.lock(name).max_hold(MAX_HOLD)),

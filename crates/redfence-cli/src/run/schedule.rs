@@ -9,7 +9,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 
 /// How long to wait for processes to exit after SIGKILL.
-const DYING: Duration = Duration::from_secs(2);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 const NEVER: Timestamp = Timestamp::from_micros(u64::MAX);
 
@@ -26,9 +26,9 @@ pub(super) enum Step {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    Working,
+    Running,
     /// SIGTERM was sent.
-    Asked {
+    Terminating {
         kill_at: Timestamp,
     },
     /// SIGKILL was sent.
@@ -61,7 +61,7 @@ impl Schedule {
         }
         let margin = (args.ttl / 20).min(Duration::from_secs(1));
         let (on_lost, max_hold) = (args.on_lost, args.max_hold);
-        Ok(Self { on_lost, grace, margin, max_hold, end: NEVER, stage: Stage::Working })
+        Ok(Self { on_lost, grace, margin, max_hold, end: NEVER, stage: Stage::Running })
     }
 
     /// Shortens the grace period and the margin to fit the validity, so that the command is not stopped
@@ -72,12 +72,12 @@ impl Schedule {
     }
 
     /// Records the start of the command, from which `--max-hold` counts.
-    pub(super) fn begin(&mut self, now: Timestamp) {
+    pub(super) fn command_started(&mut self, now: Timestamp) {
         self.end = self.max_hold.map_or(NEVER, |max_hold| now + max_hold);
     }
 
     /// Records the exit of the command. Its remaining processes may finish within the grace period.
-    pub(super) fn finish(&mut self, now: Timestamp) {
+    pub(super) fn command_exited(&mut self, now: Timestamp) {
         self.end = self.end.min(now + self.grace);
     }
 
@@ -88,30 +88,30 @@ impl Schedule {
             OnLost::Ignore => NEVER,
         };
         match self.stage {
-            Stage::Working => {
+            Stage::Running => {
                 let lost = match self.on_lost {
                     OnLost::Term => (before(gone_by, self.grace), Step::Terminate),
                     OnLost::Kill | OnLost::Ignore => (gone_by, Step::Kill),
                 };
                 lost.min((self.end, Step::Terminate))
             }
-            Stage::Asked { kill_at } => (kill_at.min(gone_by), Step::Kill),
-            Stage::Killed { at } => (at + DYING, Step::GiveUp),
+            Stage::Terminating { kill_at } => (kill_at.min(gone_by), Step::Kill),
+            Stage::Killed { at } => (at + KILL_TIMEOUT, Step::GiveUp),
         }
     }
 
     /// The step to take immediately when the lock is lost. `None` with `--on-lost ignore`, or if the command
     /// is already being stopped.
-    pub(super) fn lost(&self) -> Option<Step> {
+    pub(super) fn step_on_loss(&self) -> Option<Step> {
         match (self.stage, self.on_lost) {
-            (Stage::Working, OnLost::Term) => Some(Step::Terminate),
-            (Stage::Working, OnLost::Kill) => Some(Step::Kill),
+            (Stage::Running, OnLost::Term) => Some(Step::Terminate),
+            (Stage::Running, OnLost::Kill) => Some(Step::Kill),
             _ => None,
         }
     }
 
     /// Whether `--max-hold` or the grace period after the command's exit has elapsed.
-    pub(super) fn is_over(&self, now: Timestamp) -> bool {
+    pub(super) fn is_overdue(&self, now: Timestamp) -> bool {
         now >= self.end
     }
 
@@ -121,21 +121,21 @@ impl Schedule {
     }
 
     /// Records that the step was taken.
-    pub(super) fn taken(&mut self, step: Step, now: Timestamp) {
+    pub(super) fn record_step(&mut self, step: Step, now: Timestamp) {
         self.stage = match step {
-            Step::Terminate => Stage::Asked { kill_at: now + self.grace },
+            Step::Terminate => Stage::Terminating { kill_at: now + self.grace },
             Step::Kill | Step::GiveUp => Stage::Killed { at: now },
         };
     }
 
     /// When the reaper kills the job if the supervisor has not.
-    pub(super) fn last_moment(&self, valid_until: Timestamp) -> Timestamp {
+    pub(super) fn reaper_deadline(&self, valid_until: Timestamp) -> Timestamp {
         before(valid_until, self.margin / 2)
     }
 }
 
-fn before(moment: Timestamp, span: Duration) -> Timestamp {
-    let micros = u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
+fn before(moment: Timestamp, length: Duration) -> Timestamp {
+    let micros = u64::try_from(length.as_micros()).unwrap_or(u64::MAX);
     Timestamp::from_micros(moment.as_micros().saturating_sub(micros))
 }
 
@@ -146,15 +146,15 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         args: RunArgs,
     }
 
     fn schedule(options: &[&str]) -> Result<Schedule, Failure> {
         let words = ["run", "r"].iter().chain(options).chain(&["--", "true"]);
-        let mut schedule = Schedule::new(&Line::parse_from(words).args)?;
-        schedule.begin(at(0));
+        let mut schedule = Schedule::new(&CommandLine::parse_from(words).args)?;
+        schedule.command_started(at(0));
         Ok(schedule)
     }
 
@@ -163,22 +163,22 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_asked_to_end_and_killed_before_validity_ends() {
+    fn a_command_gets_sigterm_and_sigkill_before_validity_ends() {
         let mut schedule = schedule(&["--ttl", "20s", "--grace", "4s"]).unwrap();
         assert_eq!(schedule.next(at(20_000)), (at(15_000), Step::Terminate));
         assert_eq!(schedule.next(at(30_000)), (at(25_000), Step::Terminate), "an extension moves it");
-        schedule.taken(Step::Terminate, at(15_000));
+        schedule.record_step(Step::Terminate, at(15_000));
         assert_eq!(schedule.next(at(20_000)), (at(19_000), Step::Kill));
-        schedule.taken(Step::Kill, at(19_000));
+        schedule.record_step(Step::Kill, at(19_000));
         assert_eq!(schedule.next(at(20_000)), (at(21_000), Step::GiveUp));
     }
 
     #[test]
-    fn it_never_gets_more_than_the_grace_period_nor_more_than_is_left() {
+    fn sigkill_is_due_after_the_grace_period_or_before_expiry() {
         let mut schedule = schedule(&["--ttl", "20s", "--grace", "4s"]).unwrap();
-        assert_eq!(schedule.lost(), Some(Step::Terminate));
-        schedule.taken(Step::Terminate, at(2_000));
-        assert_eq!(schedule.lost(), None, "once is enough");
+        assert_eq!(schedule.step_on_loss(), Some(Step::Terminate));
+        schedule.record_step(Step::Terminate, at(2_000));
+        assert_eq!(schedule.step_on_loss(), None, "once is enough");
         assert_eq!(schedule.next(at(20_000)), (at(6_000), Step::Kill));
         assert_eq!(schedule.next(at(5_000)), (at(4_000), Step::Kill));
         assert_eq!(schedule.next(at(10)), (at(0), Step::Kill), "after a suspend: at once");
@@ -191,27 +191,30 @@ mod tests {
         assert_eq!(schedule.next(at(59_000)).1, Step::Terminate);
         schedule.fit_into(Duration::from_secs(6));
         assert_eq!(schedule.next(at(6_000)), (at(3_700), Step::Terminate));
-        schedule.taken(Step::Terminate, at(3_700));
+        schedule.record_step(Step::Terminate, at(3_700));
         assert_eq!(schedule.next(at(6_000)), (at(5_700), Step::Kill));
     }
 
     #[test]
-    fn its_time_may_be_over_before_the_lock_is() {
+    fn max_hold_and_an_exit_stop_the_job_while_the_lease_is_valid() {
         let mut schedule = schedule(&["--ttl", "20s", "--max-hold", "3s"]).unwrap();
         assert_eq!(schedule.next(at(20_000)), (at(3_000), Step::Terminate));
-        schedule.finish(at(1_000));
+        schedule.command_exited(at(1_000));
         assert_eq!(schedule.next(at(20_000)), (at(3_000), Step::Terminate));
         let mut schedule = super::tests::schedule(&["--ttl", "6s"]).unwrap();
-        schedule.finish(at(1_000));
+        schedule.command_exited(at(1_000));
         assert_eq!(schedule.next(at(20_000)), (at(2_000), Step::Terminate), "what it left running");
     }
 
     #[test]
-    fn what_happens_on_loss_is_for_the_user_to_choose() {
+    fn on_lost_selects_the_step_after_a_loss() {
         let kill = schedule(&["--ttl", "20s", "--on-lost", "kill"]).unwrap();
-        assert_eq!((kill.next(at(20_000)), kill.lost()), ((at(19_000), Step::Kill), Some(Step::Kill)));
+        assert_eq!(
+            (kill.next(at(20_000)), kill.step_on_loss()),
+            ((at(19_000), Step::Kill), Some(Step::Kill))
+        );
         let ignore = schedule(&["--ttl", "20s", "--on-lost", "ignore"]).unwrap();
-        assert_eq!((ignore.next(at(20_000)).0, ignore.lost()), (NEVER, None));
+        assert_eq!((ignore.next(at(20_000)).0, ignore.step_on_loss()), (NEVER, None));
     }
 
     #[test]

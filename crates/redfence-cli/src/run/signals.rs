@@ -11,7 +11,7 @@ use super::terminal::{Terminal, suspend};
 use crate::exit::Exit;
 
 /// The signals that are forwarded to the command, and those of job control.
-const HEARD: [Signal; 10] = [
+const HANDLED: [Signal; 10] = [
     Signal::INT,
     Signal::TERM,
     Signal::HUP,
@@ -25,7 +25,7 @@ const HEARD: [Signal; 10] = [
 ];
 
 /// Whether the signal is a request to terminate.
-pub(super) fn ends(signal: Signal) -> bool {
+pub(super) fn is_termination(signal: Signal) -> bool {
     matches!(signal, Signal::INT | Signal::TERM | Signal::HUP | Signal::QUIT)
 }
 
@@ -44,18 +44,18 @@ impl Signals {
     /// by the command as well.
     pub(super) fn listen() -> io::Result<Self> {
         let ignored = ignored();
-        let heard = HEARD
+        let handled = HANDLED
             .iter()
             .filter(|signal| **signal == Signal::CHILD || ignored >> (signal.as_raw() - 1) & 1 == 0);
         let listen = |signal: &Signal| Ok((*signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
-        let listeners = heard.map(listen).collect::<io::Result<_>>()?;
+        let listeners = handled.map(listen).collect::<io::Result<_>>()?;
         Ok(Self { listeners, interrupted: false, missed_ctrl_c: false })
     }
 
     pub(super) async fn next(&mut self) -> Signal {
         let signal = poll_fn(|cx| {
-            let mut arrived = self.listeners.iter_mut().filter_map(|(signal, heard)| {
-                let ready = heard.poll_recv(cx).is_ready();
+            let mut arrived = self.listeners.iter_mut().filter_map(|(signal, listener)| {
+                let ready = listener.poll_recv(cx).is_ready();
                 ready.then_some(*signal)
             });
             arrived.next().map_or(Poll::Pending, Poll::Ready)
@@ -86,7 +86,7 @@ impl Signals {
             // As PID 1 of a container, this process inherits the orphans of health checks and must reap them.
             while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
             match self.next().await {
-                signal if ends(signal) => return signal,
+                signal if is_termination(signal) => return signal,
                 Signal::TSTP => suspend(),
                 _ => {}
             }

@@ -14,16 +14,16 @@ use redfence::{FencingToken, Lease};
 use serde::Serialize;
 use tempfile::TempDir;
 
-use super::held::Held;
+use super::held::HeldLocks;
 use super::tree::own_session;
 use crate::output::note;
 
 /// One `SESSION:OWNER` word for each enclosing `redfence run`.
-const ENCLOSING: &str = "REDFENCE_ENCLOSING_RUNS";
+const ENCLOSING_RUNS_VARIABLE: &str = "REDFENCE_ENCLOSING_RUNS";
 
 /// The JSON content of `REDFENCE_STATE_FILE`.
 #[derive(Debug, Serialize)]
-struct Document<'a> {
+struct StateFile<'a> {
     schema: &'static str,
     resource: &'a str,
     /// `null` without `--permits`.
@@ -44,12 +44,12 @@ struct Document<'a> {
 
 /// The state of a lock, for the command that runs under it.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct LeaseState {
     /// The lease of the lock that the `RESOURCE` argument names.
     lease: Lease,
     all: Vec<Lease>,
-    whole: Lease,
-    several: bool,
+    combined: Lease,
+    is_multi_lock: bool,
     barrier: Option<FencingToken>,
     backend_id: BackendId,
     clock: Arc<dyn Clock>,
@@ -58,19 +58,24 @@ pub(super) struct State {
     folder: Option<TempDir>,
 }
 
-impl State {
+impl LeaseState {
     /// The file is written by the first [`update`](Self::update).
-    pub(super) fn new(held: &Held, resource: &str, backend_id: BackendId, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(
+        held: &HeldLocks,
+        lock_name: &str,
+        backend_id: BackendId,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         let private = Permissions::from_mode(0o700);
         let folder = tempfile::Builder::new().prefix("redfence-run-").permissions(private).tempdir();
-        let folder = folder.map_err(|error| no_file(&error)).ok();
-        let (all, several) = (held.leases().to_vec(), matches!(held, Held::All(..)));
-        let lease = all.iter().find(|lease| lease.resource() == resource).unwrap_or(held).clone();
+        let folder = folder.map_err(|error| warn_of_write_error(&error)).ok();
+        let (all, is_multi_lock) = (held.leases().to_vec(), matches!(held, HeldLocks::All(..)));
+        let lease = all.iter().find(|lease| lease.resource() == lock_name).unwrap_or(held).clone();
         Self {
             lease,
             all,
-            whole: Lease::clone(held),
-            several,
+            combined: Lease::clone(held),
+            is_multi_lock,
             barrier: held.barrier(),
             backend_id,
             clock,
@@ -80,15 +85,23 @@ impl State {
 
     /// Sets or removes every variable, so that the command inherits none that describes the lock of an
     /// enclosing `redfence run`.
-    pub(super) fn put_into(&self, command: &mut Command) {
-        let Document {
-            resource, permit, owner, token, tokens, barrier, backend_id, valid_until_unix_ms, ..
+    pub(super) fn set_variables(&self, command: &mut Command) {
+        let StateFile {
+            resource,
+            permit,
+            owner,
+            token,
+            tokens,
+            barrier,
+            backend_id,
+            valid_until_unix_ms,
+            ..
         } = self.document();
-        let outer = std::env::var(ENCLOSING).unwrap_or_default();
+        let outer = std::env::var(ENCLOSING_RUNS_VARIABLE).unwrap_or_default();
         let own = self.all.iter().map(|lease| format!(" {}:{}", own_session(), lease.owner()));
         let enclosing: String = std::iter::once(outer).chain(own).collect();
         let variables = [
-            (ENCLOSING, Some(enclosing.trim_start().into())),
+            (ENCLOSING_RUNS_VARIABLE, Some(enclosing.trim_start().into())),
             ("REDFENCE_RESOURCE", Some(resource.into())),
             ("REDFENCE_PERMIT", permit.map(|index| index.to_string().into())),
             ("REDFENCE_OWNER", Some(owner.into())),
@@ -110,7 +123,7 @@ impl State {
     /// Replaces the file atomically.
     pub(super) fn update(&mut self) {
         if let Err(error) = self.write() {
-            no_file(&error);
+            warn_of_write_error(&error);
             self.folder = None;
         }
     }
@@ -133,18 +146,18 @@ impl State {
         Some(self.folder.as_ref()?.path().join("state.json"))
     }
 
-    fn document(&self) -> Document<'_> {
+    fn document(&self) -> StateFile<'_> {
         // The wall clock is read first, so that a stall between the two reads shortens the validity.
         let unix_micros = self.clock.unix_micros();
-        let left = self.whole.valid_until().since(self.clock.now());
+        let left = self.combined.valid_until().since(self.clock.now());
         let until = u128::from(unix_micros) + left.as_micros();
-        Document {
+        StateFile {
             schema: "redfence.run/1",
             resource: self.lease.resource(),
             permit: self.lease.permit(),
             owner: self.lease.owner().to_string(),
             token: self.lease.token().map(FencingToken::get),
-            tokens: self.several.then(|| {
+            tokens: self.is_multi_lock.then(|| {
                 self.all
                     .iter()
                     .map(|lease| (lease.resource(), lease.token().map(FencingToken::get)))
@@ -152,7 +165,7 @@ impl State {
             }),
             barrier: self.barrier.map(FencingToken::get),
             backend_id: self.backend_id.as_str(),
-            held: self.whole.is_held(),
+            held: self.combined.is_held(),
             valid_until_unix_ms: u64::try_from(until / 1_000).unwrap_or(u64::MAX),
         }
     }
@@ -161,10 +174,11 @@ impl State {
 /// The owner values of the runs that wait for this process. A daemon has left their session, and can wait
 /// for their locks like any other client.
 pub(super) fn enclosing_owners() -> Vec<String> {
-    let (runs, session) = (std::env::var(ENCLOSING).unwrap_or_default(), format!("{}:", own_session()));
+    let (runs, session) =
+        (std::env::var(ENCLOSING_RUNS_VARIABLE).unwrap_or_default(), format!("{}:", own_session()));
     runs.split(' ').filter_map(|run| run.strip_prefix(&session)).map(str::to_owned).collect()
 }
 
-fn no_file(error: &io::Error) {
+fn warn_of_write_error(error: &io::Error) {
     note!("REDFENCE_STATE_FILE cannot be written: {error}; TMPDIR sets the directory for temporary files");
 }

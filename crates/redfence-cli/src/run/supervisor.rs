@@ -13,37 +13,37 @@ use rustix::process::Signal;
 
 use super::args::{Daemons, RunArgs};
 use super::channel::Event;
-use super::held::Held;
+use super::held::HeldLocks;
 use super::job::Job;
 use super::min_hold;
 use super::schedule::{Schedule, Step};
 use super::signals::{self, Signals};
-use super::state::State;
+use super::state::LeaseState;
 use super::terminal::{self, Terminal};
-use super::tree::Reach;
+use super::tree::ProcessScope;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::note;
 
 /// A lock, and what is needed to run a command under it.
 pub(super) struct Supervisor {
-    guard: Held,
+    guard: HeldLocks,
     clock: Arc<dyn Clock>,
     schedule: Schedule,
-    state: State,
+    state: LeaseState,
     /// A termination signal has arrived.
-    told_to_end: bool,
+    stop_requested: bool,
     /// Like `stop_requested`, but not set by a SIGHUP to a running command, which may only reload its
     /// configuration.
-    told_to_resign: bool,
+    resign_requested: bool,
     /// A termination signal arrived before the command ended, and the command did not succeed.
     interrupted: bool,
     /// `--max-hold` stopped the command.
-    overdue: bool,
+    max_hold_exceeded: bool,
 }
 
 /// How a command under a lock ended.
-pub(super) struct Ended {
+pub(super) struct RunOutcome {
     pub(super) outcome: Result<Exit, Failure>,
     /// All processes of the command have exited.
     pub(super) gone: bool,
@@ -53,14 +53,14 @@ pub(super) struct Ended {
 
 /// Why the supervisor stopped the command.
 #[derive(Clone, Copy, Debug)]
-enum Cause {
+enum StopCause {
     /// The lock could not be extended in time.
     NotExtended,
     Lost(LostReason),
     MaxHold,
 }
 
-enum Woken {
+enum Wakeup {
     Due(Step),
     Job(Event),
     Signal(Signal),
@@ -69,24 +69,29 @@ enum Woken {
 }
 
 impl Supervisor {
-    pub(super) const fn new(guard: Held, clock: Arc<dyn Clock>, schedule: Schedule, state: State) -> Self {
+    pub(super) const fn new(
+        guard: HeldLocks,
+        clock: Arc<dyn Clock>,
+        schedule: Schedule,
+        state: LeaseState,
+    ) -> Self {
         Self {
             guard,
             clock,
             schedule,
             state,
-            told_to_end: false,
-            told_to_resign: false,
+            stop_requested: false,
+            resign_requested: false,
             interrupted: false,
-            overdue: false,
+            max_hold_exceeded: false,
         }
     }
 
     /// Runs the command to its end, and releases the lock.
-    pub(super) async fn run(mut self, args: &RunArgs, hold: &MinHold, signals: &mut Signals) -> Ended {
+    pub(super) async fn run(mut self, args: &RunArgs, hold: &MinHold, signals: &mut Signals) -> RunOutcome {
         let end = hold.end();
-        min_hold::store(hold, &self.guard, end).await;
-        let running = match self.wait_for_time(args.ttl).await {
+        min_hold::extend_to_end(hold, &self.guard, end).await;
+        let running = match self.wait_for_validity(args.ttl).await {
             Ok(()) => self.start(args).await,
             Err(failure) => Err(failure),
         };
@@ -98,32 +103,33 @@ impl Supervisor {
             Err(failure) => (Err(failure), true, false),
         };
         let is_lost = ended.as_ref().is_err_and(|failure| failure.exit == Exit::Lost);
-        let can_restart = is_lost && !self.told_to_resign && !self.overdue;
+        let can_restart = is_lost && !self.resign_requested && !self.max_hold_exceeded;
         if !gone {
             self.guard.keep();
         } else if started && !self.interrupted {
-            min_hold::finish(hold, self.guard, end, self.told_to_end, signals).await;
+            min_hold::finish(hold, self.guard, end, self.stop_requested, signals).await;
         } else {
             self.guard.release().await;
         }
-        Ended { outcome: ended, gone, can_restart }
+        RunOutcome { outcome: ended, gone, can_restart }
     }
 
-    async fn start(&mut self, args: &RunArgs) -> Result<Running<'_>, Failure> {
+    async fn start(&mut self, args: &RunArgs) -> Result<RunningJob<'_>, Failure> {
         let Some((program, arguments)) = args.command.split_first() else {
             return Err(Failure::new(Exit::Usage, "no command is given"));
         };
-        let told = self.guard.valid_until();
+        let published_until = self.guard.valid_until();
         self.state.update();
-        let kill_at = self.schedule.ends_with_the_lock().then(|| self.schedule.last_moment(told));
+        let kill_at =
+            self.schedule.ends_with_the_lock().then(|| self.schedule.reaper_deadline(published_until));
         let job = Job::start(program, arguments, &self.state, kill_at).await?;
-        self.schedule.begin(self.clock.now());
-        Ok(Running {
-            lock: self,
+        self.schedule.command_started(self.clock.now());
+        Ok(RunningJob {
+            supervisor: self,
             job,
             terminal: Terminal::open(),
             daemons: args.daemons,
-            told,
+            published_until,
             status: None,
             cause: None,
             lost: false,
@@ -134,10 +140,11 @@ impl Supervisor {
 
     /// Waits for the first extension if a slow acquisition has left too little validity to stop a command in
     /// time. Fails if the lock is lost.
-    async fn wait_for_time(&mut self, ttl: Duration) -> Result<(), Failure> {
+    async fn wait_for_validity(&mut self, ttl: Duration) -> Result<(), Failure> {
         let lease = &self.guard;
         // ZooKeeper may grant far less than the requested TTL.
-        let granted = if self.is_on_zookeeper() { lease.weakest().age() + lease.remaining() } else { ttl };
+        let granted =
+            if self.is_on_zookeeper() { lease.weakest_lease().age() + lease.remaining() } else { ttl };
         if lease.remaining() < granted.min(ttl) / 4 {
             tokio::select! {
                 _ = lease.extended(lease.valid_until()) => {}
@@ -145,10 +152,11 @@ impl Supervisor {
             }
         }
         // The combined lease of several locks reflects a loss later than the individual leases do.
-        let weakest = lease.weakest();
-        if let Some(reason) = weakest.lost_reason().or_else(|| lease.lost_reason()) {
-            let resource = weakest.resource();
-            let what = format!("the lock on {resource:?} was lost ({reason}) before the command was started");
+        let weakest_lease = lease.weakest_lease();
+        if let Some(reason) = weakest_lease.lost_reason().or_else(|| lease.lost_reason()) {
+            let lock_name = weakest_lease.resource();
+            let what =
+                format!("the lock on {lock_name:?} was lost ({reason}) before the command was started");
             let next = if reason == LostReason::Expired { "use a longer --ttl" } else { "try again" };
             return Err(Failure::new(Exit::Lost, what).next(next));
         }
@@ -157,55 +165,55 @@ impl Supervisor {
     }
 
     fn is_on_zookeeper(&self) -> bool {
-        self.guard.weakest().fence().is_some_and(|fence| fence.backend.as_str() == "zookeeper")
+        self.guard.weakest_lease().fence().is_some_and(|fence| fence.backend.as_str() == "zookeeper")
     }
 }
 
 /// The supervisor's state while the command runs.
-struct Running<'a> {
-    lock: &'a mut Supervisor,
+struct RunningJob<'a> {
+    supervisor: &'a mut Supervisor,
     job: Job,
     terminal: Terminal,
     daemons: Daemons,
     /// The end of validity that was last passed to the command and the reaper.
-    told: Timestamp,
+    published_until: Timestamp,
     /// The exit status of the command itself. Its descendants may still run.
     status: Option<ExitStatus>,
-    cause: Option<Cause>,
+    cause: Option<StopCause>,
     lost: bool,
     interrupts: u32,
     /// The supervisor has begun to stop the job, with SIGTERM or SIGKILL.
     stopping: bool,
 }
 
-impl Running<'_> {
+impl RunningJob<'_> {
     /// Returns the command's outcome, and whether all of its processes have exited.
     async fn run(mut self, signals: &mut Signals) -> (Result<Exit, Failure>, bool) {
         let gone = loop {
             match self.wait(signals).await {
-                Woken::Due(Step::GiveUp) => break false,
-                Woken::Due(step) => {
-                    let over = self.lock.schedule.is_over(self.lock.clock.now());
-                    self.end(step, if over { Cause::MaxHold } else { Cause::NotExtended });
+                Wakeup::Due(Step::GiveUp) => break false,
+                Wakeup::Due(step) => {
+                    let is_overdue = self.supervisor.schedule.is_overdue(self.supervisor.clock.now());
+                    self.stop_job(step, if is_overdue { StopCause::MaxHold } else { StopCause::NotExtended });
                 }
-                Woken::Job(Event::Gone) => break true,
-                Woken::Job(Event::Ended(status)) => self.ended(ExitStatus::from_raw(status)),
-                Woken::Job(Event::Stopped(signal)) => self.stopped(signal),
-                Woken::Job(Event::Expired) => self.end(Step::Kill, Cause::NotExtended),
-                Woken::Job(Event::Signalled(signal)) => {
+                Wakeup::Job(Event::Gone) => break true,
+                Wakeup::Job(Event::Ended(status)) => self.on_command_exit(ExitStatus::from_raw(status)),
+                Wakeup::Job(Event::Stopped(signal)) => self.on_command_suspended(signal),
+                Wakeup::Job(Event::Expired) => self.stop_job(Step::Kill, StopCause::NotExtended),
+                Wakeup::Job(Event::Signalled(signal)) => {
                     if let Some(signal) = Signal::from_named_raw(signal) {
-                        self.signalled(signal);
+                        self.on_signal(signal);
                     }
                 }
-                Woken::Signal(signal) => self.signalled(signal),
-                Woken::Extended(until) => self.extended(until),
-                Woken::Lost(reason) => self.lost(reason),
+                Wakeup::Signal(signal) => self.on_signal(signal),
+                Wakeup::Extended(until) => self.on_extended(until),
+                Wakeup::Lost(reason) => self.on_lost(reason),
             }
         };
         let interrupted = self.status.is_some_and(|status| status.signal() == Some(Signal::INT.as_raw()));
         signals.missed_ctrl_c = self.terminal.take_back() && interrupted;
         let outcome = self.outcome(gone);
-        let remaining = self.job.describe(Reach::All);
+        let remaining = self.job.describe(ProcessScope::All);
         if !gone {
             let names = remaining.map(|names| format!(": {names}")).unwrap_or_default();
             note!(
@@ -218,42 +226,42 @@ impl Running<'_> {
                 "warning: daemons of the command keep running without the lock: {names}; choose with --daemons keep or stop"
             );
         }
-        self.job.dismiss();
+        self.job.stop_reaper();
         (outcome, true)
     }
 
     /// The processes that must be gone before the lock is released. A command that exits by itself may
     /// have started a service on purpose.
-    fn reach(&self) -> Reach {
+    fn scope(&self) -> ProcessScope {
         let exited = self.status.is_some_and(|status| status.code().is_some());
-        let by_itself = exited && self.cause.is_none() && !self.lock.told_to_end;
-        if by_itself && self.daemons != Daemons::Stop { Reach::Session } else { Reach::All }
+        let by_itself = exited && self.cause.is_none() && !self.supervisor.stop_requested;
+        if by_itself && self.daemons != Daemons::Stop { ProcessScope::Session } else { ProcessScope::All }
     }
 
-    async fn wait(&mut self, signals: &mut Signals) -> Woken {
-        let lease = &self.lock.guard;
-        let (at, step) = self.lock.schedule.next(lease.valid_until());
-        let due = self.lock.clock.sleep(at.since(self.lock.clock.now()));
-        let reach = self.reach();
+    async fn wait(&mut self, signals: &mut Signals) -> Wakeup {
+        let lease = &self.supervisor.guard;
+        let (at, step) = self.supervisor.schedule.next(lease.valid_until());
+        let due = self.supervisor.clock.sleep(at.since(self.supervisor.clock.now()));
+        let scope = self.scope();
         tokio::select! {
             biased;
             // Job events and extensions precede the timer, because they can make its step unnecessary.
-            event = self.job.next(reach) => Woken::Job(event),
-            until = lease.extended(self.told) => Woken::Extended(until),
-            () = due => Woken::Due(step),
-            signal = signals.next() => Woken::Signal(signal),
-            reason = lease.lost(), if !self.lost => Woken::Lost(reason),
+            event = self.job.next(scope) => Wakeup::Job(event),
+            until = lease.extended(self.published_until) => Wakeup::Extended(until),
+            () = due => Wakeup::Due(step),
+            signal = signals.next() => Wakeup::Signal(signal),
+            reason = lease.lost(), if !self.lost => Wakeup::Lost(reason),
         }
     }
 
-    fn end(&mut self, step: Step, cause: Cause) {
+    fn stop_job(&mut self, step: Step, cause: StopCause) {
         if self.status.is_none() && self.cause.is_none() {
             self.cause = Some(cause);
-            self.lock.overdue = matches!(cause, Cause::MaxHold);
+            self.supervisor.max_hold_exceeded = matches!(cause, StopCause::MaxHold);
         }
-        let leftovers = self.status.is_some() && !self.stopping && !self.lock.told_to_end;
-        let names = leftovers.then(|| self.job.describe(self.reach())).flatten();
-        self.take(step);
+        let leftovers = self.status.is_some() && !self.stopping && !self.supervisor.stop_requested;
+        let names = leftovers.then(|| self.job.describe(self.scope())).flatten();
+        self.take_step(step);
         if leftovers {
             let names = names.map(|names| format!(": {names}")).unwrap_or_default();
             note!(
@@ -262,52 +270,53 @@ impl Running<'_> {
         }
     }
 
-    fn take(&mut self, step: Step) {
-        let reach = self.reach();
+    fn take_step(&mut self, step: Step) {
+        let scope = self.scope();
         self.stopping = true;
         match step {
             Step::Terminate => {
-                self.job.signal(Signal::TERM, reach);
+                self.job.signal(Signal::TERM, scope);
                 // A suspended process handles SIGTERM only after it is resumed.
-                self.job.signal(Signal::CONT, reach);
+                self.job.signal(Signal::CONT, scope);
             }
-            Step::Kill | Step::GiveUp => self.job.signal(Signal::KILL, reach),
+            Step::Kill | Step::GiveUp => self.job.signal(Signal::KILL, scope),
         }
-        self.lock.schedule.taken(step, self.lock.clock.now());
+        self.supervisor.schedule.record_step(step, self.supervisor.clock.now());
     }
 
-    fn extended(&mut self, until: Timestamp) {
-        self.told = until;
-        self.job.kill_at(self.lock.schedule.last_moment(until));
-        self.lock.state.update();
+    fn on_extended(&mut self, until: Timestamp) {
+        self.published_until = until;
+        self.job.kill_at(self.supervisor.schedule.reaper_deadline(until));
+        self.supervisor.state.update();
     }
 
-    fn lost(&mut self, reason: LostReason) {
+    fn on_lost(&mut self, reason: LostReason) {
         self.lost = true;
-        self.lock.state.update();
-        match self.lock.schedule.lost() {
-            Some(step) if reason == LostReason::Expired => self.end(step, Cause::NotExtended),
-            Some(step) => self.end(step, Cause::Lost(reason)),
-            None if !self.lock.schedule.ends_with_the_lock() => {
+        self.supervisor.state.update();
+        match self.supervisor.schedule.step_on_loss() {
+            Some(step) if reason == LostReason::Expired => self.stop_job(step, StopCause::NotExtended),
+            Some(step) => self.stop_job(step, StopCause::Lost(reason)),
+            None if !self.supervisor.schedule.ends_with_the_lock() => {
                 note!("the lock is lost ({reason}); the command continues because of --on-lost ignore");
             }
             None => {}
         }
     }
 
-    fn signalled(&mut self, signal: Signal) {
+    fn on_signal(&mut self, signal: Signal) {
         match signal {
             Signal::CHILD => self.job.reap(),
-            Signal::INT if self.interrupts > 0 => self.take(Step::Kill),
+            Signal::INT if self.interrupts > 0 => self.take_step(Step::Kill),
             _ => {
                 // Record the request here, because the command may have exited before the signal.
-                self.lock.told_to_end |= signals::ends(signal);
+                self.supervisor.stop_requested |= signals::is_termination(signal);
                 let may_reload = signal == Signal::HUP && !self.stopping && self.status.is_none();
-                self.lock.told_to_resign |= signals::ends(signal) && !may_reload;
+                self.supervisor.resign_requested |= signals::is_termination(signal) && !may_reload;
                 self.interrupts += u32::from(signal == Signal::INT);
                 // The meaning of the other signals is up to the command, and they could kill its helpers.
-                let for_all = matches!(signal, Signal::INT | Signal::TERM | Signal::TSTP | Signal::CONT);
-                self.job.signal(signal, if for_all { self.reach() } else { Reach::Group });
+                let reaches_descendants =
+                    matches!(signal, Signal::INT | Signal::TERM | Signal::TSTP | Signal::CONT);
+                self.job.signal(signal, if reaches_descendants { self.scope() } else { ProcessScope::Group });
             }
         }
         if signal == Signal::TSTP {
@@ -316,29 +325,29 @@ impl Running<'_> {
         }
     }
 
-    fn ended(&mut self, status: ExitStatus) {
+    fn on_command_exit(&mut self, status: ExitStatus) {
         self.status = Some(status);
-        self.lock.interrupted = self.lock.told_to_end && !status.success();
-        self.lock.schedule.finish(self.lock.clock.now());
+        self.supervisor.interrupted = self.supervisor.stop_requested && !status.success();
+        self.supervisor.schedule.command_exited(self.supervisor.clock.now());
     }
 
     /// Handles a suspension of the command: it accessed the terminal from the background, or received Ctrl-Z.
-    fn stopped(&mut self, signal: i32) {
+    fn on_command_suspended(&mut self, signal: i32) {
         if [Signal::TTIN.as_raw(), Signal::TTOU.as_raw()].contains(&signal) {
             if self.terminal.exists() && !self.terminal.lend(self.job.group()) {
                 // This process is in the background too, so it stops until the user runs `fg`.
                 terminal::suspend_job();
             }
-            self.job.signal(Signal::CONT, Reach::Group);
+            self.job.signal(Signal::CONT, ProcessScope::Group);
         } else if self.terminal.take_back() {
             terminal::suspend_job();
-            self.job.signal(Signal::CONT, Reach::Group);
+            self.job.signal(Signal::CONT, ProcessScope::Group);
         }
     }
 
     fn outcome(&self, gone: bool) -> Result<Exit, Failure> {
-        let fate = if gone { "was stopped" } else { "had to stop, but part of it is still running" };
-        let resource = self.lock.guard.weakest().resource();
+        let consequence = if gone { "was stopped" } else { "had to stop, but part of it is still running" };
+        let lock_name = self.supervisor.guard.weakest_lease().resource();
         let (what, next) = match self.cause {
             None => {
                 let status = self.status.unwrap_or(ExitStatus::from_raw(Signal::KILL.as_raw()));
@@ -349,17 +358,19 @@ impl Running<'_> {
                     ),
                 });
             }
-            Some(Cause::NotExtended) => (
-                format!("the lock on {resource:?} could not be extended, so the command {fate}"),
+            Some(StopCause::NotExtended) => (
+                format!("the lock on {lock_name:?} could not be extended, so the command {consequence}"),
                 "check whether the nodes were unreachable (redfence status) or this machine was paused; a \
                  longer --ttl tolerates longer outages",
             ),
-            Some(Cause::Lost(reason)) => (
-                format!("the lock on {resource:?} was lost ({reason}), and the command {fate}"),
+            Some(StopCause::Lost(reason)) => (
+                format!("the lock on {lock_name:?} was lost ({reason}), and the command {consequence}"),
                 "it may have been released manually, or the nodes have lost their data",
             ),
-            Some(Cause::MaxHold) => (
-                format!("the time that --max-hold allows for {resource:?} is over, so the command {fate}"),
+            Some(StopCause::MaxHold) => (
+                format!(
+                    "the time that --max-hold allows for {lock_name:?} is over, so the command {consequence}"
+                ),
                 "use a longer --max-hold",
             ),
         };
@@ -378,7 +389,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn no_command_starts_while_the_loss_of_one_lock_is_on_its_way() {
+    async fn no_command_starts_if_one_of_several_locks_is_lost() {
         let ttl = Duration::from_hours(1);
         let cluster = EmbeddedCluster::start(3).await.unwrap();
         let locks = DistributedLock::builder().nodes(cluster.urls()).ttl(ttl).build().unwrap();
@@ -387,9 +398,9 @@ mod tests {
         guard.extend(ttl).await.unwrap_err();
         // Simulates a combined lease that does not reflect the loss yet.
         let unaware = locks.lock("c").await.unwrap();
-        let guard = Held::All(guard, unaware.lease().clone());
+        let guard = HeldLocks::All(guard, unaware.lease().clone());
 
-        let started = supervisor(&locks, guard).wait_for_time(ttl).await;
+        let started = supervisor(&locks, guard).wait_for_validity(ttl).await;
         assert_eq!(started.unwrap_err().exit, Exit::Lost);
     }
 
@@ -400,15 +411,15 @@ mod tests {
             DistributedLock::builder().nodes(cluster.urls()).backend_id(BackendId::new("zookeeper"));
         let locks = builder.build().unwrap();
         let guard = locks.lock("a").auto_extend(false).await.unwrap();
-        let mut supervisor = supervisor(&locks, Held::One(guard));
-        assert!(supervisor.wait_for_time(Duration::from_hours(1)).await.is_ok());
+        let mut supervisor = supervisor(&locks, HeldLocks::One(guard));
+        assert!(supervisor.wait_for_validity(Duration::from_hours(1)).await.is_ok());
     }
 
-    fn supervisor(locks: &DistributedLock, guard: Held) -> Supervisor {
+    fn supervisor(locks: &DistributedLock, guard: HeldLocks) -> Supervisor {
         let line = RunArgs::augment_args(Command::new("run")).get_matches_from(["run", "a", "--", "true"]);
         let schedule = Schedule::new(&RunArgs::from_arg_matches(&line).unwrap()).unwrap();
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-        let state = State::new(&guard, "a", locks.backend_id(), Arc::clone(&clock));
+        let state = LeaseState::new(&guard, "a", locks.backend_id(), Arc::clone(&clock));
         Supervisor::new(guard, clock, schedule, state)
     }
 }

@@ -37,17 +37,17 @@ impl Terminal {
         if self.device.as_ref().is_some_and(|device| tcgetpgrp(device) == Ok(group)) {
             return true;
         }
-        let ours = self.in_foreground();
-        self.lent |= ours && self.hand_to(group);
-        ours
+        let is_foreground = self.in_foreground();
+        self.lent |= is_foreground && self.set_foreground(group);
+        is_foreground
     }
 
     /// Returns this process's group to the foreground. Returns false if the terminal was not lent.
     pub(super) fn take_back(&mut self) -> bool {
-        std::mem::take(&mut self.lent) && self.hand_to(getpgrp())
+        std::mem::take(&mut self.lent) && self.set_foreground(getpgrp())
     }
 
-    fn hand_to(&self, group: Pid) -> bool {
+    fn set_foreground(&self, group: Pid) -> bool {
         // `tcsetpgrp` stops a caller in a background group, unless SIGTTOU is blocked.
         let mut stop = SigSet::empty();
         stop.add(Signal::SIGTTOU);

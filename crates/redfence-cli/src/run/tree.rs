@@ -15,7 +15,7 @@ pub(super) const REAPER_NAME: &std::ffi::CStr = c"lock-reaper";
 
 /// Selects a subset of a job's processes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Reach {
+pub(super) enum ProcessScope {
     /// The command and its original process group.
     Group,
     /// All except daemons, which have a session of their own.
@@ -24,25 +24,25 @@ pub(super) enum Reach {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Tree {
+pub(super) struct ProcessTree {
     /// The subreaper. It is not part of the job.
     pub(super) root: Pid,
-    /// The root has unrelated children, so only those that [`Reach::Group`] names count as the job's.
+    /// The root has unrelated children, so only those that [`ProcessScope::Group`] names count as the job's.
     pub(super) shared_root: bool,
     pub(super) group: Pid,
     /// `None` once the command was waited for, since its ID can then be reused.
     pub(super) command: Option<Pid>,
 }
 
-impl Tree {
+impl ProcessTree {
     /// Signals each process once, parents first, so that no script goes on to its next step. Returns
     /// false if there were processes and permission was denied for all of them.
     ///
     /// Repeat SIGKILL until the job is gone: a process can fork between being found and being killed.
-    pub(super) fn signal(&self, signal: Signal, reach: Reach) -> bool {
+    pub(super) fn signal(&self, signal: Signal, scope: ProcessScope) -> bool {
         // A nested `redfence run` forwards signals to its own job.
         let nested = |process: &Process| process.name.as_bytes() == REAPER_NAME.to_bytes();
-        let Some(processes) = self.walk(reach, |process| signal != Signal::KILL && nested(process)) else {
+        let Some(processes) = self.walk(scope, |process| signal != Signal::KILL && nested(process)) else {
             let left_group = |command: &Pid| rustix::process::getpgid(Some(*command)) != Ok(self.group);
             if let Some(command) = self.command.filter(left_group) {
                 let _ = kill_process(command, signal);
@@ -65,12 +65,12 @@ impl Tree {
     }
 
     /// The processes that can be listed, parents first.
-    pub(super) fn processes(&self, reach: Reach) -> Vec<Process> {
-        self.walk(reach, |_| false).unwrap_or_default()
+    pub(super) fn processes(&self, scope: ProcessScope) -> Vec<Process> {
+        self.walk(scope, |_| false).unwrap_or_default()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        match self.walk(Reach::All, |_| false) {
+        match self.walk(ProcessScope::All, |_| false) {
             Some(processes) => processes.is_empty(),
             None => test_kill_process_group(self.group) == Err(Errno::SRCH),
         }
@@ -78,24 +78,24 @@ impl Tree {
 
     /// Whether there are daemons, and nothing else. Without `/proc`, all outside the group count as daemons.
     pub(super) fn has_only_daemons(&self) -> bool {
-        let Some(all) = self.walk(Reach::All, |_| false) else { return self.is_empty() };
+        let Some(all) = self.walk(ProcessScope::All, |_| false) else { return self.is_empty() };
         // The second walk sees a process that the first missed because its parent was exiting.
         all.first().is_some_and(|process| process.session != own_session())
-            && self.processes(Reach::Session).is_empty()
+            && self.processes(ProcessScope::Session).is_empty()
     }
 
     /// Lists the processes in `reach`, without the subtrees that `skip` selects.
-    fn walk(&self, reach: Reach, skip: impl Fn(&Process) -> bool) -> Option<Vec<Process>> {
+    fn walk(&self, scope: ProcessScope, skip: impl Fn(&Process) -> bool) -> Option<Vec<Process>> {
         let table = ProcessTable::open()?;
         let mut pending = VecDeque::from(table.children(self.root.as_raw_pid()));
         pending.retain(|process| !self.shared_root || self.in_group(process));
         let mut found = Vec::new();
         while let Some(process) = pending.pop_front() {
-            if skip(&process) || (reach == Reach::Session && process.session != own_session()) {
+            if skip(&process) || (scope == ProcessScope::Session && process.session != own_session()) {
                 continue;
             }
             pending.extend(table.children(process.id));
-            if reach != Reach::Group || self.in_group(&process) {
+            if scope != ProcessScope::Group || self.in_group(&process) {
                 found.push(process);
             }
         }

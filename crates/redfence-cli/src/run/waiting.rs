@@ -14,23 +14,23 @@ use super::args::RunArgs;
 use super::state;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::{QUIET, note};
+use crate::output::{NOTICE_DELAY, note};
 
 /// How often a waiter checks that the nodes are reachable.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs beside the acquisition. Without a terminal only an outage is reported, because cron mails all output.
 pub(super) async fn explain(locks: &DistributedLock, args: &RunArgs) -> Infallible {
-    let resource = &args.resource;
-    tokio::time::sleep(QUIET).await;
+    let lock_name = &args.resource;
+    tokio::time::sleep(NOTICE_DELAY).await;
     if std::io::stderr().is_terminal() {
         let permits = args.permits.map(|permits| format!(" --permits {permits}")).unwrap_or_default();
-        note!("waiting for the lock; to see who holds it, run redfence status {resource:?}{permits}");
+        note!("waiting for the lock; to see who holds it, run redfence status {lock_name:?}{permits}");
     }
     let quorum = locks.quorum();
     // A single slow round trip is not an outage.
     let mut suspected = false;
-    while let Ok(reports) = locks.inspect(resource).await {
+    while let Ok(reports) = locks.inspect(lock_name).await {
         let reachable = reports.iter().filter(|node| node.answer.is_ok()).count();
         let too_few = reachable < quorum.needed();
         if too_few && suspected {
@@ -41,12 +41,12 @@ pub(super) async fn explain(locks: &DistributedLock, args: &RunArgs) -> Infallib
                 (None, false) => "; --timeout limits the wait",
             };
             note!(
-                "waiting for a quorum to lock {resource:?}: {reachable} of {nodes} nodes are reachable{limit}"
+                "waiting for a quorum to lock {lock_name:?}: {reachable} of {nodes} nodes are reachable{limit}"
             );
             break;
         }
         suspected = too_few;
-        tokio::time::sleep(if suspected { QUIET } else { CHECK_INTERVAL }).await;
+        tokio::time::sleep(if suspected { NOTICE_DELAY } else { CHECK_INTERVAL }).await;
     }
     std::future::pending().await
 }
@@ -60,33 +60,33 @@ pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> 
     }
     let encloses =
         async |name: &str| holder(locks, name).await.is_some_and(|owner| enclosing.contains(&owner));
-    let (mut obstacle, mut why) = (None, "locks are not reentrant");
+    let (mut blocked_name, mut why) = (None, "locks are not reentrant");
     if let Some(permits) = args.permits {
         for index in 0..permits {
             if !encloses(&permit_name(&args.resource, index)).await {
                 return Ok(());
             }
         }
-        obstacle = Some(&args.resource);
+        blocked_name = Some(&args.resource);
     }
     for name in std::iter::once(&args.resource).chain(&args.also) {
-        if obstacle.is_none() && encloses(name).await {
-            obstacle = Some(name);
+        if blocked_name.is_none() && encloses(name).await {
+            blocked_name = Some(name);
         }
     }
     for index in (0..MAX_READERS).filter(|_| args.write) {
-        if obstacle.is_none() && encloses(&reader_name(&args.resource, index)).await {
-            (obstacle, why) = (Some(&args.resource), "a read lock cannot be upgraded");
+        if blocked_name.is_none() && encloses(&reader_name(&args.resource, index)).await {
+            (blocked_name, why) = (Some(&args.resource), "a read lock cannot be upgraded");
         }
     }
-    let Some(resource) = obstacle else { return Ok(()) };
+    let Some(lock_name) = blocked_name else { return Ok(()) };
     let exit = args.conflict_exit_code.filter(|code| *code != 0).map_or(Exit::NotAcquired, Exit::Command);
-    let what = format!("{resource:?} is held by an enclosing redfence run, and {why}");
+    let what = format!("{lock_name:?} is held by an enclosing redfence run, and {why}");
     Err(Failure::new(exit, what).next("run the inner command directly, or give its lock another name"))
 }
 
 /// The owner value of the lock, if it is known to be held.
-pub(super) async fn holder(locks: &DistributedLock, resource: &str) -> Option<String> {
-    let lock = Overview::of(&locks.inspect(resource).await.ok()?, locks.quorum());
+pub(super) async fn holder(locks: &DistributedLock, lock_name: &str) -> Option<String> {
+    let lock = Overview::of(&locks.inspect(lock_name).await.ok()?, locks.quorum());
     lock.holder.filter(|_| lock.state == LockState::Held)
 }

@@ -58,10 +58,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, default_value_t = Options::default().max_leases, value_name = "N")]
     pub(super) max_leases: usize,
     /// Maximum TTL that a client may request.
-    #[arg(long, value_parser = positive, default_value = duration_text(Options::default().max_ttl), value_name = "DURATION")]
+    #[arg(long, value_parser = positive_duration, default_value = duration_text(Options::default().max_ttl), value_name = "DURATION")]
     pub(super) max_ttl: Duration,
     /// Maximum total time for which a client may hold a lock [default: 24h].
-    #[arg(long, value_parser = positive, value_name = "DURATION")]
+    #[arg(long, value_parser = positive_duration, value_name = "DURATION")]
     pub(super) max_hold: Option<Duration>,
     /// Exempt the leaders of elections from --max-hold. Any client can then hold any lock that it may
     /// acquire without a limit [default: on, unless --max-hold or --tokens is given].
@@ -99,8 +99,8 @@ impl ServeArgs {
     }
 }
 
-fn positive(text: &str) -> Result<Duration, String> {
-    Some(duration(text)?).filter(|span| span.as_millis() > 0).ok_or_else(|| "use at least 1ms".to_owned())
+fn positive_duration(text: &str) -> Result<Duration, String> {
+    Some(duration(text)?).filter(|length| length.as_millis() > 0).ok_or_else(|| "use at least 1ms".to_owned())
 }
 
 fn mode(text: &str) -> Result<u32, String> {

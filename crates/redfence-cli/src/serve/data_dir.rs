@@ -12,7 +12,7 @@ use redfence::node::NodeOptions;
 use super::durable_node::DurableNode;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::nodes;
 
 /// The node's name in messages. Nothing is looked up or opened at this address.
@@ -20,7 +20,7 @@ const ADDRESS: &str = "redis://data-dir:0";
 
 /// Starts the node. Returns a lock client and a connector for it.
 pub(super) async fn open(
-    global: &Global,
+    global: &GlobalArgs,
     folder: &Path,
     clock: &Arc<dyn Clock>,
 ) -> Result<(DistributedLock, Arc<dyn Connector>), Failure> {
@@ -47,15 +47,15 @@ pub(super) async fn open(
     (global.nodes, global.backend) = (Some(ADDRESS.to_owned()), None);
     global.allow_weak_quorum = true;
     let locks =
-        nodes::lock_with(&global, |builder| builder.clock(Arc::clone(clock)).connector(Arc::clone(&node)))?;
+        nodes::client_with(&global, |builder| builder.clock(Arc::clone(clock)).connector(Arc::clone(&node)))?;
     if global.no_upgrade_nodes {
-        nodes::require_current(&global, &locks).await?;
+        nodes::require_current_format(&global, &locks).await?;
     }
     // The node syncs every change before it replies, so it may vote at once after a restart. The
     // amendment covers a node that was bootstrapped without that setting.
-    let first = FirstStart { floor: clock.unix_micros(), trust_restarts: true };
-    locks.init(first).await?;
-    locks.amend(FirstStart { floor: 0, ..first }).await?;
+    let bootstrap = FirstStart { floor: clock.unix_micros(), trust_restarts: true };
+    locks.init(bootstrap).await?;
+    locks.amend(FirstStart { floor: 0, ..bootstrap }).await?;
     let monitored = locks.clone();
     tokio::spawn(async move { monitored.monitor().await });
     Ok((locks, node))

@@ -55,7 +55,7 @@ impl DeferredStore {
     }
 
     /// Retries even after permanent errors, because exiting would end the leases that the server now serves.
-    pub(super) async fn keep_trying(self: Arc<Self>) {
+    pub(super) async fn retry_until_open(self: Arc<Self>) {
         while self.open().await.is_err() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -12,7 +12,7 @@ use crate::output::note;
 const RELOAD_PAUSE: Duration = Duration::from_millis(100);
 
 /// Bytes in transit on one connection, in each direction.
-const BUFFER: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Connections stay within the process, so the node needs neither a port nor a password.
 #[derive(Debug)]
@@ -29,8 +29,8 @@ impl DurableNode {
         Ok(durable)
     }
 
-    /// A failed node has changes in memory that are not in its log, so only a reload is safe. For clients this is
-    /// a restart, in which the node loses nothing that it has acknowledged.
+    /// A failed node has changes in memory that are not in its log, so only a reload is safe. For clients
+    /// this is a restart, in which the node loses nothing that it has acknowledged.
     async fn reload_after_failures(self: Arc<Self>, mut node: EmbeddedNode, options: NodeOptions) {
         loop {
             self.set(Err(format!("the lock log cannot be written: {}", node.failed().await)));
@@ -57,9 +57,9 @@ impl Connector for DurableNode {
         let node = self.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Box::pin(async move {
             let node = node.map_err(io::Error::other)?;
-            let (near, far) = tokio::io::duplex(BUFFER);
-            tokio::spawn(async move { node.serve(far).await });
-            Ok(Box::new(near) as Box<dyn ByteStream>)
+            let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
+            tokio::spawn(async move { node.serve(server_end).await });
+            Ok(Box::new(client_end) as Box<dyn ByteStream>)
         })
     }
 }

@@ -19,7 +19,7 @@ use deferred_store::DeferredStore;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::telemetry::probes::{self, State};
 use crate::{nodes, output, signals, telemetry};
@@ -30,7 +30,7 @@ struct ServeReport {
     url: String,
 }
 
-pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Failure> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     #[cfg(unix)]
     let mut shared = match &args.shared_server {
@@ -49,14 +49,14 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
         Some(_) => telemetry::serve_metrics(global).map(|()| None)?,
         None => Some(telemetry::record_metrics(global)?),
     };
-    let manager = systemd::Manager::of(&args);
+    let manager = systemd::ServiceManager::of(&args);
     #[cfg_attr(not(unix), allow(unused_variables))]
     let (locks, durable, embedded) = match &args.data_dir {
         Some(folder) => {
             data_dir::open(global, folder, &clock).await.map(|(locks, node)| (locks, Some(node), None))?
         }
         None => {
-            let (locks, embedded) = nodes::lock_or_embedded(global, args.embedded, &clock).await?;
+            let (locks, embedded) = nodes::client_or_embedded(global, args.embedded, &clock).await?;
             (locks, None, embedded)
         }
     };
@@ -76,7 +76,7 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     // An operator who restricts clients may rely on the maximum hold, even on its default.
     options.unlimited_terms = args.unlimited_terms || (args.max_hold.is_none() && args.tokens.is_none());
     options.max_body = args.max_body;
-    options.max_connections = connections_that_fit(args.max_connections.into()) as usize;
+    options.max_connections = fit_connections_to_file_limit(args.max_connections.into()) as usize;
     options.max_buffered = args.max_buffered;
     options.max_sessions = args.max_sessions;
     #[cfg(feature = "otel")]
@@ -101,9 +101,10 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     let report = ServeReport { schema: "redfence.serve/1", url: server.url() };
     // The server handles heartbeats during these checks: an unreachable store can take longer than a TTL to
     // time out.
-    let checked = locks.clone();
-    let lifetime = async {
-        let (supported, opened) = tokio::join!(nodes::refuse_unsupported(global, &checked), store.open());
+    let startup_locks = locks.clone();
+    let serving = async {
+        let (supported, opened) =
+            tokio::join!(nodes::refuse_unsupported(global, &startup_locks), store.open());
         supported?;
         match opened {
             // Only now is it known whether PostgreSQL has pgvector.
@@ -113,7 +114,7 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
             }
             Err(error) if error.is_retryable() && outlasts_outage => {
                 note!("serving only locks until the store is available: {}", error.with_causes());
-                tokio::spawn(Arc::clone(&store).keep_trying());
+                tokio::spawn(Arc::clone(&store).retry_until_open());
             }
             Err(error) => {
                 let failure = Failure::new(Exit::Configuration, error.with_causes());
@@ -139,7 +140,7 @@ pub(crate) async fn run(global: &Global, args: ServeArgs) -> Result<Exit, Failur
     let shutdown = async {
         tokio::select! {
             _ = stopped => {}
-            ended = lifetime => outcome = ended,
+            ended = serving => outcome = ended,
         }
         probes::set(State::NotReady);
         manager.stopping();
@@ -176,16 +177,16 @@ fn reload_on_hangup(reloader: redfence_server::serve::Reloader) -> Result<(), Fa
 
 /// Raises the soft limit on open files as far as needed and allowed.
 #[cfg(unix)]
-fn connections_that_fit(wanted: u64) -> u64 {
+fn fit_connections_to_file_limit(wanted: u64) -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     /// File descriptors that are kept for nodes, stores and credentials.
-    const RESERVED: u64 = 128;
-    let (limit, needed) = (getrlimit(Resource::Nofile), wanted + RESERVED);
+    const RESERVED_FILES: u64 = 128;
+    let (limit, needed) = (getrlimit(Resource::Nofile), wanted + RESERVED_FILES);
     let Some(current) = limit.current.filter(|current| *current < needed) else { return wanted };
     let raised = limit.maximum.map_or(needed, |maximum| maximum.min(needed));
     let files =
         setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..limit }).map_or(current, |()| raised);
-    let fit = wanted.min(files - RESERVED.min(files / 2));
+    let fit = wanted.min(files - RESERVED_FILES.min(files / 2));
     if fit < wanted {
         note!("the limit of {files} open files lowers --max-connections to {fit}");
     }
@@ -193,7 +194,7 @@ fn connections_that_fit(wanted: u64) -> u64 {
 }
 
 #[cfg(not(unix))]
-fn connections_that_fit(wanted: u64) -> u64 {
+fn fit_connections_to_file_limit(wanted: u64) -> u64 {
     wanted
 }
 

@@ -7,12 +7,12 @@ use sd_notify::NotifyState;
 
 use super::args::ServeArgs;
 
-pub(super) struct Manager {
+pub(super) struct ServiceManager {
     /// An application started this server, so any `NOTIFY_SOCKET` is the application's.
     is_inherited: bool,
 }
 
-impl Manager {
+impl ServiceManager {
     pub(super) fn of(args: &ServeArgs) -> Self {
         #[cfg(unix)]
         if args.shared_server.is_some() {

@@ -8,12 +8,12 @@ use serde::Serialize;
 
 use super::error::Error;
 use super::files;
-use super::hold::Hold;
-use super::place::Place;
+use super::handle::ServerHandle;
+use super::paths::ServerPaths;
 use super::settings::Settings;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -23,8 +23,8 @@ pub(crate) struct AttachArgs {
     held: Option<String>,
 }
 
-/// The caller opens `clients` for writing and takes a shared flock on `guard`. Until it sends a line or closes
-/// stdin, this process keeps the server running.
+/// The caller opens `clients` for writing and takes a shared flock on `guard`. Until it sends a line or
+/// closes stdin, this process keeps the server running.
 #[derive(Debug, Serialize)]
 struct Report<'a> {
     schema: &'static str,
@@ -39,24 +39,25 @@ struct Report<'a> {
     warnings: Vec<String>,
 }
 
-pub(crate) async fn run(global: &Global, args: AttachArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: AttachArgs) -> Result<Exit, Failure> {
     let settings = Settings::of(global);
-    let place = Place::find(global.shared.as_deref().ok_or(Error::Name)?, &settings, args.held.is_none())?;
-    let warnings = place.warnings(&settings);
-    let hold = Hold::take(place, settings, args.held.as_deref()).await?;
-    let server = hold.ensure().await?;
+    let paths =
+        ServerPaths::find(global.shared.as_deref().ok_or(Error::Name)?, &settings, args.held.is_none())?;
+    let warnings = paths.warnings(&settings);
+    let handle = ServerHandle::take(paths, settings, args.held.as_deref()).await?;
+    let server = handle.ensure_running().await?;
     let report = Report {
         schema: "redfence.attach/1",
         socket: &server.socket,
-        directory: &hold.place.directory,
-        hold: &hold.fifo,
-        clients: hold.place.file(files::CLIENTS),
-        guard: hold.guard.as_ref().map(|(path, _)| path.as_path()),
-        workers: hold.place.workers().filter(|path| path.is_dir()),
-        log: if server.is_new { hold.place.read(files::LOG) } else { String::new() },
+        directory: &handle.paths.directory,
+        hold: &handle.fifo,
+        clients: handle.paths.file(files::CLIENTS),
+        guard: handle.guard.as_ref().map(|(path, _)| path.as_path()),
+        workers: handle.paths.workers_directory().filter(|path| path.is_dir()),
+        log: if server.is_new { handle.paths.read(files::LOG) } else { String::new() },
         warnings,
     };
-    output::line(serde_json::to_string(&report).map_err(|error| hold.place.failed(error))?);
+    output::line(serde_json::to_string(&report).map_err(|error| handle.paths.file_error(error))?);
     let _ = std::io::stdin().lock().read_line(&mut String::new());
     Ok(Exit::Ok)
 }

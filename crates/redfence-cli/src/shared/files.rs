@@ -22,7 +22,7 @@ pub(super) const PREVIOUS_LOG: &str = "server.previous.log";
 pub(super) const STORE: &str = "memory.sqlite";
 
 /// The files that the lock node and SQLite open.
-pub(super) const DATA: [&str; 4] = ["node.aof", STORE, "memory.sqlite-wal", "memory.sqlite-shm"];
+pub(super) const DATA_FILES: [&str; 4] = ["node.aof", STORE, "memory.sqlite-wal", "memory.sqlite-shm"];
 
 /// The first release whose server offers everything that the clients of this build use.
 const OLDEST_USABLE_SERVER: [u64; 3] = [0, 4, 0];
@@ -39,8 +39,8 @@ pub(super) struct Announcement {
 }
 
 impl Announcement {
-    /// Whether this build must replace the server. It leaves a merely older one running, because a restart ends
-    /// the read and write locks of the server's clients.
+    /// Whether this build must replace the server. It leaves a merely older one running, because a restart
+    /// ends the read and write locks of the server's clients.
     pub(super) fn is_outdated(&self) -> bool {
         let numbers = self.version.split(['.', '-', '+']).map_while(|part| part.parse::<u64>().ok());
         numbers.lt(OLDEST_USABLE_SERVER)
@@ -71,7 +71,7 @@ pub(super) fn open_private(path: &Path, flags: OFlags) -> io::Result<File> {
         opened => File::from(opened?),
     };
     let found = file.metadata()?;
-    // Backups make hard links too, but not to another user's file.
+    // Allow a hard link, as backups create, only if the file belongs to the directory's owner.
     if found.nlink() > 1 && path.with_file_name(".").metadata()?.uid() != found.uid() {
         return Err(link());
     }
@@ -126,14 +126,14 @@ pub(super) fn claim_guard(mut guard: &File, fifo: &str) -> io::Result<bool> {
 }
 
 /// Gives the files that root has created to the directory's owner, who could otherwise no longer use them.
-pub(super) fn keep_owner(directory: &Path) {
+pub(super) fn restore_ownership(directory: &Path) {
     let Ok(owner) = directory.metadata() else { return };
     if owner.uid() == 0 || !rustix::process::geteuid().is_root() {
         return;
     }
     for name in [CLIENTS, HTTP_SOCKET, NODE_SOCKET, STORE_SOCKET, SETTINGS, LOCK, PID, LOG, PREVIOUS_LOG]
         .iter()
-        .chain(&DATA)
+        .chain(&DATA_FILES)
     {
         let path = directory.join(name);
         // A link may lead to a file elsewhere, which must keep its owner.

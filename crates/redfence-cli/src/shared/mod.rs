@@ -1,4 +1,5 @@
-//! The server that the processes of one user on one machine share: `--shared`, and `redfence.shared` in Python.
+//! The server that the processes of one user on one machine share: `--shared`, and `redfence.shared` in
+//! Python.
 //!
 //! The kernel does the bookkeeping, so a killed process leaves nothing to clean up:
 //!
@@ -6,17 +7,17 @@
 //! - The server's stdout is a file that it inherits with an exclusive flock, so only one server can run. The
 //!   file is not empty while the server is ready. A client that cannot connect and obtains the flock starts
 //!   the next server.
-//! - The server and its clients hold a shared flock on a guard file outside the directory. It names their FIFO,
-//!   so a directory that was deleted and created again cannot grant their locks a second time.
+//! - The server and its clients hold a shared flock on a guard file outside the directory. It names their
+//!   FIFO, so a directory that was deleted and created again cannot grant their locks a second time.
 //!
-//! Python clients of 0.3.0 implement the same protocol, so file names and the digest of the settings are fixed.
-//! Python uses the server's HTTP socket. Commands use the sockets of its lock node and its store.
+//! Python clients of 0.3.0 implement the same protocol, so file names and the digest of the settings are
+//! fixed. Python uses the server's HTTP socket. Commands use the sockets of its lock node and its store.
 
 pub(crate) mod attach;
 mod error;
 mod files;
-mod hold;
-mod place;
+mod handle;
+mod paths;
 pub(crate) mod server;
 mod settings;
 
@@ -30,12 +31,12 @@ use tokio::net::UnixStream;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::{Global, METRICS_VARIABLE, SharedUsage, StoreServer};
+use crate::global::{GlobalArgs, METRICS_VARIABLE, SharedUsage, StoreServer};
 use crate::nodes::Nodes;
 use crate::output::note;
 use error::Error;
-use hold::Hold;
-use place::Place;
+use handle::ServerHandle;
+use paths::ServerPaths;
 use settings::Settings;
 
 /// The pause after a successful check of the server. [`RETRY_PAUSE`] follows a failed start.
@@ -46,81 +47,82 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const STORE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Points `global` at the locks and memory of `name`. The server runs until this process ends, or longer.
-pub(crate) async fn enter(global: &mut Global, name: &str, usage: SharedUsage) -> Result<(), Failure> {
+pub(crate) async fn enter(global: &mut GlobalArgs, name: &str, usage: SharedUsage) -> Result<(), Failure> {
     let mut settings = Settings::of(global);
-    let is_new = !settings.has_locks() && Place::find(name, &settings, false).is_err();
+    let is_new = !settings.has_external_locks() && ServerPaths::find(name, &settings, false).is_err();
     if is_new && usage.must_exist {
         return Err(Failure::new(Exit::Command(2), "the shared directory does not exist")
             .next("check the name after --shared"));
     }
-    let place = Place::find(name, &settings, true)?;
+    let paths = ServerPaths::find(name, &settings, true)?;
     if is_new && usage.only_reads {
-        note!("warning: {} did not exist; check the name after --shared", place.directory.display());
+        note!("warning: {} did not exist; check the name after --shared", paths.directory.display());
     }
-    for warning in place.warnings(&settings).into_iter().chain(settings.warnings()) {
+    for warning in paths.warnings(&settings).into_iter().chain(settings.warnings()) {
         note!("warning: {warning}");
     }
-    global.store_url = Some(settings.store_in(&place.directory));
+    global.store_url = Some(settings.store_in(&paths.directory));
     for key in ["nodes", "backend"] {
         if global.from_file.remove(key).is_some() {
             *(if key == "nodes" { &mut global.nodes } else { &mut global.backend }) = None;
         }
     }
-    if settings.has_locks() {
+    if settings.has_external_locks() {
         let nodes = global.nodes.as_deref().map(Nodes::parse);
         global.allow_weak_quorum |= matches!(nodes, Some(Ok(Nodes::Urls(urls))) if urls.len() == 1);
         if usage.needs_store && !settings.is_stateless() {
             settings.flags = Settings::of(global).flags;
             // The server does not get this command's other options for the nodes, and may fail without them.
-            match start(global, place, settings).await {
-                Ok((hold, _)) => drop(tokio::spawn(keep_running(hold))),
+            match start(global, paths, settings).await {
+                Ok((handle, _)) => drop(tokio::spawn(keep_running(handle))),
                 Err(error) => note!("warning: opening the store in this process: {error}"),
             }
         }
         return Ok(());
     }
-    let (hold, server) = start(global, place, settings).await?;
+    let (handle, server) = start(global, paths, settings).await?;
     // The server may have read another configuration file, and its lock names are those that Python uses.
     let own_prefix = if global.from_file.contains_key("prefix") { "" } else { &global.prefix };
-    *global = Global {
-        nodes: Some(node_url(&hold.place.socket(files::NODE_SOCKET)?)),
+    *global = GlobalArgs {
+        nodes: Some(node_url(&handle.paths.socket(files::NODE_SOCKET)?)),
         prefix: server.prefix + own_prefix,
         namespace: server.namespace,
         allow_weak_quorum: true,
         ..global.clone().without_node_files()
     };
-    tokio::spawn(keep_running(hold));
+    tokio::spawn(keep_running(handle));
     Ok(())
 }
 
 async fn start(
-    global: &mut Global,
-    place: Place,
+    global: &mut GlobalArgs,
+    paths: ServerPaths,
     settings: Settings,
-) -> Result<(Hold, files::Announcement), Error> {
-    let mut hold = Hold::take(place, settings, None).await?;
-    hold.hidden_variable = Some(METRICS_VARIABLE);
-    let Some(server) = hold.ensure().await?.announcement else {
-        return Err(Error::Outdated(hold.place.directory));
+) -> Result<(ServerHandle, files::Announcement), Error> {
+    let mut handle = ServerHandle::take(paths, settings, None).await?;
+    handle.hidden_variable = Some(METRICS_VARIABLE);
+    let Some(server) = handle.ensure_running().await?.announcement else {
+        return Err(Error::Outdated(handle.paths.directory));
     };
     if global.store_url.as_deref() != Some("in-process") {
-        let (socket, announcement) = (hold.place.socket(files::STORE_SOCKET)?, hold.place.file(files::LOCK));
+        let (socket, announcement) =
+            (handle.paths.socket(files::STORE_SOCKET)?, handle.paths.file(files::LOCK));
         global.store_server = Some(StoreServer { socket, announcement, timeout: STORE_TIMEOUT });
     }
-    Ok((hold, server))
+    Ok((handle, server))
 }
 
 /// Restarts the server whenever it ends.
-async fn keep_running(hold: Hold) {
+async fn keep_running(handle: ServerHandle) {
     let mut was_up = true;
     loop {
-        if let Ok(socket) = hold.place.socket(files::HTTP_SOCKET)
+        if let Ok(socket) = handle.paths.socket(files::HTTP_SOCKET)
             && let Ok(mut server) = UnixStream::connect(socket).await
         {
             // The read returns when the server exits, or closes the idle connection after a minute.
             let _ = server.read_u8().await;
         }
-        let started = hold.ensure().await;
+        let started = handle.ensure_running().await;
         if let (Err(error), true) = (&started, was_up) {
             note!("warning: {error}");
         }

@@ -16,9 +16,9 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::error::Error;
 use super::files::{self, Announcement};
-use super::place::Place;
+use super::paths::ServerPaths;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 
 /// The pause after a connection could not be accepted, usually because too many files are open.
@@ -38,7 +38,7 @@ pub(crate) fn detach() {
 /// The additional sockets of a shared server, which are removed on drop.
 #[derive(Debug)]
 pub(crate) struct SharedServer {
-    place: Place,
+    paths: ServerPaths,
     sockets: Vec<PathBuf>,
     _guard: Option<File>,
 }
@@ -50,26 +50,26 @@ impl SharedServer {
         guard: Option<&Path>,
         store: Option<&StoreUrl>,
     ) -> Result<Self, Failure> {
-        let place = Place::at(directory);
-        prepare_files(&place, store).map_err(|error| place.failed(error))?;
-        let share = |path| {
+        let paths = ServerPaths::at(directory);
+        prepare_files(&paths, store).map_err(|error| paths.file_error(error))?;
+        let lock_shared = |path| {
             let file = files::open_guard(path)?;
             rustix::fs::flock(&file, FlockOperation::LockShared)?;
             io::Result::Ok(file)
         };
-        let guard = guard.map(share).transpose().map_err(|error| place.failed(error))?;
-        Ok(Self { place, sockets: Vec::new(), _guard: guard })
+        let guard = guard.map(lock_shared).transpose().map_err(|error| paths.file_error(error))?;
+        Ok(Self { paths, sockets: Vec::new(), _guard: guard })
     }
 
     /// Tells the clients that the server is ready, and returns when the last one has gone.
     pub(crate) async fn serve(
         &mut self,
-        global: &Global,
+        global: &GlobalArgs,
         node: Option<Arc<dyn Connector>>,
         store: Arc<dyn Connector>,
     ) -> Result<(), Failure> {
-        let socket = self.place.socket(files::STORE_SOCKET)?;
-        self.relay(socket, 0o600, store).map_err(|error| self.place.failed(error))?;
+        let socket = self.paths.socket(files::STORE_SOCKET)?;
+        self.relay(socket, 0o600, store).map_err(|error| self.paths.file_error(error))?;
         self.listen(node)?;
         let announcement = Announcement {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -78,19 +78,19 @@ impl SharedServer {
             offers_store: true,
         };
         let waited = tokio::task::spawn_blocking(move || await_last_client(&announcement)).await;
-        Ok(waited.map_err(io::Error::other).flatten().map_err(|error| self.place.failed(error))?)
+        Ok(waited.map_err(io::Error::other).flatten().map_err(|error| self.paths.file_error(error))?)
     }
 
     fn listen(&mut self, node: Option<Arc<dyn Connector>>) -> Result<(), Error> {
         if let Some(node) = node {
-            let socket = self.place.socket(files::NODE_SOCKET)?;
-            self.relay(socket, 0o600, node).map_err(|error| self.place.failed(error))?;
+            let socket = self.paths.socket(files::NODE_SOCKET)?;
+            self.relay(socket, 0o600, node).map_err(|error| self.paths.file_error(error))?;
         }
-        let http: Arc<dyn Connector> = Arc::new(Socket(self.place.socket(files::HTTP_SOCKET)?));
-        if let Some(socket) = self.place.old_socket() {
-            self.relay(socket, 0o600, Arc::clone(&http)).map_err(|error| self.place.failed(error))?;
+        let http: Arc<dyn Connector> = Arc::new(Socket(self.paths.socket(files::HTTP_SOCKET)?));
+        if let Some(socket) = self.paths.old_socket() {
+            self.relay(socket, 0o600, Arc::clone(&http)).map_err(|error| self.paths.file_error(error))?;
         }
-        if let Some(workers) = self.place.workers() {
+        if let Some(workers) = self.paths.workers_directory() {
             let opened = fs::create_dir_all(&workers)
                 .and_then(|()| fs::set_permissions(&workers, Permissions::from_mode(0o711)))
                 .and_then(|()| self.relay(workers.join(files::HTTP_SOCKET), 0o666, http));
@@ -130,10 +130,10 @@ impl SharedServer {
 }
 
 /// This must precede SQLite, because closing a descriptor would release its locks on that file.
-fn prepare_files(place: &Place, store: Option<&StoreUrl>) -> io::Result<()> {
+fn prepare_files(paths: &ServerPaths, store: Option<&StoreUrl>) -> io::Result<()> {
     // On a full disk, the server can still serve reads.
-    let _ = writeln!(files::create_private(&place.file(files::PID))?, "{}", std::process::id());
-    for path in files::DATA.iter().chain(&[files::PREVIOUS_LOG]).map(|name| place.file(name)) {
+    let _ = writeln!(files::create_private(&paths.file(files::PID))?, "{}", std::process::id());
+    for path in files::DATA_FILES.iter().chain(&[files::PREVIOUS_LOG]).map(|name| paths.file(name)) {
         // SQLite gives its other files the mode of the database.
         let is_store = matches!(store, Some(StoreUrl::Sqlite(file)) if *file == path);
         match files::open_private(&path, if is_store { OFlags::CREATE } else { OFlags::RDONLY }) {
@@ -163,8 +163,8 @@ impl Connector for Socket {
     }
 }
 
-/// A new client opens the FIFO and then reads the announcement. The server withdraws the announcement and then
-/// checks the FIFO. So it never stops under a client that has found it ready.
+/// A new client opens the FIFO and then reads the announcement. The server withdraws the announcement and
+/// then checks the FIFO. So it never stops under a client that has found it ready.
 fn await_last_client(announcement: &Announcement) -> io::Result<()> {
     let mut clients = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut lock = File::from(io::stdout().as_fd().try_clone_to_owned()?);

@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use sha2::{Digest, Sha256};
 
 use super::files;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 
 /// An empty string is an absent setting. The URLs can contain passwords, so they stay out of command lines.
 pub(super) struct Settings {
@@ -20,7 +20,7 @@ pub(super) struct Settings {
 
 impl Settings {
     /// The configuration file does not count, because Python does not read it.
-    pub(super) fn of(global: &Global) -> Self {
+    pub(super) fn of(global: &GlobalArgs) -> Self {
         let given = |key, value: Option<&String>| {
             value.filter(|_| !global.from_file.contains_key(key)).cloned().unwrap_or_default()
         };
@@ -45,13 +45,13 @@ impl Settings {
     }
 
     /// Whether the user has configured nodes or a back end, which replace the built-in node.
-    pub(super) fn has_locks(&self) -> bool {
+    pub(super) fn has_external_locks(&self) -> bool {
         !self.nodes.is_empty() || !self.backend.is_empty()
     }
 
     /// Whether the directory holds neither locks nor memory.
     pub(super) fn is_stateless(&self) -> bool {
-        self.has_locks() && !self.store.is_empty()
+        self.has_external_locks() && !self.store.is_empty()
     }
 
     /// Whether an older server may be replaced. Its successor would convert the lock nodes.
@@ -94,7 +94,7 @@ impl Settings {
             self.store.is_empty() || self.store == "in-process" || self.store.starts_with("sqlite:");
         if self.is_stateless() {
             warnings.push("--shared has no effect, because both the nodes and the store are set");
-        } else if self.has_locks() {
+        } else if self.has_external_locks() {
             warnings.push(
                 "the locks are on the given nodes, but the memory is private to this machine; set REDFENCE_STORE",
             );

@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use super::probes;
 
 /// How often samples are added to their histograms, so that they do not pile up between scrapes.
-const UPKEEP: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The pause after a failed `accept`, which usually means that too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 pub(super) async fn serve(listener: TcpListener, metrics: PrometheusHandle) {
-    let (mut upkeep, mut server) = (tokio::time::interval(UPKEEP), http1::Builder::new());
+    let (mut upkeep, mut server) = (tokio::time::interval(UPKEEP_INTERVAL), http1::Builder::new());
     server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).half_close(true);
     loop {
         tokio::select! {

@@ -15,12 +15,12 @@ pub(super) fn layer<S>(level: &str) -> impl Layer<S>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
-    let wanted = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
+    let directives = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
     // Hide rmcp's warnings: newer MCP clients request unsupported features, and then continue without them.
-    let usual = format!("{level},rmcp=error");
-    let wanted = if wanted.is_empty() { &usual } else { &wanted };
-    let filter = EnvFilter::try_new(wanted).unwrap_or_else(|error| {
-        note!("{}={wanted} is not valid ({error}); using level {level}", EnvFilter::DEFAULT_ENV);
+    let default = format!("{level},rmcp=error");
+    let directives = if directives.is_empty() { &default } else { &directives };
+    let filter = EnvFilter::try_new(directives).unwrap_or_else(|error| {
+        note!("{}={directives} is not valid ({error}); using level {level}", EnvFilter::DEFAULT_ENV);
         EnvFilter::new(level)
     });
     let events = filter_fn(|metadata| metadata.is_event()).with_max_level_hint(LevelFilter::TRACE);

@@ -9,12 +9,12 @@ use tokio::process::Command;
 use super::listener;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::{Global, METRICS_VARIABLE};
+use crate::global::{GlobalArgs, METRICS_VARIABLE};
 use crate::output::note;
 
 /// With `--metrics`, serves this process's metrics until it exits, and prints the URL. Long-running commands
 /// call this first.
-pub(crate) fn serve_metrics(global: &Global) -> Result<(), Failure> {
+pub(crate) fn serve_metrics(global: &GlobalArgs) -> Result<(), Failure> {
     serve_metrics_quietly(global)?;
     if let Some(address) = global.metrics {
         note!("metrics: http://{address}/metrics");
@@ -23,7 +23,7 @@ pub(crate) fn serve_metrics(global: &Global) -> Result<(), Failure> {
 }
 
 /// Like [`serve_metrics`], but does not print the URL.
-pub(crate) fn serve_metrics_quietly(global: &Global) -> Result<(), Failure> {
+pub(crate) fn serve_metrics_quietly(global: &GlobalArgs) -> Result<(), Failure> {
     let Some(address) = global.metrics else { return Ok(()) };
     let socket = listener::bind(address).map_err(|error| {
         let what = format!("metrics cannot be served at {address}: {error}");
@@ -35,20 +35,20 @@ pub(crate) fn serve_metrics_quietly(global: &Global) -> Result<(), Failure> {
 
 /// Installs the recorder without a listener. The caller serves the metrics, and must call
 /// [`run_upkeep`](PrometheusHandle::run_upkeep) periodically.
-pub(crate) fn record_metrics(global: &Global) -> Result<PrometheusHandle, Failure> {
-    let recorded = builder()?.install_recorder().map_err(|error| Failure::new(Exit::Internal, error))?;
+pub(crate) fn record_metrics(global: &GlobalArgs) -> Result<PrometheusHandle, Failure> {
+    let handle = builder()?.install_recorder().map_err(|error| Failure::new(Exit::Internal, error))?;
     label_classes(global.metrics_classes);
     describe();
-    Ok(recorded)
+    Ok(handle)
 }
 
 fn builder() -> Result<PrometheusBuilder, Failure> {
     let mut builder = PrometheusBuilder::new();
     for metric in ALL {
         if let Kind::Histogram(buckets) = metric.kind {
-            let of_this = Matcher::Full(metric.name.to_owned());
+            let matcher = Matcher::Full(metric.name.to_owned());
             builder = builder
-                .set_buckets_for_metric(of_this, buckets)
+                .set_buckets_for_metric(matcher, buckets)
                 .map_err(|error| Failure::new(Exit::Internal, error))?;
         }
     }
@@ -63,7 +63,7 @@ fn builder() -> Result<PrometheusBuilder, Failure> {
 }
 
 /// Gives the agent `agent-N` the port of `--metrics` plus N.
-pub(crate) fn for_agent(global: &Global, command: &mut Command, name: &str) {
+pub(crate) fn configure_agent_metrics(global: &GlobalArgs, command: &mut Command, name: &str) {
     let number = name.rsplit('-').next().and_then(|number| number.parse().ok());
     let port = global.metrics.zip(number).and_then(|(address, number)| address.port().checked_add(number));
     match (global.metrics, port) {

@@ -12,7 +12,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 #[cfg(feature = "serve")]
 pub(crate) use metrics::record_metrics;
-pub(crate) use metrics::{for_agent, serve_metrics, serve_metrics_quietly};
+pub(crate) use metrics::{configure_agent_metrics, serve_metrics, serve_metrics_quietly};
 #[cfg(all(feature = "otel", feature = "serve"))]
 pub(crate) use traces::join_trace;
 

@@ -22,7 +22,7 @@ use tracing_subscriber::registry::LookupSpan;
 use crate::output::note;
 
 /// How long the last spans may delay the end of a command, unless `OTEL_BSP_EXPORT_TIMEOUT` is set.
-const LAST: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Traces {
     provider: SdkTracerProvider,
@@ -40,11 +40,11 @@ fn setting(variable: impl Fn(&str) -> Option<String>, name: &str) -> Option<Stri
 }
 
 /// Whether the variables enable traces, which are off by default.
-fn wanted(variable: impl Fn(&str) -> Option<String>) -> bool {
-    let says =
+fn is_enabled(variable: impl Fn(&str) -> Option<String>) -> bool {
+    let equals =
         |name, value: &str| variable(name).is_some_and(|given| given.trim().eq_ignore_ascii_case(value));
-    let named = setting(&variable, "ENDPOINT").is_some() || says("OTEL_TRACES_EXPORTER", "otlp");
-    named && !says("OTEL_SDK_DISABLED", "true") && !says("OTEL_TRACES_EXPORTER", "none")
+    let named = setting(&variable, "ENDPOINT").is_some() || equals("OTEL_TRACES_EXPORTER", "otlp");
+    named && !equals("OTEL_SDK_DISABLED", "true") && !equals("OTEL_TRACES_EXPORTER", "none")
 }
 
 /// The HTTP client of the exporter. Reading all certificates of the machine takes longer than a short
@@ -56,18 +56,18 @@ fn client() -> Result<Client, Box<dyn std::error::Error>> {
     if !is_encrypted {
         return Ok(builder.tls_certs_only([]).build()?);
     }
-    if let Some(pem) = file("CERTIFICATE")? {
+    if let Some(pem) = read_setting_file("CERTIFICATE")? {
         builder = builder.tls_certs_merge(reqwest::Certificate::from_pem_bundle(&pem)?);
     }
-    if let Some(certificate) = file("CLIENT_CERTIFICATE")? {
-        let pem = [certificate, file("CLIENT_KEY")?.unwrap_or_default()].join(&b'\n');
+    if let Some(certificate) = read_setting_file("CLIENT_CERTIFICATE")? {
+        let pem = [certificate, read_setting_file("CLIENT_KEY")?.unwrap_or_default()].join(&b'\n');
         builder = builder.identity(reqwest::Identity::from_pem(&pem)?);
     }
     Ok(builder.build()?)
 }
 
 /// Reads the file that a setting of the exporter names.
-fn file(name: &str) -> Result<Option<Vec<u8>>, String> {
+fn read_setting_file(name: &str) -> Result<Option<Vec<u8>>, String> {
     let content = setting(variable, name).map(std::fs::read).transpose();
     content.map_err(|error| format!("cannot read the file in OTEL_EXPORTER_OTLP_{name}: {error}"))
 }
@@ -76,7 +76,7 @@ impl Traces {
     /// Returns `None` if traces are disabled or the exporter cannot be built. The command runs in either
     /// case.
     pub(super) fn start() -> Option<Self> {
-        if !wanted(variable) {
+        if !is_enabled(variable) {
             return None;
         }
         // The HTTP client uses the process's default crypto provider.
@@ -98,7 +98,7 @@ impl Traces {
             }
         };
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(OneComplaint { exporter, made: AtomicBool::new(false) })
+            .with_batch_exporter(WarnOnceExporter { exporter, has_warned: AtomicBool::new(false) })
             .with_resource(resource())
             .build();
         Some(Self { provider })
@@ -120,7 +120,7 @@ impl Traces {
     /// Flushes pending spans, with a timeout.
     pub(super) fn finish(self) {
         let millis = variable("OTEL_BSP_EXPORT_TIMEOUT").and_then(|millis| millis.trim().parse().ok());
-        let _ = self.provider.shutdown_with_timeout(millis.map_or(LAST, Duration::from_millis));
+        let _ = self.provider.shutdown_with_timeout(millis.map_or(FLUSH_TIMEOUT, Duration::from_millis));
     }
 }
 
@@ -147,16 +147,16 @@ fn resource() -> Resource {
 
 /// An exporter that reports only its first failure.
 #[derive(Debug)]
-struct OneComplaint {
+struct WarnOnceExporter {
     exporter: SpanExporter,
-    made: AtomicBool,
+    has_warned: AtomicBool,
 }
 
-impl opentelemetry_sdk::trace::SpanExporter for OneComplaint {
+impl opentelemetry_sdk::trace::SpanExporter for WarnOnceExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let exported = self.exporter.export(batch).await;
         if let Err(error) = &exported
-            && !self.made.swap(true, Ordering::Relaxed)
+            && !self.has_warned.swap(true, Ordering::Relaxed)
         {
             note!(
                 "traces are not sent: {error}; the endpoint must accept OTLP over HTTP with protobuf, \
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traces_are_sent_only_to_those_who_want_them() {
+    fn traces_are_sent_only_if_enabled() {
         let endpoint = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:4318");
         for (variables, expected) in [
             (&[][..], false),
@@ -194,7 +194,7 @@ mod tests {
             let variable = |name: &str| {
                 variables.iter().find(|(set, _)| *set == name).map(|(_, value)| (*value).to_owned())
             };
-            assert_eq!(wanted(variable), expected, "{variables:?}");
+            assert_eq!(is_enabled(variable), expected, "{variables:?}");
         }
     }
 }

@@ -5,36 +5,38 @@ use hyper_util::rt::TokioIo;
 use redfence::lock::ByteStream;
 use tonic::transport::{Endpoint, Uri};
 
-use super::status::Said;
+use super::status::MemberStatus;
 
 /// The error messages for a request without a user, or from a certificate's user who lacks the permission.
-const WANTS_USER: [&str; 2] = ["user name is empty", "permission denied"];
+const AUTH_ERRORS: [&str; 2] = ["user name is empty", "permission denied"];
 
 /// Sends no password: if the status requires a login, most versions accept only root.
-pub(super) async fn status(stream: Box<dyn ByteStream>, url: &str) -> Result<Said, String> {
+pub(super) async fn status(stream: Box<dyn ByteStream>, url: &str) -> Result<MemberStatus, String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let endpoint = format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default());
     let mut stream = Some(TokioIo::new(stream));
-    let once =
+    let connector =
         tower::service_fn(move |_: Uri| std::future::ready(stream.take().ok_or("the connection has ended")));
-    let asking = async {
+    let request = async {
         // The stream is already encrypted if the URL asks for that.
         let channel = Endpoint::from_static("http://etcd")
             .origin(endpoint.parse()?)
-            .connect_with_connector(once)
+            .connect_with_connector(connector)
             .await?;
         Client::from_channel(Channel::Tonic(channel), None).await?.status().await
     };
-    match asking.await {
-        Ok(status) => Ok(Said {
+    match request.await {
+        Ok(status) => Ok(MemberStatus {
             server: format!("etcd {}", status.version()),
-            led: Some(status.leader() != 0),
-            cluster: status.header().map(ResponseHeader::cluster_id),
+            has_leader: Some(status.leader() != 0),
+            cluster_id: status.header().map(ResponseHeader::cluster_id),
             alarms: status.errors().to_vec(),
-            ..Said::default()
+            ..MemberStatus::default()
         }),
-        Err(Error::GRpcStatus(status)) if WANTS_USER.iter().any(|words| status.message().contains(words)) => {
-            Ok(Said { server: "etcd".to_owned(), ..Said::default() })
+        Err(Error::GRpcStatus(status))
+            if AUTH_ERRORS.iter().any(|words| status.message().contains(words)) =>
+        {
+            Ok(MemberStatus { server: "etcd".to_owned(), ..MemberStatus::default() })
         }
         // Omit the error's sources, which only repeat the message.
         Err(Error::GRpcStatus(status)) => Err(status.message().to_owned()),

@@ -33,11 +33,11 @@ impl Defect {
 }
 
 /// One finding for each affected version.
-pub(super) fn judge(members: &[Member]) -> Vec<Finding> {
+pub(super) fn check(members: &[Member]) -> Vec<Finding> {
     let mut servers = BTreeMap::<&str, Vec<String>>::new();
     for member in members {
-        if let Ok(said) = &member.said {
-            servers.entry(&said.server).or_default().push(member.address.clone());
+        if let Ok(status) = &member.status {
+            servers.entry(&status.server).or_default().push(member.address.clone());
         }
     }
     let found = |(server, nodes)| {

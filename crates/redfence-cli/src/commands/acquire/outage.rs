@@ -19,31 +19,31 @@ const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(20), max: Dura
 #[derive(Debug)]
 pub(crate) struct OutageWait {
     clock: SystemClock,
-    begun: Timestamp,
+    started_at: Timestamp,
     timeout: Duration,
-    attempts: Arc<Attempts>,
+    used_owners: Arc<UsedOwners>,
 }
 
 /// The owner values that this process has used, by lock.
 #[derive(Debug, Default)]
-struct Attempts(Mutex<BTreeMap<String, BTreeSet<Owner>>>);
+struct UsedOwners(Mutex<BTreeMap<String, BTreeSet<Owner>>>);
 
 impl OutageWait {
     /// Starts the timeout, if there is one. Zero means none.
     pub(crate) fn start(timeout: Option<Duration>) -> Option<Self> {
         let (clock, timeout) = (SystemClock::default(), timeout.filter(|timeout| !timeout.is_zero())?);
-        Some(Self { begun: clock.now(), clock, timeout, attempts: Arc::default() })
+        Some(Self { started_at: clock.now(), clock, timeout, used_owners: Arc::default() })
     }
 
     /// No lock is acquired after this time.
     pub(crate) fn deadline(&self) -> Timestamp {
-        self.begun + self.timeout
+        self.started_at + self.timeout
     }
 
     /// Records the client's attempts. The client for [`acquire`](Self::acquire) must come from this builder.
     pub(crate) fn observe(wait: Option<&Self>, builder: LockBuilder) -> LockBuilder {
         match wait {
-            Some(wait) => builder.recorder(Arc::clone(&wait.attempts) as _),
+            Some(wait) => builder.recorder(Arc::clone(&wait.used_owners) as _),
             None => builder,
         }
     }
@@ -52,33 +52,33 @@ impl OutageWait {
     pub(crate) async fn acquire(
         &self,
         locks: &DistributedLock,
-        resource: &str,
+        lock_name: &str,
         request: impl Fn() -> LockRequest,
     ) -> Result<LockGuard, AcquireError> {
-        self.repeat(locks, resource, || request().try_acquire()).await
+        self.repeat(locks, lock_name, || request().try_acquire()).await
     }
 
     /// Like [`acquire`](Self::acquire), for any attempt that does not wait for a holder.
     pub(crate) async fn repeat<T, F: Future<Output = Result<T, AcquireError>>>(
         &self,
         locks: &DistributedLock,
-        resource: &str,
+        lock_name: &str,
         attempt: impl Fn() -> F,
     ) -> Result<T, AcquireError> {
         let (mut latest, mut failures) = (None, 0);
         let trying = async {
-            let (entropy, mut withdrawn) = (SystemEntropy::default(), false);
+            let (entropy, mut cleaned_up) = (SystemEntropy::default(), false);
             loop {
                 let error = match attempt().await {
-                    Err(error @ AcquireError::Contended { .. }) if withdrawn => return Err(error),
+                    Err(error @ AcquireError::Contended { .. }) if cleaned_up => return Err(error),
                     Err(error) if error.is_retryable() => error,
                     result => return result,
                 };
                 // The apparent holder may be this process's own grant, whose reply was lost. Other clients
                 // skip the job because of it, so release it and try again.
                 let is_held = matches!(latest.insert(error), AcquireError::Contended { .. });
-                withdrawn = is_held && self.attempts.withdraw(locks).await;
-                if !withdrawn {
+                cleaned_up = is_held && self.used_owners.release_leftovers(locks).await;
+                if !cleaned_up {
                     self.clock.sleep(BACKOFF.delay(failures, entropy.chance())).await;
                 }
                 failures += 1;
@@ -98,8 +98,8 @@ impl OutageWait {
             Some(error) => return Err(error),
             // The first attempt is still waiting, for a silent node or a quarantine.
             None => {
-                let seen = locks.readiness().await;
-                let answers = seen.iter().map(|NodeReport { node, address, answer }| {
+                let inspections = locks.readiness().await;
+                let answers = inspections.iter().map(|NodeReport { node, address, answer }| {
                     let answer = match answer {
                         Ok(node) if node.rejoin_in.is_some() => NodeAnswer::Empty,
                         Ok(_) => NodeAnswer::Silent,
@@ -110,26 +110,34 @@ impl OutageWait {
                 answers.collect()
             }
         };
-        let (resource, quorum) = (resource.to_owned(), locks.quorum());
+        let (lock_name, quorum) = (lock_name.to_owned(), locks.quorum());
         let (needed, nodes, attempts) = (quorum.needed(), quorum.nodes(), failures.max(1));
-        Err(AcquireError::NoQuorum { resource, needed, nodes, waited: self.timeout, attempts, report })
+        Err(AcquireError::NoQuorum {
+            resource: lock_name,
+            needed,
+            nodes,
+            waited: self.timeout,
+            attempts,
+            report,
+        })
     }
 }
 
-impl Attempts {
+impl UsedOwners {
     /// Releases whatever failed attempts have left. Returns false if too few nodes answer.
-    async fn withdraw(&self, locks: &DistributedLock) -> bool {
-        let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    async fn release_leftovers(&self, locks: &DistributedLock) -> bool {
+        let by_lock = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let is_gone = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Released | NodeAnswer::NotMine);
-        for (resource, owners) in attempts {
-            let Ok(seen) = locks.inspect(&resource).await else { return false };
-            if !locks.quorum().is_reached_by(seen.count(Result::is_ok)) {
+        for (lock_name, owners) in by_lock {
+            let Ok(inspections) = locks.inspect(&lock_name).await else { return false };
+            if !locks.quorum().is_reached_by(inspections.count(Result::is_ok)) {
                 return false;
             }
-            let holders =
-                seen.iter().filter_map(|node| node.answer.as_ref().ok()?.holder.as_ref()?.parse().ok());
+            let holders = inspections
+                .iter()
+                .filter_map(|node| node.answer.as_ref().ok()?.holder.as_ref()?.parse().ok());
             for owner in holders.filter(|owner| owners.contains(owner)).collect::<BTreeSet<Owner>>() {
-                let released = locks.release_owner(&resource, owner).await;
+                let released = locks.release_owner(&lock_name, owner).await;
                 if !released.is_ok_and(|report| locks.quorum().is_reached_by(report.count(is_gone))) {
                     return false;
                 }
@@ -138,22 +146,22 @@ impl Attempts {
         true
     }
 
-    fn note(&self, resource: &str, owner: Owner) {
-        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        attempts.entry(resource.to_owned()).or_default().insert(owner);
+    fn insert(&self, lock_name: &str, owner: Owner) {
+        let mut by_lock = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        by_lock.entry(lock_name.to_owned()).or_default().insert(owner);
     }
 }
 
-impl Recorder for Attempts {
+impl Recorder for UsedOwners {
     fn record(&self, owner: Owner, step: Step<'_>) {
-        if let Step::Start { resource, .. } = step {
-            self.note(resource, owner);
+        if let Step::Start { resource: lock_name, .. } = step {
+            self.insert(lock_name, owner);
         }
     }
 
     fn record_queue(&self, owner: Owner, step: QueueStep<'_>) {
-        if let QueueStep::Start { resource, .. } = step {
-            self.note(resource, owner);
+        if let QueueStep::Start { resource: lock_name, .. } = step {
+            self.insert(lock_name, owner);
         }
     }
 }

@@ -6,8 +6,8 @@ use redfence::lock::{LockState, Overview};
 use crate::output;
 
 /// The lock names of the readers of `name`. `overview` is the state of `name` itself.
-pub(super) async fn of(locks: &DistributedLock, name: &str, seen: &Overview) -> Vec<String> {
-    if seen.state == LockState::Unknown {
+pub(super) async fn of(locks: &DistributedLock, name: &str, overview: &Overview) -> Vec<String> {
+    if overview.state == LockState::Unknown {
         return Vec::new();
     }
     // A name that is too long for a read-write lock has no readers.

@@ -14,7 +14,7 @@ use crate::workload::{Experiment, ExperimentError, Summary, Watch};
 
 /// Runs an experiment with its progress on the terminal, and stops it at Ctrl-C, so that no key is
 /// left.
-pub(crate) async fn watched(
+pub(crate) async fn run_with_progress(
     experiment: &Experiment,
     cluster: Option<&EmbeddedCluster>,
 ) -> Result<Summary, Failure> {
@@ -27,11 +27,11 @@ pub(crate) async fn watched(
             Some(cluster) => experiment.run_on(cluster, &watch).await,
         }
     };
-    watch_over(total, template, &watch, running).await
+    show_progress(total, template, &watch, running).await
 }
 
 /// Shows the progress of some work, and stops it at Ctrl-C.
-pub(crate) async fn watch_over<T>(
+pub(crate) async fn show_progress<T>(
     total: u64,
     template: &str,
     watch: &Watch,

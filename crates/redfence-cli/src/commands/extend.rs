@@ -6,11 +6,11 @@ use redfence_proto::validity::valid_until;
 use redfence_proto::{Drift, Ttl};
 use serde::Serialize;
 
-use super::outcome::{NodeLine, Outcome, lines};
+use super::outcome::{NodeReply, Outcome, node_replies};
 use crate::args::ExtendArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::{nodes, output};
 
 #[derive(Debug, Serialize)]
@@ -19,11 +19,11 @@ struct ExtendReport {
     resource: String,
     outcome: &'static str,
     validity_ms: u64,
-    nodes: Vec<NodeLine>,
+    nodes: Vec<NodeReply>,
 }
 
-pub(crate) async fn run(global: &Global, args: ExtendArgs) -> Result<Exit, Failure> {
-    let locks = nodes::lock(global)?;
+pub(crate) async fn run(global: &GlobalArgs, args: ExtendArgs) -> Result<Exit, Failure> {
+    let locks = nodes::client(global)?;
     let clock = SystemClock::default();
     let start = clock.now();
     let report = locks.extend_owner(&args.resource, args.owner, args.ttl).await?;
@@ -40,9 +40,9 @@ pub(crate) async fn run(global: &Global, args: ExtendArgs) -> Result<Exit, Failu
         (true, _) => output::json(&ExtendReport {
             schema: "redfence.extend/1",
             resource: args.resource.clone(),
-            outcome: outcome.word("extended"),
+            outcome: outcome.as_str("extended"),
             validity_ms,
-            nodes: lines(&report),
+            nodes: node_replies(&report),
         })?,
         (false, Outcome::Done) => output::line(format_args!("extended, valid for {validity_ms} ms")),
         (false, _) => {}

@@ -5,12 +5,12 @@ use std::path::Path;
 use crate::workload::{Cell, Experiment, ExperimentError, Strategy, Sweep, SweepReport, Watch};
 use plotters::prelude::*;
 
-use super::experiment::watch_over;
+use super::experiment::show_progress;
 use crate::args::SimulateArgs;
 use crate::clock::random_seed;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::{nodes, output};
 
@@ -21,8 +21,8 @@ const STRATEGIES: [(&str, RGBColor); 3] = [
     ("adaptive", RGBColor(40, 130, 70)),
 ];
 
-pub(crate) async fn run(global: &Global, args: SimulateArgs) -> Result<Exit, Failure> {
-    let (nodes, cluster) = nodes::servers(global).await?;
+pub(crate) async fn run(global: &GlobalArgs, args: SimulateArgs) -> Result<Exit, Failure> {
+    let (nodes, cluster) = nodes::urls_or_embedded(global).await?;
     let mut experiment = Experiment::new(Strategy::Adaptive, nodes);
     experiment.memory = args.memory.parse().map_err(|_| ExperimentError::UnknownMemory)?;
     experiment.ttl = args.ttl.unwrap_or(experiment.ttl);
@@ -38,7 +38,7 @@ pub(crate) async fn run(global: &Global, args: SimulateArgs) -> Result<Exit, Fai
     note!("{} combinations, {:?} each, seed {}", sweep.cells(), sweep.cell_duration, sweep.experiment.seed);
     let watch = Watch::default();
     let template = "  {bar:30} {pos}/{len} combinations, {elapsed}, {eta} to go";
-    let report = watch_over(sweep.cells() as u64, template, &watch, sweep.run(&watch)).await?;
+    let report = show_progress(sweep.cells() as u64, template, &watch, sweep.run(&watch)).await?;
     drop(cluster);
     if let Some(file) = &args.svg {
         std::fs::write(file, plot(&report)).map_err(|error| unwritable(file, &error))?;
@@ -48,7 +48,7 @@ pub(crate) async fn run(global: &Global, args: SimulateArgs) -> Result<Exit, Fai
         true => output::json(&report)?,
         false => print(&report),
     }
-    Ok(if report.is_exact() { Exit::Ok } else { Exit::Inexact })
+    Ok(if report.is_exact() { Exit::Ok } else { Exit::LostUpdates })
 }
 
 fn unwritable(file: &Path, error: &std::io::Error) -> Failure {
@@ -68,7 +68,7 @@ fn print(report: &SweepReport) {
         "adaptive locks",
         "faster",
     ]);
-    for (work, keys, workers) in places(report) {
+    for (work, keys, workers) in combinations(report) {
         let at = |strategy: &str| cell(report, strategy, work, keys, workers);
         let (Some(locked), Some(optimistic), Some(adaptive)) =
             (at("locked"), at("optimistic"), at("adaptive"))
@@ -98,75 +98,76 @@ fn print(report: &SweepReport) {
 }
 
 /// Every combination of work, keys and workers, in the order measured.
-fn places(report: &SweepReport) -> Vec<(u64, u32, u32)> {
-    let mut places = Vec::new();
+fn combinations(report: &SweepReport) -> Vec<(u64, u32, u32)> {
+    let mut combinations = Vec::new();
     for cell in &report.cells {
-        let place = (cell.work_ms, cell.keys, cell.workers);
-        if places.last() != Some(&place) {
-            places.push(place);
+        let combination = (cell.work_ms, cell.keys, cell.workers);
+        if combinations.last() != Some(&combination) {
+            combinations.push(combination);
         }
     }
-    places
+    combinations
 }
 
 fn cell<'a>(report: &'a SweepReport, strategy: &str, work: u64, keys: u32, workers: u32) -> Option<&'a Cell> {
-    let is = |cell: &&Cell| {
+    let matches = |cell: &&Cell| {
         cell.strategy == strategy && (cell.work_ms, cell.keys, cell.workers) == (work, keys, workers)
     };
-    report.cells.iter().find(is)
+    report.cells.iter().find(matches)
 }
 
 /// One panel for each work duration and number of keys: updates per second against workers.
 fn plot(report: &SweepReport) -> String {
-    let places = places(report);
-    let mut works: Vec<_> = places.iter().map(|place| place.0).collect();
-    let mut keys: Vec<_> = places.iter().map(|place| place.1).collect();
-    works.sort_unstable();
-    works.dedup();
+    let combinations = combinations(report);
+    let mut work_durations: Vec<_> = combinations.iter().map(|combination| combination.0).collect();
+    let mut keys: Vec<_> = combinations.iter().map(|combination| combination.1).collect();
+    work_durations.sort_unstable();
+    work_durations.dedup();
     keys.sort_unstable();
     keys.dedup();
     let mut svg = String::new();
     // Drawing into a string does not fail. If it did, the picture would be empty.
-    let _ = draw(report, &works, &keys, &mut svg);
+    let _ = draw(report, &work_durations, &keys, &mut svg);
     svg
 }
 
 fn draw(
     report: &SweepReport,
-    works: &[u64],
+    work_durations: &[u64],
     keys: &[u32],
     svg: &mut String,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let (width, height) = (280 * keys.len() as u32, 240 * works.len() as u32 + 40);
+    let (width, height) = (280 * keys.len() as u32, 240 * work_durations.len() as u32 + 40);
     let root = SVGBackend::with_string(svg, (width, height)).into_drawing_area();
     root.fill(&WHITE)?;
     let (legend, plots) = root.split_vertically(40);
-    for (place, (name, colour)) in (0..).zip(STRATEGIES) {
-        let left = 12 + 130 * place;
+    for (index, (name, colour)) in (0..).zip(STRATEGIES) {
+        let left = 12 + 130 * index;
         legend.draw(&Rectangle::new([(left, 14), (left + 22, 20)], colour.filled()))?;
         legend.draw(&Text::new(name, (left + 28, 10), ("sans-serif", 14)))?;
     }
     legend.draw(&Text::new("updates per second over workers", (420, 10), ("sans-serif", 14)))?;
-    let areas = plots.split_evenly((works.len(), keys.len()));
-    for (row, &work) in works.iter().enumerate() {
-        for (column, &keys_here) in keys.iter().enumerate() {
-            small(report, work, keys_here, &areas[row * keys.len() + column])?;
+    let areas = plots.split_evenly((work_durations.len(), keys.len()));
+    for (row, &work) in work_durations.iter().enumerate() {
+        for (column, &key_count) in keys.iter().enumerate() {
+            draw_panel(report, work, key_count, &areas[row * keys.len() + column])?;
         }
     }
     root.present()?;
     Ok(())
 }
 
-fn small(
+fn draw_panel(
     report: &SweepReport,
     work: u64,
     keys: u32,
     area: &DrawingArea<SVGBackend<'_>, plotters::coord::Shift>,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let here: Vec<_> = report.cells.iter().filter(|cell| cell.work_ms == work && cell.keys == keys).collect();
-    let max = here.iter().map(|cell| cell.updates_per_s).fold(1.0, f64::max) * 1.6;
-    let min = here.iter().map(|cell| cell.updates_per_s).fold(max, f64::min).max(0.5) / 1.6;
-    let workers = here.iter().map(|cell| cell.workers).max().unwrap_or(1);
+    let cells: Vec<_> =
+        report.cells.iter().filter(|cell| cell.work_ms == work && cell.keys == keys).collect();
+    let max = cells.iter().map(|cell| cell.updates_per_s).fold(1.0, f64::max) * 1.6;
+    let min = cells.iter().map(|cell| cell.updates_per_s).fold(max, f64::min).max(0.5) / 1.6;
+    let workers = cells.iter().map(|cell| cell.workers).max().unwrap_or(1);
     let title = format!("{keys} key{}, work {work} ms", if keys == 1 { "" } else { "s" });
     let mut chart = ChartBuilder::on(area)
         .caption(title, ("sans-serif", 14))
@@ -176,7 +177,7 @@ fn small(
         .build_cartesian_2d((1..workers.max(2)).log_scale().base(2.0), (min..max).log_scale())?;
     chart.configure_mesh().light_line_style(WHITE).x_labels(6).y_labels(5).draw()?;
     for (name, colour) in STRATEGIES {
-        let line: Vec<_> = here
+        let line: Vec<_> = cells
             .iter()
             .filter(|cell| cell.strategy == name)
             .map(|cell| (cell.workers, cell.updates_per_s))

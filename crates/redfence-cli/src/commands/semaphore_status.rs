@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::holder::{Holder, Waiter, print_waiters};
 use crate::{clock, nodes, output};
 
@@ -37,23 +37,26 @@ struct Status<'a> {
     waiters: Vec<Waiter>,
 }
 
-pub(super) async fn run(global: &Global, resource: &str, permits: u32) -> Result<Exit, Failure> {
-    let locks = nodes::lock(global)?;
+pub(super) async fn run(global: &GlobalArgs, resource: &str, permits: u32) -> Result<Exit, Failure> {
+    let locks = nodes::client(global)?;
     let names = (0..permits).map(|index| permit_name(resource, index)).chain([queue_name(resource)]);
     let inspect = async |name: String| {
         Ok::<_, ConfigError>((Overview::of(&locks.inspect(&name).await?, locks.quorum()), name))
     };
-    let mut seen: Vec<_> = stream::iter(names).map(inspect).buffered(CONCURRENCY).try_collect().await?;
-    if let Some(theirs) = seen.iter().filter_map(|(lock, _)| size(lock)).find(|size| size.get() != permits) {
+    let mut inspections: Vec<_> =
+        stream::iter(names).map(inspect).buffered(CONCURRENCY).try_collect().await?;
+    if let Some(theirs) =
+        inspections.iter().filter_map(|(lock, _)| size(lock)).find(|size| size.get() != permits)
+    {
         let resource = resource.to_owned();
         return Err(AcquireError::PermitsMismatch { resource, ours: permits, theirs: theirs.get() }.into());
     }
     // The first waiter holds the semaphore's queue lock, and the others wait for that lock.
-    let waiters = seen.pop().map_or_else(Vec::new, |(queue, _)| {
+    let waiters = inspections.pop().map_or_else(Vec::new, |(queue, _)| {
         let first = (queue.state == LockState::Held).then(|| Waiter::of(queue.label.as_ref()));
         first.into_iter().chain(Waiter::all(&queue)).collect()
     });
-    let count = |state| seen.iter().filter(|(lock, _)| lock.state == state).count();
+    let count = |state| inspections.iter().filter(|(lock, _)| lock.state == state).count();
     let (held, unknown) = (count(LockState::Held), count(LockState::Unknown));
     let permit = |(permit, (lock, resource)): (u32, (Overview, String))| Permit {
         permit,
@@ -62,7 +65,7 @@ pub(super) async fn run(global: &Global, resource: &str, permits: u32) -> Result
         holder: Holder::of(lock.label.as_ref()),
         remaining_ms: lock.remaining.map(output::millis),
     };
-    let permits = (0..).zip(seen).map(permit).collect();
+    let permits = (0..).zip(inspections).map(permit).collect();
     let status = Status { schema: "redfence.semaphore/1", resource, held, permits, waiters };
     match global.json {
         true => output::json(&status)?,
@@ -79,10 +82,10 @@ pub(super) async fn run(global: &Global, resource: &str, permits: u32) -> Result
 
 /// The size of the semaphore with this name, if its first permit or its queue is held.
 pub(super) async fn size_in_use(locks: &DistributedLock, resource: &str) -> Option<Size> {
-    let seen = join_all(
+    let inspections = join_all(
         [permit_name(resource, 0), queue_name(resource)].map(async |name| locks.inspect(&name).await),
     );
-    seen.await.iter().flatten().find_map(|seen| size(&Overview::of(seen, locks.quorum())))
+    inspections.await.iter().flatten().find_map(|nodes| size(&Overview::of(nodes, locks.quorum())))
 }
 
 fn size(lock: &Overview) -> Option<Size> {
@@ -92,7 +95,7 @@ fn size(lock: &Overview) -> Option<Size> {
 fn print(status: &Status<'_>) {
     let (mut table, now) = (output::table(&["permit", "state", "holder", "since", "left"]), clock::wall());
     for permit in &status.permits {
-        let (holder, since) = permit.holder.words(now);
+        let (holder, since) = permit.holder.display_parts(now);
         let left = permit.remaining_ms.map_or("-".to_owned(), |left| format!("{left} ms"));
         table.add_row([permit.permit.to_string(), permit.state.clone(), holder, since, left]);
     }

@@ -12,7 +12,7 @@ use super::readers;
 use crate::args::BreakArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::holder::{self, Holder};
 use crate::output::note;
 use crate::{clock, nodes, output};
@@ -33,50 +33,50 @@ struct BreakReport {
     readers: Vec<String>,
 }
 
-pub(crate) async fn run(global: &Global, args: BreakArgs) -> Result<Exit, Failure> {
-    let locks = nodes::lock(global)?;
-    let resource = args.resource.as_str();
-    let nodes = locks.inspect(resource).await?;
-    let seen = Overview::of(&nodes, locks.quorum());
+pub(crate) async fn run(global: &GlobalArgs, args: BreakArgs) -> Result<Exit, Failure> {
+    let locks = nodes::client(global)?;
+    let lock_name = args.resource.as_str();
+    let nodes = locks.inspect(lock_name).await?;
+    let overview = Overview::of(&nodes, locks.quorum());
     // A value that redfence did not write is another client's lock only if a quorum has it.
     let mut values = nodes.iter().filter_map(|node| node.answer.as_ref().ok()?.holder.as_deref());
-    let is_lock = seen.state == LockState::Held || values.any(|value| value.parse::<Owner>().is_ok());
-    if seen.state == LockState::NotALock
-        || (seen.state == LockState::Free && seen.holder.is_some() && !is_lock)
+    let is_lock = overview.state == LockState::Held || values.any(|value| value.parse::<Owner>().is_ok());
+    if overview.state == LockState::NotALock
+        || (overview.state == LockState::Free && overview.holder.is_some() && !is_lock)
     {
-        let what = format!("{resource:?} is not a lock: it holds other data, which was left unchanged");
+        let what = format!("{lock_name:?} is not a lock: it holds other data, which was left unchanged");
         return Err(Failure::new(Exit::Configuration, what).next("use the name of a lock"));
     }
-    if seen.state == LockState::Unknown && !is_lock {
+    if overview.state == LockState::Unknown && !is_lock {
         let what =
-            format!("it is unknown whether {resource:?} is held: too few nodes vote; nothing was changed");
+            format!("it is unknown whether {lock_name:?} is held: too few nodes vote; nothing was changed");
         return Err(Failure::new(Exit::NoQuorum, what).next("run redfence ready to see what is missing"));
     }
     // These services identify a foreign queue entry by its path.
     if matches!(locks.backend_name(), "etcd" | "zookeeper")
-        && let Some(path) = seen.holder.as_ref().filter(|holder| holder.parse::<Owner>().is_err())
+        && let Some(path) = overview.holder.as_ref().filter(|holder| holder.parse::<Owner>().is_err())
     {
         let what = format!(
-            "{resource:?} is blocked by {path:?}, which redfence did not create; nothing was changed"
+            "{lock_name:?} is blocked by {path:?}, which redfence did not create; nothing was changed"
         );
         return Err(Failure::new(Exit::Configuration, what)
             .next("delete it with the service's own client, or use another name"));
     }
-    if seen.holder.is_some() && !args.yes {
-        confirm(resource, &seen)?;
+    if overview.holder.is_some() && !args.yes {
+        confirm(lock_name, &overview)?;
     }
-    let reason = format!("{}: {}", holder::this_process(""), args.reason);
-    let broken = locks.break_lock(resource, &reason).await?;
+    let reason = format!("{}: {}", holder::process_label(""), args.reason);
+    let broken = locks.break_lock(lock_name, &reason).await?;
     // Breaking acquires the lock once, and that release must reach every node.
     locks.drain(nodes::drain_timeout(global)).await;
     match broken.next {
         None => {}
         // Either the next holder was quicker, or too few nodes deleted the key.
         Some(AcquireError::Contended { .. }) => {
-            let now = Overview::of(&locks.inspect(resource).await?, locks.quorum());
+            let now = Overview::of(&locks.inspect(lock_name).await?, locks.quorum());
             if now.state != LockState::Free && now.holder == broken.former.holder {
                 let what = format!(
-                    "{resource:?} may still be held by the same owner: too few nodes deleted its key"
+                    "{lock_name:?} may still be held by the same owner: too few nodes deleted its key"
                 );
                 return Err(Failure::new(Exit::NoQuorum, what).next("run redfence doctor, then try again"));
             }
@@ -96,11 +96,11 @@ pub(crate) async fn run(global: &Global, args: BreakArgs) -> Result<Exit, Failur
     let was_held = broken.former.holder.is_some();
     let report = BreakReport {
         schema: "redfence.break/1",
-        resource: resource.to_owned(),
+        resource: lock_name.to_owned(),
         outcome: if was_held { "broken" } else { "not held" },
         holder: Holder::of(broken.former.label.as_ref()),
         token: broken.token.map(FencingToken::get),
-        readers: readers::of(&locks, resource, &broken.former).await,
+        readers: readers::of(&locks, lock_name, &broken.former).await,
     };
     match global.json {
         true => output::json(&report)?,
@@ -108,35 +108,35 @@ pub(crate) async fn run(global: &Global, args: BreakArgs) -> Result<Exit, Failur
             if was_held {
                 print(&report);
             }
-            output::line(format_args!("{}: still held by readers", output::escaped(resource)));
+            output::line(format_args!("{}: still held by readers", output::escaped(lock_name)));
             readers::print(&report.readers);
         }
-        false if !was_held => output::line(format_args!("{}: not held", output::escaped(resource))),
+        false if !was_held => output::line(format_args!("{}: not held", output::escaped(lock_name))),
         false => print(&report),
     }
     Ok(Exit::Ok)
 }
 
 fn print(report: &BreakReport) {
-    let BreakReport { resource, token, .. } = report;
-    let resource = output::escaped(resource);
+    let BreakReport { resource: lock_name, token, .. } = report;
+    let lock_name = output::escaped(lock_name);
     let state = if token.is_some() && report.readers.is_empty() { "free" } else { "broken" };
     match token {
         _ if parse_reader(&report.resource).is_some() => output::line(format_args!(
-            "{resource}: {state}. Until the old reader notices, it may read parts of different writes"
+            "{lock_name}: {state}. Until the old reader notices, it may read parts of different writes"
         )),
         Some(token) => output::line(format_args!(
-            "{resource}: {state}. The old holder may still write until it notices. A store that has seen token {token} \
+            "{lock_name}: {state}. The old holder may still write until it notices. A store that has seen token {token} \
              rejects it"
         )),
-        None => output::line(format_args!("{resource}: broken, and already acquired by another holder")),
+        None => output::line(format_args!("{lock_name}: broken, and already acquired by another holder")),
     }
 }
 
 /// Asks for confirmation. Fails if stdin is not a terminal.
-fn confirm(resource: &str, seen: &Overview) -> Result<(), Failure> {
-    let (who, since) = Holder::of(seen.label.as_ref()).words(clock::wall());
-    let held = format!("{resource:?} is held by {who}, since {since}");
+fn confirm(lock_name: &str, overview: &Overview) -> Result<(), Failure> {
+    let (who, since) = Holder::of(overview.label.as_ref()).display_parts(clock::wall());
+    let held = format!("{lock_name:?} is held by {who}, since {since}");
     if !stdin().is_terminal() {
         return Err(Failure::new(Exit::Usage, held).next("pass --yes to break it without confirmation"));
     }

@@ -10,13 +10,13 @@ use crate::remedy;
 
 /// One node and its answer.
 #[derive(Debug, Serialize)]
-pub(super) struct NodeLine {
+pub(super) struct NodeReply {
     node: String,
     answer: String,
 }
 
-pub(super) fn lines(report: &Report) -> Vec<NodeLine> {
-    let line = |node: &NodeReport| NodeLine { node: node.address.clone(), answer: node.answer.to_string() };
+pub(super) fn node_replies(report: &Report) -> Vec<NodeReply> {
+    let line = |node: &NodeReport| NodeReply { node: node.address.clone(), answer: node.answer.to_string() };
     report.iter().map(line).collect()
 }
 
@@ -50,7 +50,7 @@ impl Outcome {
     }
 
     /// The outcome in JSON; `done` is the command's word for success.
-    pub(super) fn word(self, done: &'static str) -> &'static str {
+    pub(super) fn as_str(self, done: &'static str) -> &'static str {
         match self {
             Self::Done => done,
             Self::NotHeld => "not held",
@@ -63,7 +63,7 @@ impl Outcome {
     /// The command's result. `not_held` and `unknown` are the message and the next step for those outcomes.
     pub(super) fn into_result(
         self,
-        resource: &str,
+        lock_name: &str,
         report: &Report,
         not_held: (&str, &str),
         unknown: (&str, &str),
@@ -71,22 +71,22 @@ impl Outcome {
         let (exit, what, next) = match self {
             Self::Done => return Ok(Exit::Ok),
             Self::NotHeld => {
-                let what = format!("this owner does not hold {resource:?}: {}", not_held.0);
+                let what = format!("this owner does not hold {lock_name:?}: {}", not_held.0);
                 (Exit::Lost, what, not_held.1)
             }
             Self::NotALock => {
-                let what = format!("{resource:?} is not a lock; its data was left unchanged");
+                let what = format!("{lock_name:?} is not a lock; its data was left unchanged");
                 (Exit::Configuration, what, "use another resource name, or a --prefix")
             }
             Self::Refused => {
-                let what = format!("the nodes cannot serve {resource:?} with their configuration");
+                let what = format!("the nodes cannot serve {lock_name:?} with their configuration");
                 (
                     Exit::Configuration,
                     what,
                     remedy::of_report(report).unwrap_or("fix what the nodes report, then try again"),
                 )
             }
-            Self::Unknown => (Exit::NoQuorum, format!("{} {resource:?}", unknown.0), unknown.1),
+            Self::Unknown => (Exit::NoQuorum, format!("{} {lock_name:?}", unknown.0), unknown.1),
         };
         Err(Failure::new(exit, format!("{what} [{report}]")).next(next))
     }
@@ -104,23 +104,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_ours_is_not_held_and_what_is_missing_is_unknown() {
+    fn replies_are_classified_by_quorum() {
         let outcome = |answers: [NodeAnswer; 3]| {
             let line =
-                |(place, answer)| NodeReport { node: NodeId::new(place), address: String::new(), answer };
+                |(index, answer)| NodeReport { node: NodeId::new(index), address: String::new(), answer };
             let report: Report = answers.into_iter().enumerate().map(line).collect();
             Outcome::of(&report, Quorum::of(3), &NodeAnswer::Released)
         };
         let (done, not_mine) = (NodeAnswer::Released, NodeAnswer::NotMine);
         let failed = |error: fn(String) -> NodeError| NodeAnswer::Failed(error(String::new()));
-        let (other, away) = (failed(NodeError::NotALock), failed(NodeError::NoAnswer));
+        let (other, unreachable) = (failed(NodeError::NotALock), failed(NodeError::NoAnswer));
         let denied = failed(NodeError::Denied);
-        assert_eq!(outcome([done.clone(), away.clone(), done.clone()]), Outcome::Done);
+        assert_eq!(outcome([done.clone(), unreachable.clone(), done.clone()]), Outcome::Done);
         assert_eq!(outcome([not_mine.clone(), done.clone(), not_mine.clone()]), Outcome::NotHeld);
-        assert_eq!(outcome([not_mine.clone(), other.clone(), away.clone()]), Outcome::NotHeld);
+        assert_eq!(outcome([not_mine.clone(), other.clone(), unreachable.clone()]), Outcome::NotHeld);
         assert_eq!(outcome([other.clone(), other.clone(), not_mine.clone()]), Outcome::NotALock);
         assert_eq!(outcome([denied.clone(), done.clone(), denied.clone()]), Outcome::Refused);
-        assert_eq!(outcome([denied, other, away.clone()]), Outcome::Refused);
-        assert_eq!(outcome([away.clone(), done, away]), Outcome::Unknown);
+        assert_eq!(outcome([denied, other, unreachable.clone()]), Outcome::Refused);
+        assert_eq!(outcome([unreachable.clone(), done, unreachable]), Outcome::Unknown);
     }
 }

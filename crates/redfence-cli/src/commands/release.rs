@@ -3,11 +3,11 @@
 use redfence::lock::report::NodeAnswer;
 use serde::Serialize;
 
-use super::outcome::{NodeLine, Outcome, lines};
+use super::outcome::{NodeReply, Outcome, node_replies};
 use crate::args::ReleaseArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::{nodes, output};
 
@@ -16,11 +16,11 @@ struct ReleaseReport {
     schema: &'static str,
     resource: String,
     outcome: &'static str,
-    nodes: Vec<NodeLine>,
+    nodes: Vec<NodeReply>,
 }
 
-pub(crate) async fn run(global: &Global, args: ReleaseArgs) -> Result<Exit, Failure> {
-    let locks = nodes::lock(global)?;
+pub(crate) async fn run(global: &GlobalArgs, args: ReleaseArgs) -> Result<Exit, Failure> {
+    let locks = nodes::client(global)?;
     let report = locks.release_owner(&args.resource, args.owner).await?;
     locks.drain(nodes::drain_timeout(global)).await;
     let outcome = Outcome::of(&report, locks.quorum(), &NodeAnswer::Released);
@@ -28,8 +28,8 @@ pub(crate) async fn run(global: &Global, args: ReleaseArgs) -> Result<Exit, Fail
         (true, _) => output::json(&ReleaseReport {
             schema: "redfence.release/1",
             resource: args.resource.clone(),
-            outcome: outcome.word("released"),
-            nodes: lines(&report),
+            outcome: outcome.as_str("released"),
+            nodes: node_replies(&report),
         })?,
         (false, Outcome::Done) => output::line("released"),
         (false, _) => {}

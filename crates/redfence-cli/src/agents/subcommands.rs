@@ -15,10 +15,10 @@ use serde::Serialize;
 
 use super::args::{CheckArgs, FillArgs, WorkArgs};
 use super::print;
-use super::stopping::Stopping;
+use super::shutdown::Shutdown;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::{nodes, output, telemetry};
 
 #[derive(Debug, Serialize)]
@@ -28,14 +28,14 @@ struct FillReport {
     fresh: bool,
 }
 
-pub(super) async fn fill(global: &Global, args: FillArgs) -> Result<Exit, Failure> {
+pub(super) async fn fill(global: &GlobalArgs, args: FillArgs) -> Result<Exit, Failure> {
     let corpus = args.corpus.corpus()?;
     let fresh = DocumentStore::open(&args.memory).await?.fill(&corpus).await?;
-    let filled = FillReport { schema: "redfence.agents.fill/1", documents: corpus.documents().len(), fresh };
+    let report = FillReport { schema: "redfence.agents.fill/1", documents: corpus.documents().len(), fresh };
     match global.json {
-        true => output::json(&filled)?,
-        false if fresh => output::line(format_args!("{} tasks added", filled.documents)),
-        false => output::line(format_args!("{} tasks already existed", filled.documents)),
+        true => output::json(&report)?,
+        false if fresh => output::line(format_args!("{} tasks added", report.documents)),
+        false => output::line(format_args!("{} tasks already existed", report.documents)),
     }
     Ok(Exit::Ok)
 }
@@ -48,18 +48,18 @@ struct WorkReport {
     tally: Tally,
 }
 
-pub(super) async fn work(global: &Global, args: WorkArgs) -> Result<Exit, Failure> {
-    let stopping = Stopping::listen();
+pub(super) async fn work(global: &GlobalArgs, args: WorkArgs) -> Result<Exit, Failure> {
+    let shutdown = Shutdown::listen();
     match args.supervised {
         // A supervised agent keeps working if its metrics port is unavailable.
         true => drop(telemetry::serve_metrics_quietly(global)),
         false => telemetry::serve_metrics(global)?,
     }
     let channel = match args.supervised {
-        true => ControlChannel::to_supervisor(stopping.token.clone()),
+        true => ControlChannel::to_supervisor(shutdown.token.clone()),
         false => ControlChannel::unsupervised(),
     };
-    let locks = nodes::lock_with(global, |builder| {
+    let locks = nodes::client_with(global, |builder| {
         let builder = builder.ttl(args.pace.ttl);
         match args.backend_id {
             Some(id) => builder.backend_id(BackendId::new(id)),
@@ -67,23 +67,23 @@ pub(super) async fn work(global: &Global, args: WorkArgs) -> Result<Exit, Failur
         }
     })?;
     let pace = Pace::new(args.pace.think.min, args.pace.think.max, args.pace.ttl);
-    let store = stopping.or(open_existing(&args.memory)).await?;
+    let store = shutdown.run_until_cancelled(open_existing(&args.memory)).await?;
     let entropy = Arc::new(SystemEntropy::default());
     let worker = Worker::new(args.name.as_str(), store, locks, pace, channel, entropy);
-    let worked = worker.run(&stopping.token).await;
-    match worked {
+    let result = worker.run(&shutdown.token).await;
+    match result {
         Ok(_) if args.supervised => return Ok(Exit::Ok),
         // The supervisor closed the channel, and reports the reason itself.
         Err(AgentsError::Stopped) if args.supervised => return Ok(Exit::Interrupted),
         _ => {}
     }
-    let tally = worked.map_err(|error| stopping.failure(error))?;
-    let worked = WorkReport { schema: "redfence.agents.work/1", name: args.name, tally };
+    let tally = result.map_err(|error| shutdown.failure(error))?;
+    let result = WorkReport { schema: "redfence.agents.work/1", name: args.name, tally };
     match global.json {
-        true => output::json(&worked)?,
+        true => output::json(&result)?,
         false => output::line(format_args!(
             "{}: {} documents, {} conflicts, {} retries, {} refused",
-            worked.name, tally.documents, tally.conflicts, tally.retries, tally.fenced_rejections
+            result.name, tally.documents, tally.conflicts, tally.retries, tally.fenced_rejections
         )),
     }
     Ok(Exit::Ok)
@@ -97,7 +97,7 @@ struct CheckReport {
     search: Vec<Hit>,
 }
 
-pub(super) async fn check(global: &Global, args: CheckArgs) -> Result<Exit, Failure> {
+pub(super) async fn check(global: &GlobalArgs, args: CheckArgs) -> Result<Exit, Failure> {
     let found = open_existing(&args.memory).await?.check().await?;
     let exact = found.documents.are_exact() && found.open_tasks == 0;
     match global.json {
@@ -113,7 +113,7 @@ pub(super) async fn check(global: &Global, args: CheckArgs) -> Result<Exit, Fail
             output::line(print::search(&found.search));
         }
     }
-    Ok(if exact { Exit::Ok } else { Exit::Inexact })
+    Ok(if exact { Exit::Ok } else { Exit::LostUpdates })
 }
 
 /// Opens a store that exists. Opening must not create the file.

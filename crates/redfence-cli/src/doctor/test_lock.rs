@@ -13,18 +13,18 @@ use super::finding::{Finding, Severity, finding};
 pub(super) const NAME: &str = "redfence-doctor";
 
 #[derive(Debug, Default)]
-pub(super) struct Trial {
+pub(super) struct TestLockResult {
     /// `None` if the lock was not acquired and extended.
-    pub(super) took: Option<Duration>,
+    pub(super) elapsed: Option<Duration>,
     /// The address and error of each node that failed a request.
     pub(super) refusals: Vec<(String, NodeError)>,
     /// Why the lock was not acquired or extended.
     error: Option<String>,
 }
 
-impl Trial {
+impl TestLockResult {
     /// Adds the test lock's failure as a problem, unless an existing finding explains it.
-    pub(super) fn explain(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
+    pub(super) fn add_failure(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
         // Non-voting nodes block only this client, because other clients rejoin them automatically.
         let known =
             findings.iter().any(|finding| finding.severity == Severity::Problem || finding.check == "empty");
@@ -37,9 +37,9 @@ impl Trial {
     }
 }
 
-pub(super) async fn run(locks: &DistributedLock, ttl: Duration) -> Trial {
+pub(super) async fn run(locks: &DistributedLock, ttl: Duration) -> TestLockResult {
     let clock = SystemClock::default();
-    let begun = clock.now();
+    let started_at = clock.now();
     // The first attempt has the whole node timeout, which may exceed the time for retries.
     let acquired = match locks.try_acquire(NAME).await {
         Err(error) if error.is_retryable() => locks.acquire_timeout(NAME, Duration::from_secs(1)).await,
@@ -49,14 +49,18 @@ pub(super) async fn run(locks: &DistributedLock, ttl: Duration) -> Trial {
         Ok(guard) => guard,
         Err(error) => {
             let refusals = error.report().map(refusals).unwrap_or_default();
-            return Trial { took: None, refusals, error: Some(error.to_string()) };
+            return TestLockResult { elapsed: None, refusals, error: Some(error.to_string()) };
         }
     };
     // On ZooKeeper and etcd the TTL is fixed: a failure says nothing about the nodes.
     let error = guard.extend(ttl).await.err().filter(|_| !locks.capabilities().fixed_ttl);
     let released = guard.release().await;
-    let took = error.is_none().then(|| clock.now().since(begun));
-    Trial { took, refusals: refusals(&released.report), error: error.map(|error| error.to_string()) }
+    let elapsed = error.is_none().then(|| clock.now().since(started_at));
+    TestLockResult {
+        elapsed,
+        refusals: refusals(&released.report),
+        error: error.map(|error| error.to_string()),
+    }
 }
 
 fn refusals(report: &Report) -> Vec<(String, NodeError)> {

@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::args::{InitArgs, JoinArgs};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::{nodes, output, remedy};
 
@@ -29,36 +29,40 @@ struct JoinReport {
 }
 
 /// The pause between attempts while a node cannot rejoin.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A server that was replaced under its own address can rejoin after a minute. Any other replaced server never can.
+/// A server that was replaced under its own address can rejoin after a minute. Any other replaced server
+/// never can.
 const REPLACED_TIMEOUT: Duration = Duration::from_secs(65);
 
-pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: JoinArgs) -> Result<Exit, Failure> {
     // Disable background joins, which would compete with this one.
-    let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
+    let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
     let (addresses, clock) = (locks.addresses(), SystemClock::default());
     let (deadline, mut last) = (clock.now() + args.timeout, None);
     let older = older_nodes(&locks).await?;
     let (mut awaited, mut awaited_until) = (Nodes::EMPTY, deadline);
     loop {
-        let tell = |step| {
+        let print_step = |step| {
             if last.replace(step) != Some(step) {
-                note!("{}", words(step, &addresses));
+                note!("{}", describe_step(step, &addresses));
             }
         };
-        let asked = clock.now();
-        let joined = locks.join(tell).await?;
-        let complete = joined.outcome.is_settled() && failed(&joined.report, |_| true).is_empty();
-        let replaced = failed(&joined.report, |error| *error == NodeError::Replaced);
-        let hopeless = joined.outcome.is_permanent()
-            || !replaced.intersection(awaited).is_empty() && asked >= awaited_until
-            || !failed(&joined.report, NodeError::is_permanent).without(replaced).is_empty();
-        if complete || hopeless || clock.now() >= deadline {
+        let attempted_at = clock.now();
+        let joined = locks.join(print_step).await?;
+        let complete = joined.outcome.is_settled() && failed_nodes(&joined.report, |_| true).is_empty();
+        let replaced = failed_nodes(&joined.report, |error| *error == NodeError::Replaced);
+        let is_permanent = joined.outcome.is_permanent()
+            || !replaced.intersection(awaited).is_empty() && attempted_at >= awaited_until
+            || !failed_nodes(&joined.report, NodeError::is_permanent).without(replaced).is_empty();
+        if complete || is_permanent || clock.now() >= deadline {
             finish_conversion(global, &locks).await;
-            all_vote(&joined, Nodes::EMPTY, &addresses)?;
+            require_all_voting(&joined, Nodes::EMPTY, &addresses)?;
             if !older.is_empty() && !global.json && joined.outcome == JoinOutcome::NotNeeded {
-                output::line(format_args!("converted {}; the nodes already vote", named(older, &addresses)));
+                output::line(format_args!(
+                    "converted {}; the nodes already vote",
+                    format_nodes(older, &addresses)
+                ));
                 return Ok(Exit::Ok);
             }
             return report(global, &locks, &joined, None);
@@ -67,29 +71,29 @@ pub(crate) async fn run(global: &Global, args: JoinArgs) -> Result<Exit, Failure
             (awaited, awaited_until) = (awaited.union(replaced), clock.now() + REPLACED_TIMEOUT);
             note!(
                 "waiting for {}: a server that was replaced under the same address can rejoin after a minute",
-                named(replaced, &addresses)
+                format_nodes(replaced, &addresses)
             );
         }
-        clock.sleep(RETRY).await;
+        clock.sleep(RETRY_PAUSE).await;
     }
 }
 
-pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<Exit, Failure> {
-    let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
-    let (addresses, lost) = (locks.addresses(), nodes::named(&locks, &args.without)?);
+pub(crate) async fn init(global: &GlobalArgs, args: InitArgs) -> Result<Exit, Failure> {
+    let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
+    let (addresses, lost) = (locks.addresses(), nodes::by_addresses(&locks, &args.without)?);
     let floor = args.floor.unwrap_or_else(|| SystemClock::default().unix_micros());
-    let first = FirstStart { floor, trust_restarts: args.trust_restarts };
-    let tell = |step| {
+    let bootstrap = FirstStart { floor, trust_restarts: args.trust_restarts };
+    let print_step = |step| {
         if let JoinStep::Wait(_) = step {
-            note!("{}", words(step, &addresses));
+            note!("{}", describe_step(step, &addresses));
         }
     };
-    let joined = locks.init_without(first, lost, tell).await?;
+    let joined = locks.init_without(bootstrap, lost, print_step).await?;
     finish_conversion(global, &locks).await;
-    let change = FirstStart { floor: args.floor.unwrap_or(0), ..first };
+    let change = FirstStart { floor: args.floor.unwrap_or(0), ..bootstrap };
     let running = joined.outcome.is_settled() && !matches!(joined.outcome, JoinOutcome::Started { .. });
     if !running || change == FirstStart::default() {
-        all_vote(&joined, lost, &addresses)?;
+        require_all_voting(&joined, lost, &addresses)?;
         return report(global, &locks, &joined, None);
     }
     let amended = locks.amend(change).await?;
@@ -103,20 +107,20 @@ pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<Exit, Failur
     if !missed.is_empty() {
         note!(
             "warning: {} missed the change; run this again when every node responds",
-            named(missed, &addresses)
+            format_nodes(missed, &addresses)
         );
     }
     report(global, &locks, &joined, Some(change))
 }
 
 async fn older_nodes(locks: &DistributedLock) -> Result<Nodes, Failure> {
-    let seen = locks.inspect("redfence-join").await?;
-    let older = seen.iter().filter(|node| node.answer.as_ref().is_ok_and(|node| node.older_format));
+    let inspections = locks.inspect("redfence-join").await?;
+    let older = inspections.iter().filter(|node| node.answer.as_ref().is_ok_and(|node| node.older_format));
     Ok(older.map(|node| node.node).collect())
 }
 
 /// The leases of an older release are converted in the background.
-async fn finish_conversion(global: &Global, locks: &DistributedLock) {
+async fn finish_conversion(global: &GlobalArgs, locks: &DistributedLock) {
     if !locks.drain(nodes::recovery_timeout(global)).await {
         note!(
             "warning: the leases of older clients are not all converted yet; run redfence join to continue"
@@ -124,25 +128,25 @@ async fn finish_conversion(global: &Global, locks: &DistributedLock) {
     }
 }
 
-fn failed(report: &Report, test: fn(&NodeError) -> bool) -> Nodes {
+fn failed_nodes(report: &Report, test: fn(&NodeError) -> bool) -> Nodes {
     let matching =
         report.iter().filter(|node| matches!(&node.answer, NodeAnswer::Failed(error) if test(error)));
     matching.map(|node| node.node).collect()
 }
 
 /// Fails unless every node votes, except those in `lost`.
-fn all_vote(joined: &Joined, lost: Nodes, addresses: &[String]) -> Result<(), Failure> {
+fn require_all_voting(joined: &Joined, lost: Nodes, addresses: &[String]) -> Result<(), Failure> {
     if !joined.outcome.is_settled() {
         return Err(failure(joined.outcome, joined, addresses));
     }
-    let missing = failed(&joined.report, |_| true).without(lost);
+    let missing = failed_nodes(&joined.report, |_| true).without(lost);
     if missing.is_empty() {
         return Ok(());
     }
     let what = format!("a quorum votes, but not every node{}", reasons(&joined.report));
     let next = format!(
         "start or repair {}, and run it again. join --timeout waits for a node, and init --without skips one",
-        named(missing, addresses)
+        format_nodes(missing, addresses)
     );
     Err(Failure::new(Exit::NoQuorum, what)
         .next(remedy::of_report(&joined.report).map_or(next, str::to_owned)))
@@ -156,33 +160,35 @@ fn reasons(report: &Report) -> String {
 }
 
 /// The progress message for a step.
-fn words(step: JoinStep, addresses: &[String]) -> String {
+fn describe_step(step: JoinStep, addresses: &[String]) -> String {
     match step {
-        JoinStep::Claim(nodes) => format!("starting the rejoin of {}", named(nodes, addresses)),
+        JoinStep::Claim(nodes) => format!("starting the rejoin of {}", format_nodes(nodes, addresses)),
         JoinStep::Wait(pause) => {
             let pause = Duration::from_millis(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
             format!(
                 "waiting {pause:?} for the quarantine: the nodes may have forgotten locks that are still held"
             )
         }
-        JoinStep::Begin(nodes) => format!("{} are new: they have issued no token", named(nodes, addresses)),
-        JoinStep::Copy(nodes) => format!("copying held locks to {}", named(nodes, addresses)),
-        JoinStep::Raise(nodes) => format!("reading the token counters of {}", named(nodes, addresses)),
-        JoinStep::Admit(nodes) => format!("admitting {}", named(nodes, addresses)),
+        JoinStep::Begin(nodes) => {
+            format!("{} are new: they have issued no token", format_nodes(nodes, addresses))
+        }
+        JoinStep::Copy(nodes) => format!("copying held locks to {}", format_nodes(nodes, addresses)),
+        JoinStep::Raise(nodes) => format!("reading the token counters of {}", format_nodes(nodes, addresses)),
+        JoinStep::Admit(nodes) => format!("admitting {}", format_nodes(nodes, addresses)),
         JoinStep::Forget(nodes) => {
-            format!("revoking the vote of {}", named(nodes, addresses))
+            format!("revoking the vote of {}", format_nodes(nodes, addresses))
         }
         _ => "probing all nodes".to_owned(),
     }
 }
 
-fn named(nodes: Nodes, addresses: &[String]) -> String {
+fn format_nodes(nodes: Nodes, addresses: &[String]) -> String {
     let names: Vec<_> = nodes.iter().filter_map(|node| addresses.get(node.index()).cloned()).collect();
     if names.is_empty() { "no node".to_owned() } else { names.join(", ") }
 }
 
 fn report(
-    global: &Global,
+    global: &GlobalArgs,
     locks: &DistributedLock,
     joined: &Joined,
     amended: Option<FirstStart>,
@@ -204,7 +210,7 @@ fn report(
                     let votes = if admitted.len() == 1 { "votes" } else { "vote" };
                     format!(
                         "{} {votes} again, with token counters above {floor}",
-                        named(admitted, &addresses)
+                        format_nodes(admitted, &addresses)
                     )
                 }
             };
@@ -212,7 +218,7 @@ fn report(
             (JoinReport { schema, outcome: "joined", nodes: names(admitted), floor, epoch }, text)
         }
         JoinOutcome::Started { floor } => {
-            let nodes = names(locks.quorum().all().without(failed(&joined.report, |_| true)));
+            let nodes = names(locks.quorum().all().without(failed_nodes(&joined.report, |_| true)));
             let text = format!("{} nodes started; tokens begin above {floor}", nodes.len());
             (JoinReport { schema, outcome: "started", nodes, floor: Some(floor), epoch: None }, text)
         }
@@ -236,47 +242,50 @@ fn report(
 
 /// Why no node joined, and what to do.
 fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failure {
-    let named = |nodes| named(nodes, addresses);
+    let format_nodes = |nodes| format_nodes(nodes, addresses);
     let is_older = |error: &NodeError| matches!(error, NodeError::OlderFormat(_));
     let (exit, what, next) = match outcome {
-        JoinOutcome::Unanswered { .. } if !failed(&joined.report, is_older).is_empty() => (
+        JoinOutcome::Unanswered { .. } if !failed_nodes(&joined.report, is_older).is_empty() => (
             Exit::Configuration,
             "the nodes may not be converted; nothing was changed".to_owned(),
             remedy::ALLOW_UPGRADE,
         ),
         JoinOutcome::Unanswered { silent } => (
             Exit::NoQuorum,
-            format!("too few nodes vote, and {} did not respond; nothing was changed", named(silent)),
+            format!("too few nodes vote, and {} did not respond; nothing was changed", format_nodes(silent)),
             "start these nodes: they may have token counters that the others lack. If a minority is gone for good, run \
              redfence init --without HOST:PORT",
         ),
         JoinOutcome::Stopped { at } => (
             Exit::NoQuorum,
-            format!("stopped at {}, which did not respond or was claimed by a concurrent join", named(at)),
+            format!(
+                "stopped at {}, which did not respond or was claimed by a concurrent join",
+                format_nodes(at)
+            ),
             "nothing is lost; run it again",
         ),
         JoinOutcome::NumbersLost { known } => (
             Exit::Configuration,
             format!(
                 "fewer than a quorum of nodes kept their token counters ({}); nothing was changed",
-                named(known)
+                format_nodes(known)
             ),
             "run redfence init, which resumes tokens above the clocks and the remaining counters; add --floor N if a \
              larger token was ever issued",
         ),
         JoinOutcome::OtherSize { at } => (
             Exit::Configuration,
-            format!("{} belongs to a cluster of another size; nothing was changed", named(at)),
+            format!("{} belongs to a cluster of another size; nothing was changed", format_nodes(at)),
             "give every client the same list of nodes",
         ),
         JoinOutcome::OtherCluster { at } => (
             Exit::Configuration,
-            format!("{} belongs to another cluster; nothing was changed", named(at)),
+            format!("{} belongs to another cluster; nothing was changed", format_nodes(at)),
             "remove it from the list, or delete its data first",
         ),
         JoinOutcome::Replaced { at } => (
             Exit::Configuration,
-            format!("too few nodes vote, and {} was replaced; nothing was changed", named(at)),
+            format!("too few nodes vote, and {} was replaced; nothing was changed", format_nodes(at)),
             "use the current list, and start its stopped nodes; if that does not help, stop the servers that it no longer leads to and run redfence init",
         ),
         other => (Exit::Configuration, format!("no node joined: {other}"), "use new nodes"),

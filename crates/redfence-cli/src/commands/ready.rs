@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::{nodes, output, remedy};
 
 #[derive(Debug, Args)]
@@ -43,7 +43,7 @@ struct NodeReadiness {
     reason: Option<String>,
 }
 
-pub(crate) async fn run(global: &Global, mut args: ReadyArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, mut args: ReadyArgs) -> Result<Exit, Failure> {
     // Kubernetes can put a pod's name into a variable, but not into the arguments of a probe.
     if args.node.is_empty() {
         args.node.extend(std::env::var("REDFENCE_READY_NODE").ok().filter(|node| !node.is_empty()));
@@ -52,21 +52,26 @@ pub(crate) async fn run(global: &Global, mut args: ReadyArgs) -> Result<Exit, Fa
         let next = "omit them, or run redfence doctor to check each member";
         return Err(Failure::new(Exit::Usage, "--node and --all are for Redis nodes").next(next));
     }
-    let locks = nodes::lock_with(global, |builder| builder.auto_join(false))?;
-    let required = if args.all { locks.quorum().all() } else { nodes::named(&locks, &args.node)? };
+    let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
+    let required = if args.all { locks.quorum().all() } else { nodes::by_addresses(&locks, &args.node)? };
     locks.admin().connect(required).await;
-    let seen = locks.readiness().await;
-    let peers = |node: &Inspection| {
-        seen.count(|peer| peer.as_ref().is_ok_and(|peer| peer.record.epoch == node.record.epoch))
+    let inspections = locks.readiness().await;
+    let nodes_in_epoch = |node: &Inspection| {
+        inspections.count(|peer| peer.as_ref().is_ok_and(|peer| peer.record.epoch == node.record.epoch))
     };
     let describe = |report: &NodeReport<Result<Inspection, NodeError>>| {
         let rejoin_in = report.answer.as_ref().ok().and_then(|node| node.rejoin_in);
         let reason = match (&report.answer, rejoin_in) {
             (Err(error), _) => Some(error.to_string()),
-            (Ok(node), Some(left)) => {
-                Some(remedy::no_grants(node.record.epoch.is_some(), left, seen.availability()))
-            }
-            (Ok(node), _) if seen.availability().is_some() && !locks.quorum().is_reached_by(peers(node)) => {
+            (Ok(node), Some(left)) => Some(remedy::describe_unavailable_node(
+                node.record.epoch.is_some(),
+                left,
+                inspections.availability(),
+            )),
+            (Ok(node), _)
+                if inspections.availability().is_some()
+                    && !locks.quorum().is_reached_by(nodes_in_epoch(node)) =>
+            {
                 Some("not voting with a quorum, because a rejoin is incomplete".to_owned())
             }
             _ => None,
@@ -74,8 +79,8 @@ pub(crate) async fn run(global: &Global, mut args: ReadyArgs) -> Result<Exit, Fa
         let (node, rejoin_in_ms) = (report.address.clone(), rejoin_in.map(output::millis));
         NodeReadiness { node, votes: reason.is_none(), rejoin_in_ms, reason }
     };
-    let nodes: Vec<_> = seen.iter().map(describe).collect();
-    let ready = seen.is_ready() && required.iter().all(|node| nodes[node.index()].votes);
+    let nodes: Vec<_> = inspections.iter().map(describe).collect();
+    let ready = inspections.is_ready() && required.iter().all(|node| nodes[node.index()].votes);
     let reasons: Vec<_> =
         nodes.iter().filter_map(|node| Some(format!("{}: {}", node.node, node.reason.as_ref()?))).collect();
     if global.json {
@@ -86,15 +91,16 @@ pub(crate) async fn run(global: &Global, mut args: ReadyArgs) -> Result<Exit, Fa
     if ready {
         return Ok(Exit::Ok);
     }
-    let reasons: Vec<_> = reasons.into_iter().chain(seen.advice()).collect();
-    let next = match seen.count(Result::is_ok) {
+    let reasons: Vec<_> = reasons.into_iter().chain(inspections.advice()).collect();
+    let next = match inspections.count(Result::is_ok) {
         0 => "run redfence doctor",
         // A rejoin does not help a node that fails.
-        _ if seen.is_ready() && seen.count(Result::is_err) > 0 => {
+        _ if inspections.is_ready() && inspections.count(Result::is_err) > 0 => {
             "start or repair these nodes; see redfence doctor"
         }
-        _ => remedy::next(seen.availability()),
+        _ => remedy::next_step(inspections.availability()),
     };
-    let next = remedy::of_errors(seen.iter().filter_map(|node| node.answer.as_ref().err())).unwrap_or(next);
+    let next =
+        remedy::of_errors(inspections.iter().filter_map(|node| node.answer.as_ref().err())).unwrap_or(next);
     Err(Failure::new(Exit::NoQuorum, format!("not ready [{}]", reasons.join("; "))).next(next))
 }

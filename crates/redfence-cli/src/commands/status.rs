@@ -11,7 +11,7 @@ use super::readers;
 use crate::args::StatusArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::{Global, ModeArg};
+use crate::global::{GlobalArgs, ModeArg};
 use crate::holder::{Holder, Waiter, print_waiters};
 use crate::{clock, nodes, output, remedy};
 
@@ -67,20 +67,20 @@ struct Status {
     nodes: Vec<NodeStatus>,
 }
 
-pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: StatusArgs) -> Result<Exit, Failure> {
     if let Some(permits) = args.permits {
         return super::semaphore_status::run(global, &args.resource, permits).await;
     }
-    let locks = nodes::lock(global)?;
+    let locks = nodes::client(global)?;
     let quorum = locks.quorum();
-    let seen = locks.inspect(&args.resource).await?;
-    let lock = Overview::of(&seen, quorum);
-    let known = seen.iter().filter_map(|node| node.answer.as_ref().ok());
+    let inspections = locks.inspect(&args.resource).await?;
+    let lock = Overview::of(&inspections, quorum);
+    let known = inspections.iter().filter_map(|node| node.answer.as_ref().ok());
     let broken = known.filter_map(|node| node.broken.as_ref()).max_by_key(|reason| reason.since);
     let broken = broken.map(|reason| Holder::of(Some(reason)));
-    let (advice, availability) = (seen.advice(), seen.availability());
-    let remedy = remedy::of_errors(seen.iter().filter_map(|node| node.answer.as_ref().err()));
-    let mut nodes: Vec<_> = seen.into_iter().map(node_status).collect();
+    let (advice, availability) = (inspections.advice(), inspections.availability());
+    let remedy = remedy::of_errors(inspections.iter().filter_map(|node| node.answer.as_ref().err()));
+    let mut nodes: Vec<_> = inspections.into_iter().map(node_status).collect();
     if locks.backend_name() != "redlock" {
         // Only Redis nodes have an epoch, and so can lack one.
         nodes.iter_mut().for_each(|node| node.empty = false);
@@ -129,14 +129,14 @@ pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failu
                 0 => String::new(),
                 count => format!(", and {count} may have forgotten it"),
             };
-            let of = quorum.nodes();
+            let node_count = quorum.nodes();
             let what = format!(
-                "it is unknown whether {:?} is held: {silent} of {of} nodes did not respond{restarted}",
+                "it is unknown whether {:?} is held: {silent} of {node_count} nodes did not respond{restarted}",
                 args.resource
             );
             let next = match refused {
                 true => "fix what the nodes report, and start the unreachable ones",
-                false if silent == 0 => remedy::next(availability),
+                false if silent == 0 => remedy::next_step(availability),
                 false => "start the unreachable nodes",
             };
             Err(Failure::new(Exit::NoQuorum, what).next(remedy.unwrap_or(next)))
@@ -148,18 +148,18 @@ pub(crate) async fn run(global: &Global, args: StatusArgs) -> Result<Exit, Failu
 fn node_status(report: NodeReport<Result<Inspection, NodeError>>) -> NodeStatus {
     let node = report.address;
     match report.answer {
-        Ok(seen) => NodeStatus {
+        Ok(inspection) => NodeStatus {
             node,
-            state: if seen.holder.is_some() { "held" } else { "free" },
-            remaining_ms: seen.remaining.map(output::millis),
-            ms_left: seen.remaining.map(output::millis),
-            owner: seen.holder,
-            number: seen.number,
-            epoch: seen.record.epoch,
-            empty: seen.record.epoch.is_none(),
-            joining: seen.rejoining,
-            rejoin_in_ms: seen.rejoin_in.map(output::millis),
-            restarts_seen: seen.restarts_seen,
+            state: if inspection.holder.is_some() { "held" } else { "free" },
+            remaining_ms: inspection.remaining.map(output::millis),
+            ms_left: inspection.remaining.map(output::millis),
+            owner: inspection.holder,
+            number: inspection.number,
+            epoch: inspection.record.epoch,
+            empty: inspection.record.epoch.is_none(),
+            joining: inspection.rejoining,
+            rejoin_in_ms: inspection.rejoin_in.map(output::millis),
+            restarts_seen: inspection.restarts_seen,
             error: None,
         },
         Err(error) => NodeStatus {
@@ -214,25 +214,27 @@ fn print(status: &Status, mode: ModeArg, availability: Option<Availability>) {
     output::line(table);
     let Status { resource, state, remaining_ms, held_on, needed, nodes, .. } = status;
     let resource = output::escaped(resource);
-    let on = format!("{held_on} of {} nodes, {needed} make a quorum", nodes.len());
+    let quorum_summary = format!("{held_on} of {} nodes, {needed} make a quorum", nodes.len());
     match (state.as_str(), remaining_ms) {
-        ("held", Some(left)) => output::line(format_args!("{resource}: held on {on}; {left} ms left")),
-        ("held", None) => {
-            output::line(format_args!("{resource}: held on {on}, indefinitely: the keys have no TTL"))
+        ("held", Some(left)) => {
+            output::line(format_args!("{resource}: held on {quorum_summary}; {left} ms left"))
         }
+        ("held", None) => output::line(format_args!(
+            "{resource}: held on {quorum_summary}, indefinitely: the keys have no TTL"
+        )),
         ("free", _) if !status.readers.is_empty() => {
             output::line(format_args!("{resource}: held by readers only"))
         }
         ("free", _) if *held_on > 0 => {
             output::line(format_args!(
-                "{resource}: free; one owner's key on {on}: an attempt in progress, or an interrupted one"
+                "{resource}: free; one owner's key on {quorum_summary}: an attempt in progress, or an interrupted one"
             ));
         }
-        (state, _) => output::line(format_args!("{resource}: {state} ({on})")),
+        (state, _) => output::line(format_args!("{resource}: {state} ({quorum_summary})")),
     }
     let now = clock::wall();
     if status.holder != Holder::default() {
-        let (holder, since) = status.holder.words(now);
+        let (holder, since) = status.holder.display_parts(now);
         output::line(format_args!("holder: {holder}, since {since}"));
     }
     readers::print(&status.readers);
@@ -242,22 +244,23 @@ fn print(status: &Status, mode: ModeArg, availability: Option<Availability>) {
         ));
     }
     print_waiters(&status.waiters, now);
-    if let Some((who, since)) = status.broken.as_ref().map(|broken| broken.words(now)) {
+    if let Some((who, since)) = status.broken.as_ref().map(|broken| broken.display_parts(now)) {
         output::line(format_args!("last broken by {who}, {since}"));
     }
     if mode == ModeArg::Fenced {
-        explain(nodes, availability);
+        print_node_notes(nodes, availability);
     }
 }
 
 /// Prints a note and the next step for nodes that grant no locks, or whose restarts cannot be detected.
-fn explain(nodes: &[NodeStatus], availability: Option<Availability>) {
+fn print_node_notes(nodes: &[NodeStatus], availability: Option<Availability>) {
     let mut notes = BTreeMap::<String, Vec<&str>>::new();
     for node in nodes {
-        let unseen = "votes after a restart even if it lost data, because restarts cannot be seen. Grant INFO to this user \
+        let restart_warning = "votes after a restart even if it lost data, because restarts cannot be seen. Grant INFO to this user \
                       in the node's ACL";
         let waiting = node.rejoin_in_ms.map(|wait| {
-            let vote = remedy::no_grants(!node.empty, Duration::from_millis(wait), availability);
+            let vote =
+                remedy::describe_unavailable_node(!node.empty, Duration::from_millis(wait), availability);
             match node.joining {
                 _ if !node.empty || remedy::is_blocked(availability) => vote,
                 true => format!("{vote}. Any client completes the rejoin, as does redfence join"),
@@ -266,7 +269,7 @@ fn explain(nodes: &[NodeStatus], availability: Option<Availability>) {
                 ),
             }
         });
-        for note in waiting.into_iter().chain((!node.restarts_seen).then(|| unseen.to_owned())) {
+        for note in waiting.into_iter().chain((!node.restarts_seen).then(|| restart_warning.to_owned())) {
             notes.entry(note).or_default().push(&node.node);
         }
     }

@@ -17,21 +17,21 @@ use super::settings::{Settings, digest, resolve};
 const MAX_SOCKET_PATH: usize = 100;
 
 /// TMPDIR is ignored, because it can differ between processes that must find the same files.
-const RUNTIME: &str = "/tmp";
+const RUNTIME_ROOT: &str = "/tmp";
 
 /// Roots for a directory that cannot be created at its usual path. The first usually survives a reboot.
-const SUBSTITUTES: [&str; 2] = ["/var/tmp", RUNTIME];
+const FALLBACK_ROOTS: [&str; 2] = ["/var/tmp", RUNTIME_ROOT];
 
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ServerPaths {
     pub(super) directory: PathBuf,
     /// The requested directory. It differs from `directory` if a fallback is in use.
-    wanted: PathBuf,
+    requested: PathBuf,
 }
 
-impl Place {
+impl ServerPaths {
     pub(super) fn at(directory: &Path) -> Self {
-        Self { directory: directory.to_owned(), wanted: directory.to_owned() }
+        Self { directory: directory.to_owned(), requested: directory.to_owned() }
     }
 
     /// Resolves the name or path of `--shared`. Without `create`, a missing directory counts as deleted.
@@ -47,29 +47,32 @@ impl Place {
         let given = match name.strip_prefix("~/") {
             Some(rest) => home().join(rest),
             None if is_path => name.into(),
-            // XDG_DATA_HOME is ignored: cron and a desktop session disagree about it, and would get separate locks.
+            // XDG_DATA_HOME is ignored: cron and a desktop session disagree about it, and would get separate
+            // locks.
             None => home().join(".local/share/redfence").join(name),
         };
-        let mut wanted = resolve(&given).map_err(|error| Error::Files(given, error))?;
+        let mut requested = resolve(&given).map_err(|error| Error::Files(given, error))?;
         if settings.is_stateless() {
             // No data is kept here, so servers with different settings can run side by side.
-            wanted.push(settings.identity());
+            requested.push(settings.identity());
         }
-        let is_kept = wanted.is_dir() && (!settings.is_stateless() || is_writable(&wanted));
-        let roots = if is_path && !settings.is_stateless() { &[][..] } else { &SUBSTITUTES };
-        let leaf = format!("{}.data", key(&wanted));
-        let place = |directory| Self { directory, wanted: wanted.clone() };
+        let is_usable = requested.is_dir() && (!settings.is_stateless() || is_writable(&requested));
+        let roots = if is_path && !settings.is_stateless() { &[][..] } else { &FALLBACK_ROOTS };
+        let leaf = format!("{}.data", path_digest(&requested));
+        let paths = |directory| Self { directory, requested: requested.clone() };
         // A fallback stays in use when the requested directory becomes writable, because it has the data.
         let existing =
-            |root: &&str| Some(private(root, false).ok()?.join(&leaf)).filter(|path| path.is_dir());
-        if let Some(directory) = is_kept.then(|| wanted.clone()).or_else(|| roots.iter().find_map(existing)) {
-            return Ok(place(directory));
+            |root: &&str| Some(private_directory(root, false).ok()?.join(&leaf)).filter(|path| path.is_dir());
+        if let Some(directory) =
+            is_usable.then(|| requested.clone()).or_else(|| roots.iter().find_map(existing))
+        {
+            return Ok(paths(directory));
         }
         if !create {
-            return Err(Error::Deleted(wanted));
+            return Err(Error::Deleted(requested));
         }
-        let error = match make_directory(&wanted) {
-            Ok(()) if is_writable(&wanted) => return Ok(place(wanted.clone())),
+        let error = match make_directory(&requested) {
+            Ok(()) if is_writable(&requested) => return Ok(paths(requested.clone())),
             Ok(()) => ErrorKind::PermissionDenied.into(),
             Err(error) => error,
         };
@@ -79,10 +82,10 @@ impl Place {
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory
         );
         let created = |root: &&str| {
-            Some(private(root, true).ok()?.join(&leaf)).filter(|path| make_directory(path).is_ok())
+            Some(private_directory(root, true).ok()?.join(&leaf)).filter(|path| make_directory(path).is_ok())
         };
-        let substitute = roots.iter().filter(|_| is_permanent).find_map(created);
-        substitute.map(place).ok_or_else(|| Error::Files(wanted.clone(), error))
+        let fallback = roots.iter().filter(|_| is_permanent).find_map(created);
+        fallback.map(paths).ok_or_else(|| Error::Files(requested.clone(), error))
     }
 
     pub(super) fn file(&self, name: &str) -> PathBuf {
@@ -97,59 +100,61 @@ impl Place {
         String::from_utf8_lossy(&bytes).trim().to_owned()
     }
 
-    pub(super) fn failed(&self, error: impl Into<io::Error>) -> Error {
+    pub(super) fn file_error(&self, error: impl Into<io::Error>) -> Error {
         Error::Files(self.directory.clone(), error.into())
     }
 
     /// A path that is short enough for a socket in the directory. Each container makes its own link.
     pub(super) fn socket(&self, name: &str) -> Result<PathBuf, Error> {
-        if fits(&self.file(name)) {
+        if fits_socket_path(&self.file(name)) {
             return Ok(self.file(name));
         }
-        let link = runtime_file(&self.directory, ".link").map_err(|error| self.failed(error))?;
+        let link = runtime_file(&self.directory, ".link").map_err(|error| self.file_error(error))?;
         match std::os::unix::fs::symlink(&self.directory, &link) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(self.failed(error)),
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(self.file_error(error)),
             _ => Ok(link.join(name)),
         }
     }
 
     /// Where 0.3.0 expects the HTTP socket of a directory with a long path.
     pub(super) fn old_socket(&self) -> Option<PathBuf> {
-        (!fits(&self.file(files::HTTP_SOCKET))).then(|| runtime_file(&self.directory, "").ok()).flatten()
+        (!fits_socket_path(&self.file(files::HTTP_SOCKET)))
+            .then(|| runtime_file(&self.directory, "").ok())
+            .flatten()
     }
 
     /// The path of the guard file; `None` where /tmp is unusable, as in a read-only container.
     pub(super) fn guard(&self) -> Option<PathBuf> {
-        runtime_file(&self.wanted, ".guard").ok()
+        runtime_file(&self.requested, ".guard").ok()
     }
 
-    /// For root: a directory with a socket that any user may open. Its parent is private, so only processes that
-    /// have inherited a descriptor of it can reach that socket, as the workers of gunicorn do.
-    pub(super) fn workers(&self) -> Option<PathBuf> {
+    /// For root: a directory with a socket that any user may open. Its parent is private, so only processes
+    /// that have inherited a descriptor of it can reach that socket, as the workers of gunicorn do.
+    pub(super) fn workers_directory(&self) -> Option<PathBuf> {
         let is_possible = cfg!(target_os = "linux") && geteuid().is_root();
         is_possible.then(|| runtime_file(&self.directory, ".workers").ok()).flatten()
     }
 
     /// Reasons why other processes with the same name may not share this one's locks.
     pub(super) fn warnings(&self, settings: &Settings) -> Vec<String> {
-        let (wanted, mut warnings) = (self.wanted.display(), Vec::new());
-        if self.directory != self.wanted && !settings.is_stateless() {
+        let (requested, mut warnings) = (self.requested.display(), Vec::new());
+        if self.directory != self.requested && !settings.is_stateless() {
             warnings.push(format!(
-                "{wanted} could not be created, so the locks and the memory are in {}, which the system may \
+                "{requested} could not be created, so the locks and the memory are in {}, which the system may \
                  clean; to keep them, use a writable directory (--shared PATH, or directory= in Python)",
                 self.directory.display()
             ));
         }
-        let has_rival = match self.wanted.parent().filter(|_| settings.is_stateless()) {
+        let has_conflicting_server = match self.requested.parent().filter(|_| settings.is_stateless()) {
             Some(parent) => files::has_clients(parent),
-            None => self.wanted.read_dir().into_iter().flatten().flatten().any(|entry| {
+            None => self.requested.read_dir().into_iter().flatten().flatten().any(|entry| {
                 let is_digest = |name: &[u8]| name.len() == 16 && name.iter().all(u8::is_ascii_hexdigit);
                 is_digest(entry.file_name().as_bytes()) && files::has_clients(&entry.path())
             }),
         };
-        if has_rival {
+        if has_conflicting_server {
             warnings.push(format!(
-                "other processes use the name of {wanted} with other settings, and do not share this one's locks; \
+                "other processes use the name of {requested} with other settings, and do not share this one's locks; \
                  give all of them the same REDFENCE_NODES and REDFENCE_STORE"
             ));
         }
@@ -157,11 +162,11 @@ impl Place {
     }
 }
 
-fn key(directory: &Path) -> String {
+fn path_digest(directory: &Path) -> String {
     digest(directory.as_os_str().as_bytes())
 }
 
-fn fits(socket: &Path) -> bool {
+fn fits_socket_path(socket: &Path) -> bool {
     socket.as_os_str().len() <= MAX_SOCKET_PATH
 }
 
@@ -176,11 +181,11 @@ fn make_directory(path: &Path) -> io::Result<()> {
 }
 
 fn runtime_file(directory: &Path, suffix: &str) -> io::Result<PathBuf> {
-    Ok(private(RUNTIME, true)?.join(key(directory) + suffix))
+    Ok(private_directory(RUNTIME_ROOT, true)?.join(path_digest(directory) + suffix))
 }
 
 /// This user's directory below a root that all users can write.
-fn private(root: &str, create: bool) -> io::Result<PathBuf> {
+fn private_directory(root: &str, create: bool) -> io::Result<PathBuf> {
     let user = geteuid().as_raw();
     let path = Path::new(root).join(format!("redfence-{user}"));
     if create {

@@ -6,13 +6,13 @@ use serde::Serialize;
 use crate::args::WatchArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::holder::Holder;
 use crate::{clock, nodes, output, signals, telemetry};
 
 /// The state of the lock after a change; one line of output.
 #[derive(Debug, Serialize)]
-struct Sight {
+struct LockChange {
     schema: &'static str,
     at: String,
     state: String,
@@ -23,25 +23,25 @@ struct Sight {
     remaining_ms: Option<u64>,
 }
 
-pub(crate) async fn run(global: &Global, args: WatchArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: WatchArgs) -> Result<Exit, Failure> {
     telemetry::serve_metrics(global)?;
-    let locks = nodes::lock(global)?;
+    let locks = nodes::client(global)?;
     let mut stop = std::pin::pin!(signals::stop());
     let mut last: Option<(LockState, Option<String>, Holder)> = None;
     loop {
-        let seen = locks.inspect(&args.resource).await?;
-        let lock = Overview::of(&seen, locks.quorum());
+        let inspections = locks.inspect(&args.resource).await?;
+        let lock = Overview::of(&inspections, locks.quorum());
         let holder = Holder::of(lock.label.as_ref());
         // An attempt without a quorum is not a change of holder.
         let owner = lock.holder.clone().filter(|_| lock.state == LockState::Held);
         let now = Some((lock.state, owner, holder.clone()));
         if now != last {
-            let known = seen.iter().filter_map(|node| node.answer.as_ref().ok());
+            let known = inspections.iter().filter_map(|node| node.answer.as_ref().ok());
             let number = known.filter_map(|node: &Inspection| node.number).max();
             let at = humantime::format_rfc3339_millis(clock::wall()).to_string();
             let (state, remaining_ms) = (lock.state.to_string(), lock.remaining.map(output::millis));
-            let sight = Sight { schema: "redfence.watch/1", at, state, holder, number, remaining_ms };
-            print(global, &sight)?;
+            let change = LockChange { schema: "redfence.watch/1", at, state, holder, number, remaining_ms };
+            print(global, &change)?;
             last = now;
         }
         tokio::select! {
@@ -51,15 +51,15 @@ pub(crate) async fn run(global: &Global, args: WatchArgs) -> Result<Exit, Failur
     }
 }
 
-fn print(global: &Global, sight: &Sight) -> Result<(), Failure> {
+fn print(global: &GlobalArgs, change: &LockChange) -> Result<(), Failure> {
     if global.json {
         // One object per line, so that a consumer can parse each as it arrives.
-        let line = serde_json::to_string(sight).map_err(|error| Failure::new(Exit::Internal, error))?;
+        let line = serde_json::to_string(change).map_err(|error| Failure::new(Exit::Internal, error))?;
         output::line(line);
         return Ok(());
     }
-    let Sight { at, state, number, remaining_ms, .. } = sight;
-    let (holder, _) = sight.holder.words(clock::wall());
+    let LockChange { at, state, number, remaining_ms, .. } = change;
+    let (holder, _) = change.holder.display_parts(clock::wall());
     let left = remaining_ms.map(|left| format!(", {left} ms left")).unwrap_or_default();
     match (state.as_str(), number) {
         ("held", Some(number)) => output::line(format_args!("{at} held by {holder}, counter {number}{left}")),

@@ -3,21 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::experiment::watched;
+use super::experiment::run_with_progress;
 use super::sweep;
 use crate::args::{FaultArg, SimulateArgs};
 use crate::clock::random_seed;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::nodes::{self, Service};
 use crate::output;
 use crate::output::note;
 use crate::telemetry;
 use crate::workload::{Experiment, ExperimentError, Fault, Strategy, Summary};
 
-pub(crate) async fn run(global: &Global, args: SimulateArgs) -> Result<Exit, Failure> {
-    global.without_mode("choose the mode with --strategy classic or fenced")?;
+pub(crate) async fn run(global: &GlobalArgs, args: SimulateArgs) -> Result<Exit, Failure> {
+    global.reject_mode("choose the mode with --strategy classic or fenced")?;
     if global.json && args.csv {
         let what = "--json and --csv cannot be used together";
         return Err(Failure::new(Exit::Usage, what).next("omit one of them"));
@@ -29,7 +29,7 @@ pub(crate) async fn run(global: &Global, args: SimulateArgs) -> Result<Exit, Fai
     let strategy = args.strategy.0;
     let (nodes, cluster) = match members(global, strategy)? {
         Some(members) => (members, None),
-        None => nodes::servers(global).await?,
+        None => nodes::urls_or_embedded(global).await?,
     };
     let mut experiment = Experiment::new(strategy, nodes);
     experiment.workers = args.workers;
@@ -56,18 +56,18 @@ pub(crate) async fn run(global: &Global, args: SimulateArgs) -> Result<Exit, Fai
     for fault in &experiment.faults {
         note!("  {fault}: {}", fault.help());
     }
-    let summary = watched(&experiment, cluster.as_ref()).await?;
+    let summary = run_with_progress(&experiment, cluster.as_ref()).await?;
     drop(cluster);
     match (global.json, args.csv) {
         (true, _) => output::json(&summary)?,
         (_, true) => print_csv(&summary),
         _ => print(&summary),
     }
-    Ok(if summary.kept_its_promise() { Exit::Ok } else { Exit::Inexact })
+    Ok(if summary.kept_its_promise() { Exit::Ok } else { Exit::LostUpdates })
 }
 
 /// The members of etcd or the servers of ZooKeeper, for the strategies that need them.
-fn members(global: &Global, strategy: Strategy) -> Result<Option<Vec<String>>, Failure> {
+fn members(global: &GlobalArgs, strategy: Strategy) -> Result<Option<Vec<String>>, Failure> {
     if !matches!(strategy, Strategy::Etcd | Strategy::ZooKeeper) {
         return Ok(None);
     }
@@ -86,13 +86,15 @@ fn members(global: &Global, strategy: Strategy) -> Result<Option<Vec<String>>, F
 }
 
 /// Deduplicates the faults, and expands `mix` to all faults that these nodes allow.
-fn faults(given: &[FaultArg], ours: bool) -> Vec<Fault> {
+fn faults(given: &[FaultArg], is_embedded: bool) -> Vec<Fault> {
     let mut faults = BTreeSet::new();
     for given in given {
         match given {
             FaultArg::One(fault) => drop(faults.insert(*fault)),
             FaultArg::Mix => {
-                faults.extend(Fault::ALL.into_iter().filter(|fault| ours || !fault.needs_embedded_nodes()));
+                faults.extend(
+                    Fault::ALL.into_iter().filter(|fault| is_embedded || !fault.needs_embedded_nodes()),
+                );
             }
         }
     }

@@ -8,16 +8,16 @@ use serde::Serialize;
 use crate::args::ListArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::holder::Holder;
 use crate::output::note;
 use crate::{clock, nodes, output, remedy};
 
 /// A name that nobody locks: its state is unknown only if no quorum votes.
-const PROBE: &str = "readiness";
+const PROBE_LOCK_NAME: &str = "readiness";
 
 #[derive(Debug, Serialize)]
-struct Line<'a> {
+struct LockRow<'a> {
     resource: &'a str,
     state: String,
     #[serde(flatten)]
@@ -30,9 +30,9 @@ struct Line<'a> {
 }
 
 #[derive(Debug, Serialize)]
-struct List<'a> {
+struct ListReport<'a> {
     schema: &'static str,
-    locks: Vec<Line<'a>>,
+    locks: Vec<LockRow<'a>>,
     /// With `--stale`: resource and owner value of each key on too few nodes to hold its lock. Others may
     /// hold that lock, so these are kept apart from `locks`, which scripts break.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -41,9 +41,9 @@ struct List<'a> {
     failed: Vec<(&'a str, String)>,
 }
 
-pub(crate) async fn run(global: &Global, args: ListArgs) -> Result<Exit, Failure> {
-    let locks = nodes::lock(global)?;
-    let mut listing = output::patiently("scanning all keys", locks.list()).await;
+pub(crate) async fn run(global: &GlobalArgs, args: ListArgs) -> Result<Exit, Failure> {
+    let locks = nodes::client(global)?;
+    let mut listing = output::with_wait_notice("scanning all keys", locks.list()).await;
     if args.stale && listing.locks.values().any(|lock| !lock.leftovers.is_empty()) {
         // An attempt or a release in progress looks like a leftover key, but only for two node timeouts.
         tokio::time::sleep(global.node_timeout * 2).await;
@@ -54,11 +54,16 @@ pub(crate) async fn run(global: &Global, args: ListArgs) -> Result<Exit, Failure
         }
     }
     let is_redis = locks.backend_name() == "redlock";
-    let wanted = |(_, lock): &(&String, &Overview)| !args.stale || is_stale(lock, is_redis);
+    let is_shown = |(_, lock): &(&String, &Overview)| !args.stale || is_stale(lock, is_redis);
     let examined = listing.locks.iter().filter(|_| args.stale);
-    let list = List {
+    let list = ListReport {
         schema: "redfence.list/1",
-        locks: listing.locks.iter().filter(wanted).map(|(resource, lock)| Line::of(resource, lock)).collect(),
+        locks: listing
+            .locks
+            .iter()
+            .filter(is_shown)
+            .map(|(resource, lock)| LockRow::of(resource, lock))
+            .collect(),
         leftovers: examined
             .flat_map(|(resource, lock)| lock.leftovers.iter().map(move |owner| (resource, owner)))
             .collect(),
@@ -91,12 +96,15 @@ pub(crate) async fn run(global: &Global, args: ListArgs) -> Result<Exit, Failure
     }
     let failed = list.failed.len();
     if is_redis && failed <= locks.quorum().spare() {
-        let seen = locks.inspect(PROBE).await?;
-        if let Some(advice) =
-            seen.advice().filter(|_| Overview::of(&seen, locks.quorum()).state == LockState::Unknown)
+        let inspections = locks.inspect(PROBE_LOCK_NAME).await?;
+        if let Some(advice) = inspections
+            .advice()
+            .filter(|_| Overview::of(&inspections, locks.quorum()).state == LockState::Unknown)
         {
             let what = format!("the list may be incomplete, because no quorum votes: {advice}");
-            return Err(Failure::new(Exit::NoQuorum, what).next(remedy::next(seen.availability())));
+            return Err(
+                Failure::new(Exit::NoQuorum, what).next(remedy::next_step(inspections.availability()))
+            );
         }
     }
     if failed == 0 {
@@ -142,7 +150,7 @@ fn is_stale(lock: &Overview, is_redis: bool) -> bool {
         || (is_redis && lock.state == LockState::Held && lock.remaining.is_none())
 }
 
-impl<'a> Line<'a> {
+impl<'a> LockRow<'a> {
     fn of(resource: &'a str, lock: &Overview) -> Self {
         Self {
             resource,
@@ -155,15 +163,15 @@ impl<'a> Line<'a> {
     }
 }
 
-fn print(list: &List<'_>, nodes: usize) {
+fn print(list: &ListReport<'_>, nodes: usize) {
     let mut table = output::table(&["lock", "state", "nodes", "left", "holder", "since"]);
     table.set_content_arrangement(comfy_table::ContentArrangement::Disabled);
     let now = clock::wall();
     for line in &list.locks {
         let left = line.remaining_ms.map_or("-".to_owned(), |left| format!("{left} ms"));
-        let on = format!("{} of {nodes}", line.held_on);
-        let (holder, since) = line.holder.words(now);
-        table.add_row([output::escaped(line.resource), line.state.clone(), on, left, holder, since]);
+        let node_count = format!("{} of {nodes}", line.held_on);
+        let (holder, since) = line.holder.display_parts(now);
+        table.add_row([output::escaped(line.resource), line.state.clone(), node_count, left, holder, since]);
     }
     output::line(table);
 }

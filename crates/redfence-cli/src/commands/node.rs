@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::args::NodeArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::{output, signals, telemetry};
 
@@ -17,7 +17,7 @@ struct NodeReport {
     port: u16,
 }
 
-pub(crate) async fn run(global: &Global, args: NodeArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: NodeArgs) -> Result<Exit, Failure> {
     telemetry::serve_metrics(global)?;
     let mut options = NodeOptions::new();
     if let Some(password) = args.password {

@@ -17,18 +17,18 @@ use redis::{AsyncConnectionConfig, RedisConnectionInfo, RedisError};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::failure::Failure;
-use crate::global::{Global, ModeArg};
+use crate::global::{GlobalArgs, ModeArg};
 use crate::nodes::urls;
 
 /// The number of `TIME` requests per clock sample. The fastest reply is the most accurate.
-const TIMES: usize = 10;
+const TIME_REQUESTS: usize = 10;
 
 /// Everything that was collected about one Redis node.
 #[derive(Debug)]
-pub(super) struct Facts {
+pub(super) struct NodeInfo {
     pub(super) address: String,
     /// The result of the library's probe of the node.
-    pub(super) seen: Result<Inspection, NodeError>,
+    pub(super) inspection: Result<Inspection, NodeError>,
     /// `INFO`, and the values of [`SETTINGS`].
     settings: RedisSettings,
     pub(super) clock: Option<NodeClock>,
@@ -54,14 +54,14 @@ const SETTINGS: [&str; 6] = [
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct NodeClock {
     /// The offset, in seconds.
-    pub(super) ahead: f64,
+    pub(super) offset: f64,
     /// The rate difference: 0.01 means that the node's clock runs 1% faster.
-    pub(super) faster: f64,
+    pub(super) drift: f64,
     /// The uncertainty of `drift`.
     pub(super) error: f64,
 }
 
-impl std::ops::Deref for Facts {
+impl std::ops::Deref for NodeInfo {
     type Target = RedisSettings;
 
     fn deref(&self) -> &RedisSettings {
@@ -69,23 +69,23 @@ impl std::ops::Deref for Facts {
     }
 }
 
-impl Facts {
+impl NodeInfo {
     /// The server that replied for this node.
     pub(super) fn primary(&self) -> Option<&Server> {
-        self.seen.as_ref().ok()?.server.as_ref()
+        self.inspection.as_ref().ok()?.server.as_ref()
     }
 
     /// Whether grants wait for replicas.
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn waits_for_replicas(&self) -> bool {
         self.primary().is_some_and(|server| server.wait != Wait::Replicas(0))
     }
 
     /// The server's product name and version.
     pub(super) fn server(&self) -> Option<String> {
-        let own = |name: &str, field: &str| self.field(field).map(|version| format!("{name} {version}"));
-        own("Valkey", "valkey_version")
-            .or_else(|| own("Dragonfly", "dragonfly_version"))
-            .or_else(|| own("Redis", "redis_version"))
+        let product = |name: &str, field: &str| self.field(field).map(|version| format!("{name} {version}"));
+        product("Valkey", "valkey_version")
+            .or_else(|| product("Dragonfly", "dragonfly_version"))
+            .or_else(|| product("Redis", "redis_version"))
     }
 
     /// Describes the node's persistence settings.
@@ -105,7 +105,7 @@ impl Facts {
 }
 
 /// The key under which the nodes list their leases. Classic mode and other back ends have none.
-pub(super) fn index_key(global: &Global) -> Result<Option<String>, Failure> {
+pub(super) fn index_key(global: &GlobalArgs) -> Result<Option<String>, Failure> {
     if global.backend.is_some() || global.mode() == ModeArg::Classic {
         return Ok(None);
     }
@@ -118,16 +118,16 @@ pub(super) fn index_key(global: &Global) -> Result<Option<String>, Failure> {
 
 /// Queries every Redis node and its Sentinels. Observes each node's clock for `watch`.
 pub(super) async fn collect(
-    seen: Report<Result<Inspection, NodeError>>,
+    inspections: Report<Result<Inspection, NodeError>>,
     locks: &DistributedLock,
     index: Option<&str>,
     watch: Duration,
     timeout: Duration,
-) -> Vec<Facts> {
-    let ask = async |NodeReport { node, address, answer: seen }: NodeReport<_>| {
-        let mut facts = Facts {
+) -> Vec<NodeInfo> {
+    let collect_one = async |NodeReport { node, address, answer: inspection }: NodeReport<_>| {
+        let mut node_info = NodeInfo {
             address,
-            seen,
+            inspection,
             settings: RedisSettings::default(),
             clock: None,
             denied: Vec::new(),
@@ -137,15 +137,15 @@ pub(super) async fn collect(
         };
         if let Some((mut connection, _driver)) = connect(locks, node, timeout).await {
             if let Some(index) = index {
-                facts.denied = denied(&mut connection, index).await;
-                facts.has_foreign_lock =
+                node_info.denied = denied_index_commands(&mut connection, index).await;
+                node_info.has_foreign_lock =
                     locks.quorum().nodes() > 1 && has_foreign_lock(&mut connection, index).await;
             }
-            facts.ask(&mut connection, watch).await;
+            node_info.query(&mut connection, watch).await;
         }
-        facts
+        node_info
     };
-    join_all(seen.into_iter().map(ask)).await
+    join_all(inspections.into_iter().map(collect_one)).await
 }
 
 async fn connect(
@@ -165,36 +165,40 @@ async fn connect(
     Some((connection, AbortOnDropHandle::new(tokio::spawn(driver))))
 }
 
-impl Facts {
-    async fn ask(&mut self, connection: &mut MultiplexedConnection, watch: Duration) {
+impl NodeInfo {
+    async fn query(&mut self, connection: &mut MultiplexedConnection, watch: Duration) {
         self.settings.info = redis::cmd("INFO").query_async(connection).await.ok();
         self.settings.config = settings(connection).await.ok();
         let clock = SystemClock::default();
-        let Some(first) = self.time(connection, &clock).await else { return };
+        let Some(first) = self.sample_clocks(connection, &clock).await else { return };
         tokio::time::sleep(watch).await;
-        let Some(last) = self.time(connection, &clock).await else { return };
-        let span = (last.ours - first.ours).max(1e-6);
+        let Some(last) = self.sample_clocks(connection, &clock).await else { return };
+        let span = (last.local_monotonic - first.local_monotonic).max(1e-6);
         self.clock = Some(NodeClock {
-            ahead: last.theirs - last.unix,
-            faster: (last.theirs - first.theirs) / span - 1.0,
+            offset: last.node_unix - last.local_unix,
+            drift: (last.node_unix - first.node_unix) / span - 1.0,
             error: (first.round_trip + last.round_trip) / 2.0 / span,
         });
     }
 
     /// Samples the node's clock and the local ones, at the midpoint of the fastest round trip.
-    async fn time(&mut self, connection: &mut MultiplexedConnection, clock: &SystemClock) -> Option<Moment> {
-        let mut best: Option<Moment> = None;
-        for _ in 0..TIMES {
-            let (unix, begun) = (clock.unix_micros(), clock.now());
-            let told: (u64, u64) = redis::cmd("TIME").query_async(connection).await.ok()?;
-            let took = clock.now().since(begun);
-            self.round_trips.push(took);
-            let (round_trip, half) = (took.as_secs_f64(), took.as_secs_f64() / 2.0);
+    async fn sample_clocks(
+        &mut self,
+        connection: &mut MultiplexedConnection,
+        clock: &SystemClock,
+    ) -> Option<ClockSample> {
+        let mut best: Option<ClockSample> = None;
+        for _ in 0..TIME_REQUESTS {
+            let (local_unix, started_at) = (clock.unix_micros(), clock.now());
+            let reply: (u64, u64) = redis::cmd("TIME").query_async(connection).await.ok()?;
+            let elapsed = clock.now().since(started_at);
+            self.round_trips.push(elapsed);
+            let (round_trip, half) = (elapsed.as_secs_f64(), elapsed.as_secs_f64() / 2.0);
             if best.as_ref().is_none_or(|best| round_trip < best.round_trip) {
-                best = Some(Moment {
-                    ours: seconds(begun.as_micros()) + half,
-                    unix: seconds(unix) + half,
-                    theirs: seconds(told.0 * 1_000_000 + told.1),
+                best = Some(ClockSample {
+                    local_monotonic: seconds(started_at.as_micros()) + half,
+                    local_unix: seconds(local_unix) + half,
+                    node_unix: seconds(reply.0 * 1_000_000 + reply.1),
                     round_trip,
                 });
             }
@@ -204,12 +208,12 @@ impl Facts {
 }
 
 /// Simultaneous readings of three clocks, in seconds.
-struct Moment {
+struct ClockSample {
     /// This machine's monotonic clock.
-    ours: f64,
+    local_monotonic: f64,
     /// This machine's wall clock.
-    unix: f64,
-    theirs: f64,
+    local_unix: f64,
+    node_unix: f64,
     round_trip: f64,
 }
 
@@ -218,8 +222,9 @@ fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
 
-/// Tries each command that maintains the index, with a reserved name that is never in it. None changes anything.
-async fn denied(connection: &mut MultiplexedConnection, index: &str) -> Vec<&'static str> {
+/// Tries each command that maintains the index, with a reserved name that is never in it. None changes
+/// anything.
+async fn denied_index_commands(connection: &mut MultiplexedConnection, index: &str) -> Vec<&'static str> {
     const NAME: &str = "redfence:doctor";
     let commands: [(_, &[&str]); 4] =
         [("ZADD", &["XX", "0", NAME]), ("ZREM", &[NAME]), ("ZRANK", &[NAME]), ("ZRANGE", &["0", "0"])];
@@ -248,9 +253,9 @@ async fn has_foreign_lock(connection: &mut MultiplexedConnection, index: &str) -
 async fn settings(connection: &mut MultiplexedConnection) -> Result<BTreeMap<String, String>, RedisError> {
     let mut all = BTreeMap::new();
     for name in SETTINGS {
-        let told: BTreeMap<String, String> =
+        let reply: BTreeMap<String, String> =
             redis::cmd("CONFIG").arg("GET").arg(name).query_async(connection).await?;
-        all.extend(told);
+        all.extend(reply);
     }
     Ok(all)
 }

@@ -6,11 +6,11 @@ use serde_json::json;
 
 use super::print;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output;
 
 /// How many expired values one transaction reclaims.
-const CHUNK: usize = 1000;
+const PURGE_BATCH_SIZE: usize = 1000;
 
 #[derive(Debug, Args)]
 pub(super) struct IndexArgs {
@@ -25,40 +25,48 @@ pub(super) struct IndexArgs {
     drop: bool,
 }
 
-pub(super) async fn purge(global: &Global, store: &dyn Store) -> Result<(), Failure> {
+pub(super) async fn purge(global: &GlobalArgs, store: &dyn Store) -> Result<(), Failure> {
     let purging = async {
         let mut values = 0;
         loop {
-            let purged = store.purge_expired(CHUNK).await?;
+            let purged = store.purge_expired(PURGE_BATCH_SIZE).await?;
             values += purged;
-            if purged < CHUNK {
+            if purged < PURGE_BATCH_SIZE {
                 return Ok((values, store.purge_history().await?));
             }
         }
     };
-    let (values, operations) = output::patiently("purging the store", purging).await.map_err(repeatable)?;
-    let sentence = format!("expired values purged: {values}; old operations purged: {operations}");
-    print::result(global, "purge", json!({ "values": values, "operations": operations }), &sentence)
+    let (values, operations) =
+        output::with_wait_notice("purging the store", purging).await.map_err(with_retry_advice)?;
+    let message = format!("expired values purged: {values}; old operations purged: {operations}");
+    print::result(global, "purge", json!({ "values": values, "operations": operations }), &message)
 }
 
-pub(super) async fn vector_index(global: &Global, store: &dyn Store, args: IndexArgs) -> Result<(), Failure> {
+pub(super) async fn vector_index(
+    global: &GlobalArgs,
+    store: &dyn Store,
+    args: IndexArgs,
+) -> Result<(), Failure> {
     let index = (!args.drop).then(|| VectorIndex::default().m(args.m).ef_construction(args.ef_construction));
-    let least = 2 * u32::from(args.m);
+    let min_candidates = 2 * u32::from(args.m);
     let failed = |error: StoreError| match error {
-        StoreError::Invalid { .. } if args.m <= 100 && u32::from(args.ef_construction) < least => {
-            Failure::from(error).next(format!("with --m {}, pass --ef-construction {least} or more", args.m))
+        StoreError::Invalid { .. } if args.m <= 100 && u32::from(args.ef_construction) < min_candidates => {
+            Failure::from(error)
+                .next(format!("with --m {}, pass --ef-construction {min_candidates} or more", args.m))
         }
-        _ => repeatable(error),
+        _ => with_retry_advice(error),
     };
-    output::patiently("changing the vector index", store.set_vector_index(index)).await.map_err(failed)?;
-    let sentence = match index {
+    output::with_wait_notice("changing the vector index", store.set_vector_index(index))
+        .await
+        .map_err(failed)?;
+    let message = match index {
         Some(_) => "the store has a vector index; vector searches are approximate",
         None => "the store has no vector index; vector searches are exact",
     };
-    print::result(global, "vector-index", json!({ "indexed": index.is_some() }), sentence)
+    print::result(global, "vector-index", json!({ "indexed": index.is_some() }), message)
 }
 
-fn repeatable(error: StoreError) -> Failure {
+fn with_retry_advice(error: StoreError) -> Failure {
     match error.is_retryable() {
         true => Failure::from(error).next("repeat the command"),
         false => error.into(),

@@ -2,20 +2,20 @@
 
 use redfence_demo::tour::{self, Tour};
 
-use super::experiment::watched;
+use super::experiment::run_with_progress;
 use crate::args::TourArgs;
 use crate::clock::random_seed;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::workload::{Experiment, Strategy};
 use crate::{nodes, output, telemetry};
 
-pub(crate) async fn run(global: &Global, args: TourArgs) -> Result<Exit, Failure> {
-    global.without_mode("omit --mode: the tour shows both modes; redfence simulate --strategy shows one")?;
+pub(crate) async fn run(global: &GlobalArgs, args: TourArgs) -> Result<Exit, Failure> {
+    global.reject_mode("omit --mode: the tour shows both modes; redfence simulate --strategy shows one")?;
     telemetry::serve_metrics(global)?;
-    let (nodes, cluster) = nodes::servers(global).await?;
+    let (nodes, cluster) = nodes::urls_or_embedded(global).await?;
     let base = Experiment {
         workers: args.workers,
         ops: args.ops,
@@ -29,7 +29,7 @@ pub(crate) async fn run(global: &Global, args: TourArgs) -> Result<Exit, Failure
     note!("{}", tour::introduction(&base, cluster.is_some()));
     for (number, stop) in stops.iter().enumerate() {
         note!("{} of {}: {} ..", number + 1, stops.len(), stop.title);
-        let summary = watched(&stop.experiment(&base), cluster.as_ref()).await?;
+        let summary = run_with_progress(&stop.experiment(&base), cluster.as_ref()).await?;
         note!("        {}", tour.record(stop, summary));
     }
     note!();
@@ -37,5 +37,5 @@ pub(crate) async fn run(global: &Global, args: TourArgs) -> Result<Exit, Failure
         true => output::json(&tour)?,
         false => output::line(output::table(&Tour::COLUMNS).add_rows(tour.rows())),
     }
-    Ok(if tour.is_as_expected() { Exit::Ok } else { Exit::Inexact })
+    Ok(if tour.is_as_expected() { Exit::Ok } else { Exit::LostUpdates })
 }

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::OnceCell;
 
-use super::error::{SERVER, SentError};
+use super::error::{SERVER_NAME, WireError};
 use super::service::StoreService;
 use super::wire::Request;
 use crate::global::StoreServer;
@@ -27,21 +27,21 @@ const BYTES_PER_SECOND: usize = 64 << 10;
 type Connection = BufReader<Box<dyn ByteStream>>;
 
 /// The arguments of `StoreUrl::open_with`.
-pub(super) type Address = (StoreUrl, String, StoreOptions);
+pub(super) type OpenArgs = (StoreUrl, String, StoreOptions);
 
-pub(super) struct Link {
+pub(super) struct ConnectionPool {
     server: StoreServer,
     pub(super) timeout: Duration,
     idle: Mutex<Vec<Connection>>,
-    /// A server of 0.4.0 does not offer its store, and replacing it would end leases. While one runs, this process
-    /// opens the store and answers its own requests.
-    address: Address,
+    /// A server of 0.4.0 does not offer its store, and replacing it would end leases. While one runs, this
+    /// process opens the store and answers its own requests.
+    open_args: OpenArgs,
     own_store: OnceCell<Arc<dyn Store>>,
 }
 
-impl Link {
-    pub(super) fn new(server: StoreServer, address: Address, timeout: Duration) -> Self {
-        Self { server, timeout, idle: Mutex::default(), address, own_store: OnceCell::new() }
+impl ConnectionPool {
+    pub(super) fn new(server: StoreServer, open_args: OpenArgs, timeout: Duration) -> Self {
+        Self { server, timeout, idle: Mutex::default(), open_args, own_store: OnceCell::new() }
     }
 
     /// Sends a request, and retries while the server restarts. A commit that was sent is never repeated.
@@ -64,13 +64,13 @@ impl Link {
             None
         };
         let source = match tokio::time::timeout(timeout, attempts).await {
-            Ok(Some(response)) => match serde_json::from_slice::<Result<T, SentError>>(&response) {
+            Ok(Some(response)) => match serde_json::from_slice::<Result<T, WireError>>(&response) {
                 Ok(result) => return Ok(result?),
                 Err(error) => error.into(),
             },
             _ => cause.into(),
         };
-        let store = SERVER.to_owned();
+        let store = SERVER_NAME.to_owned();
         Err(if in_doubt {
             StoreError::Unknown { store, source }
         } else {
@@ -109,7 +109,7 @@ impl Link {
     }
 
     async fn connect_to_own_store(&self) -> io::Result<Connection> {
-        let (url, prefix, options) = &self.address;
+        let (url, prefix, options) = &self.open_args;
         let store = self
             .own_store
             .get_or_try_init(|| url.open_with(prefix, options))
@@ -123,8 +123,8 @@ impl Link {
     }
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for ConnectionPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Link").field(&self.server.socket).finish()
+        f.debug_tuple("ConnectionPool").field(&self.server.socket).finish()
     }
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::args::AcquireArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::global::Global;
+use crate::global::GlobalArgs;
 use crate::{failure, holder, nodes, output, signals};
 use outage::OutageWait;
 
@@ -25,20 +25,20 @@ struct Handle {
     nodes: Vec<String>,
 }
 
-pub(crate) async fn run(global: &Global, args: AcquireArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &GlobalArgs, args: AcquireArgs) -> Result<Exit, Failure> {
     let outage = OutageWait::start(args.outage_timeout);
-    let locks = nodes::lock_with(global, |builder| OutageWait::observe(outage.as_ref(), builder))?;
-    let label = args.label.clone().unwrap_or_else(|| holder::this_process(""));
+    let locks = nodes::client_with(global, |builder| OutageWait::observe(outage.as_ref(), builder))?;
+    let label = args.label.clone().unwrap_or_else(|| holder::process_label(""));
     let mut request = locks.lock(&args.resource).ttl(args.ttl).label(&label);
     if let Some(timeout) = args.timeout {
         request = request.timeout(timeout);
     }
-    let acquiring = begin(&locks, request, &args, outage.as_ref());
-    let ended = tokio::select! {
-        ended = acquiring => ended,
+    let acquiring = acquire_lock(&locks, request, &args, outage.as_ref());
+    let result = tokio::select! {
+        result = acquiring => result,
         exit = signals::stop() => Err(Failure::new(exit, "stopped while waiting; nothing is held")),
     };
-    let guard = match ended {
+    let guard = match result {
         Ok(guard) => guard,
         Err(failure) => {
             locks.drain(nodes::drain_timeout(global)).await;
@@ -54,7 +54,7 @@ pub(crate) async fn run(global: &Global, args: AcquireArgs) -> Result<Exit, Fail
         nodes: locks.addresses(),
     };
     // Scripts read the handle, so it is JSON with or without --json.
-    if let Err(failure) = output::hand_over(&handle) {
+    if let Err(failure) = output::json_or_fail(&handle) {
         // The caller did not get the owner value, so the lock would stay held for its whole TTL.
         guard.release().await;
         locks.drain(nodes::drain_timeout(global)).await;
@@ -65,7 +65,7 @@ pub(crate) async fn run(global: &Global, args: AcquireArgs) -> Result<Exit, Fail
     Ok(Exit::Ok)
 }
 
-async fn begin(
+async fn acquire_lock(
     locks: &DistributedLock,
     request: LockRequest,
     args: &AcquireArgs,

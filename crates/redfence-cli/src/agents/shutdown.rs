@@ -11,26 +11,26 @@ use crate::signals;
 
 /// Cancels `token` on a signal, for a graceful shutdown, and records the signal's exit code.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Stopping {
+pub(super) struct Shutdown {
     pub(super) token: CancellationToken,
     exit: Arc<OnceLock<Exit>>,
 }
 
-impl Stopping {
+impl Shutdown {
     /// Listens for signals from now on.
     pub(super) fn listen() -> Self {
-        let stopping = Self::default();
-        let (listener, stop) = (stopping.clone(), signals::stop());
+        let shutdown = Self::default();
+        let (listener, stop) = (shutdown.clone(), signals::stop());
         tokio::spawn(async move {
             let exit = stop.await;
             let _ = listener.exit.set(exit);
             listener.token.cancel();
         });
-        stopping
+        shutdown
     }
 
     /// Runs `work`, and drops it if a shutdown is requested first.
-    pub(super) async fn or<T>(
+    pub(super) async fn run_until_cancelled<T>(
         &self,
         work: impl Future<Output = Result<T, AgentsError>>,
     ) -> Result<T, Failure> {
