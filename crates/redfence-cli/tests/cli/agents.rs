@@ -11,11 +11,11 @@ use crate::support::{DEADLINE, KillOnDrop, SHORT_DEADLINE, wait_until};
 use crate::{CommandOutput, assert_fields, finish, redfence};
 
 /// A small workload, with a TTL that is long enough for a busy machine.
-const QUICK: [&str; 6] = ["--documents", "30", "--think", "1ms..5ms", "--ttl", "2s"];
+const SMALL_WORKLOAD: [&str; 6] = ["--documents", "30", "--think", "1ms..5ms", "--ttl", "2s"];
 
 fn agents(more: &[&str]) -> CommandOutput {
     let mut args = vec!["agents"];
-    args.extend(QUICK);
+    args.extend(SMALL_WORKLOAD);
     args.extend(more);
     redfence(&args)
 }
@@ -30,15 +30,15 @@ fn count(report: &Value, flag: &str) -> usize {
 }
 
 #[track_caller]
-fn assert_all_there(report: &Value, expected: u64) {
-    let there = serde_json::json!({ "expected": expected, "present": expected, "lost": 0, "duplicated": 0, "doubled": 0 });
-    assert_eq!(report["documents"], there, "{report}");
+fn assert_all_stored(report: &Value, expected: u64) {
+    let counts = serde_json::json!({ "expected": expected, "present": expected, "lost": 0, "duplicated": 0, "doubled": 0 });
+    assert_eq!(report["documents"], counts, "{report}");
 }
 
 #[test]
-fn one_is_killed_and_one_is_frozen_and_every_document_is_there_once() {
-    let ran = agents(&["--json"]).expect(0);
-    let report = ran.json();
+fn every_document_is_stored_once_despite_a_killed_and_a_frozen_agent() {
+    let result = agents(&["--json"]).expect(0);
+    let report = result.json();
     assert_fields(
         &report,
         &[
@@ -52,7 +52,7 @@ fn one_is_killed_and_one_is_frozen_and_every_document_is_there_once() {
         ],
     );
     assert_eq!(report["schema"], "redfence.agents/1");
-    assert_all_there(&report, 30);
+    assert_all_stored(&report, 30);
     assert_eq!(report["agents"].as_array().unwrap().len(), 4, "three, and one for the killed one: {report}");
     let fields = ["name", "documents", "conflicts", "retries", "fenced_rejections", "killed", "frozen"];
     report["agents"].as_array().unwrap().iter().for_each(|agent| assert_fields(agent, &fields));
@@ -67,12 +67,12 @@ fn one_is_killed_and_one_is_frozen_and_every_document_is_there_once() {
     search.iter().for_each(|hit| assert_fields(hit, &["key", "distance"]));
     let distances: Vec<_> = search.iter().map(|hit| hit["distance"].as_f64().unwrap()).collect();
     assert!(distances.is_sorted() && distances[0] < 1.4, "{distances:?}");
-    assert!(!ran.stderr.contains('\u{1b}'), "no bar where nobody looks: {:?}", ran.stderr);
+    assert!(!result.stderr.contains('\u{1b}'), "no bar where nobody looks: {:?}", result.stderr);
 }
 
 #[test]
-fn what_happened_is_printed_for_people_too() {
-    let ran = agents(&[]).expect(0);
+fn the_text_report_describes_each_fault() {
+    let result = agents(&[]).expect(0);
     for part in [
         "is killed as it is about to write",
         "is frozen as it is about to write",
@@ -82,34 +82,34 @@ fn what_happened_is_printed_for_people_too() {
         "late writes rejected: 1;",
         "about fencing",
     ] {
-        assert!(ran.stdout.contains(part), "{part:?} is not in: {}", ran.stdout);
+        assert!(result.stdout.contains(part), "{part:?} is not in: {}", result.stdout);
     }
 }
 
 #[test]
-fn without_faults_no_agent_is_harmed() {
+fn faults_can_be_disabled() {
     let report = agents(&["--no-kill", "--no-freeze", "--agents", "2", "--json"]).expect(0).json();
-    assert_all_there(&report, 30);
+    assert_all_stored(&report, 30);
     assert_eq!(report["agents"].as_array().unwrap().len(), 2);
     assert_eq!((count(&report, "killed"), count(&report, "frozen")), (0, 0));
     assert_eq!(report["rejected_late_writes"], 0, "{report}");
 }
 
 #[test]
-fn on_nodes_of_the_users_own_no_lock_is_left() {
+fn no_lock_is_left_on_external_nodes() {
     let servers = Servers::start(3);
     let mut args = vec!["agents", "--prefix", "demo:", "--json"];
-    args.extend(QUICK);
+    args.extend(SMALL_WORKLOAD);
     let report = servers.redfence(&args).expect(0).json();
-    assert_all_there(&report, 30);
+    assert_all_stored(&report, 30);
     // The killed agent's key lives until its TTL ends.
     wait_until(SHORT_DEADLINE, || {
-        (0..3).all(|place| servers.ask::<Vec<String>>(place, &["KEYS", "demo:*"]).is_empty())
+        (0..3).all(|index| servers.query::<Vec<String>>(index, &["KEYS", "demo:*"]).is_empty())
     });
 }
 
 #[test]
-fn the_parts_do_it_one_by_one_and_the_file_stays() {
+fn fill_work_and_check_run_separately_on_one_file() {
     let servers = Servers::start(3);
     let folder = tempfile::tempdir().unwrap();
     let memory = format!("sqlite:{}", folder.path().join("kept.sqlite").display());
@@ -118,8 +118,8 @@ fn the_parts_do_it_one_by_one_and_the_file_stays() {
         args.extend(more);
         servers.redfence(&args)
     };
-    part("check", &[]).expect(78).reports("redfence agents fill");
-    part("work", &["--name", "a"]).expect(78).reports("redfence agents fill");
+    part("check", &[]).expect(78).expect_stderr("redfence agents fill");
+    part("work", &["--name", "a"]).expect(78).expect_stderr("redfence agents fill");
     let filled = part("fill", &["--documents", "12"]).expect(0).json();
     assert_eq!((&filled["documents"], &filled["fresh"]), (&12.into(), &true.into()));
     let checked = part("check", &[]).expect(1).json();
@@ -130,7 +130,7 @@ fn the_parts_do_it_one_by_one_and_the_file_stays() {
     );
     let again = part("fill", &["--documents", "12"]).expect(0).json();
     assert_eq!(again["fresh"], false);
-    part("fill", &["--documents", "13"]).expect(78).reports("an earlier run");
+    part("fill", &["--documents", "13"]).expect(78).expect_stderr("an earlier run");
     let workers = ["a", "b"].map(|name| {
         let args = ["agents", "work", "--memory", &memory, "--json", "--name", name, "--think", "1ms"];
         let mut worker = servers.command(&args);
@@ -140,16 +140,16 @@ fn the_parts_do_it_one_by_one_and_the_file_stays() {
     for worker in workers {
         let output = worker.wait_with_output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let worked: Value = serde_json::from_slice(&output.stdout).unwrap();
-        documents += worked["documents"].as_u64().unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        documents += report["documents"].as_u64().unwrap();
     }
     assert_eq!(documents, 12);
     let checked = part("check", &[]).expect(0).json();
     assert_fields(&checked, &["schema", "documents", "open_tasks", "search"]);
-    assert_all_there(&checked, 12);
+    assert_all_stored(&checked, 12);
     let mut whole = servers.command(&["agents", "--memory", &memory]);
     whole.args(["--documents", "12"]);
-    finish(whole).expect(78).reports("an earlier run");
+    finish(whole).expect(78).expect_stderr("an earlier run");
 }
 
 #[test]
@@ -164,16 +164,16 @@ fn the_users_vectors_are_stored_and_found() {
     let file = file.to_str().unwrap();
     let args = ["agents", "--vectors", file, "--think", "1ms", "--no-kill", "--no-freeze", "--json"];
     let report = redfence(&args).expect(0).json();
-    assert_all_there(&report, 3);
+    assert_all_stored(&report, 3);
     let keys: Vec<_> = report["search"].as_array().unwrap().iter().map(|hit| &hit["key"]).collect();
     assert_eq!(keys, ["north", "northish", "east"]);
     assert_eq!(report["search"][0]["distance"], 0.0);
     std::fs::write(file, "{\"key\":\"a\"}").unwrap();
-    redfence(&args).expect(2).reports("--vectors, line 1: missing field");
+    redfence(&args).expect(2).expect_stderr("--vectors, line 1: missing field");
 }
 
 #[test]
-fn what_cannot_work_is_rejected_before_any_process_starts() {
+fn invalid_arguments_are_rejected_before_any_process_starts() {
     let cases: &[(&[&str], i32, &str)] = &[
         (&["--agents", "0"], 2, "--agents 0 is out of range; use 1 to 64"),
         (&["--agents", "65"], 2, "--agents 65"),
@@ -199,22 +199,21 @@ fn what_cannot_work_is_rejected_before_any_process_starts() {
     for (args, code, part) in cases {
         let mut all = vec!["agents"];
         all.extend_from_slice(args);
-        let ran = redfence(&all).expect(*code);
-        ran.reports(part);
-        assert!(!ran.stderr.contains("hunter2"), "{}", ran.stderr);
+        let result = redfence(&all).expect(*code);
+        result.expect_stderr(part);
+        assert!(!result.stderr.contains("hunter2"), "{}", result.stderr);
     }
 }
 
 /// Processes of this user whose arguments name this file.
 fn processes_with(file: &str) -> Vec<u32> {
     let all = std::fs::read_dir("/proc").expect("/proc").flatten();
-    let numbers =
-        all.filter_map(|entry| entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()));
-    let names = |id: &u32| {
+    let pids = all.filter_map(|entry| entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()));
+    let mentions_file = |id: &u32| {
         let line = std::fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
         String::from_utf8_lossy(&line).contains(file)
     };
-    numbers.filter(names).collect()
+    pids.filter(mentions_file).collect()
 }
 
 /// Starts a long run, and waits until all of its agents have started. The returned reader keeps stderr open.
@@ -231,18 +230,19 @@ fn long_run(servers: &Servers, memory: &str) -> (KillOnDrop, impl BufRead) {
     ]);
     run.stdout(Stdio::null()).stderr(Stdio::piped());
     let mut run = KillOnDrop::spawn(&mut run).expect("it starts");
-    let (mut said, mut talk) = (String::new(), BufReader::new(run.child().stderr.take().expect("piped")));
-    talk.read_line(&mut said).expect("it says what it does");
-    assert!(said.contains("3 agents add 400 documents"), "{said:?}");
+    let (mut messages, mut stderr) =
+        (String::new(), BufReader::new(run.child().stderr.take().expect("piped")));
+    stderr.read_line(&mut messages).expect("it says what it does");
+    assert!(messages.contains("3 agents add 400 documents"), "{messages:?}");
     wait_until(DEADLINE, || {
-        processes_with(memory).len() == 4 && !servers.ask::<Vec<String>>(0, &["KEYS", "demo:0*"]).is_empty()
+        processes_with(memory).len() == 4 && !servers.query::<Vec<String>>(0, &["KEYS", "demo:0*"]).is_empty()
     });
-    (run, talk)
+    (run, stderr)
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn whoever_stops_the_run_stops_its_agents_and_no_key_is_left() {
+fn stopping_the_supervisor_stops_its_agents_and_leaves_no_key() {
     use rustix::process::{Pid, Signal, kill_process};
     let servers = Servers::start(3);
     let folder = tempfile::tempdir().unwrap();
@@ -250,13 +250,15 @@ fn whoever_stops_the_run_stops_its_agents_and_no_key_is_left() {
     for signal in [Signal::INT, Signal::KILL] {
         let memory = folder.path().join(format!("{}.sqlite", signal.as_raw()));
         let memory = memory.to_str().unwrap();
-        let (mut run, _talk) = long_run(&servers, memory);
+        let (mut run, _stderr) = long_run(&servers, memory);
         kill_process(Pid::from_raw(run.id() as i32).unwrap(), signal).unwrap();
         let status = run.child().wait().unwrap();
         assert_eq!(status.code(), (signal == Signal::INT).then_some(130), "{status}");
         wait_until(SHORT_DEADLINE, || processes_with(memory).is_empty());
-        for place in 0..3 {
-            wait_until(SHORT_DEADLINE, || servers.ask::<Vec<String>>(place, &["KEYS", "demo:*"]).is_empty());
+        for index in 0..3 {
+            wait_until(SHORT_DEADLINE, || {
+                servers.query::<Vec<String>>(index, &["KEYS", "demo:*"]).is_empty()
+            });
         }
     }
 }

@@ -6,10 +6,10 @@ use crate::{CommandOutput, command, finish, redfence};
 const OWNER: &str = "00112233445566778899aabbccddeeff";
 
 /// Nothing listens on these ports. An invalid command must fail before it connects.
-const THREE: &str = "redis://127.0.0.1:1,redis://127.0.0.1:2,redis://127.0.0.1:3";
+const UNREACHABLE_NODES: &str = "redis://127.0.0.1:1,redis://127.0.0.1:2,redis://127.0.0.1:3";
 
 #[test]
-fn arguments_that_no_nodes_could_make_work_are_a_matter_of_usage() {
+fn invalid_arguments_are_usage_errors() {
     let long = "x".repeat(2_000);
     let cases: &[(&[&str], &str)] = &[
         (&["acquire", ""], "the resource name is empty"),
@@ -61,13 +61,13 @@ fn arguments_that_no_nodes_could_make_work_are_a_matter_of_usage() {
     ];
     for (args, part) in cases {
         let mut command = command(args);
-        command.env("REDFENCE_NODES", THREE);
-        finish(command).expect(2).reports(part);
+        command.env("REDFENCE_NODES", UNREACHABLE_NODES);
+        finish(command).expect(2).expect_stderr(part);
     }
 }
 
 #[test]
-fn nodes_that_make_no_quorum_are_a_matter_of_configuration() {
+fn invalid_node_lists_are_configuration_errors() {
     let cases = [
         ("", "no nodes"),
         (",", "no nodes"),
@@ -80,9 +80,9 @@ fn nodes_that_make_no_quorum_are_a_matter_of_configuration() {
         ("embedded:many", "is not a number of nodes"),
     ];
     for (nodes, part) in cases {
-        redfence(&["--nodes", nodes, "acquire", "r"]).expect(78).reports(part);
+        redfence(&["--nodes", nodes, "acquire", "r"]).expect(78).expect_stderr(part);
     }
-    redfence(&["acquire", "r"]).expect(78).reports("REDFENCE_NODES");
+    redfence(&["acquire", "r"]).expect(78).expect_stderr("REDFENCE_NODES");
     for nodes in ["embedded:0", "embedded:2", "embedded:99"] {
         redfence(&["simulate", "--nodes", nodes]).expect(78);
     }
@@ -95,15 +95,15 @@ fn unreachable_nodes_are_reported_one_by_one_without_their_passwords() {
     {
         let mut all = vec!["--nodes", nodes];
         all.extend_from_slice(args);
-        let ran = redfence(&all).expect(69);
-        assert!(!ran.stderr.contains("hunter2") && !ran.stdout.contains("hunter2"), "{ran:?}");
+        let result = redfence(&all).expect(69);
+        assert!(!result.stderr.contains("hunter2") && !result.stdout.contains("hunter2"), "{result:?}");
     }
-    redfence(&["--nodes", nodes, "acquire", "r", "--nowait"]).expect(69).reports("127.0.0.1:2");
+    redfence(&["--nodes", nodes, "acquire", "r", "--nowait"]).expect(69).expect_stderr("127.0.0.1:2");
     let bad = redfence(&["--nodes", "redis://u:hunter2@:x,a,b", "acquire", "r"]).expect(78);
     assert!(!bad.stderr.contains("hunter2"), "{}", bad.stderr);
     let memory = "redis:redis://:hunter2@127.0.0.1:1";
-    let ran = redfence(&["simulate", "--strategy", "none", "--ops", "1", "--memory", memory]).expect(69);
-    assert!(ran.stderr.contains("127.0.0.1:1") && !ran.stderr.contains("hunter2"), "{}", ran.stderr);
+    let result = redfence(&["simulate", "--strategy", "none", "--ops", "1", "--memory", memory]).expect(69);
+    assert!(result.stderr.contains("127.0.0.1:1") && !result.stderr.contains("hunter2"), "{}", result.stderr);
 }
 
 #[test]
@@ -123,9 +123,14 @@ fn a_server_that_is_no_redis_is_reported_on_one_line() {
         }
     });
     let nodes = format!("redis://localhost:{port},redis://127.0.0.1:{port},redis://127.0.0.1:1");
-    let ran = redfence(&["--nodes", &nodes, "acquire", "r", "--nowait"]).expect(69);
-    ran.reports("does not speak the Redis protocol");
-    assert_eq!(ran.stderr.lines().filter(|line| !line.starts_with("  next:")).count(), 1, "{}", ran.stderr);
+    let result = redfence(&["--nodes", &nodes, "acquire", "r", "--nowait"]).expect(69);
+    result.expect_stderr("does not speak the Redis protocol");
+    assert_eq!(
+        result.stderr.lines().filter(|line| !line.starts_with("  next:")).count(),
+        1,
+        "{}",
+        result.stderr
+    );
 }
 
 fn with_config(text: &str, args: &[&str]) -> CommandOutput {
@@ -143,14 +148,14 @@ fn empty_variables_are_unset_and_the_file_may_be_saved_on_windows() {
     let status = with_config(text, &["status", "r", "--json"]).expect(69).json();
     assert_eq!(status["nodes"][2]["node"], "127.0.0.1:3");
     // A mode in the file is no error for a command that has no mode.
-    with_config(text, &["simulate", "--ops", "0"]).expect(2).reports("--ops 0");
-    with_config("node-timeout = '1M'", &["config"]).expect(0).reports("means months");
+    with_config(text, &["simulate", "--ops", "0"]).expect(2).expect_stderr("--ops 0");
+    with_config("node-timeout = '1M'", &["config"]).expect(0).expect_stderr("means months");
 }
 
 #[test]
 fn a_mistake_in_the_file_is_reported_with_its_line_and_leaves_help_available() {
-    with_config("\nmode = 'fast'", &["status", "r"]).expect(78).reports("config.toml: line 2: mode");
-    with_config("\n\nnodes = 'ftp://a'", &["status", "r"]).expect(78).reports("config.toml, line 3");
+    with_config("\nmode = 'fast'", &["status", "r"]).expect(78).expect_stderr("config.toml: line 2: mode");
+    with_config("\n\nnodes = 'ftp://a'", &["status", "r"]).expect(78).expect_stderr("config.toml, line 3");
     for help in [&["--help"][..], &["run", "-h"], &["man"], &["completions", "bash"]] {
         with_config("not TOML", help).expect(0);
     }
@@ -163,15 +168,15 @@ fn control_characters_never_reach_the_terminal() {
     let run = |args: &[&str]| {
         let mut command = nodes.command(&[&["--allow-weak-quorum"], args].concat());
         command.env("RUST_LOG", "debug");
-        let ran = finish(command);
-        let shown = format!("{}{}", ran.stdout, ran.stderr);
+        let result = finish(command);
+        let shown = format!("{}{}", result.stdout, result.stderr);
         let raw = shown.contains(['\x1b', '\u{9b}', '\x7f', '\u{202e}', '\r']) || shown.contains("\nforged");
         assert!(shown.contains("forged") && !raw, "{args:?}: {shown:?}");
-        ran
+        result
     };
     let handle = run(&["acquire", TEXT, "--label", TEXT, "--ttl", "10m"]).expect(0).json();
     assert_eq!(handle["resource"], TEXT);
-    nodes.ask::<()>(0, &["SET", "foreign", TEXT, "PX", "600000"]);
+    nodes.query::<()>(0, &["SET", "foreign", TEXT, "PX", "600000"]);
     for (args, code) in [
         (&["list"][..], 0),
         (&["status", TEXT], 0),
@@ -194,11 +199,11 @@ fn break_leaves_application_data_alone() {
     let nodes = Servers::start(3);
     let run = |args: &[&str]| nodes.redfence(args);
     run(&["init"]).expect(0);
-    (0..3).for_each(|node| nodes.ask::<()>(node, &["SET", "setting", "data"]));
-    nodes.ask::<()>(0, &["SET", "cached", "data", "PX", "600000"]);
+    (0..3).for_each(|node| nodes.query::<()>(node, &["SET", "setting", "data"]));
+    nodes.query::<()>(0, &["SET", "cached", "data", "PX", "600000"]);
     for key in ["setting", "cached"] {
-        run(&["break", key, "--reason", "a typo", "--yes"]).expect(78).reports("is not a lock");
-        assert_eq!(nodes.ask::<String>(0, &["GET", key]), "data");
+        run(&["break", key, "--reason", "a typo", "--yes"]).expect(78).expect_stderr("is not a lock");
+        assert_eq!(nodes.query::<String>(0, &["GET", key]), "data");
     }
 }
 
@@ -209,18 +214,18 @@ fn a_variable_that_looks_like_a_setting_is_reported_and_not_obeyed() {
         command.envs([
             ("REDFENCE_PREFIX", "other:"),
             ("REDFENCE_NODE_TIMEOUT", "7s"),
-            ("REDFENCE_NODES", THREE),
+            ("REDFENCE_NODES", UNREACHABLE_NODES),
         ]);
         finish(command).expect(0)
     };
     let shown = with_variables(&["config"][..]);
-    shown.reports("REDFENCE_PREFIX is ignored; pass --prefix");
-    assert!(!shown.reports("REDFENCE_NODE_TIMEOUT is ignored").stdout.contains("other:"));
+    shown.expect_stderr("REDFENCE_PREFIX is ignored; pass --prefix");
+    assert!(!shown.expect_stderr("REDFENCE_NODE_TIMEOUT is ignored").stdout.contains("other:"));
     assert_eq!(with_variables(&["--prefix", "other:", "config", "--node-timeout", "7s"]).stderr, "");
 }
 
 #[test]
 fn a_valkeys_store_gets_the_certificates_of_the_nodes() {
     let args = ["memory", "--store", "valkeys://127.0.0.1:1", "--node-ca", "/nowhere/ca.pem", "get", "k"];
-    redfence(&args).expect(78).reports("/nowhere/ca.pem");
+    redfence(&args).expect(78).expect_stderr("/nowhere/ca.pem");
 }

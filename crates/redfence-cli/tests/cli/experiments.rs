@@ -20,7 +20,7 @@ const FAULTS: [&str; 8] = [
 ];
 
 #[test]
-fn repeated_runs_tell_how_far_they_vary_and_each_is_a_line_of_csv() {
+fn repeated_runs_report_their_variation_and_one_csv_row_each() {
     let simulate = ["simulate", "--strategy", "none", "--runs", "3", "--ops", "400", "--csv"];
     let output = redfence(&simulate).expect(0).stdout;
     let lines: Vec<Vec<_>> = output.lines().map(|line| line.split(',').collect()).collect();
@@ -31,7 +31,7 @@ fn repeated_runs_tell_how_far_they_vary_and_each_is_a_line_of_csv() {
     for line in &lines[1..] {
         assert_eq!(number(line, "final") + number(line, "lost"), number(line, "expected"), "{output}");
     }
-    redfence(&[&simulate[..], &["--json"]].concat()).expect(2).reports("--json and --csv");
+    redfence(&[&simulate[..], &["--json"]].concat()).expect(2).expect_stderr("--json and --csv");
     let json = redfence(&["simulate", "--strategy", "none", "--runs", "4", "--ops", "400", "--json"]);
     let report = json.expect(0).json();
     let lost = |name: &str| report[name].as_f64().expect("a number");
@@ -41,7 +41,7 @@ fn repeated_runs_tell_how_far_they_vary_and_each_is_a_line_of_csv() {
 }
 
 #[test]
-fn without_a_lock_updates_are_lost_and_nobody_promised_otherwise() {
+fn without_a_lock_updates_are_lost_and_the_exit_code_is_zero() {
     let mut simulate = command(&["simulate", "--strategy", "none", "--runs", "3", "--ops", "400", "--json"]);
     // On one thread the workers alternate. On several, preemption allows any result from 2 to 1200.
     simulate.args(["--seed", "1"]).env("TOKIO_WORKER_THREADS", "1");
@@ -151,25 +151,25 @@ fn a_clock_jump_costs_classic_redlock_updates_and_fenced_redlock_none() {
 }
 
 #[test]
-fn every_fault_strikes_and_is_counted_and_fenced_redlock_loses_nothing() {
-    let under = |fault: &str, ops: &str| {
+fn every_fault_is_injected_and_counted_and_fenced_redlock_loses_nothing() {
+    let with_fault = |fault: &str, ops: &str| {
         let args = ["simulate", "--fault", fault, "--ops", ops, "--json"];
         redfence(&args).expect(0).json()
     };
     for fault in FAULTS {
-        let report = under(fault, "100");
+        let report = with_fault(fault, "100");
         assert_eq!((&report["fault"], &report["mean_final"]), (&fault.into(), &300.0.into()));
-        let struck = report["runs"][0]["faults_injected"][fault].as_u64();
-        assert!(struck >= Some(1), "{report}");
+        let injected = report["runs"][0]["faults_injected"][fault].as_u64();
+        assert!(injected >= Some(1), "{report}");
     }
-    let mix = under("mix", "300");
+    let mix = with_fault("mix", "300");
     assert_eq!(mix["mean_final"], 900.0);
     assert!(mix["runs"][0]["faults_injected"].as_object().unwrap().len() >= 4, "{mix}");
-    assert_eq!(under("delay,pause,delay", "5")["fault"], "pause,delay");
+    assert_eq!(with_fault("delay,pause,delay", "5")["fault"], "pause,delay");
 }
 
 #[test]
-fn faults_of_links_strike_real_nodes_too_and_faults_of_nodes_do_not() {
+fn external_nodes_support_network_faults_but_not_node_faults() {
     let nodes = Servers::start(3);
     let simulate = |fault: &str| nodes.redfence(&["simulate", "--fault", fault, "--ops", "100", "--json"]);
     for fault in ["partition-majority", "node-hang"] {
@@ -178,7 +178,7 @@ fn faults_of_links_strike_real_nodes_too_and_faults_of_nodes_do_not() {
         assert!(report["runs"][0]["faults_injected"][fault].as_u64() >= Some(1), "{report}");
     }
     for fault in ["node-restart", "node-empty", "clock-jump"] {
-        simulate(fault).expect(2).reports("needs nodes inside this process; use --nodes embedded:5");
+        simulate(fault).expect(2).expect_stderr("needs nodes inside this process; use --nodes embedded:5");
     }
     let mix = simulate("mix").expect(0).json();
     assert_eq!(mix["fault"], "pause,node-hang,partition-minority,partition-majority,delay");
@@ -195,9 +195,9 @@ fn the_counter_may_be_in_redis_and_is_gone_afterwards() {
     assert!(simulate("none", 0)["mean_lost"].as_f64().unwrap() > 0.0);
     assert_eq!(simulate("classic", 0)["mean_final"], 180.0);
     assert_eq!(simulate("fenced", 0)["mean_final"], 180.0);
-    let left: HashSet<String> = nodes.ask(0, &["KEYS", "*"]);
+    let left: HashSet<String> = nodes.query(0, &["KEYS", "*"]);
     // The index keeps an empty member, so that its loss can be detected.
-    let indexed: Vec<String> = nodes.ask(0, &["ZRANGEBYLEX", "redfence-simulation:keys", "-", "+"]);
+    let indexed: Vec<String> = nodes.query(0, &["ZRANGEBYLEX", "redfence-simulation:keys", "-", "+"]);
     assert_eq!(indexed, [""]);
     let expected =
         ["redfence:node", "redfence-simulation:store", "redfence-simulation:keys"].map(String::from);
@@ -209,7 +209,7 @@ fn the_counter_may_be_in_redis_and_is_gone_afterwards() {
 }
 
 #[test]
-fn no_update_is_lost_by_version_or_adaptively_in_any_store() {
+fn no_protected_strategy_loses_updates_in_any_store() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = Servers::start(3);
     let stores = [
@@ -268,23 +268,23 @@ fn an_experiment_stops_on_a_signal_and_releases_what_it_holds() {
     long.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null());
     let mut long = crate::support::KillOnDrop::spawn(&mut long).unwrap();
     let number = redfence_proto::scripts::Keys::new("", "simulation/counter").slot.to_string();
-    let used = || nodes.ask::<bool>(0, &["HEXISTS", "redfence:node", &number]);
+    let used = || nodes.query::<bool>(0, &["HEXISTS", "redfence:node", &number]);
     wait_until(SHORT_DEADLINE, used);
     let pid = rustix::process::Pid::from_raw(i32::try_from(long.id()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     wait_until(SHORT_DEADLINE, || long.has_ended());
     assert_eq!(long.child().wait().unwrap().code(), Some(130));
-    let left = [0, 1, 2].map(|node| nodes.ask::<Option<String>>(node, &["GET", "simulation/counter"]));
+    let left = [0, 1, 2].map(|node| nodes.query::<Option<String>>(node, &["GET", "simulation/counter"]));
     assert_eq!(left, [None, None, None], "who still holds the lock at each node");
 }
 
 #[test]
 fn the_tour_needs_no_server_and_reports_its_results() {
-    let ran = redfence(&["tour", "--ops", "20", "--seed", "7"]).expect(0);
+    let result = redfence(&["tour", "--ops", "20", "--seed", "7"]).expect(0);
     for part in ["no lock", "classic Redlock", "fenced Redlock", "60 of 60", "what happened"] {
-        assert!(ran.stdout.contains(part), "{part:?} is not in {}", ran.stdout);
+        assert!(result.stdout.contains(part), "{part:?} is not in {}", result.stdout);
     }
-    ran.reports("3 workers share one counter").reports("seed 7").reports("6 of 6");
+    result.expect_stderr("3 workers share one counter").expect_stderr("seed 7").expect_stderr("6 of 6");
     let mut tour = command(&["tour", "--ops", "20", "--seed", "7", "--json"]);
     // On several threads, one worker may end before the next begins.
     tour.env("TOKIO_WORKER_THREADS", "1");
@@ -304,13 +304,13 @@ fn the_tour_needs_no_server_and_reports_its_results() {
 }
 
 #[test]
-fn logs_tell_each_event_when_asked_and_only_then() {
+fn lock_events_are_logged_only_with_rust_log() {
     let nodes = Servers::start(3);
     let quiet = nodes.redfence(&["acquire", "quiet"]).expect(0);
     assert!(!quiet.stderr.contains("INFO"), "{}", quiet.stderr);
-    let mut loud = command(&["acquire", "loud"]);
-    loud.env("REDFENCE_NODES", nodes.urls()).env("RUST_LOG", "redfence=info");
-    let loud = finish(loud).expect(0);
-    loud.reports("acquired").reports("kept");
-    loud.json();
+    let mut verbose = command(&["acquire", "loud"]);
+    verbose.env("REDFENCE_NODES", nodes.urls()).env("RUST_LOG", "redfence=info");
+    let verbose = finish(verbose).expect(0);
+    verbose.expect_stderr("acquired").expect_stderr("kept");
+    verbose.json();
 }

@@ -35,14 +35,14 @@ fn a_holder_is_shown_by_status_and_list_until_it_releases() {
 }
 
 #[test]
-fn leftovers_are_listed_alone() {
+fn list_stale_shows_only_leftover_keys_and_locks_without_a_ttl() {
     let nodes = Servers::start(3);
     nodes.redfence(&["acquire", "held", "--ttl", "60s"]).expect(0);
     let (owner, digest) = ("0123456772668e620123456789abcdef", "d41d8cd98f00b204e9800998ecf8427e");
-    nodes.ask::<String>(1, &["SET", "leftover", owner, "PX", "60000"]);
+    nodes.query::<String>(1, &["SET", "leftover", owner, "PX", "60000"]);
     (0..3).for_each(|node| {
-        nodes.ask::<String>(node, &["SET", "endless", owner]);
-        nodes.ask::<String>(node, &["SET", "no lock", digest]);
+        nodes.query::<String>(node, &["SET", "endless", owner]);
+        nodes.query::<String>(node, &["SET", "no lock", digest]);
     });
     // The command waits two node timeouts to confirm leftover keys.
     let stale = nodes.redfence(&["list", "--stale", "--node-timeout=2s", "--json"]).expect(0).json();
@@ -58,8 +58,8 @@ fn a_broken_lock_is_free_and_says_why() {
     nodes
         .redfence(&["break", "r", "--reason", "it hangs"])
         .expect(2)
-        .reports("held by stuck")
-        .reports("--yes");
+        .expect_stderr("held by stuck")
+        .expect_stderr("--yes");
     nodes.redfence(&["acquire", "r", "--nowait"]).expect(75);
 
     let broken = nodes.redfence(&["break", "r", "--reason", "it hangs", "--yes", "--json"]).expect(0).json();
@@ -73,13 +73,13 @@ fn a_broken_lock_is_free_and_says_why() {
     assert!(next["token"].as_u64() > broken["token"].as_u64());
     let free = nodes.redfence(&["break", "free", "--reason", "a mistake", "--json"]).expect(0).json();
     assert_eq!(free["outcome"], "not held");
-    nodes.ask::<u64>(0, &["HSET", "data", "a", "b"]);
-    nodes.ask::<u64>(1, &["HSET", "data", "a", "b"]);
-    nodes.redfence(&["break", "data", "--reason", "x", "--yes"]).expect(78).reports("left unchanged");
+    nodes.query::<u64>(0, &["HSET", "data", "a", "b"]);
+    nodes.query::<u64>(1, &["HSET", "data", "a", "b"]);
+    nodes.redfence(&["break", "data", "--reason", "x", "--yes"]).expect(78).expect_stderr("left unchanged");
 }
 
 #[test]
-fn commands_that_acquire_in_passing_leave_no_key_on_a_slow_node() {
+fn break_and_doctor_leave_no_key_on_a_slow_node() {
     let nodes = Servers::initialized(3);
     let slow = Proxy::to(nodes.0[2].url.trim_start_matches("redis://").parse().unwrap());
     slow.delay(Duration::from_millis(30), Duration::ZERO);
@@ -90,16 +90,16 @@ fn commands_that_acquire_in_passing_leave_no_key_on_a_slow_node() {
         (&["doctor", "--watch=1ms"], "redfence-doctor"),
     ] {
         let slot = redfence_proto::scripts::Keys::new("", key).slot.to_string();
-        let counter = || nodes.ask::<Option<u64>>(2, &["HGET", "redfence:node", &slot]);
+        let counter = || nodes.query::<Option<u64>>(2, &["HGET", "redfence:node", &slot]);
         let before = counter();
-        let ran = nodes.redfence(&[args, &[&urls]].concat());
-        assert!(counter() > before, "it exited before the slow node had granted the lock: {ran:?}");
-        assert_eq!(nodes.ask::<Option<String>>(2, &["GET", key]), None, "{ran:?}");
+        let result = nodes.redfence(&[args, &[&urls]].concat());
+        assert!(counter() > before, "it exited before the slow node had granted the lock: {result:?}");
+        assert_eq!(nodes.query::<Option<String>>(2, &["GET", key]), None, "{result:?}");
     }
 }
 
 #[test]
-fn each_change_of_holder_is_one_line() {
+fn watch_prints_one_line_for_each_change_of_holder() {
     let nodes = Servers::initialized(3);
     let mut watch = nodes.command(&["watch", "r", "--json", "--interval", "20ms"]);
     let mut watch = KillOnDrop::spawn(watch.stdout(Stdio::piped())).expect("it starts");

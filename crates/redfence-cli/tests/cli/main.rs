@@ -15,13 +15,13 @@ mod bad_input;
 mod doctor;
 mod experiments;
 mod handles;
-mod looking;
+mod inspection;
 mod manual;
 mod nodes;
 mod pipes;
 mod run;
 mod run_descendants;
-mod run_habits;
+mod run_flock_and_cron;
 mod run_permits;
 mod run_primitives;
 mod secrets;
@@ -69,7 +69,7 @@ fn completions_and_manual_pages_name_every_command_and_option() {
     }
     let page = redfence(&["man", "run"]).expect(0).stdout;
     assert!(page.contains(".TH redfence-run 1") && page.contains("REDFENCE_TOKEN"), "{page}");
-    redfence(&["man", "no-such-command"]).expect(2).reports("no command");
+    redfence(&["man", "no-such-command"]).expect(2).expect_stderr("no command");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn settings_come_from_a_file_the_environment_and_the_command_line_and_the_last_w
     config.env("REDFENCE_CONFIG", file.path()).env("REDFENCE_NODES", "redis://u:hunter2@b");
     let shown = finish(config).expect(0).json();
     let settings = shown["settings"].as_array().expect("settings").iter();
-    let of =
+    let columns =
         |setting: &Value| ["name", "value", "origin"].map(|part| setting[part].as_str().map(str::to_owned));
     let expected = [
         ["nodes", "redis://***@b", "environment"],
@@ -103,14 +103,18 @@ fn settings_come_from_a_file_the_environment_and_the_command_line_and_the_last_w
     ];
     let expected =
         expected.map(|parts| parts.map(|part| Some(part.to_owned()).filter(|part| !part.is_empty())));
-    assert_eq!(settings.map(of).collect::<Vec<_>>(), expected);
+    assert_eq!(settings.map(columns).collect::<Vec<_>>(), expected);
 }
 
 #[test]
 fn the_environment_is_not_shown_in_help() {
     let mut help = command(&["status", "--help"]);
     help.env("REDFENCE_NODES", "redis://:hunter2@10.0.0.1:6379");
-    let ran = finish(help).expect(0);
-    let unwrapped = ran.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(unwrapped.contains("[env: REDFENCE_NODES]") && !ran.stdout.contains("hunter2"), "{}", ran.stdout);
+    let result = finish(help).expect(0);
+    let unwrapped = result.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(
+        unwrapped.contains("[env: REDFENCE_NODES]") && !result.stdout.contains("hunter2"),
+        "{}",
+        result.stdout
+    );
 }

@@ -5,7 +5,7 @@ use crate::support::{SHORT_DEADLINE, wait_until};
 use crate::{assert_fields, command, finish, redfence};
 
 #[test]
-fn new_nodes_start_by_themselves_or_by_the_operator_but_only_once() {
+fn new_nodes_are_bootstrapped_once_automatically_or_by_init() {
     let nodes = Servers::start(3);
     let started = nodes.redfence(&["init", "--floor", "500", "--json"]).expect(0).json();
     assert_fields(&started, &["schema", "outcome", "nodes", "floor", "epoch"]);
@@ -19,11 +19,11 @@ fn new_nodes_start_by_themselves_or_by_the_operator_but_only_once() {
     let automatic = Servers::start(3);
     automatic.redfence(&["acquire", "r"]).expect(0);
     automatic.redfence(&["init", "--trust-restarts"]).expect(0);
-    assert_eq!(automatic.ask::<String>(0, &["HGET", "redfence:node", "restarts"]), "trusted");
+    assert_eq!(automatic.query::<String>(0, &["HGET", "redfence:node", "restarts"]), "trusted");
 }
 
 #[test]
-fn an_empty_node_is_shown_with_the_next_step() {
+fn a_non_voting_node_is_shown_with_the_next_step() {
     let mut nodes = Servers::initialized(3);
     nodes.redfence(&["acquire", "r", "--ttl", "10m"]).expect(0);
     nodes.0[2] = Server::start(&[]);
@@ -42,7 +42,7 @@ fn a_short_command_finishes_the_rejoin_that_it_starts() {
         let handle = nodes.redfence(&["acquire", name, "--ttl", "10m"]).expect(0).json();
         handle["owner"].as_str().unwrap().to_owned()
     });
-    for (turn, line) in [
+    for (iteration, line) in [
         "acquire third --ttl 10m".to_owned(),
         format!("extend other --owner {other} --ttl 10m"),
         format!("release other --owner {other}"),
@@ -52,29 +52,33 @@ fn a_short_command_finishes_the_rejoin_that_it_starts() {
     .into_iter()
     .enumerate()
     {
-        nodes.ask::<()>(turn % 3, &["FLUSHALL"]);
+        nodes.query::<()>(iteration % 3, &["FLUSHALL"]);
         nodes.redfence(&line.split(' ').collect::<Vec<_>>()).expect(0);
         nodes.redfence(&["ready", "--all"]).expect(0);
-        assert_eq!(nodes.ask::<Option<String>>(turn % 3, &["GET", "held"]).as_ref(), Some(&held), "{line}");
+        assert_eq!(
+            nodes.query::<Option<String>>(iteration % 3, &["GET", "held"]).as_ref(),
+            Some(&held),
+            "{line}"
+        );
     }
 }
 
 #[test]
-fn a_node_that_lost_its_data_comes_back_above_every_number() {
+fn a_node_that_lost_its_data_rejoins_above_every_token() {
     let mut nodes = Servers::start(3);
     nodes.redfence(&["init", "--floor", "40"]).expect(0);
     let first = nodes.redfence(&["acquire", "r", "--ttl", "1s"]).expect(0).json();
     nodes.0[2] = Server::start(&[]);
     let joined = nodes.redfence(&["join", "--json"]).expect(0);
     for step in ["probing all nodes", "starting the rejoin", "reading the token counters", "admitting"] {
-        joined.reports(step);
+        joined.expect_stderr(step);
     }
     assert!(!joined.stderr.contains("waiting"), "{}", joined.stderr);
     let done = joined.json();
     assert_fields(&done, &["schema", "outcome", "nodes", "epoch", "floor"]);
     assert_eq!(done["outcome"], "joined");
-    let back = nodes.0[2].url.trim_start_matches("redis://");
-    assert!(done["nodes"][0].as_str().unwrap().contains(back), "{done}");
+    let rejoined = nodes.0[2].url.trim_start_matches("redis://");
+    assert!(done["nodes"][0].as_str().unwrap().contains(rejoined), "{done}");
     let status = nodes.redfence(&["status", "r", "--json"]).expect(0).json();
     assert_eq!(status["nodes"][2]["empty"], false, "{status}");
     let again = nodes.redfence(&["join"]).expect(0);
@@ -85,9 +89,9 @@ fn a_node_that_lost_its_data_comes_back_above_every_number() {
     assert!(second["token"].as_u64() > first["token"].as_u64(), "{first} {second}");
     // An unreachable node may still have its counters. Once two nodes have lost theirs, no quorum has them.
     nodes.0[1] = Server::start(&[]);
-    nodes.redfence(&["join"]).expect(69).reports("did not respond; nothing was changed");
+    nodes.redfence(&["join"]).expect(69).expect_stderr("did not respond; nothing was changed");
     nodes.0[0] = Server::start(&[]);
-    nodes.redfence(&["join"]).expect(78).reports("run redfence init");
+    nodes.redfence(&["join"]).expect(78).expect_stderr("run redfence init");
     let floor = (second["token"].as_u64().unwrap() * 2).to_string();
     nodes.redfence(&["init", "--floor", &floor]).expect(0);
     let third = nodes.redfence(&["acquire", "r", "--ttl", "1s"]).expect(0).json();
@@ -100,16 +104,16 @@ fn a_node_keeps_its_log_and_its_password_and_stops_on_a_signal() {
     let log = folder.path().join("node.aof").display().to_string();
     let mut node = Server::start(&["--aof", &log, "--password", "hunter2"]);
     let with_password = node.url.replace("redis://", "redis://:hunter2@");
-    let one = |url: &str, args: &[&str]| {
+    let run_on_node = |url: &str, args: &[&str]| {
         let mut all = vec!["--allow-weak-quorum", "--nodes", url];
         all.extend_from_slice(args);
         redfence(&all)
     };
-    let refused = one(&node.url, &["acquire", "r"]).expect(78);
-    refused.reports("authentication failed");
-    let wrong = one(&node.url.replace("redis://", "redis://:letmein@"), &["acquire", "r"]).expect(78);
+    let refused = run_on_node(&node.url, &["acquire", "r"]).expect(78);
+    refused.expect_stderr("authentication failed");
+    let wrong = run_on_node(&node.url.replace("redis://", "redis://:letmein@"), &["acquire", "r"]).expect(78);
     assert!(!wrong.stderr.contains("letmein"), "{}", wrong.stderr);
-    let handle = one(&with_password, &["acquire", "r", "--ttl", "600s"]).expect(0);
+    let handle = run_on_node(&with_password, &["acquire", "r", "--ttl", "600s"]).expect(0);
     assert!(!handle.stdout.contains("hunter2"), "{}", handle.stdout);
 
     let pid = rustix::process::Pid::from_raw(i32::try_from(node.process.id()).unwrap()).unwrap();
@@ -118,17 +122,17 @@ fn a_node_keeps_its_log_and_its_password_and_stops_on_a_signal() {
     assert_eq!(node.process.child().wait().unwrap().code(), Some(0));
 
     let again = Server::start(&["--aof", &log]);
-    let status = one(&again.url, &["status", "r", "--json"]).expect(0).json();
+    let status = run_on_node(&again.url, &["status", "r", "--json"]).expect(0).json();
     assert_eq!((&status["state"], &status["owner"]), (&"held".into(), &handle.json()["owner"]));
 }
 
 #[test]
-fn a_port_in_use_and_a_log_that_is_none_are_reported() {
+fn a_port_in_use_and_an_invalid_aof_path_are_reported() {
     let node = Server::start_at(None, &[]);
     let port = node.url.rsplit(':').next().unwrap();
-    redfence(&["node", "--port", port]).expect(78).reports("cannot listen on");
+    redfence(&["node", "--port", port]).expect(78).expect_stderr("cannot listen on");
     let folder = tempfile::tempdir().unwrap();
     let mut damaged = command(&["node", "--port", "0", "--aof"]);
     damaged.arg(folder.path());
-    finish(damaged).expect(78).reports("--aof");
+    finish(damaged).expect(78).expect_stderr("--aof");
 }

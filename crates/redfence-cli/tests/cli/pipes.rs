@@ -12,23 +12,23 @@ fn shell(nodes: &Servers, line: &str) -> CommandOutput {
 }
 
 fn is_free(nodes: &Servers, lock: &str) -> bool {
-    (0..3).all(|node| nodes.ask::<Option<String>>(node, &["GET", lock]).is_none())
+    (0..3).all(|node| nodes.query::<Option<String>>(node, &["GET", lock]).is_none())
 }
 
 #[test]
-fn a_handle_that_nobody_gets_holds_nothing() {
+fn a_lock_is_released_if_its_handle_cannot_be_printed() {
     let nodes = Servers::start(3);
-    for (way, line) in [
+    for (case, line) in [
         ("a full disk", "exec $R acquire r --ttl 60s > /dev/full"),
         ("no stdout", "exec $R acquire r --ttl 60s >&-"),
         // `yes` exits only after the reader has closed the pipe.
         ("no reader", "{ yes; $R acquire r --ttl 60s; echo $? >&2; } | true"),
     ] {
-        let ended = shell(&nodes, line);
-        let code = if way == "no reader" { ended.stderr.trim().lines().last() } else { None };
-        assert_eq!(code.map_or(ended.code, |code| code.parse().unwrap()), 74, "{way}: {ended:?}");
-        assert!(ended.stderr.contains("nothing is held"), "{way}: {ended:?}");
-        assert!(is_free(&nodes, "r"), "{way}");
+        let output = shell(&nodes, line);
+        let code = if case == "no reader" { output.stderr.trim().lines().last() } else { None };
+        assert_eq!(code.map_or(output.code, |code| code.parse().unwrap()), 74, "{case}: {output:?}");
+        assert!(output.stderr.contains("nothing is held"), "{case}: {output:?}");
+        assert!(is_free(&nodes, "r"), "{case}");
     }
 }
 
@@ -38,9 +38,9 @@ fn a_result_that_cannot_be_written_is_a_failure_of_every_command() {
     for command in
         ["status r", "list", "join", "doctor --watch 10ms", "man", "completions bash", "simulate --ops 1"]
     {
-        let ended = shell(&nodes, &format!("exec $R {command} > /dev/full"));
-        assert_eq!(ended.code, 74, "{command}: {ended:?}");
-        assert!(ended.stderr.contains("cannot be written"), "{command}: {ended:?}");
+        let output = shell(&nodes, &format!("exec $R {command} > /dev/full"));
+        assert_eq!(output.code, 74, "{command}: {output:?}");
+        assert!(output.stderr.contains("cannot be written"), "{command}: {output:?}");
     }
 }
 

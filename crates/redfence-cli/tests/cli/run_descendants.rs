@@ -5,13 +5,13 @@ use std::process::Stdio;
 
 use rustix::process::{Signal, kill_process, kill_process_group};
 
-use crate::common::job::{Job, pid, runs};
+use crate::common::job::{Job, is_running, pid};
 use crate::run::{delete_until, is_free};
 use crate::servers::Servers;
 use crate::support::{SHORT_DEADLINE, wait_until};
 
 /// Starts workers that only SIGKILL ends: in another process group, in another session, and orphaned.
-const ESCAPING: &str = r#"
+const ESCAPING_SCRIPT: &str = r#"
     echo $PPID
     worker='trap "" TERM INT; echo $$; exec sleep 90'
     timeout 90 sh -c "$worker" &
@@ -19,34 +19,34 @@ const ESCAPING: &str = r#"
     (setsid env -i sh -c "$worker" &)
     wait"#;
 
-struct Escaping {
+struct EscapingJob {
     job: Job,
     reaper: String,
     workers: [String; 3],
 }
 
-impl Escaping {
+impl EscapingJob {
     fn start(nodes: &Servers, options: &[&str]) -> Self {
-        let (mut job, reaper) = Job::start(nodes, &[&["--grace", "50ms"], options].concat(), ESCAPING);
+        let (mut job, reaper) = Job::start(nodes, &[&["--grace", "50ms"], options].concat(), ESCAPING_SCRIPT);
         Self { workers: [job.line(), job.line(), job.line()], job, reaper }
     }
 
     fn is_gone(&self) -> bool {
-        !self.workers.iter().any(|worker| runs(worker))
+        !self.workers.iter().any(|worker| is_running(worker))
     }
 
     #[track_caller]
     fn ends_with(mut self, code: i32) {
-        assert_eq!(self.job.ends(), Some(code));
+        assert_eq!(self.job.wait_for_exit(), Some(code));
         assert!(self.is_gone(), "one of {:?} is alive", self.workers);
     }
 }
 
 #[test]
-fn a_signal_ends_all_before_the_release() {
+fn a_signal_ends_all_descendants_before_the_release() {
     let nodes = Servers::start(3);
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
-        let escaping = Escaping::start(&nodes, &[]);
+        let escaping = EscapingJob::start(&nodes, &[]);
         escaping.job.signal(signal);
         wait_until(SHORT_DEADLINE, || is_free(&nodes));
         assert!(escaping.is_gone(), "{signal:?}");
@@ -55,9 +55,9 @@ fn a_signal_ends_all_before_the_release() {
 }
 
 #[test]
-fn a_lost_lock_ends_all() {
+fn a_lost_lock_ends_all_descendants() {
     let nodes = Servers::start(3);
-    let mut escaping = Escaping::start(&nodes, &["--ttl", "5s"]);
+    let mut escaping = EscapingJob::start(&nodes, &["--ttl", "5s"]);
     delete_until(&nodes, || escaping.job.process.has_ended());
     escaping.ends_with(79);
 }
@@ -68,27 +68,27 @@ fn max_hold_ends_a_job_that_keeps_forking() {
     let script =
         "trap '' TERM; for i in $(seq 200); do (setsid sh -c 'sleep 20; echo alive' &); sleep 0.02; done";
     let run = nodes.redfence(&["run", "r", "--max-hold", "500ms", "--grace", "50ms", "-c", script]);
-    assert_eq!(run.expect(79).reports("was stopped").stdout, "");
+    assert_eq!(run.expect(79).expect_stderr("was stopped").stdout, "");
 }
 
 #[test]
-fn killing_the_process_group_of_redfence_ends_all() {
+fn killing_the_process_group_of_redfence_ends_all_descendants() {
     let nodes = Servers::start(3);
-    let escaping = Escaping::start(&nodes, &[]);
+    let escaping = EscapingJob::start(&nodes, &[]);
     kill_process_group(pid(&escaping.job.process.id().to_string()), Signal::KILL).unwrap();
-    wait_until(SHORT_DEADLINE, || escaping.is_gone() && !runs(&escaping.reaper));
+    wait_until(SHORT_DEADLINE, || escaping.is_gone() && !is_running(&escaping.reaper));
 }
 
 #[test]
-fn the_supervisor_ends_all_without_its_reaper() {
+fn the_supervisor_ends_all_descendants_without_its_reaper() {
     let nodes = Servers::start(3);
     for signal in [Signal::KILL, Signal::STOP] {
-        let escaping = Escaping::start(&nodes, &[]);
+        let escaping = EscapingJob::start(&nodes, &[]);
         // The process that leads the command's group is gone once the reaper has reported the start.
         let children = format!("/proc/{0}/task/{0}/children", escaping.job.process.id());
         wait_until(SHORT_DEADLINE, || std::fs::read_to_string(&children).unwrap().trim() == escaping.reaper);
         kill_process(pid(&escaping.reaper), signal).unwrap();
-        wait_until(SHORT_DEADLINE, || signal == Signal::STOP || !runs(&escaping.reaper));
+        wait_until(SHORT_DEADLINE, || signal == Signal::STOP || !is_running(&escaping.reaper));
         escaping.job.signal(Signal::TERM);
         escaping.ends_with(143);
     }
@@ -100,7 +100,7 @@ fn sigterm_reaches_another_session_while_the_command_waits_for_it() {
     let script = r#"trap : TERM; setsid sh -c 'trap "exit 7" TERM; echo ready; while :; do sleep 0.02; done'; exit $?"#;
     let (mut job, _) = Job::start(&nodes, &[], script);
     job.signal(Signal::TERM);
-    assert_eq!(job.ends(), Some(7));
+    assert_eq!(job.wait_for_exit(), Some(7));
 }
 
 #[test]
@@ -116,10 +116,10 @@ fn a_child_from_before_exec_is_not_part_of_the_job() {
         let reaper = job.line();
         if kill_reaper {
             kill_process(pid(&reaper), Signal::KILL).unwrap();
-            wait_until(SHORT_DEADLINE, || !runs(&reaper));
+            wait_until(SHORT_DEADLINE, || !is_running(&reaper));
         }
         job.signal(Signal::TERM);
-        job.ends();
+        job.wait_for_exit();
         input.write_all(b"alive\n").unwrap();
         assert_eq!(job.line(), "alive");
     }
@@ -140,7 +140,7 @@ fn a_waiting_run_collects_the_children_that_it_has_inherited() {
     kill_process(pid(&child), Signal::KILL).unwrap();
     wait_until(SHORT_DEADLINE, || !std::path::Path::new("/proc").join(&child).exists());
     standby.signal(Signal::TERM);
-    assert_eq!(standby.ends(), Some(143));
+    assert_eq!(standby.wait_for_exit(), Some(143));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn background_work_is_stopped_with_a_warning() {
     let nodes = Servers::start(3);
     let script = "timeout 60 sh -c 'sleep 20; echo alive' & exit 3";
     let run = nodes.redfence(&["run", "r", "--grace", "200ms", "-c", script]).expect(3);
-    assert_eq!(run.reports("background processes").stdout, "");
+    assert_eq!(run.expect_stderr("background processes").stdout, "");
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn a_command_that_exits_by_itself_may_leave_a_daemon() {
     {
         let run =
             nodes.redfence(&[&["run", "r", "--grace", "50ms", "-c", script], options].concat()).expect(0);
-        let alive = runs(run.stdout.trim());
+        let alive = is_running(run.stdout.trim());
         if alive {
             kill_process(pid(&run.stdout), Signal::KILL).unwrap();
         }

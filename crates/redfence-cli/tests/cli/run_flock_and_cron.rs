@@ -63,7 +63,7 @@ fn a_standby_takes_over_after_its_binary_was_replaced() {
     fs::remove_file(&installed).unwrap();
     fs::write(&installed, "another version").unwrap();
     nodes.redfence(&["release", "r", "--owner", handle["owner"].as_str().unwrap()]).expect(0);
-    assert_eq!((standby.line().as_str(), standby.ends()), ("ran", Some(0)));
+    assert_eq!((standby.line().as_str(), standby.wait_for_exit()), ("ran", Some(0)));
 }
 
 #[test]
@@ -84,8 +84,8 @@ fn a_run_does_not_wait_for_the_run_around_it() {
         let outer = ["run", "a", "--max-hold", "20s", "--", BINARY, "run", "b", "--", BINARY, "run"];
         nodes.redfence(&[&outer, inner, &["--", "true"]].concat())
     };
-    nested(&["a"]).expect(75).reports("not reentrant");
-    nested(&["b", "-E", "9"]).expect(9).reports("not reentrant");
+    nested(&["a"]).expect(75).expect_stderr("not reentrant");
+    nested(&["b", "-E", "9"]).expect(9).expect_stderr("not reentrant");
     nested(&["a", "--prefix", "other:"]).expect(0);
 }
 
@@ -97,7 +97,7 @@ fn a_busy_metrics_port_is_an_error_only_if_the_lock_is_free() {
     let run = |options: &[&str]| {
         nodes.command(&[&["run", "r", "--metrics", &address, "-c", "exit 4"], options].concat())
     };
-    finish(run(&["-nE0"])).expect(78).reports("metrics cannot be served");
+    finish(run(&["-nE0"])).expect(78).expect_stderr("metrics cannot be served");
     let handle = nodes.redfence(&["acquire", "r", "--ttl", "60s"]).expect(0).json();
     assert_eq!(finish(run(&["-nE0"])).expect(0).stderr, "");
 

@@ -34,9 +34,9 @@ fn commands_run_in_order_of_arrival_and_a_killed_waiter_is_skipped() {
     let mut jobs = vec![job(&nodes, directory.path(), "a", &[])];
     wait_until(SHORT_DEADLINE, || log(directory.path()).len() == 1);
     let names = ["b", "c", "d", "e"];
-    for (place, name) in names.iter().enumerate() {
+    for (index, name) in names.iter().enumerate() {
         jobs.push(job(&nodes, directory.path(), name, &[]));
-        wait_until(SHORT_DEADLINE, || waiters(&nodes, &[]) == json!(names[..=place]));
+        wait_until(SHORT_DEADLINE, || waiters(&nodes, &[]) == json!(names[..=index]));
     }
     drop(jobs.remove(2));
     wait_until(SHORT_DEADLINE, || waiters(&nodes, &[]) == json!(["b", "d", "e"]));
@@ -62,7 +62,7 @@ fn a_semaphore_runs_as_many_commands_as_it_has_permits() {
     assert!(shown.contains("r: 2 of 2 permits held"), "{shown}");
     assert!(nodes.redfence(&["status", "r"]).expect(0).stdout.contains("add --permits 2"));
     nodes.redfence(&["run", "r", "--permits", "2", "--nowait", "--", "true"]).expect(75);
-    nodes.redfence(&["run", "r", "--permits", "3", "--", "true"]).expect(78).reports("--permits 2");
+    nodes.redfence(&["run", "r", "--permits", "3", "--", "true"]).expect(78).expect_stderr("--permits 2");
     nodes.redfence(&["status", "r", "--permits", "3"]).expect(78);
     for end in ["b.end", "c.end"] {
         let started = log(directory.path()).len();
@@ -82,7 +82,7 @@ fn nested_runs_take_further_permits_until_none_can_become_free() {
     let inner = [&[BINARY][..], &run].concat();
     let twice = nodes.redfence(&[&run[..], &inner, &["printenv", "REDFENCE_PERMIT"]].concat());
     assert_eq!(twice.expect(0).stdout, "1\n");
-    nodes.redfence(&[&run[..], &inner, &inner, &["true"]].concat()).expect(75).reports("enclosing");
+    nodes.redfence(&[&run[..], &inner, &inner, &["true"]].concat()).expect(75).expect_stderr("enclosing");
     for permits in ["0", "1025", "x"] {
         nodes.redfence(&["run", "r", "--permits", permits, "--", "true"]).expect(2);
     }

@@ -79,7 +79,7 @@ fn a_command_gets_the_token_of_each_lock() {
 #[test]
 fn several_locks_are_held_together_or_not_at_all() {
     let jobs = Jobs::new();
-    let _obstacle = jobs.start("x", &["b"]);
+    let _holder = jobs.start("x", &["b"]);
     jobs.log(1);
     for limit in ["--nowait", "--timeout=3s"] {
         jobs.nodes.redfence(&["run", "a", "--also", "b", limit, "--ttl=1h", "--", "true"]).expect(75);
@@ -97,7 +97,7 @@ fn several_locks_are_held_together_or_not_at_all() {
 #[test]
 fn a_break_during_a_long_wait_starts_the_acquisition_again() {
     let jobs = Jobs::new();
-    let _obstacle = jobs.start("x", &["b"]);
+    let _holder = jobs.start("x", &["b"]);
     jobs.log(1);
     let _both = jobs.start("y", &["a", "--also", "b", "--ttl=1h"]);
     wait_until(SHORT_DEADLINE, || jobs.status("b")["waiters"][0].is_object());
@@ -133,9 +133,11 @@ fn a_nested_run_that_would_wait_for_its_parent_is_refused() {
         nodes.redfence(&[&["run"], outer, &["--", BINARY, "run"], inner, &["--", "true"]].concat())
     };
     nested(&["r", "--read"], &["r", "--read"]).expect(0);
-    nested(&["r", "--read"], &["r", "--write"]).expect(75).reports("cannot be upgraded");
-    nested(&["r", "--write"], &["r", "--read"]).expect(75).reports("enclosing");
-    nested(&["a", "--also", "b"], &["c", "--also", "b"]).expect(75).reports("\"b\" is held by an enclosing");
+    nested(&["r", "--read"], &["r", "--write"]).expect(75).expect_stderr("cannot be upgraded");
+    nested(&["r", "--write"], &["r", "--read"]).expect(75).expect_stderr("enclosing");
+    nested(&["a", "--also", "b"], &["c", "--also", "b"])
+        .expect(75)
+        .expect_stderr("\"b\" is held by an enclosing");
 }
 
 #[test]
@@ -159,12 +161,12 @@ fn a_nested_reader_does_not_wait_behind_a_writer() {
 }
 
 #[test]
-fn a_refused_writer_is_told_the_lock_of_the_reader() {
+fn the_error_of_a_refused_writer_names_the_readers_lock() {
     let jobs = Jobs::new();
     let _reader = jobs.start("a", &["r", "--read"]);
     jobs.log(1);
     let refused = jobs.nodes.redfence(&["run", "r", "--write", "--nowait", "--", "true"]);
-    refused.expect(75).reports("run redfence status \"r/reader-");
+    refused.expect(75).expect_stderr("run redfence status \"r/reader-");
 }
 
 #[test]
@@ -232,7 +234,7 @@ fn status_list_and_break_show_readers() {
 }
 
 #[test]
-fn messages_tell_a_waiting_writer_from_the_readers() {
+fn messages_distinguish_a_waiting_writer_from_the_readers() {
     let jobs = Jobs::new();
     let _reader = jobs.start("a", &["r", "--read", "--ttl=5m"]);
     jobs.log(1);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::common::secrets::{MARKER, searched, words};
+use crate::common::secrets::{MARKER, command_from_line, run_checking_for_leaks};
 use crate::redfence;
 use crate::support::Port;
 
@@ -54,9 +54,9 @@ fn no_setting_reveals_its_secret() {
         for value in values {
             fs::write(&config, format!("allow-weak-quorum = true\n{name} = '{value}'")).unwrap();
             for line in ["config", "status r"] {
-                let mut command = words(line);
+                let mut command = command_from_line(line);
                 command.env("REDFENCE_CONFIG", &config).env("REDFENCE_NODES", &nodes);
-                searched(command);
+                run_checking_for_leaks(command);
             }
         }
     }
@@ -79,9 +79,9 @@ fn no_help_page_reveals_a_variable_or_the_file() {
             && !["REDFENCE_ALLOW_WEAK_QUORUM", "REDFENCE_RESTART_AFTER_TOTAL_LOSS"].contains(word)
     });
     for line in names.map(|name| format!("help {name}")).chain(others.map(str::to_owned)) {
-        let mut command = words(&line);
+        let mut command = command_from_line(&line);
         command.envs(documented.clone().map(|name| (name, &url))).env("REDFENCE_CONFIG", file.path());
-        searched(command).expect(0);
+        run_checking_for_leaks(command).expect(0);
     }
 }
 
@@ -93,13 +93,15 @@ fn a_rejected_argument_is_not_quoted_with_its_secret() {
     let stores = stores.into_iter().flat_map(|line| [(line, "redis"), (line, "postgres")]);
     for (line, scheme) in misplaced.into_iter().chain(stores) {
         for address in addresses(scheme, &port) {
-            let mut command = words(line);
+            let mut command = command_from_line(line);
             command.arg(address);
-            assert_ne!(searched(command).code, 0);
+            assert_ne!(run_checking_for_leaks(command).code, 0);
         }
     }
-    let mut flag = words("config");
+    let mut flag = command_from_line("config");
     flag.env("REDFENCE_NO_UPGRADE_NODES", &addresses("redis", &port)[0]);
-    searched(flag).expect(2).reports("--no-upgrade-nodes");
-    searched(words(&format!("list --node-credentials {MARKER}"))).expect(78).reports("no such file");
+    run_checking_for_leaks(flag).expect(2).expect_stderr("--no-upgrade-nodes");
+    run_checking_for_leaks(command_from_line(&format!("list --node-credentials {MARKER}")))
+        .expect(78)
+        .expect_stderr("no such file");
 }

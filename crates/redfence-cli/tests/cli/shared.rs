@@ -1,4 +1,5 @@
-//! `--shared`, and the settings that decide what a command shares. The Python tests cover the server's recovery.
+//! `--shared`, and the settings that decide what a command shares. The Python tests cover the server's
+//! recovery.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +10,7 @@ use crate::servers::Servers;
 use crate::{CommandOutput, command, finish};
 
 /// Runs a command with its own home directory and these variables.
-fn at(home: &Path, variables: &[(&str, &str)], args: &[&str]) -> CommandOutput {
+fn run_with_home(home: &Path, variables: &[(&str, &str)], args: &[&str]) -> CommandOutput {
     let mut command = command(args);
     command.env("HOME", home).envs(variables.iter().copied());
     finish(command)
@@ -18,7 +19,7 @@ fn at(home: &Path, variables: &[(&str, &str)], args: &[&str]) -> CommandOutput {
 #[test]
 fn the_flag_the_variable_and_the_file_reach_one_server() {
     let home = TempDir::new().unwrap();
-    let run = |variables: &[(&str, &str)], args: &[&str]| at(home.path(), variables, args);
+    let run = |variables: &[(&str, &str)], args: &[&str]| run_with_home(home.path(), variables, args);
     let held = run(&[], &["acquire", "a", "--ttl=5m", "--shared=app"]).expect(0).json();
     // Each command finds the previous command's server stopping or stopped.
     run(&[("REDFENCE_SHARED", "app")], &["run", "a", "--nowait", "--", "true"]).expect(75);
@@ -31,7 +32,7 @@ fn the_flag_the_variable_and_the_file_reach_one_server() {
     let owner = held["owner"].as_str().unwrap();
     run(&config, &["release", "a", "--owner", owner, "--shared=~/.local/share/redfence/app"]).expect(0);
     fs::write(&file, "nodes = '127.0.0.1:1'\nshared = 'app'").unwrap();
-    run(&config, &["list"]).expect(78).reports("shared and nodes are both set");
+    run(&config, &["list"]).expect(78).expect_stderr("shared and nodes are both set");
 }
 
 #[test]
@@ -42,22 +43,26 @@ fn a_command_uses_the_prefix_and_settings_of_the_running_server() {
     let variables = [("REDFENCE_CONFIG", file.to_str().unwrap()), ("REDFENCE_SHARED", "app")];
     let inner = |settings: &str| {
         let script = format!("{settings} \"$0\" acquire a --nowait");
-        at(home.path(), &variables, &["run", "a", "--", "sh", "-c", &script, env!("CARGO_BIN_EXE_redfence")])
+        run_with_home(
+            home.path(),
+            &variables,
+            &["run", "a", "--", "sh", "-c", &script, env!("CARGO_BIN_EXE_redfence")],
+        )
     };
     inner(&format!("REDFENCE_CONFIG='{}'", crate::common::CONFIG)).expect(75);
-    inner("REDFENCE_STORE=in-process").expect(78).reports("same settings");
+    inner("REDFENCE_STORE=in-process").expect(78).expect_stderr("same settings");
 }
 
 #[test]
 fn what_cannot_be_shared_is_refused() {
     let home = TempDir::new().unwrap();
-    let run = |args: &[&str]| at(home.path(), &[], args);
+    let run = |args: &[&str]| run_with_home(home.path(), &[], args);
     for name in ["redis://u:hunter2@a", "..", "a b"] {
         let refused = run(&["list", "--shared", name]).expect(2);
-        assert!(!refused.reports("plain name").stderr.contains("hunter2"));
+        assert!(!refused.expect_stderr("plain name").stderr.contains("hunter2"));
     }
-    run(&["tour", "--shared=app"]).expect(2).reports("cannot be used with this command");
-    run(&["serve", "--shared=app", "--embedded=3"]).expect(2).reports("cannot be used with --embedded");
+    run(&["tour", "--shared=app"]).expect(2).expect_stderr("cannot be used with this command");
+    run(&["serve", "--shared=app", "--embedded=3"]).expect(2).expect_stderr("cannot be used with --embedded");
     assert_eq!(fs::read_dir(&home).unwrap().count(), 0);
 }
 
@@ -66,8 +71,9 @@ fn a_damaged_log_is_kept_and_explained() {
     let home = TempDir::new().unwrap();
     let (log, damaged) = (home.path().join("node.aof"), b"\0\0*1\r\n$4\r\nPING\r\n");
     fs::write(&log, damaged).unwrap();
-    let refused = at(home.path(), &[], &["list", "--shared", home.path().to_str().unwrap()]).expect(69);
-    refused.reports("log damaged at byte 0").reports("move node.aof");
+    let refused =
+        run_with_home(home.path(), &[], &["list", "--shared", home.path().to_str().unwrap()]).expect(69);
+    refused.expect_stderr("log damaged at byte 0").expect_stderr("move node.aof");
     assert_eq!(fs::read(&log).unwrap(), damaged);
 }
 
@@ -76,11 +82,14 @@ fn memory_reads_the_store_from_the_environment() {
     let home = TempDir::new().unwrap();
     let store = format!("sqlite:{}/memory", home.path().display());
     let variables = [("REDFENCE_STORE", store.as_str())];
-    at(home.path(), &variables, &["memory", "put", "key", "value"]).expect(0);
-    assert_eq!(at(home.path(), &[], &["memory", "get", "key", "--store", &store]).expect(0).stdout, "value");
-    at(home.path(), &variables, &["memory", "list", "--shared=app"])
+    run_with_home(home.path(), &variables, &["memory", "put", "key", "value"]).expect(0);
+    assert_eq!(
+        run_with_home(home.path(), &[], &["memory", "get", "key", "--store", &store]).expect(0).stdout,
+        "value"
+    );
+    run_with_home(home.path(), &variables, &["memory", "list", "--shared=app"])
         .expect(0)
-        .reports("--shared has no effect");
+        .expect_stderr("--shared has no effect");
 }
 
 #[cfg(feature = "mcp")]
@@ -89,25 +98,31 @@ fn mcp_warns_when_only_half_is_shared() {
     let (home, node) = (TempDir::new().unwrap(), Servers::start(1));
     let (file, url) = (home.path().join("memory"), node.urls());
     let store = format!("sqlite:{}", file.display());
-    let run =
-        |variables: &[(&str, &str)], args: &[&str]| at(home.path(), variables, &[&["mcp"], args].concat());
-    run(&[("REDFENCE_STORE", &store)], &["--embedded=3"]).reports("the locks are private to this process");
+    let run = |variables: &[(&str, &str)], args: &[&str]| {
+        run_with_home(home.path(), variables, &[&["mcp"], args].concat())
+    };
+    run(&[("REDFENCE_STORE", &store)], &["--embedded=3"])
+        .expect_stderr("the locks are private to this process");
     assert!(file.exists());
     let nodes = ["--nodes", &url, "--allow-weak-quorum"];
-    run(&[], &nodes).reports("the memory is private to this process");
+    run(&[], &nodes).expect_stderr("the memory is private to this process");
     assert!(!run(&[("REDFENCE_STORE", &store)], &nodes).stderr.contains("private"));
-    run(&[("REDFENCE_NODES", &url)], &["--shared=app"]).reports("the memory is private to this machine");
-    run(&[("REDFENCE_STORE", &url)], &["--shared=app"]).reports("the locks are private to this machine");
-    run(&[], &[]).expect(78).reports("--shared NAME");
+    run(&[("REDFENCE_NODES", &url)], &["--shared=app"])
+        .expect_stderr("the memory is private to this machine");
+    run(&[("REDFENCE_STORE", &url)], &["--shared=app"])
+        .expect_stderr("the locks are private to this machine");
+    run(&[], &[]).expect(78).expect_stderr("--shared NAME");
 }
 
 #[test]
 fn the_error_for_one_redis_names_the_variable_that_accepts_it() {
     let (home, node) = (TempDir::new().unwrap(), Servers::start(1));
     let args = ["run", "a", "--nodes", &node.urls(), "--", "true"];
-    at(home.path(), &[], &args).expect(78).reports("set REDFENCE_ALLOW_WEAK_QUORUM=1");
-    at(home.path(), &[("REDFENCE_ALLOW_WEAK_QUORUM", "0")], &args).expect(78);
-    at(home.path(), &[("REDFENCE_ALLOW_WEAK_QUORUM", "1")], &args).expect(0);
-    let shown = at(home.path(), &[("REDFENCE_RESTART_AFTER_TOTAL_LOSS", "1")], &["config"]).expect(0).stdout;
+    run_with_home(home.path(), &[], &args).expect(78).expect_stderr("set REDFENCE_ALLOW_WEAK_QUORUM=1");
+    run_with_home(home.path(), &[("REDFENCE_ALLOW_WEAK_QUORUM", "0")], &args).expect(78);
+    run_with_home(home.path(), &[("REDFENCE_ALLOW_WEAK_QUORUM", "1")], &args).expect(0);
+    let shown = run_with_home(home.path(), &[("REDFENCE_RESTART_AFTER_TOTAL_LOSS", "1")], &["config"])
+        .expect(0)
+        .stdout;
     assert!(shown.lines().any(|line| line.contains("restart-after-total-loss") && line.contains("true")));
 }

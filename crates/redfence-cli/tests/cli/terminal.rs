@@ -38,13 +38,13 @@ impl Terminal {
         Self { process, keyboard, screen }
     }
 
-    fn types(&mut self, keys: &str) {
+    fn send_keys(&mut self, keys: &str) {
         self.keyboard.write_all(keys.as_bytes()).expect("the terminal is open");
     }
 
     /// Waits until `text` appears, and discards the output up to its end.
     #[track_caller]
-    fn shows(&self, text: &str) {
+    fn wait_for_output(&self, text: &str) {
         wait_until(SHORT_DEADLINE, || {
             let mut screen = self.screen.lock().expect("no test panics with it");
             let end = screen.find(text).map(|at| at + text.len());
@@ -70,10 +70,10 @@ fn a_command_that_reads_gets_the_terminal_and_gives_it_back() {
     let nodes = Servers::start(3);
     let script = "stty -echo; \"$R\" run r -- sh -c 'read a; echo command $a'; read b; echo shell $b";
     let mut terminal = Terminal::open(&nodes, script);
-    terminal.types("one\n");
-    terminal.shows("command one");
-    terminal.types("two\n");
-    terminal.shows("shell two");
+    terminal.send_keys("one\n");
+    terminal.wait_for_output("command one");
+    terminal.send_keys("two\n");
+    terminal.wait_for_output("shell two");
 }
 
 #[test]
@@ -81,9 +81,9 @@ fn ctrl_c_reaches_the_command_whether_it_reads_or_not() {
     let nodes = Servers::start(3);
     for command in ["echo ready; exec sleep 60", "read a; echo ready; read b"] {
         let mut terminal = Terminal::open(&nodes, &format!("exec \"$R\" run r -- sh -c '{command}'"));
-        terminal.types("line\n");
-        terminal.shows("ready");
-        terminal.types(CTRL_C);
+        terminal.send_keys("line\n");
+        terminal.wait_for_output("ready");
+        terminal.send_keys(CTRL_C);
         wait_until(SHORT_DEADLINE, || terminal.process.has_ended());
         assert_eq!(terminal.process.child().wait().unwrap().code(), Some(130), "{command}");
     }
@@ -95,9 +95,9 @@ fn ctrl_c_ends_a_shell_loop() {
     for command in ["echo ready; exec sleep 60", "read a; echo ready; exec sleep 60"] {
         let script = format!(r#"exec bash -c 'for i in 1 2; do "$R" run r -c "{command}"; done'"#);
         let mut terminal = Terminal::open(&nodes, &script);
-        terminal.types("line\n");
-        terminal.shows("ready");
-        terminal.types(CTRL_C);
+        terminal.send_keys("line\n");
+        terminal.wait_for_output("ready");
+        terminal.send_keys(CTRL_C);
         wait_until(SHORT_DEADLINE, || terminal.process.has_ended());
         assert_eq!(terminal.process.child().wait().unwrap().code(), Some(130), "{command}");
     }
@@ -114,27 +114,27 @@ fn ctrl_z_stops_a_command_and_fg_continues_it() {
     // Ctrl-Z discards unread terminal input.
     for (script, typed) in [("read a; echo ready", "one\n"), (&waits, "")] {
         std::fs::write(&gate, "").unwrap();
-        terminal.types(&format!("\"$R\" run r -- sh -c '{script}; read b; echo got $b'\n{typed}"));
-        terminal.shows("ready\r\n");
-        terminal.types(CTRL_Z);
-        terminal.shows("Stopped");
+        terminal.send_keys(&format!("\"$R\" run r -- sh -c '{script}; read b; echo got $b'\n{typed}"));
+        terminal.wait_for_output("ready\r\n");
+        terminal.send_keys(CTRL_Z);
+        terminal.wait_for_output("Stopped");
         std::fs::remove_file(&gate).unwrap();
-        terminal.types("fg\n");
-        terminal.types("two\n");
-        terminal.shows("got two");
-        terminal.types("echo code $?\n");
-        terminal.shows("code 0");
+        terminal.send_keys("fg\n");
+        terminal.send_keys("two\n");
+        terminal.wait_for_output("got two");
+        terminal.send_keys("echo code $?\n");
+        terminal.wait_for_output("code 0");
     }
-    terminal.types(CTRL_D);
+    terminal.send_keys(CTRL_D);
 }
 
 #[test]
-fn who_waits_at_a_terminal_is_told_what_for() {
+fn a_wait_for_the_lock_is_reported_on_a_terminal() {
     let nodes = Servers::start(3);
     nodes.redfence(&["acquire", "r", "--ttl", "60s"]).expect(0);
     let mut terminal = Terminal::open(&nodes, "exec \"$R\" run r -- true");
-    terminal.shows("waiting for the lock");
-    terminal.types(CTRL_C);
+    terminal.wait_for_output("waiting for the lock");
+    terminal.send_keys(CTRL_C);
     wait_until(SHORT_DEADLINE, || terminal.process.has_ended());
     assert_eq!(terminal.process.child().wait().unwrap().code(), Some(130));
 }
@@ -143,8 +143,8 @@ fn who_waits_at_a_terminal_is_told_what_for() {
 fn a_command_that_takes_long_says_what_it_does() {
     let nodes = Servers::start(3);
     let terminal = Terminal::open(&nodes, "exec \"$R\" doctor --watch 1500ms");
-    terminal.shows("measuring their clocks ..");
-    terminal.shows("redfence join");
+    terminal.wait_for_output("measuring their clocks ..");
+    terminal.wait_for_output("redfence join");
 }
 
 #[test]

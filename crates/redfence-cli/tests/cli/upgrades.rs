@@ -12,7 +12,7 @@ fn records(nodes: &Servers) -> [BTreeMap<&'static str, String>; 3] {
         ["version", "high", "epoch", "life", "longest", "vote", "incarnation", "ttl", "scan"];
     [0, 1, 2].map(|node| {
         let values: Vec<Option<String>> =
-            nodes.ask(node, &[&["HMGET", "redfence:node"][..], &FIELDS].concat());
+            nodes.query(node, &[&["HMGET", "redfence:node"][..], &FIELDS].concat());
         FIELDS.into_iter().zip(values).filter_map(|(field, value)| Some((field, value?))).collect()
     })
 }
@@ -24,8 +24,8 @@ fn older_nodes() -> Servers {
     nodes.redfence(&["acquire", "held", "--ttl", "10m"]).expect(0);
     for (node, record) in records(&nodes).iter().enumerate() {
         for (old, new) in [("epoch", "vote"), ("life", "incarnation"), ("longest", "ttl")] {
-            nodes.ask::<()>(node, &["HSET", "redfence:node", old, &record[new], "version", "2"]);
-            nodes.ask::<()>(node, &["HDEL", "redfence:node", new, "seating"]);
+            nodes.query::<()>(node, &["HSET", "redfence:node", old, &record[new], "version", "2"]);
+            nodes.query::<()>(node, &["HDEL", "redfence:node", new, "seating"]);
         }
     }
     nodes
@@ -49,7 +49,7 @@ fn reading_converts_nothing_and_doctor_says_what_a_write_will_do() {
     assert_eq!(records(&nodes), before);
 
     let acquired = run(&nodes, "acquire r").expect(0);
-    assert_eq!(acquired.reports("converted the node record").json()["token"], 502);
+    assert_eq!(acquired.expect_stderr("converted the node record").json()["token"], 502);
     assert!(records(&nodes).iter().all(|record| record["version"] == "3" && !record.contains_key("scan")));
     run(&nodes, "acquire s --no-upgrade-nodes").expect(0);
 }
@@ -57,7 +57,7 @@ fn reading_converts_nothing_and_doctor_says_what_a_write_will_do() {
 #[test]
 fn the_flag_its_variable_and_its_key_forbid_the_conversion() {
     let nodes = older_nodes();
-    let (before, holder) = (records(&nodes), nodes.ask::<String>(0, &["GET", "held"]));
+    let (before, holder) = (records(&nodes), nodes.query::<String>(0, &["GET", "held"]));
     // A release reads the lock first, and has nothing to convert if the owner does not hold it.
     run(&nodes, &format!("--no-upgrade-nodes release r --owner {OWNER}")).expect(79);
     for (line, code) in [
@@ -71,7 +71,9 @@ fn the_flag_its_variable_and_its_key_forbid_the_conversion() {
         ("ready", 69),
         ("simulate --ops 1", 78),
     ] {
-        run(&nodes, &format!("--no-upgrade-nodes {line}")).expect(code).reports("without --no-upgrade-nodes");
+        run(&nodes, &format!("--no-upgrade-nodes {line}"))
+            .expect(code)
+            .expect_stderr("without --no-upgrade-nodes");
     }
     assert!(
         run(&nodes, "--no-upgrade-nodes doctor --watch 1ms")
@@ -92,6 +94,6 @@ fn the_flag_its_variable_and_its_key_forbid_the_conversion() {
     join(&[config]).expect(78);
     assert_eq!(records(&nodes), before);
 
-    join(&[config, ("REDFENCE_NO_UPGRADE_NODES", "0")]).expect(0).reports("converted the node record");
+    join(&[config, ("REDFENCE_NO_UPGRADE_NODES", "0")]).expect(0).expect_stderr("converted the node record");
     assert!(records(&nodes).iter().all(|record| record["version"] == "3" && !record.contains_key("scan")));
 }

@@ -23,14 +23,14 @@ pub(crate) struct Api {
 }
 
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) version: Option<u64>,
-    pub(crate) kind: String,
+    pub(crate) content_type: String,
     pub(crate) bytes: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     #[track_caller]
     pub(crate) fn expect(self, status: u16) -> Self {
         assert_eq!(self.status, status, "{}", String::from_utf8_lossy(&self.bytes));
@@ -45,10 +45,13 @@ impl Answer {
 
     /// Asserts that this is a documented `application/problem+json` error, and returns its body.
     #[track_caller]
-    pub(crate) fn problem(self, status: u16, code: &str) -> Value {
-        let answer = self.expect(status);
-        let document = answer.json();
-        assert_eq!((answer.kind.as_str(), &document["code"]), ("application/problem+json", &code.into()));
+    pub(crate) fn expect_problem(self, status: u16, code: &str) -> Value {
+        let response = self.expect(status);
+        let document = response.json();
+        assert_eq!(
+            (response.content_type.as_str(), &document["code"]),
+            ("application/problem+json", &code.into())
+        );
         assert_eq!(document["status"], status);
         assert!(
             document["type"].as_str().expect("a URL").ends_with(&format!("serve.md#{code}")),
@@ -96,17 +99,17 @@ impl Daemon {
     }
 
     #[track_caller]
-    pub(crate) fn put(&self, key: &str, headers: &[Header<'_>], value: &[u8]) -> Answer {
+    pub(crate) fn put(&self, key: &str, headers: &[Header<'_>], value: &[u8]) -> Response {
         self.call("PUT", &format!("/v1/memory/{key}"), headers, value)
     }
 
     #[track_caller]
-    pub(crate) fn read(&self, key: &str, headers: &[Header<'_>]) -> Answer {
+    pub(crate) fn read(&self, key: &str, headers: &[Header<'_>]) -> Response {
         self.call("GET", &format!("/v1/memory/{key}"), headers, &[])
     }
 
     #[track_caller]
-    pub(crate) fn put_entry(&self, key: &str, headers: &[Header<'_>], entry: &Value) -> Answer {
+    pub(crate) fn put_entry(&self, key: &str, headers: &[Header<'_>], entry: &Value) -> Response {
         let headers = [headers, &[("content-type", "application/json")]].concat();
         self.call("PUT", &format!("/v1/entries/{key}"), &headers, entry.to_string().as_bytes())
     }
@@ -141,13 +144,13 @@ impl Api {
         path: &str,
         headers: &[Header<'_>],
         body: &[u8],
-    ) -> Result<Answer, ureq::Error> {
+    ) -> Result<Response, ureq::Error> {
         let mut response = self.response(method, path, headers, body)?;
         let header = |name: &str| Some(response.headers().get(name)?.to_str().expect("a text").to_owned());
-        Ok(Answer {
+        Ok(Response {
             status: response.status().as_u16(),
             version: header("etag").and_then(|tag| tag.trim_matches('"').parse().ok()),
-            kind: header("content-type").unwrap_or_default(),
+            content_type: header("content-type").unwrap_or_default(),
             bytes: response.body_mut().read_to_vec()?,
         })
     }
@@ -170,35 +173,35 @@ impl Api {
     }
 
     #[track_caller]
-    pub(crate) fn call(&self, method: &str, path: &str, headers: &[Header<'_>], body: &[u8]) -> Answer {
+    pub(crate) fn call(&self, method: &str, path: &str, headers: &[Header<'_>], body: &[u8]) -> Response {
         self.try_call(method, path, headers, body).expect("an answer")
     }
 
     #[track_caller]
-    pub(crate) fn get(&self, path: &str) -> Answer {
+    pub(crate) fn get(&self, path: &str) -> Response {
         self.call("GET", path, &[], &[])
     }
 
     #[track_caller]
-    pub(crate) fn post(&self, path: &str, body: &Value) -> Answer {
+    pub(crate) fn post(&self, path: &str, body: &Value) -> Response {
         self.call("POST", path, &[("content-type", "application/json")], body.to_string().as_bytes())
     }
 
     #[track_caller]
-    pub(crate) fn acquire(&self, resource: &str, ttl_ms: u64, wait_ms: u64) -> Answer {
-        let asked = serde_json::json!({ "resource": resource, "ttl_ms": ttl_ms, "wait_ms": wait_ms });
-        self.post("/v1/leases", &asked)
+    pub(crate) fn acquire(&self, lock_name: &str, ttl_ms: u64, wait_ms: u64) -> Response {
+        let request = serde_json::json!({ "resource": lock_name, "ttl_ms": ttl_ms, "wait_ms": wait_ms });
+        self.post("/v1/leases", &request)
     }
 
     /// Acquires a lock and returns its lease ID. The request may wait, to allow for a busy machine.
     #[track_caller]
-    pub(crate) fn lease(&self, resource: &str, ttl_ms: u64) -> String {
-        let lease = self.acquire(resource, ttl_ms, 60_000).expect(201).json();
+    pub(crate) fn lease(&self, lock_name: &str, ttl_ms: u64) -> String {
+        let lease = self.acquire(lock_name, ttl_ms, 60_000).expect(201).json();
         lease["lease_id"].as_str().expect("a text").to_owned()
     }
 
     #[track_caller]
-    pub(crate) fn heartbeat(&self, lease: &str) -> Answer {
+    pub(crate) fn heartbeat(&self, lease: &str) -> Response {
         self.call("POST", &format!("/v1/leases/{lease}/heartbeat"), &[], &[])
     }
 

@@ -36,7 +36,7 @@ impl Job {
     pub(crate) fn line(&mut self) -> String {
         let mut line = String::new();
         self.output.read_line(&mut line).expect("output is text");
-        assert!(line.ends_with('\n'), "it ended with {:?} before it said anything", self.ends());
+        assert!(line.ends_with('\n'), "it ended with {:?} before it said anything", self.wait_for_exit());
         line.trim_end().to_owned()
     }
 
@@ -46,7 +46,7 @@ impl Job {
 
     /// Waits for `redfence` to exit, and returns its exit code.
     #[track_caller]
-    pub(crate) fn ends(&mut self) -> Option<i32> {
+    pub(crate) fn wait_for_exit(&mut self) -> Option<i32> {
         wait_until(SHORT_DEADLINE, || self.process.has_ended());
         self.process.child().wait().expect("it has ended").code()
     }
@@ -57,7 +57,7 @@ pub(crate) fn pid(text: &str) -> Pid {
 }
 
 /// Whether the process exists and is not a zombie.
-pub(crate) fn runs(pid: &str) -> bool {
+pub(crate) fn is_running(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.trim_start().starts_with(['Z', 'X']))
 }

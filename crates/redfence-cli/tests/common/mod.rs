@@ -41,7 +41,7 @@ impl CommandOutput {
     }
 
     #[track_caller]
-    pub(crate) fn reports(&self, part: &str) -> &Self {
+    pub(crate) fn expect_stderr(&self, part: &str) -> &Self {
         assert!(self.stderr.contains(part), "{part:?} is not in: {}", self.stderr);
         self
     }

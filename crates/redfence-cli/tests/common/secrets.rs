@@ -14,15 +14,15 @@ pub(crate) fn assert_hidden(output: &str) {
     assert_eq!(output.lines().find(leaks), None);
 }
 
-pub(crate) fn searched(mut command: Command) -> CommandOutput {
+pub(crate) fn run_checking_for_leaks(mut command: Command) -> CommandOutput {
     command.env("RUST_LOG", "trace");
     println!("{command:?}");
-    let ran = finish(command);
-    assert_hidden(&ran.stdout);
-    assert_hidden(&ran.stderr);
-    ran
+    let result = finish(command);
+    assert_hidden(&result.stdout);
+    assert_hidden(&result.stderr);
+    result
 }
 
-pub(crate) fn words(line: &str) -> Command {
+pub(crate) fn command_from_line(line: &str) -> Command {
     command(&line.split(' ').collect::<Vec<_>>())
 }

@@ -64,17 +64,17 @@ impl Servers {
     }
 
     /// Kills a node, so that connections to it are refused.
-    pub(crate) fn kill(&mut self, place: usize) {
-        let server = &mut self.0[place];
+    pub(crate) fn kill(&mut self, index: usize) {
+        let server = &mut self.0[index];
         server.process.child().kill().expect("the node can be killed");
         server.process.child().wait().expect("the node ends");
     }
 
     /// Sends a Redis command to one node.
-    pub(crate) fn ask<T: redis::FromRedisValue>(&self, place: usize, words: &[&str]) -> T {
-        let client = redis::Client::open(self.0[place].url.as_str()).expect("a URL");
+    pub(crate) fn query<T: redis::FromRedisValue>(&self, index: usize, args: &[&str]) -> T {
+        let client = redis::Client::open(self.0[index].url.as_str()).expect("a URL");
         let mut connection = client.get_connection().expect("the node answers");
-        let mut cmd = redis::cmd(words[0]);
-        cmd.arg(&words[1..]).query(&mut connection).expect("the node does it")
+        let mut cmd = redis::cmd(args[0]);
+        cmd.arg(&args[1..]).query(&mut connection).expect("the node does it")
     }
 }

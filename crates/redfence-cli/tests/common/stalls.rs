@@ -8,10 +8,13 @@ const MAX_RUNS: usize = 5;
 
 /// Repeats the scenario while a measured stall makes its result `inconclusive`. The caller must check the
 /// result, which is that of the last run even if it was inconclusive.
-pub(crate) fn conclusive<T>(mut scenario: impl FnMut() -> T, spoiled: impl Fn(&T) -> bool) -> T {
+pub(crate) fn repeat_until_conclusive<T>(
+    mut scenario: impl FnMut() -> T,
+    inconclusive: impl Fn(&T) -> bool,
+) -> T {
     for _ in 1..MAX_RUNS {
         let result = scenario();
-        if !spoiled(&result) {
+        if !inconclusive(&result) {
             return result;
         }
         eprintln!("the machine stalled; setting the scenario up again");
@@ -20,13 +23,13 @@ pub(crate) fn conclusive<T>(mut scenario: impl FnMut() -> T, spoiled: impl Fn(&T
 }
 
 /// The result of `work`, and whether this process stalled for longer than `limit` meanwhile.
-pub(crate) fn watched<T: Send>(limit: Duration, work: impl FnOnce() -> T + Send) -> (T, bool) {
+pub(crate) fn with_stall_detection<T: Send>(limit: Duration, work: impl FnOnce() -> T + Send) -> (T, bool) {
     std::thread::scope(|scope| {
-        let (mut watch, mut stalled) = (Stopwatch::start(), false);
+        let (mut stopwatch, mut stalled) = (Stopwatch::start(), false);
         let work = scope.spawn(work);
         loop {
             let finished = work.is_finished();
-            stalled |= std::mem::replace(&mut watch, Stopwatch::start()).elapsed() > limit;
+            stalled |= std::mem::replace(&mut stopwatch, Stopwatch::start()).elapsed() > limit;
             if finished {
                 return (work.join().expect("the work does not panic"), stalled);
             }

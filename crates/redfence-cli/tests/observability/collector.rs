@@ -23,11 +23,11 @@ impl Collector {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let collector =
             Self { address: listener.local_addr().expect("an address"), received: Arc::default() };
-        let heard = collector.clone();
+        let server = collector.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let heard = heard.clone();
-                thread::spawn(move || heard.serve(stream));
+                let server = server.clone();
+                thread::spawn(move || server.serve(stream));
             }
         });
         collector
@@ -44,7 +44,7 @@ impl Collector {
 
     /// Handles requests until the client closes the connection.
     fn serve(&self, stream: TcpStream) {
-        let mut answers = stream.try_clone().expect("a handle");
+        let mut responses = stream.try_clone().expect("a handle");
         let mut requests = BufReader::new(stream);
         while let Some(body) = next_request(&mut requests) {
             let request = ExportTraceServiceRequest::decode(body.as_slice()).expect("OTLP");
@@ -54,9 +54,9 @@ impl Collector {
                 let named = spans.map(|span| (service.clone().unwrap_or_default(), span));
                 self.received.lock().expect("no thread has panicked").extend(named);
             }
-            let answer =
+            let response =
                 "HTTP/1.1 200 OK\r\nContent-Type: application/x-protobuf\r\nContent-Length: 0\r\n\r\n";
-            answers.write_all(answer.as_bytes()).expect("the client listens");
+            responses.write_all(response.as_bytes()).expect("the client listens");
         }
     }
 }

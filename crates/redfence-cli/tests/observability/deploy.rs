@@ -40,9 +40,9 @@ pub(crate) fn require_prometheus() -> Result<(), String> {
 fn promtool(arguments: &[&str]) {
     let folder = repository("deploy/prometheus");
     let output = Command::new("promtool").args(arguments).current_dir(folder).output().expect("it runs");
-    let said =
+    let messages =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && !said.contains("FAILED"), "promtool {arguments:?}: {said}");
+    assert!(output.status.success() && !messages.contains("FAILED"), "promtool {arguments:?}: {messages}");
 }
 
 fn promtool_accepts_the_rules() {
@@ -88,12 +88,17 @@ fn every_expression_names_metrics() {
         let names: Vec<_> = words.filter(|word| word.starts_with("redfence_")).collect();
         assert!(!names.is_empty(), "{expression}");
         for name in names {
-            let of = |metric: &&redfence::metrics::Metric| {
+            let is_named = |metric: &&redfence::metrics::Metric| {
                 let rest = name.strip_prefix(metric.name);
-                let parts = matches!(metric.kind, redfence::metrics::Kind::Histogram(_));
-                if parts { matches!(rest, Some("_bucket" | "_count" | "_sum")) } else { rest == Some("") }
+                let is_histogram = matches!(metric.kind, redfence::metrics::Kind::Histogram(_));
+                if is_histogram {
+                    matches!(rest, Some("_bucket" | "_count" | "_sum"))
+                } else {
+                    rest == Some("")
+                }
             };
-            let metric = ALL.iter().find(of).unwrap_or_else(|| panic!("no metric {name}: {expression}"));
+            let metric =
+                ALL.iter().find(is_named).unwrap_or_else(|| panic!("no metric {name}: {expression}"));
             used.insert(metric.name);
         }
     }
@@ -111,8 +116,9 @@ fn every_alert_says_what_to_do() {
             ["warning", "critical"].contains(&alert["labels"]["severity"].as_str().unwrap_or("")),
             "{name}"
         );
-        let said = |what: &str| alert["annotations"][what].as_str().is_some_and(|text| !text.is_empty());
-        assert!(said("summary") && said("description"), "{name}");
+        let has_annotation =
+            |what: &str| alert["annotations"][what].as_str().is_some_and(|text| !text.is_empty());
+        assert!(has_annotation("summary") && has_annotation("description"), "{name}");
         let url = alert["annotations"]["runbook_url"].as_str().unwrap_or_default();
         assert!(url.ends_with(&format!("docs/operations.md#{}", name.to_lowercase())), "{name}: {url}");
         assert!(help.lines().any(|line| line == format!("### {name}")), "docs/operations.md has no {name}");

@@ -17,22 +17,23 @@ pub(crate) fn tests() -> Vec<Live> {
         live("prometheus::promtool_accepts_what_is_served", promtool_accepts_what_is_served),
         live("prometheus::a_server_scrapes_commands_and_answers", a_server_scrapes_commands),
         always("prometheus::every_agent_has_a_port_of_its_own", every_agent_has_a_port_of_its_own),
-        always("prometheus::an_address_that_is_taken_is_said_at_once", an_address_that_is_taken),
+        always("prometheus::an_address_that_is_taken_is_reported_at_once", an_address_that_is_taken),
     ]
 }
 
 /// A command that serves its metrics at this port.
-fn serving(port: &Port, arguments: &[&str]) -> KillOnDrop {
+fn spawn_with_metrics(port: &Port, arguments: &[&str]) -> KillOnDrop {
     let mut command = redfence(arguments);
     command.args(["--metrics", &port.addr().to_string()]).stdout(Stdio::null()).stderr(Stdio::null());
     KillOnDrop::spawn(&mut command).expect("the tool starts")
 }
 
-const ENDLESS: [&str; 5] = ["simulate", "--ops", "100000000", "--workers", "2"];
+const ENDLESS_SIMULATION: [&str; 5] = ["simulate", "--ops", "100000000", "--workers", "2"];
 
 fn promtool_accepts_what_is_served() {
     let port = Port::reserve();
-    let _simulation = serving(&port, &[&ENDLESS[..], &["--strategy", "adaptive"]].concat());
+    let _simulation =
+        spawn_with_metrics(&port, &[&ENDLESS_SIMULATION[..], &["--strategy", "adaptive"]].concat());
     metrics_with(&port, "redfence_clock_skew_seconds{");
     let text = metrics_with(&port, "redfence_updates_total{");
     let mut promtool = Command::new("promtool");
@@ -40,8 +41,8 @@ fn promtool_accepts_what_is_served() {
     let mut promtool = promtool.spawn().expect("it runs");
     promtool.stdin.take().expect("piped").write_all(text.as_bytes()).expect("it reads");
     let output = promtool.wait_with_output().expect("it ends");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.is_empty(), "{said}\n{text}");
+    let messages = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && messages.is_empty(), "{messages}\n{text}");
 }
 
 /// A Prometheus server with a short scrape interval.
@@ -78,8 +79,8 @@ impl Prometheus {
     fn query(&self, expression: &str) -> Option<Vec<f64>> {
         let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let path = format!("/api/v1/query?query={encoded}");
-        let answer: Value = serde_json::from_str(&get(self.port.addr(), &path)?).expect("JSON");
-        let series = answer["data"]["result"].as_array().expect("a result").iter();
+        let response: Value = serde_json::from_str(&get(self.port.addr(), &path)?).expect("JSON");
+        let series = response["data"]["result"].as_array().expect("a result").iter();
         let value = |series: &Value| series["value"][1].as_str().and_then(|text| text.parse().ok());
         Some(series.map(|series| value(series).expect("a number")).collect())
     }
@@ -87,25 +88,25 @@ impl Prometheus {
 
 fn a_server_scrapes_commands() {
     let [node, job, simulation] = [(); 3].map(|()| Port::reserve());
-    let at = Port::reserve();
-    let _node = serving(&node, &["node", "--port", &at.number().to_string()]);
+    let redis_port = Port::reserve();
+    let _node = spawn_with_metrics(&node, &["node", "--port", &redis_port.number().to_string()]);
     metrics_with(&node, "redfence_build_info{");
-    let url = format!("redis://{}", at.addr());
+    let url = format!("redis://{}", redis_port.addr());
     let run = ["run", "job", "--nodes", &url, "--allow-weak-quorum", "--", "sleep", "1000"];
     let _job = {
         let mut command = redfence(&["--metrics", &job.addr().to_string()]);
         command.args(run).stdout(Stdio::null()).stderr(Stdio::null());
         KillOnDrop::spawn(&mut command).expect("the tool starts")
     };
-    let _simulation = serving(&simulation, &ENDLESS);
+    let _simulation = spawn_with_metrics(&simulation, &ENDLESS_SIMULATION);
     let prometheus = Prometheus::start(&[("node", &node), ("job", &job), ("simulation", &simulation)]);
-    let is = |expression: &str, expected: &[f64]| {
+    let wait_for_values = |expression: &str, expected: &[f64]| {
         wait_until(DEADLINE, || prometheus.query(expression).is_some_and(|values| values == expected));
     };
-    is("sum(redfence_build_info)", &[3.0]);
-    is("redfence_locks_held{job=\"job\"}", &[1.0]);
-    is("redfence_quorum_margin{job=\"simulation\"}", &[2.0]);
-    is(
+    wait_for_values("sum(redfence_build_info)", &[3.0]);
+    wait_for_values("redfence_locks_held{job=\"job\"}", &[1.0]);
+    wait_for_values("redfence_quorum_margin{job=\"simulation\"}", &[2.0]);
+    wait_for_values(
         "rate(redfence_acquire_duration_seconds_count{job=\"simulation\", outcome=\"acquired\"}[10s]) > bool 0",
         &[1.0],
     );
@@ -118,17 +119,22 @@ fn every_agent_has_a_port_of_its_own() {
     // The agents use the next three ports. Those are not reserved, so the metrics of any one agent suffice.
     let port = Port::reserve();
     let next = |number| std::net::SocketAddr::from(([127, 0, 0, 1], port.number() + number));
-    let _agents = serving(&port, &["agents", "--documents", "500", "--think", "20ms..40ms"]);
+    let _agents = spawn_with_metrics(&port, &["agents", "--documents", "500", "--think", "20ms..40ms"]);
     metrics_with(&port, "redfence_build_info{");
-    let works = |text: String| text.contains("redfence_locks_held{");
-    wait_until(DEADLINE, || (1..=3).any(|number| get(next(number), "/metrics").is_some_and(works)));
+    let has_lock_metrics = |text: String| text.contains("redfence_locks_held{");
+    wait_until(DEADLINE, || {
+        (1..=3).any(|number| get(next(number), "/metrics").is_some_and(has_lock_metrics))
+    });
 }
 
 fn an_address_that_is_taken() {
     let port = Port::reserve();
     let _taken = std::net::TcpListener::bind(port.addr()).expect("it is free");
     let output = redfence(&["tour", "--metrics", &port.number().to_string()]).output().expect("it runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(78), "{said}");
-    assert!(said.contains("metrics cannot be served at 127.0.0.1:") && said.contains("next: "), "{said}");
+    let messages = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(78), "{messages}");
+    assert!(
+        messages.contains("metrics cannot be served at 127.0.0.1:") && messages.contains("next: "),
+        "{messages}"
+    );
 }

@@ -14,21 +14,25 @@ use crate::redfence;
 use crate::support::{Live, Port, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
-    let nothing = || Ok(());
+    let no_requirement = || Ok(());
     vec![
         #[cfg(feature = "serve")]
         Live::sync("traces::a_request_continues_the_callers_trace", a_request_continues_the_callers_trace)
-            .needing(nothing),
+            .needing(no_requirement),
         Live::multi_thread("traces::an_acquisition_is_a_tree_of_spans", an_acquisition_is_a_tree_of_spans)
-            .needing(nothing),
+            .needing(no_requirement),
         Live::multi_thread(
             "traces::a_command_under_a_lock_shows_its_extensions",
             a_command_shows_its_extensions,
         )
-        .needing(nothing),
-        Live::sync("traces::updates_and_joins_have_spans", updates_and_joins_have_spans).needing(nothing),
-        Live::multi_thread("traces::nobody_who_listens_costs_little", nobody_who_listens_costs_little)
-            .needing(nothing),
+        .needing(no_requirement),
+        Live::sync("traces::updates_and_joins_have_spans", updates_and_joins_have_spans)
+            .needing(no_requirement),
+        Live::multi_thread(
+            "traces::an_unreachable_collector_causes_little_delay",
+            an_unreachable_collector_causes_little_delay,
+        )
+        .needing(no_requirement),
     ]
 }
 
@@ -40,7 +44,7 @@ fn traced(endpoint: &str, arguments: &[&str]) -> Command {
 }
 
 /// Runs a command to its end on another thread, while the nodes of this runtime answer it.
-async fn ended(mut command: Command) -> (i32, String) {
+async fn run_to_exit(mut command: Command) -> (i32, String) {
     let output =
         tokio::task::spawn_blocking(move || command.output().expect("it runs")).await.expect("it ends");
     (output.status.code().expect("an exit code"), String::from_utf8_lossy(&output.stderr).into_owned())
@@ -62,12 +66,13 @@ fn names(spans: &[(String, Span)]) -> BTreeMap<&str, usize> {
 async fn an_acquisition_is_a_tree_of_spans() {
     let ((_cluster, urls), collector) = (cluster().await, Collector::start());
     // The first acquisition bootstraps the nodes, which would add spans.
-    assert_eq!(ended(redfence(&["acquire", "begin", "--nodes", &urls])).await.0, 0);
-    let (code, said) = ended(traced(&collector.url(), &["acquire", "invoices/42", "--nodes", &urls])).await;
-    assert_eq!(code, 0, "{said}");
+    assert_eq!(run_to_exit(redfence(&["acquire", "begin", "--nodes", &urls])).await.0, 0);
+    let (code, messages) =
+        run_to_exit(traced(&collector.url(), &["acquire", "invoices/42", "--nodes", &urls])).await;
+    assert_eq!(code, 0, "{messages}");
     let spans = collector.spans();
     let expected = BTreeMap::from([("lock.acquire", 1), ("lock.attempt", 1), ("lock.request", 3)]);
-    assert_eq!(names(&spans), expected, "{said}");
+    assert_eq!(names(&spans), expected, "{messages}");
     let (_, acquire) = spans.iter().find(|(_, span)| span.name == "lock.acquire").expect("it is there");
     let (_, attempt) = spans.iter().find(|(_, span)| span.name == "lock.attempt").expect("it is there");
     assert!(acquire.parent_span_id.is_empty());
@@ -92,8 +97,8 @@ async fn a_command_shows_its_extensions() {
     let until_extended =
         r#"s() { cat "$REDFENCE_STATE_FILE"; }; a=$(s); while [ "$(s)" = "$a" ]; do sleep 0.1; done"#;
     command.env("OTEL_SERVICE_NAME", "backup").args(["--", "sh", "-c", until_extended]);
-    let (code, said) = ended(command).await;
-    assert_eq!(code, 0, "{said}");
+    let (code, messages) = run_to_exit(command).await;
+    assert_eq!(code, 0, "{messages}");
     let spans = collector.spans();
     let names = names(&spans);
     assert!(names["lock.extend"] >= 1 && names["lock.release"] == 1, "{names:?}");
@@ -116,7 +121,7 @@ fn updates_and_joins_have_spans() {
     assert!(names(&collector.spans()).contains_key("lock.join"));
 }
 
-async fn nobody_who_listens_costs_little() {
+async fn an_unreachable_collector_causes_little_delay() {
     let (_cluster, urls) = cluster().await;
     let refusing = Port::reserve();
     // Accepts connections, but never responds.
@@ -124,20 +129,23 @@ async fn nobody_who_listens_costs_little() {
     let silent_at = format!("http://{}", silent.local_addr().expect("an address"));
     // Enough spans to fill the exporter's queue of 2048.
     let simulate = ["simulate", "--ops", "120", "--nodes", &urls];
-    let watch = Stopwatch::start();
-    assert_eq!(ended(redfence(&simulate)).await.0, 0);
-    let without = watch.elapsed();
-    for (endpoint, complaints) in [(format!("http://{}", refusing.addr()), 1), (silent_at, 0)] {
-        let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
+    assert_eq!(run_to_exit(redfence(&simulate)).await.0, 0);
+    let baseline = stopwatch.elapsed();
+    for (endpoint, min_warnings) in [(format!("http://{}", refusing.addr()), 1), (silent_at, 0)] {
+        let stopwatch = Stopwatch::start();
         let mut command = traced(&endpoint, &simulate);
         command.env_remove("OTEL_BSP_EXPORT_TIMEOUT").env("OTEL_EXPORTER_OTLP_TIMEOUT", "120000");
-        let (code, said) = ended(command).await;
-        let first = watch.elapsed();
-        assert_eq!(code, 0, "{said}");
-        let told = said.matches("traces are not sent").count();
-        assert!(told <= 1 && told >= complaints, "{said}");
-        assert!(said.lines().count() < 10, "no flood: {said}");
-        assert!(first < 3 * without + Duration::from_secs(30), "{first:?} with traces, {without:?} without");
+        let (code, messages) = run_to_exit(command).await;
+        let first = stopwatch.elapsed();
+        assert_eq!(code, 0, "{messages}");
+        let warnings = messages.matches("traces are not sent").count();
+        assert!(warnings <= 1 && warnings >= min_warnings, "{messages}");
+        assert!(messages.lines().count() < 10, "no flood: {messages}");
+        assert!(
+            first < 3 * baseline + Duration::from_secs(30),
+            "{first:?} with traces, {baseline:?} without"
+        );
     }
 }
 

@@ -15,8 +15,8 @@ pub(crate) fn tests() -> Vec<Live> {
     let on_etcd = |name, body: fn(&str, &Members)| {
         Live::sync(name, move || {
             let service = EtcdCluster::start(1);
-            let at = service.urls().join(",").replace("http://", "");
-            body(&format!("etcd://{at}"), &service);
+            let backend_url = service.urls().join(",").replace("http://", "");
+            body(&format!("etcd://{backend_url}"), &service);
         })
         .needing(require_etcd_backend)
     };
@@ -28,27 +28,37 @@ pub(crate) fn tests() -> Vec<Live> {
         .needing(require_zookeeper_backend)
     };
     vec![
-        on_etcd("etcd::a_lock_is_handed_from_command_to_command", |at, _| handed_on(at, 0)),
-        on_zookeeper("zookeeper::a_lock_is_handed_from_command_to_command", |at, _| handed_on(at, 2)),
+        on_etcd("etcd::a_lock_is_handed_from_command_to_command", |backend_url, _| {
+            a_lock_is_handed_between_commands(backend_url, 0)
+        }),
+        on_zookeeper("zookeeper::a_lock_is_handed_from_command_to_command", |backend_url, _| {
+            a_lock_is_handed_between_commands(backend_url, 2)
+        }),
         on_etcd("etcd::a_command_runs_under_a_lock_and_no_longer", a_command_runs_under_a_lock),
         on_zookeeper("zookeeper::a_command_runs_under_a_lock_and_no_longer", a_command_runs_under_a_lock),
         #[cfg(feature = "etcd")]
-        on_etcd("etcd::break_names_a_foreign_key_and_fails", |at, _| etcd::foreign_key(at)),
+        on_etcd("etcd::break_names_a_foreign_key_and_fails", |backend_url, _| etcd::foreign_key(backend_url)),
         #[cfg(feature = "etcd")]
         Live::sync("etcd::doctor_checks_the_version_also_over_tls", etcd::doctor)
             .needing(require_etcd_backend),
         #[cfg(all(feature = "etcd", feature = "serve"))]
-        on_etcd("etcd::a_store_is_reset_for_a_rebuilt_cluster", |at, _| serve::rebuilt(at)),
+        on_etcd("etcd::a_store_is_reset_for_a_rebuilt_cluster", |backend_url, _| {
+            serve::a_store_is_reset_for_a_rebuilt_cluster(backend_url)
+        }),
         #[cfg(feature = "serve")]
-        on_etcd("etcd::another_server_continues_a_lease", |at, _| serve::continued(at)),
+        on_etcd("etcd::another_server_continues_a_lease", |backend_url, _| {
+            serve::another_server_continues_a_lease(backend_url)
+        }),
         #[cfg(feature = "serve")]
         Live::sync("postgres::another_server_continues_a_lease", || {
             let server = redfence_testing::PostgresServer::start();
-            serve::continued(&format!("postgres://tester@{}/postgres", server.addr()));
+            serve::another_server_continues_a_lease(&format!("postgres://tester@{}/postgres", server.addr()));
         })
         .needing(redfence_testing::require_postgres),
         #[cfg(feature = "serve")]
-        on_zookeeper("zookeeper::a_server_uses_the_ttl_that_was_granted", |at, _| serve::shortened(at)),
+        on_zookeeper("zookeeper::a_server_uses_the_ttl_that_was_granted", |backend_url, _| {
+            serve::a_server_uses_the_granted_ttl(backend_url)
+        }),
         #[cfg(feature = "serve")]
         Live::sync("redis::a_server_is_not_ready_while_its_store_refuses_writes", serve::readiness),
     ]
@@ -56,22 +66,22 @@ pub(crate) fn tests() -> Vec<Live> {
 
 const NAME: &str = "invoices";
 
-fn command(at: &str, arguments: &[&str]) -> Command {
+fn command(backend_url: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redfence"));
-    command.env_remove("REDFENCE_NODES").env("REDFENCE_BACKEND", at).arg("--json").args(arguments);
+    command.env_remove("REDFENCE_NODES").env("REDFENCE_BACKEND", backend_url).arg("--json").args(arguments);
     command.env("REDFENCE_CONFIG", CONFIG);
     command
 }
 
 /// Runs `redfence`; the exit code and what it printed.
-fn redfence(at: &str, arguments: &[&str]) -> (Option<i32>, Value) {
-    let output = command(at, arguments).output().expect("it runs");
+fn redfence(backend_url: &str, arguments: &[&str]) -> (Option<i32>, Value) {
+    let output = command(backend_url, arguments).output().expect("it runs");
     let printed = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
     (output.status.code(), printed)
 }
 
-fn handed_on(at: &str, extending: i32) {
-    let redfence = |arguments: &[&str]| redfence(at, arguments);
+fn a_lock_is_handed_between_commands(backend_url: &str, extend_exit_code: i32) {
+    let redfence = |arguments: &[&str]| redfence(backend_url, arguments);
     let (code, handle) = redfence(&["acquire", NAME, "--ttl", "60s", "--nowait"]);
     assert_eq!(code, Some(0), "{handle}");
     let owner = handle["owner"].as_str().expect("an owner").to_owned();
@@ -85,17 +95,17 @@ fn handed_on(at: &str, extending: i32) {
         (Some(0), Some("held"), Some(&*owner))
     );
     let extended = redfence(&["extend", NAME, "--owner", &owner, "--ttl", "60s"]).0;
-    assert_eq!(extended, Some(extending));
+    assert_eq!(extended, Some(extend_exit_code));
     assert_eq!(redfence(&["release", NAME, "--owner", &owner]).0, Some(0));
     assert_eq!(redfence(&["release", NAME, "--owner", &owner]).0, Some(79));
     assert_eq!(redfence(&["status", NAME]).1["state"].as_str(), Some("free"));
     assert_eq!(redfence(&["--nodes", "redis://a:1", "status", NAME]).0, Some(78));
 }
 
-fn a_command_runs_under_a_lock(at: &str, service: &Members) {
+fn a_command_runs_under_a_lock(backend_url: &str, service: &Members) {
     let run = |script: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_redfence"));
-        command.env_remove("REDFENCE_NODES").env("REDFENCE_BACKEND", at);
+        command.env_remove("REDFENCE_NODES").env("REDFENCE_BACKEND", backend_url);
         command
             .args(["run", NAME, "--ttl", "6s", "--grace", "100ms", "--", "sh", "-c", script])
             .stdout(Stdio::piped());
@@ -107,8 +117,8 @@ fn a_command_runs_under_a_lock(at: &str, service: &Members) {
     let output = first.child().stdout.take().expect("stdout is piped");
     BufReader::new(output).read_line(&mut line).expect("output is text");
     let (token, backend) = line.trim().split_once(' ').expect("two words");
-    assert!(token.parse::<u64>().is_ok_and(|token| token > 0) && at.starts_with(backend), "{line}");
-    assert_eq!(redfence(at, &["acquire", NAME, "--ttl", "6s", "--nowait"]).0, Some(75));
+    assert!(token.parse::<u64>().is_ok_and(|token| token > 0) && backend_url.starts_with(backend), "{line}");
+    assert_eq!(redfence(backend_url, &["acquire", NAME, "--ttl", "6s", "--nowait"]).0, Some(75));
     drop(first.child().stdin.take());
     assert_eq!(first.child().wait().expect("it ends").code(), Some(42));
 
@@ -131,30 +141,32 @@ mod etcd {
             .expect("done");
     }
 
-    pub(super) fn foreign_key(at: &str) {
+    pub(super) fn foreign_key(backend_url: &str) {
         let key = format!("redfence/{NAME}/note");
-        administer(&at.replace("etcd:", "http:"), async |mut etcd| {
+        administer(&backend_url.replace("etcd:", "http:"), async |mut etcd| {
             etcd.put(&*key, "x", None).await.map(drop)
         });
         for arguments in
             [&["break", NAME, "--yes", "--reason", "stuck"][..], &["acquire", NAME, "--timeout", "30s"]]
         {
-            let output = command(at, arguments).output().expect("it runs");
+            let output = command(backend_url, arguments).output().expect("it runs");
             let message = String::from_utf8_lossy(&output.stderr);
             assert!(output.status.code() == Some(78) && message.contains(&key), "{output:?}");
         }
-        assert_eq!(redfence(at, &["status", NAME]).1["owner"], key);
+        assert_eq!(redfence(backend_url, &["status", NAME]).1["owner"], key);
     }
 
     pub(super) fn doctor() {
         let folder = tempfile::tempdir().expect("a folder");
         let files = redfence_testing::Certificates::create(folder.path());
         let encrypted = EtcdCluster::encrypted(&files);
-        let at = encrypted.urls()[0].replace("https:", "etcds:");
+        let backend_url = encrypted.urls()[0].replace("https:", "etcds:");
         let [ca, chain, key] =
             [&files.authority, &files.certificate, &files.key].map(|file| file.to_str().expect("text"));
-        let (code, found) =
-            redfence(&at, &["doctor", "--node-ca", ca, "--node-certificate", chain, "--node-key", key]);
+        let (code, found) = redfence(
+            &backend_url,
+            &["doctor", "--node-ca", ca, "--node-certificate", chain, "--node-key", key],
+        );
         let server = found["nodes"][0]["server"].as_str().expect("a server");
         assert!(code == Some(1) && server.starts_with("etcd 3."), "{found}");
         let findings = found["findings"].as_array().expect("findings");
@@ -195,9 +207,9 @@ mod serve {
 
     /// Acquires a lock, and returns the lease's ID and TTL.
     fn acquire(leases: &str) -> (String, u64) {
-        let asked = serde_json::json!({ "resource": NAME, "ttl_ms": 300_000, "wait_ms": 60_000 });
+        let request = serde_json::json!({ "resource": NAME, "ttl_ms": 300_000, "wait_ms": 60_000 });
         let lease: Value =
-            ureq::post(leases).send_json(asked).expect("a lease").body_mut().read_json().expect("JSON");
+            ureq::post(leases).send_json(request).expect("a lease").body_mut().read_json().expect("JSON");
         (lease["lease_id"].as_str().expect("an id").to_owned(), lease["ttl_ms"].as_u64().expect("a TTL"))
     }
 
@@ -216,8 +228,9 @@ mod serve {
         wait_until(DEADLINE, || probe().is_ok());
     }
 
-    pub(super) fn continued(at: &str) {
-        let ((_first, first), (_second, second)) = (start(&["--backend", at]), start(&["--backend", at]));
+    pub(super) fn another_server_continues_a_lease(backend_url: &str) {
+        let ((_first, first), (_second, second)) =
+            (start(&["--backend", backend_url]), start(&["--backend", backend_url]));
         let (id, _) = acquire(&first);
         ureq::delete(format!("{second}/{id}")).call().expect("a release");
         assert!(matches!(
@@ -239,16 +252,16 @@ mod serve {
     }
 
     #[cfg(feature = "etcd")]
-    pub(super) fn rebuilt(at: &str) {
+    pub(super) fn a_store_is_reset_for_a_rebuilt_cluster(backend_url: &str) {
         let folder = tempfile::tempdir().expect("a folder");
         let store = format!("sqlite:{}", folder.path().join("store").display());
         let write = |leases: &str, id: &str| {
             let request = ureq::put(leases.replace("leases", "memory/k")).header("redfence-lease", id);
-            let mut answer =
+            let mut response =
                 request.config().http_status_as_error(false).build().send("v").expect("an answer");
-            answer.body_mut().read_json::<Value>().expect("JSON")
+            response.body_mut().read_json::<Value>().expect("JSON")
         };
-        let (old_server, leases) = start(&["--backend", at, "--store", &store]);
+        let (old_server, leases) = start(&["--backend", backend_url, "--store", &store]);
         // An earlier holder raises the old cluster's token above the first one of the new cluster.
         ureq::delete(format!("{leases}/{}", acquire(&leases).0)).call().expect("a release");
         assert_eq!(write(&leases, &acquire(&leases).0)["version"], 1);
@@ -261,12 +274,12 @@ mod serve {
         let refusal = write(&leases, &id);
         assert!(refusal["code"] == "fenced" && refusal["reason"] == "tokens_behind", "{refusal}");
         assert!(refusal["detail"].as_str().is_some_and(|text| text.contains("redfence memory reset-tokens")));
-        assert_eq!(redfence(at, &["memory", "--store", &store, "reset-tokens"]).0, Some(0));
+        assert_eq!(redfence(backend_url, &["memory", "--store", &store, "reset-tokens"]).0, Some(0));
         assert_eq!(write(&leases, &id)["version"], 2);
     }
 
-    pub(super) fn shortened(at: &str) {
-        let (_server, leases) = start(&["--backend", at]);
+    pub(super) fn a_server_uses_the_granted_ttl(backend_url: &str) {
+        let (_server, leases) = start(&["--backend", backend_url]);
         let (id, ttl_ms) = acquire(&leases);
         assert!(ttl_ms < 300_000, "ZooKeeper's longest session is shorter");
         heartbeat(&leases, &id).expect("an extension");

@@ -106,24 +106,24 @@ impl Setup {
         for (file, name) in [(root, "root.crt"), (certificate, "postgresql.crt"), (key, "postgresql.key")] {
             write(&file.with_file_name(name), &fs::read_to_string(&file).expect("a PEM file"), 0o600);
         }
-        let passwords = setup.filled("*:1:*:*:wrong\n127.0.0.1:{port}:app:locked:hunter2 \\:'\\\\@\n");
+        let passwords = setup.expand("*:1:*:*:wrong\n127.0.0.1:{port}:app:locked:hunter2 \\:'\\\\@\n");
         write(&files.join(".pgpass"), &passwords, 0o600);
         write(&files.join("readable"), &passwords, 0o644);
         let services = "[other]\nuser=nobody\n[agents]\n# A comment\nhost={folder}\nport={port}\nuser=tester\ndbname=app\n";
-        write(&files.join(".pg_service.conf"), &setup.filled(services), 0o600);
-        setup.present(&authority, &authority.sign("server", &["localhost"]));
+        write(&files.join(".pg_service.conf"), &setup.expand(services), 0o600);
+        setup.install_certificate(&authority, &authority.sign("server", &["localhost"]));
         setup
     }
 
     /// Replaces the server's certificate.
-    fn present(&self, authority: &Issued, certificate: &Issued) {
+    fn install_certificate(&self, authority: &Issued, certificate: &Issued) {
         Certificates::write(self.server.folder(), authority, certificate);
         self.server.sql("SELECT pg_reload_conf()");
         wait_until(DEADLINE, || self.psql(ENCRYPTED[0]).code == 0);
     }
 
-    fn filled(&self, text: &str) -> String {
-        let places = [
+    fn expand(&self, text: &str) -> String {
+        let placeholders = [
             ("{addr}", self.server.addr().to_string()),
             ("{port}", self.server.addr().port().to_string()),
             ("{folder}", self.server.folder().display().to_string()),
@@ -132,7 +132,9 @@ impl Setup {
             ("{password}", PASSWORD.to_owned()),
             ("{encoded}", PASSWORD.bytes().map(|byte| format!("%{byte:02x}")).collect()),
         ];
-        places.iter().fold(text.to_owned(), |text, (place, value)| text.replace(place, value))
+        placeholders
+            .iter()
+            .fold(text.to_owned(), |text, (placeholder, value)| text.replace(placeholder, value))
     }
 
     /// Runs with these variables, and without the user's own `PG*` variables and files.
@@ -142,7 +144,7 @@ impl Setup {
         }
         command.env("HOME", self.files.path().join("stranger"));
         for (name, value) in variables.split(' ').filter_map(|variable| variable.split_once('=')) {
-            command.env(name, self.filled(value));
+            command.env(name, self.expand(value));
         }
         finish(command)
     }
@@ -150,23 +152,23 @@ impl Setup {
     /// Prints `database|user|ssl`.
     fn psql(&self, (string, variables): Case) -> CommandOutput {
         let mut psql = Command::new(self.server.psql());
-        psql.args([&self.filled(string), "-wXAtc", &session("pid = pg_backend_pid()")]);
+        psql.args([&self.expand(string), "-wXAtc", &session("pid = pg_backend_pid()")]);
         self.run(psql, variables)
     }
 
     /// Prints `database|user|ssl` for the connection that holds a lock.
     fn redfence(&self, (string, variables): Case) -> CommandOutput {
         let mut run =
-            command(&["--backend", &self.filled(string), "run", "probe", "--nowait", "--", "env", "-i"]);
+            command(&["--backend", &self.expand(string), "run", "probe", "--nowait", "--", "env", "-i"]);
         let admin = PostgresServer::url_at(self.server.addr(), "postgres");
         run.arg(self.server.psql()).args([&admin, "-XAtc", &session("application_name = 'redfence'")]);
-        let ran = self.run(run, variables);
-        assert!(!format!("{ran:?}").contains("hunter2"), "{string}: {ran:?}");
-        ran
+        let result = self.run(run, variables);
+        assert!(!format!("{result:?}").contains("hunter2"), "{string}: {result:?}");
+        result
     }
 
-    fn memory(&self, (string, variables): Case, words: &[&str]) -> CommandOutput {
-        self.run(command(&[&["memory", "--store", &self.filled(string)], words].concat()), variables)
+    fn memory(&self, (string, variables): Case, args: &[&str]) -> CommandOutput {
+        self.run(command(&[&["memory", "--store", &self.expand(string)], args].concat()), variables)
     }
 }
 
@@ -191,8 +193,8 @@ fn connection_strings_mean_what_they_mean_to_psql() {
     };
     for case in ACCEPTED {
         let (psql, redfence) = both(*case);
-        let place = |line: &str| line.rsplit_once('|').expect("three columns").0.to_owned();
-        assert_eq!(place(&redfence), place(&psql), "{case:?}");
+        let database_and_user = |line: &str| line.rsplit_once('|').expect("three columns").0.to_owned();
+        assert_eq!(database_and_user(&redfence), database_and_user(&psql), "{case:?}");
     }
     for case in ENCRYPTED {
         let (psql, redfence) = both(*case);
@@ -201,7 +203,7 @@ fn connection_strings_mean_what_they_mean_to_psql() {
     for (cases, psql_connects) in [(REFUSED, false), (STRICTER, true)] {
         for (case, cause) in cases {
             assert_eq!(setup.psql(*case).code == 0, psql_connects, "{case:?}");
-            setup.redfence(*case).expect(78).reports(cause);
+            setup.redfence(*case).expect(78).expect_stderr(cause);
         }
     }
     let unverified = ("postgres://tester@{addr}/app?sslmode=no-verify", "");
@@ -211,28 +213,28 @@ fn connection_strings_mean_what_they_mean_to_psql() {
     setup.memory(("service=agents", "HOME={files}"), &["put", "k", "v"]).expect(0);
     let elsewhere = "PGDATABASE=postgres PGUSER=nobody PGOPTIONS=-csearch_path=other PGSERVICE=other";
     let read = setup.memory(("postgres://tester@{addr}/app", elsewhere), &["get", "k"]).expect(0);
-    assert_eq!(read.reports("PGOPTIONS is ignored").stdout.trim(), "v");
-    let ran = setup.redfence(("postgres://tester@{addr}", "PGDATABASE=app")).expect(78);
-    ran.reports("PGDATABASE is ignored").reports("\"tester\" does not exist");
+    assert_eq!(read.expect_stderr("PGOPTIONS is ignored").stdout.trim(), "v");
+    let result = setup.redfence(("postgres://tester@{addr}", "PGDATABASE=app")).expect(78);
+    result.expect_stderr("PGDATABASE is ignored").expect_stderr("\"tester\" does not exist");
 
     let self_signed = Issued::authority("localhost", &["localhost"]);
-    setup.present(&self_signed, &self_signed);
+    setup.install_certificate(&self_signed, &self_signed);
     assert_eq!(both(ENCRYPTED[0]).1, "app|tester|t\n");
     setup.memory(ENCRYPTED[0], &["get", "k"]).expect(0);
     let stranger = "postgres://tester@localhost:{port}/app?sslrootcert={files}/stranger/authority.pem";
-    setup.redfence((stranger, "")).expect(78).reports("self-signed");
-    setup.memory((stranger, ""), &["get", "k"]).expect(78).reports("self-signed");
+    setup.redfence((stranger, "")).expect(78).expect_stderr("self-signed");
+    setup.memory((stranger, ""), &["get", "k"]).expect(78).expect_stderr("self-signed");
 
     // The name makes the host count as another machine.
     let remote = "postgres://tester@db.example:{port}/app?hostaddr=127.0.0.1";
-    setup.redfence((remote, "PGSSLMODE=disable")).expect(78).reports("certificate");
+    setup.redfence((remote, "PGSSLMODE=disable")).expect(78).expect_stderr("certificate");
     let plain = PostgresServer::start();
     let url = format!("postgres://tester@db.example:{}/postgres?hostaddr=127.0.0.1", plain.addr().port());
     let lock =
         |url: &str, variables| setup.run(command(&["--backend", url, "run", "x", "--", "true"]), variables);
     lock(&url, "").expect(78);
-    lock(&url, "PGSSLMODE=disable").expect(0).reports("allows plain text");
+    lock(&url, "PGSSLMODE=disable").expect(0).expect_stderr("allows plain text");
 
     let ambiguous = format!("postgres://tester@{}/postgres?host={{folder}}&port={{port}}", plain.addr());
-    lock(&setup.filled(&ambiguous), "").expect(78).reports("which is another server");
+    lock(&setup.expand(&ambiguous), "").expect(78).expect_stderr("which is another server");
 }

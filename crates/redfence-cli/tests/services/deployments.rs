@@ -12,10 +12,10 @@ pub(crate) fn tests() -> Vec<Live> {
         sync:
             one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deployment,
             the_certificates_of_the_nodes_reach_a_store_and_the_doctor,
-            doctor_tells_single_addresses_apart,
+            doctor_distinguishes_deployments_with_a_single_address,
             a_group_that_cannot_grant_is_not_ready_and_keeps_no_key,
-            doctor_judges_sentinel_by_the_default_ttl_and_its_advice_passes,
-            doctor_judges_a_cluster_by_the_default_ttl_and_its_advice_passes
+            doctor_checks_sentinel_against_the_default_ttl_and_its_advice_works,
+            doctor_checks_a_cluster_against_the_default_ttl_and_its_advice_works
     ]
 }
 
@@ -59,10 +59,10 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
         run(&["doctor", "--watch", "1ms", "--ttl", "30s"]).expect(is_sentinel.into());
         let short = run(&["doctor", "--watch", "1ms", "--ttl", "25s"]).expect(1).stdout;
         assert!(short.contains(setting), "{short}");
-        run(&["simulate"]).expect(2).reports("the demos do not support");
+        run(&["simulate"]).expect(2).expect_stderr("the demos do not support");
         redfence(&["--namespace", "a b", "--nodes", &url, "status", "x"])
             .expect(78)
-            .reports("invalid namespace");
+            .expect_stderr("invalid namespace");
     }
     if cfg!(all(feature = "serve", feature = "mcp")) {
         for (server, advice) in
@@ -71,7 +71,7 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
             for command in [&["serve", "--listen", "127.0.0.1:0"][..], &["mcp"]] {
                 redfence(&[command, &["--allow-weak-quorum", "--nodes", &server.url()]].concat())
                     .expect(78)
-                    .reports(advice);
+                    .expect_stderr(advice);
             }
         }
     }
@@ -91,15 +91,15 @@ fn the_certificates_of_the_nodes_reach_a_store_and_the_doctor() {
     redfence(&put).expect(78);
     let anonymous = redfence(&[&["--node-ca", ca][..], &put].concat()).expect(78);
     assert_eq!(anonymous.stderr.matches("CertificateRequired").count(), 1, "{anonymous:?}");
-    anonymous.reports("--node-certificate");
+    anonymous.expect_stderr("--node-certificate");
     redfence(&[&tls[..], &put].concat()).expect(0);
     let report = doctor(&url, &[&tls[..], &["--store", &url]].concat()).expect(0).json();
     assert!(report["nodes"][0]["server"].is_string(), "{report}");
     if cfg!(feature = "serve") {
         let serve =
             ["serve", "--listen", "127.0.0.1:0", "--stop-with-stdin", "--nodes", &url, "--store", &url];
-        let ran = redfence(&[&tls[..], &serve].concat()).expect(0);
-        assert!(!ran.stderr.contains("serving only locks"), "{ran:?}");
+        let result = redfence(&[&tls[..], &serve].concat()).expect(0);
+        assert!(!result.stderr.contains("serving only locks"), "{result:?}");
     }
 
     // A store with a certificate from a system CA keeps working when the nodes use a private CA.
@@ -109,22 +109,22 @@ fn the_certificates_of_the_nodes_reach_a_store_and_the_doctor() {
     crate::finish(put).expect(0);
 }
 
-fn doctor_tells_single_addresses_apart() {
+fn doctor_distinguishes_deployments_with_a_single_address() {
     let server = Options::new()
         .user("blind on >secret ~* &* +@all -info")
         .user("managed on >secret ~* &* +@all -config");
     let server: RedisServer = server.start();
     redfence(&["init", "--allow-weak-quorum", "--nodes", &server.url()]).expect(0);
-    let seen = |url: &str| doctor(url, &["--allow-weak-quorum"]).json();
-    assert_eq!(seen(&server.url())["deployment"]["kind"], "redis-single");
-    assert_eq!(seen(&server.url_as("blind", "secret"))["deployment"]["kind"], "redis-hidden");
+    let diagnose = |url: &str| doctor(url, &["--allow-weak-quorum"]).json();
+    assert_eq!(diagnose(&server.url())["deployment"]["kind"], "redis-single");
+    assert_eq!(diagnose(&server.url_as("blind", "secret"))["deployment"]["kind"], "redis-hidden");
 
     server.ask::<()>(&["CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "volatile-lru"]);
-    assert!(checks(&seen(&server.url_as("managed", "secret"))).contains(&"eviction"));
+    assert!(checks(&diagnose(&server.url_as("managed", "secret"))).contains(&"eviction"));
 
     let _replica = server.replica(&Options::new());
     for (query, warned) in [("", true), ("?wait=1", false)] {
-        let report = seen(&format!("{}{query}", server.url()));
+        let report = diagnose(&format!("{}{query}", server.url()));
         assert_eq!(report["deployment"]["kind"], "redis-replicated");
         assert_eq!(checks(&report).contains(&"replicas"), warned, "{report}");
     }
@@ -137,7 +137,7 @@ fn a_group_that_cannot_grant_is_not_ready_and_keeps_no_key() {
     assert_eq!(checks(&doctor(&url, &[]).json()), ["persistence"]);
     redfence(&["--nodes", &format!("{url}?wait=2"), "--node-timeout=4s", "ready"])
         .expect(69)
-        .reports("1 of 2 replicas");
+        .expect_stderr("1 of 2 replicas");
 
     group.sentinels[2].kill();
     let report = doctor(&url, &[]).expect(1).json();
@@ -152,10 +152,11 @@ fn a_group_that_cannot_grant_is_not_ready_and_keeps_no_key() {
     }
     redfence(&["--nodes", &url, "--node-timeout=4s", "ready"])
         .expect(69)
-        .reports("no majority of the Sentinels");
+        .expect_stderr("no majority of the Sentinels");
 }
 
-/// Checks that `doctor` warns of a detection time of 15 s, and that each of its two remedies ends the warning.
+/// Checks that `doctor` warns of a detection time of 15 s, and that each of its two remedies ends the
+/// warning.
 fn failover_advice_is_followed(url: &str, configure: impl Fn(&[&str])) {
     let advice = |options: &[&str]| {
         let report = redfence(&[&["doctor", "--json", "--watch", "1ms", "--nodes", url], options].concat());
@@ -177,14 +178,14 @@ fn failover_advice_is_followed(url: &str, configure: impl Fn(&[&str])) {
     assert!(!short.contains(" SET "), "no setting is short enough: {short}");
 }
 
-fn doctor_judges_sentinel_by_the_default_ttl_and_its_advice_passes() {
+fn doctor_checks_sentinel_against_the_default_ttl_and_its_advice_works() {
     let group = SentinelGroup::start(1, 1);
     let configure = |command: &[&str]| group.sentinels[0].ask::<()>(command);
     configure(&["SENTINEL", "SET", SentinelGroup::NAME, "down-after-milliseconds", "15000"]);
     failover_advice_is_followed(&group.url(), configure);
 }
 
-fn doctor_judges_a_cluster_by_the_default_ttl_and_its_advice_passes() {
+fn doctor_checks_a_cluster_against_the_default_ttl_and_its_advice_works() {
     let cluster = RedisCluster::start(&Options::new());
     failover_advice_is_followed(&cluster.url(), |command| {
         cluster.servers.iter().for_each(|server| server.ask::<()>(command));

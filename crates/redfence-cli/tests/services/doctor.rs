@@ -17,7 +17,7 @@ pub(crate) fn tests() -> Vec<Live> {
             sync:
                 sane_nodes_give_no_finding_whatever_they_keep_on_disk,
                 a_node_that_cannot_serve_is_found_with_the_reason,
-                a_node_that_is_away_and_one_that_lost_its_data_are_told_apart,
+                an_unreachable_node_is_distinguished_from_one_that_lost_its_data,
                 nodes_that_do_not_belong_together_are_found,
                 a_replaced_node_is_found_with_the_old_list,
                 an_acl_without_sorted_sets_is_found,
@@ -26,29 +26,29 @@ pub(crate) fn tests() -> Vec<Live> {
                 a_new_store_is_no_problem_unless_it_cannot_be_created,
                 one_server_under_two_addresses_is_found,
                 settings_that_lose_locks_are_found,
-                trust_in_restarts_that_lose_something_is_found,
-                what_a_node_does_not_tell_is_unknown_and_not_well,
+                trusted_restarts_without_fsync_are_found,
+                unreadable_settings_are_reported_as_unknown,
                 snapshots_that_fail_are_found_before_somebody_needs_a_lock,
-                a_list_that_tolerates_too_little_is_found
+                an_even_number_of_nodes_is_found
         ],
         live_tests![sync: a_user_who_cannot_create_the_store_is_found]
             .into_iter()
             .map(|test| test.where_possible(require_redis_7))
             .collect(),
         needing(require_own_clock, live_tests![sync: a_clock_that_is_wrong_is_found]),
-        needing(require_etcd_backend, live_tests![sync: members_of_etcd_are_asked_one_by_one]),
-        needing(require_zookeeper_backend, live_tests![sync: members_of_zookeeper_are_asked_one_by_one]),
+        needing(require_etcd_backend, live_tests![sync: each_etcd_member_is_checked]),
+        needing(require_zookeeper_backend, live_tests![sync: each_zookeeper_member_is_checked]),
     ];
     groups.into_iter().flatten().collect()
 }
 
-fn sane() -> Options {
+fn healthy() -> Options {
     Options::new().in_memory()
 }
 
 /// Starts one server with these options, and two healthy ones.
-fn with_one(options: Options) -> [RedisServer; 3] {
-    [options.start(), sane().start(), sane().start()]
+fn start_with_first_node(options: Options) -> [RedisServer; 3] {
+    [options.start(), healthy().start(), healthy().start()]
 }
 
 fn urls(nodes: &[RedisServer]) -> Vec<String> {
@@ -62,7 +62,7 @@ fn doctor(urls: &[String], more: &[&str]) -> CommandOutput {
 }
 
 /// Bootstraps the nodes by acquiring a lock.
-fn begin(urls: &[String]) {
+fn bootstrap(urls: &[String]) {
     let mut acquire = command(&["acquire", "first", "--ttl", "1s"]);
     acquire.env("REDFENCE_NODES", urls.join(","));
     finish(acquire).expect(0);
@@ -70,10 +70,10 @@ fn begin(urls: &[String]) {
 
 /// Asserts the exit code and the exact findings. Each is a check's name with the indexes of its nodes.
 #[track_caller]
-fn finds(urls: &[String], more: &[&str], code: i32, expected: &[(&str, &[usize])]) -> Value {
+fn assert_findings(urls: &[String], more: &[&str], code: i32, expected: &[(&str, &[usize])]) -> Value {
     let found = doctor(urls, more).expect(code).json();
-    let address = |place: &usize| {
-        let url = urls[*place].rsplit('@').next().expect("an address");
+    let address = |index: &usize| {
+        let url = urls[*index].rsplit('@').next().expect("an address");
         url.trim_start_matches("redis://").to_owned()
     };
     let expected: BTreeSet<(String, Vec<String>)> =
@@ -89,10 +89,10 @@ fn finds(urls: &[String], more: &[&str], code: i32, expected: &[(&str, &[usize])
 }
 
 fn sane_nodes_give_no_finding_whatever_they_keep_on_disk() {
-    let nodes = with_one(sane().append_only(false));
+    let nodes = start_with_first_node(healthy().append_only(false));
     let urls = urls(&nodes);
-    begin(&urls);
-    let found = finds(&urls, &[], 0, &[]);
+    bootstrap(&urls);
+    let found = assert_findings(&urls, &[], 0, &[]);
     let first = &found["nodes"][0];
     assert!(first["server"].as_str().is_some_and(|server| server.contains(' ')), "{first}");
     assert_eq!((&first["persistence"], &first["votes"]), (&"none, or snapshots".into(), &true.into()));
@@ -100,15 +100,15 @@ fn sane_nodes_give_no_finding_whatever_they_keep_on_disk() {
 }
 
 fn a_node_that_cannot_serve_is_found_with_the_reason() {
-    let nodes = with_one(sane().cluster());
-    finds(&urls(&nodes), &[], 2, &[("unusable", &[0])]);
+    let nodes = start_with_first_node(healthy().cluster());
+    assert_findings(&urls(&nodes), &[], 2, &[("unusable", &[0])]);
 
     let user = "agent on >secret ~* &* +@all -eval -evalsha";
-    let nodes = with_one(sane().user(user));
+    let nodes = start_with_first_node(healthy().user(user));
     let mut list = urls(&nodes);
-    begin(&list);
+    bootstrap(&list);
     list[0] = nodes[0].url_as("agent", "secret");
-    let found = finds(&list, &[], 2, &[("unusable", &[0])]);
+    let found = assert_findings(&list, &[], 2, &[("unusable", &[0])]);
     assert!(found["findings"][0]["what"].as_str().is_some_and(|what| what.contains("denied")), "{found}");
 
     nodes[1].ask::<String>(&["REPLICAOF", "127.0.0.1", &nodes[2].addr().port().to_string()]);
@@ -120,25 +120,25 @@ fn a_node_that_cannot_serve_is_found_with_the_reason() {
     );
 }
 
-fn a_node_that_is_away_and_one_that_lost_its_data_are_told_apart() {
-    let nodes = with_one(sane());
+fn an_unreachable_node_is_distinguished_from_one_that_lost_its_data() {
+    let nodes = start_with_first_node(healthy());
     let urls = urls(&nodes);
-    begin(&urls);
+    bootstrap(&urls);
     nodes[0].restart(Restart::Empty);
-    finds(&urls, &[], 1, &[("empty", &[0])]);
+    assert_findings(&urls, &[], 1, &[("empty", &[0])]);
     nodes[0].kill();
-    finds(&urls, &[], 2, &[("unreachable", &[0])]);
+    assert_findings(&urls, &[], 2, &[("unreachable", &[0])]);
 }
 
 /// Each of these mistakes would allow two holders, or keep a node from voting.
 fn nodes_that_do_not_belong_together_are_found() {
-    let nodes = with_one(sane());
-    let others = with_one(sane());
+    let nodes = start_with_first_node(healthy());
+    let others = start_with_first_node(healthy());
     let (urls, others) = (urls(&nodes), urls(&others));
-    begin(&urls);
-    begin(&others);
+    bootstrap(&urls);
+    bootstrap(&others);
     let mixed = [&urls[..2], &others[..1]].concat();
-    let found = finds(&mixed, &[], 2, &[("unusable", &[2])]);
+    let found = assert_findings(&mixed, &[], 2, &[("unusable", &[2])]);
     assert!(
         found["findings"][0]["what"].as_str().is_some_and(|what| what.contains("another cluster")),
         "{found}"
@@ -150,50 +150,53 @@ fn nodes_that_do_not_belong_together_are_found() {
         "{found}"
     );
     nodes[0].ask::<u64>(&["HINCRBY", "redfence:node", "vote", "-1"]);
-    finds(&urls, &[], 1, &[("epochs", &[])]);
+    assert_findings(&urls, &[], 1, &[("epochs", &[])]);
 }
 
 fn a_replaced_node_is_found_with_the_old_list() {
-    let nodes = with_one(sane());
-    let (old, successor) = (urls(&nodes), sane().start());
+    let nodes = start_with_first_node(healthy());
+    let (old, successor) = (urls(&nodes), healthy().start());
     let new = [&old[..2], &[successor.url()]].concat();
-    let on =
+    let run_on =
         |list: &[String], args: &[&str]| finish(command(&[args, &["--nodes", &list.join(",")]].concat()));
-    on(&old, &["init"]).expect(0);
-    on(&new, &["join"]).expect(0);
-    finds(&new, &[], 0, &[]);
-    finds(&old, &[], 2, &[("replaced", &[2])]);
-    assert!(on(&old, &["status", "r"]).expect(0).stdout.contains("was replaced"));
+    run_on(&old, &["init"]).expect(0);
+    run_on(&new, &["join"]).expect(0);
+    assert_findings(&new, &[], 0, &[]);
+    assert_findings(&old, &[], 2, &[("replaced", &[2])]);
+    assert!(run_on(&old, &["status", "r"]).expect(0).stdout.contains("was replaced"));
     for args in [&["ready", "--all"][..], &["join"]] {
-        on(&old, args).expect(69).reports("was replaced").reports("next: give this client the current list");
+        run_on(&old, args)
+            .expect(69)
+            .expect_stderr("was replaced")
+            .expect_stderr("next: give this client the current list");
     }
 }
 
 fn an_acl_without_sorted_sets_is_found() {
-    let nodes = with_one(sane().user("agent on >secret ~app:* &* +@all -@sortedset"));
+    let nodes = start_with_first_node(healthy().user("agent on >secret ~app:* &* +@all -@sortedset"));
     let (mut list, namespace) = (urls(&nodes), ["--namespace", "app:"]);
     list[0] = nodes[0].url_as("agent", "secret");
     finish(command(&["init", "--namespace", "app:", "--nodes", &list.join(",")])).expect(0);
-    let found = finds(&list, &namespace, 1, &[("index", &[0])]);
+    let found = assert_findings(&list, &namespace, 1, &[("index", &[0])]);
     let advice = found["findings"][0]["next"].as_str().and_then(|next| next.split_once("NAME ")).unwrap().1;
     nodes[0].ask::<()>(&["ACL", "SETUSER", "agent"].into_iter().chain(advice.split(' ')).collect::<Vec<_>>());
-    finds(&list, &namespace, 0, &[]);
+    assert_findings(&list, &namespace, 0, &[]);
     assert!(nodes.iter().all(|node| !node.exists("app:redfence:index:{redfence:node}")));
 }
 
 fn an_index_that_is_shared_between_prefixes_is_found() {
-    let nodes = with_one(sane().user("shop on >secret ~shop:* ~redfence:* &* +@all"));
+    let nodes = start_with_first_node(healthy().user("shop on >secret ~shop:* ~redfence:* &* +@all"));
     let (mut list, all) = (urls(&nodes), urls(&nodes).join(","));
     list[0] = nodes[0].url_as("shop", "secret");
     finish(command(&["acquire", "shop:cart", "--ttl", "1h", "--nodes", &all])).expect(0);
-    finds(&list, &["--prefix", "shop:"], 0, &[]);
+    assert_findings(&list, &["--prefix", "shop:"], 0, &[]);
     finish(command(&["acquire", "billing:invoice", "--ttl", "1h", "--nodes", &all])).expect(0);
-    finds(&list, &["--prefix", "shop:"], 1, &[("shared-index", &[0])]);
+    assert_findings(&list, &["--prefix", "shop:"], 1, &[("shared-index", &[0])]);
 }
 
 fn new_nodes_are_no_problem() {
-    let nodes = with_one(sane());
-    let found = finds(&urls(&nodes), &[], 0, &[]);
+    let nodes = start_with_first_node(healthy());
+    let found = assert_findings(&urls(&nodes), &[], 0, &[]);
     assert!(found["notes"][0].as_str().is_some_and(|note| note.contains("the nodes are new")), "{found}");
     assert!(nodes.iter().all(|node| !node.votes()));
 }
@@ -206,32 +209,32 @@ fn store_checks(node: &RedisServer, store: &str, code: i32) -> String {
 }
 
 fn require_redis_7() -> Result<(), String> {
-    let is_old = sane().start().ask::<String>(&["INFO", "server"]).contains("redis_version:6");
+    let is_old = healthy().start().ask::<String>(&["INFO", "server"]).contains("redis_version:6");
     if is_old { Err("this check needs Redis 7".to_owned()) } else { Ok(()) }
 }
 
 fn a_user_who_cannot_create_the_store_is_found() {
-    let server = sane().user("app on >secret ~* &* +@all -hsetnx").start();
+    let server = healthy().user("app on >secret ~* &* +@all -hsetnx").start();
     assert_eq!(store_checks(&server, &server.url_as("app", "secret"), 2), r#""store-schema""#);
 }
 
 fn a_new_store_is_no_problem_unless_it_cannot_be_created() {
-    let (server, other) = (sane().start(), sane().start());
+    let (server, other) = (healthy().start(), healthy().start());
     let (url, folder) = (server.url(), tempfile::tempdir().unwrap());
-    let one = |store: &str, code| store_checks(&server, store, code);
+    let checks_of = |store: &str, code| store_checks(&server, store, code);
     let file = |name: &str| format!("sqlite:{}", folder.path().join(name).display());
-    assert_eq!([one(&url, 0), one(&file("new.db"), 0)], ["", ""]);
-    assert_eq!(one(&file("missing/new.db"), 2), r#""store-schema""#);
+    assert_eq!([checks_of(&url, 0), checks_of(&file("new.db"), 0)], ["", ""]);
+    assert_eq!(checks_of(&file("missing/new.db"), 2), r#""store-schema""#);
     assert_eq!((server.keys("memory:*").len(), std::fs::read_dir(&folder).unwrap().count()), (0, 0));
 
     other.ask::<()>(&["CONFIG", "SET", "appendfsync", "everysec"]);
-    assert_eq!(one(&other.url(), 1), r#""store-fsync""#);
+    assert_eq!(checks_of(&other.url(), 1), r#""store-fsync""#);
     other.ask::<()>(&["REPLICAOF", "127.0.0.1", &server.addr().port().to_string()]);
-    one(&other.url(), 2);
+    checks_of(&other.url(), 2);
 }
 
 fn one_server_under_two_addresses_is_found() {
-    let nodes = with_one(sane());
+    let nodes = start_with_first_node(healthy());
     let mut list = urls(&nodes);
     list[1] = list[0].replace("127.0.0.1", "localhost");
     let found = doctor(&list, &[]).expect(2).json();
@@ -244,18 +247,18 @@ fn one_server_under_two_addresses_is_found() {
 }
 
 fn settings_that_lose_locks_are_found() {
-    let evicting = sane().maxmemory_policy("allkeys-lru").config("maxmemory", "100mb");
-    let nodes = with_one(evicting);
+    let evicting = healthy().maxmemory_policy("allkeys-lru").config("maxmemory", "100mb");
+    let nodes = start_with_first_node(evicting);
     let urls = urls(&nodes);
-    begin(&urls);
-    finds(&urls, &[], 2, &[("eviction", &[0])]);
+    bootstrap(&urls);
+    assert_findings(&urls, &[], 2, &[("eviction", &[0])]);
     let run = || finish(command(&["run", "job", "--nodes", &urls.join(","), "--", "true"])).expect(0).stderr;
     assert_eq!(run().matches("may evict locks").count(), 1, "a short run warns too");
 
     // Without a limit nothing is evicted.
     nodes[0].ask::<String>(&["CONFIG", "SET", "maxmemory", "0"]);
     assert_eq!(run(), "");
-    finds(&urls, &[], 0, &[]);
+    assert_findings(&urls, &[], 0, &[]);
 
     nodes[0].ask::<String>(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]);
     // Compared with this large value, the varying size of client buffers is negligible.
@@ -264,62 +267,62 @@ fn settings_that_lose_locks_are_found() {
     let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).expect("a number");
     let limit = used.trim().parse::<u64>().expect("a number") / 20 * 21;
     nodes[0].ask::<String>(&["CONFIG", "SET", "maxmemory", &limit.to_string()]);
-    finds(&urls, &[], 1, &[("memory", &[0])]);
+    assert_findings(&urls, &[], 1, &[("memory", &[0])]);
 }
 
-fn trust_in_restarts_that_lose_something_is_found() {
-    let nodes = with_one(sane().append_fsync("everysec"));
+fn trusted_restarts_without_fsync_are_found() {
+    let nodes = start_with_first_node(healthy().append_fsync("everysec"));
     let urls = urls(&nodes);
     let mut init = command(&["init", "--trust-restarts"]);
     init.env("REDFENCE_NODES", urls.join(","));
     finish(init).expect(0);
-    finds(&urls, &[], 2, &[("trusted-restarts", &[0])]);
+    assert_findings(&urls, &[], 2, &[("trusted-restarts", &[0])]);
     nodes[0].ask::<String>(&["CONFIG", "SET", "appendfsync", "always"]);
-    finds(&urls, &[], 0, &[]);
+    assert_findings(&urls, &[], 0, &[]);
 }
 
-fn what_a_node_does_not_tell_is_unknown_and_not_well() {
+fn unreadable_settings_are_reported_as_unknown() {
     let user = "agent on >secret ~* &* +@all -config";
-    let nodes = with_one(sane().user(user));
+    let nodes = start_with_first_node(healthy().user(user));
     let mut list = urls(&nodes);
-    begin(&list);
+    bootstrap(&list);
     list[0] = nodes[0].url_as("agent", "secret");
     // INFO has the eviction policy too.
-    finds(&list, &[], 0, &[]);
+    assert_findings(&list, &[], 0, &[]);
     nodes[0].ask::<String>(&["ACL", "SETUSER", "agent", "-info"]);
-    finds(&list, &[], 1, &[("restarts", &[0]), ("settings", &[0])]);
+    assert_findings(&list, &[], 1, &[("restarts", &[0]), ("settings", &[0])]);
     nodes[0].ask::<String>(&["ACL", "SETUSER", "agent", "+config", "-info"]);
-    finds(&list, &[], 1, &[("restarts", &[0])]);
+    assert_findings(&list, &[], 1, &[("restarts", &[0])]);
 }
 
 fn snapshots_that_fail_are_found_before_somebody_needs_a_lock() {
-    let nodes = with_one(sane().config("save", "3600 1"));
+    let nodes = start_with_first_node(healthy().config("save", "3600 1"));
     let urls = urls(&nodes);
-    begin(&urls);
+    bootstrap(&urls);
     std::fs::create_dir(nodes[0].data_folder().join("dump.rdb")).expect("a folder in the way");
     std::fs::write(nodes[0].data_folder().join("dump.rdb/full"), "x").expect("a file");
     nodes[0].ask::<String>(&["BGSAVE"]);
     let failed = || nodes[0].ask::<String>(&["INFO", "persistence"]).contains("rdb_last_bgsave_status:err");
     wait_until(SHORT_DEADLINE, failed);
-    finds(&urls, &[], 2, &[("disk", &[0])]);
+    assert_findings(&urls, &[], 2, &[("disk", &[0])]);
 }
 
 fn a_clock_that_is_wrong_is_found() {
-    let nodes = with_one(sane().own_clock());
+    let nodes = start_with_first_node(healthy().own_clock());
     let urls = urls(&nodes);
-    begin(&urls);
+    bootstrap(&urls);
     nodes[0].shift_clock(300_000);
-    let found = finds(&urls, &[], 1, &[("clocks", &[])]);
+    let found = assert_findings(&urls, &[], 1, &[("clocks", &[])]);
     assert!(found["findings"][0]["what"].as_str().is_some_and(|what| what.contains("300.0 s")), "{found}");
 }
 
-fn a_list_that_tolerates_too_little_is_found() {
-    let nodes = Cluster::with(2, &sane());
-    begin_weak(&nodes.urls());
-    finds(&nodes.urls(), &["--allow-weak-quorum"], 1, &[("size", &[])]);
+fn an_even_number_of_nodes_is_found() {
+    let nodes = Cluster::with(2, &healthy());
+    bootstrap_weak_quorum(&nodes.urls());
+    assert_findings(&nodes.urls(), &["--allow-weak-quorum"], 1, &[("size", &[])]);
 }
 
-fn begin_weak(urls: &[String]) {
+fn bootstrap_weak_quorum(urls: &[String]) {
     let mut acquire = command(&["acquire", "first", "--allow-weak-quorum", "--ttl", "1s"]);
     acquire.env("REDFENCE_NODES", urls.join(","));
     finish(acquire).expect(0);
@@ -346,7 +349,7 @@ fn found(check: &str, at: usize) -> (String, usize) {
     (check.to_owned(), at)
 }
 
-fn members_of_etcd_are_asked_one_by_one() {
+fn each_etcd_member_is_checked() {
     let backend = |urls: &[String]| format!("etcd://{}", urls.join(",").replace("http://", ""));
     let (etcd, other) = (EtcdCluster::start(3), EtcdCluster::start(1));
     let mut urls = etcd.urls();
@@ -358,12 +361,12 @@ fn members_of_etcd_are_asked_one_by_one() {
     assert_eq!(members(&backend(&other.urls()), 1), (1, vec![found("size", 0)]));
 }
 
-fn members_of_zookeeper_are_asked_one_by_one() {
+fn each_zookeeper_member_is_checked() {
     let (alone, other) = (ZooKeeperEnsemble::start(1), ZooKeeperEnsemble::start(1));
-    let one = format!("zookeeper://{}", alone.connect_string());
-    assert_eq!(members(&one, 1), (1, vec![found("size", 0)]));
+    let checks_of = format!("zookeeper://{}", alone.connect_string());
+    assert_eq!(members(&checks_of, 1), (1, vec![found("size", 0)]));
     // Two standalone servers would both grant the same lock.
-    let two = format!("{one},{},127.0.0.1:1", other.connect_string());
+    let two = format!("{checks_of},{},127.0.0.1:1", other.connect_string());
     let expected = vec![found("alone", 1), found("alone", 1), found("unreachable", 1)];
     assert_eq!(members(&two, 2), (3, expected));
 }

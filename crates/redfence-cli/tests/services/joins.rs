@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::support::{
     Cluster, DEADLINE, KillOnDrop, Live, Options, Proxy, RedisServer, Restart, live_tests, wait_until,
 };
-use crate::{CommandOutput, LONG_LIMIT, command, finish};
+use crate::{CommandOutput, LONG_TEST_TIMEOUT, command, finish};
 
 pub(crate) fn tests() -> Vec<Live> {
     let long = live_tests![sync: a_join_with_an_outdated_list_ends_before_its_timeout];
@@ -20,19 +20,19 @@ pub(crate) fn tests() -> Vec<Live> {
             three_joins_may_run_at_once,
             status_names_nodes_that_do_not_belong_together_and_the_next_step,
             status_says_that_restarts_cannot_be_seen,
-            replicas_and_nodes_that_are_away_are_named_with_the_next_step
+            replicas_and_unreachable_nodes_are_named_with_the_next_step
     ];
-    tests.into_iter().chain(long.into_iter().map(|test| test.long().within(LONG_LIMIT))).collect()
+    tests.into_iter().chain(long.into_iter().map(|test| test.long().within(LONG_TEST_TIMEOUT))).collect()
 }
 
-fn on(urls: &[String], args: &[&str]) -> Command {
+fn command_on(urls: &[String], args: &[&str]) -> Command {
     let mut command = command(args);
     command.env("REDFENCE_NODES", urls.join(","));
     command
 }
 
 fn redfence(urls: &[String], args: &[&str]) -> CommandOutput {
-    finish(on(urls, args))
+    finish(command_on(urls, args))
 }
 
 /// The nodes of `redfence status`.
@@ -47,12 +47,13 @@ fn a_quarantine_is_shown_and_outlasts_an_interrupted_join() {
     redfence(&urls, &["init"]).expect(0);
     let handle = redfence(&urls, &["acquire", "r", "--ttl", "10m"]).expect(0).json();
     nodes.iter().for_each(|node| node.restart(Restart::KeepData));
-    redfence(&urls, &["ready"]).expect(69).reports("can rejoin now, followed by a quarantine of 30 s");
+    redfence(&urls, &["ready"]).expect(69).expect_stderr("can rejoin now, followed by a quarantine of 30 s");
 
-    let mut join = on(&urls, &["join", "--max-rejoin-wait", "10m"]);
+    let mut join = command_on(&urls, &["join", "--max-rejoin-wait", "10m"]);
     let mut join = KillOnDrop::spawn(join.stderr(Stdio::piped()).stdout(Stdio::null())).expect("it starts");
-    let mut said = BufReader::new(join.child().stderr.take().expect("piped")).lines().map_while(Result::ok);
-    assert!(said.any(|line| line.starts_with("waiting") && line.contains("for the quarantine")));
+    let mut messages =
+        BufReader::new(join.child().stderr.take().expect("piped")).lines().map_while(Result::ok);
+    assert!(messages.any(|line| line.starts_with("waiting") && line.contains("for the quarantine")));
     let pid = rustix::process::Pid::from_raw(i32::try_from(join.id()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     wait_until(DEADLINE, || join.has_ended());
@@ -63,10 +64,10 @@ fn a_quarantine_is_shown_and_outlasts_an_interrupted_join() {
     }
     let table = redfence(&urls, &["status", "r"]).expect(0).stdout;
     assert!(table.contains("held; quarantine") && table.contains("in quarantine for"), "{table}");
-    redfence(&urls, &["ready"]).expect(69).reports("in quarantine for");
+    redfence(&urls, &["ready"]).expect(69).expect_stderr("in quarantine for");
     let found = redfence(&urls, &["doctor", "--json", "--watch", "1ms"]).expect(2).json();
     assert!(found["findings"].as_array().unwrap().iter().any(|one| one["check"] == "quarantine"), "{found}");
-    redfence(&urls, &["acquire", "another", "--nowait"]).expect(69).reports("quarantine");
+    redfence(&urls, &["acquire", "another", "--nowait"]).expect(69).expect_stderr("quarantine");
     redfence(&urls, &["extend", "r", "--owner", handle["owner"].as_str().unwrap()]).expect(0);
 }
 
@@ -76,15 +77,16 @@ fn a_join_with_a_timeout_waits_for_a_replaced_node() {
     redfence(&urls[..3], &["init"]).expect(0);
     redfence(&[&urls[..2], &urls[3..]].concat(), &["join"]).expect(0);
 
-    let mut join = on(&urls[..3], &["join", "--timeout", "10m"]);
+    let mut join = command_on(&urls[..3], &["join", "--timeout", "10m"]);
     let mut join = KillOnDrop::spawn(join.stderr(Stdio::piped()).stdout(Stdio::null())).expect("it starts");
-    let mut said = BufReader::new(join.child().stderr.take().expect("piped")).lines().map_while(Result::ok);
-    assert!(said.any(|line| line.starts_with("waiting for") && line.contains("was replaced")));
+    let mut messages =
+        BufReader::new(join.child().stderr.take().expect("piped")).lines().map_while(Result::ok);
+    assert!(messages.any(|line| line.starts_with("waiting for") && line.contains("was replaced")));
     // A server without data rejoins at once, without the one-minute wait of a replaced server.
     nodes[2].restart(Restart::Empty);
     let replacement_wait = Duration::from_secs(60);
     wait_until(replacement_wait / 2, || join.has_ended());
-    assert!(join.child().wait().expect("a status").success(), "{:?}", said.collect::<Vec<_>>());
+    assert!(join.child().wait().expect("a status").success(), "{:?}", messages.collect::<Vec<_>>());
 }
 
 fn a_join_with_an_outdated_list_ends_before_its_timeout() {
@@ -93,7 +95,8 @@ fn a_join_with_an_outdated_list_ends_before_its_timeout() {
     redfence(&urls[..3], &["init"]).expect(0);
     redfence(&[&urls[..2], &urls[3..]].concat(), &["join"]).expect(0);
 
-    let mut join = KillOnDrop::spawn(&mut on(&urls[..3], &["join", "--timeout", "1h"])).expect("it starts");
+    let mut join =
+        KillOnDrop::spawn(&mut command_on(&urls[..3], &["join", "--timeout", "1h"])).expect("it starts");
     wait_until(DEADLINE * 5, || join.has_ended());
     assert_eq!(join.child().wait().expect("a status").code(), Some(69));
 }
@@ -105,13 +108,16 @@ fn three_joins_may_run_at_once() {
     nodes[2].restart(Restart::Empty);
     wait_until(DEADLINE, || {
         let three = [(); 3].map(|()| {
-            let mut join = on(&urls, &["join"]);
+            let mut join = command_on(&urls, &["join"]);
             join.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")
         });
         for join in three {
             let output = join.wait_with_output().expect("it ends");
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success() || said.contains("nothing is lost; run it again"), "{said}");
+            let messages = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                output.status.success() || messages.contains("nothing is lost; run it again"),
+                "{messages}"
+            );
         }
         nodes[2].votes()
     });
@@ -129,13 +135,13 @@ fn status_names_nodes_that_do_not_belong_together_and_the_next_step() {
     let nodes = status(&mixed);
     assert_eq!((&nodes[0]["state"], &nodes[2]["state"]), (&"free".into(), &"refused".into()));
     assert!(nodes[2]["error"].as_str().unwrap().contains("remove it from the list"), "{}", nodes[2]);
-    redfence(&mixed, &["join"]).expect(78).reports("belongs to another cluster; nothing was changed");
+    redfence(&mixed, &["join"]).expect(78).expect_stderr("belongs to another cluster; nothing was changed");
 
     let five = [ours.urls(), theirs.urls()[..2].to_vec()].concat();
     let output = redfence(&five, &["status", "r"]).expect(69);
     assert!(output.stdout.contains("give every client the same list"), "{}", output.stdout);
-    redfence(&five, &["join"]).expect(78).reports("another size");
-    redfence(&five, &["acquire", "r"]).expect(78).reports("a cluster of 3 nodes, and this list has 5");
+    redfence(&five, &["join"]).expect(78).expect_stderr("another size");
+    redfence(&five, &["acquire", "r"]).expect(78).expect_stderr("a cluster of 3 nodes, and this list has 5");
 
     let again = Proxy::before(&ours[0]);
     let twice = [ours[0].url(), again.url(), ours[1].url()];
@@ -149,7 +155,7 @@ fn status_says_that_restarts_cannot_be_seen() {
     let urls: Vec<_> = nodes.iter().map(|node| node.url_as("app", "secret")).collect();
     redfence(&urls, &["acquire", "r", "--ttl", "1s"])
         .expect(0)
-        .reports("restarts of this node cannot be seen");
+        .expect_stderr("restarts of this node cannot be seen");
     assert!(status(&urls).iter().all(|node| node["restarts_seen"] == false && node["empty"] == false));
     let output = redfence(&urls, &["status", "r"]).expect(0);
     assert!(output.stdout.contains("Grant INFO to this user"), "{}", output.stdout);
@@ -160,14 +166,14 @@ fn status_says_that_restarts_cannot_be_seen() {
     assert!(status(&seen).iter().all(|node| node["empty"] == false));
 }
 
-fn replicas_and_nodes_that_are_away_are_named_with_the_next_step() {
+fn replicas_and_unreachable_nodes_are_named_with_the_next_step() {
     let nodes = Cluster::with(4, &Options::new());
     let (host, port) = (nodes[3].addr().ip().to_string(), nodes[3].addr().port().to_string());
     let urls = nodes.urls()[..3].to_vec();
     nodes[2].ask::<()>(&["REPLICAOF", &host, &port]);
-    redfence(&urls, &["join"]).expect(69).reports("give the primary, or a redis+sentinel:// URL");
+    redfence(&urls, &["join"]).expect(69).expect_stderr("give the primary, or a redis+sentinel:// URL");
     nodes[2].ask::<()>(&["REPLICAOF", "NO", "ONE"]);
     redfence(&urls, &["join"]).expect(0);
     [0, 1].iter().for_each(|&node: &usize| RedisServer::kill(&nodes[node]));
-    redfence(&urls, &["join"]).expect(69).reports("start these nodes");
+    redfence(&urls, &["join"]).expect(69).expect_stderr("start these nodes");
 }

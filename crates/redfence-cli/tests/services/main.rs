@@ -35,7 +35,7 @@ use common::{CommandOutput, SHORT_NODE_TIMEOUT, command, finish, program, redfen
 use support::{Live, require_etcd, require_redis, require_zookeeper, run_live};
 
 /// The time limit of a long test.
-const LONG_LIMIT: Duration = Duration::from_secs(1_800);
+const LONG_TEST_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 fn main() {
     let suites = [
@@ -68,13 +68,13 @@ fn needing(requirement: Requirement, tests: Vec<Live>) -> Vec<Live> {
 }
 
 /// The requirement of a test that runs everywhere.
-fn nothing() -> Result<(), String> {
+fn no_requirement() -> Result<(), String> {
     Ok(())
 }
 
 fn require_program(name: &str) -> Result<(), String> {
-    let ran = Command::new(name).arg("--version").output();
-    ran.map(drop).map_err(|error| format!("{name} cannot be run ({error}): install it"))
+    let result = Command::new(name).arg("--version").output();
+    result.map(drop).map_err(|error| format!("{name} cannot be run ({error}): install it"))
 }
 
 /// The programs that the documented scripts call.

@@ -7,12 +7,12 @@ use redfence::memory::{SharedMemory, StoreUrl};
 use serde_json::json;
 
 use crate::support::{Live, Options, live_tests};
-use crate::{CommandOutput, command, finish, needing, nothing, redfence};
+use crate::{CommandOutput, command, finish, needing, no_requirement, redfence};
 
 pub(crate) fn tests() -> Vec<Live> {
     let groups = [
         needing(
-            nothing,
+            no_requirement,
             live_tests![
                 sync:
                     values_are_written_read_listed_searched_and_repaired,
@@ -51,14 +51,14 @@ impl Folder {
         format!("sqlite:{}", self.0.path().join(name).display())
     }
 
-    fn on(&self, store: &str, words: &str) -> CommandOutput {
+    fn run_on(&self, store: &str, args: &str) -> CommandOutput {
         let mut memory = command(&["memory", "--store", store]);
-        memory.args(words.split(' ')).current_dir(&self.0).env("REDFENCE_CONFIG", "config");
+        memory.args(args.split(' ')).current_dir(&self.0).env("REDFENCE_CONFIG", "config");
         finish(memory)
     }
 
-    fn run(&self, words: &str) -> CommandOutput {
-        self.on("sqlite:m", words)
+    fn run(&self, args: &str) -> CommandOutput {
+        self.run_on("sqlite:m", args)
     }
 }
 
@@ -70,7 +70,7 @@ fn values_are_written_read_listed_searched_and_repaired() {
     folder.run(r#"put n/north {"year":2} --embedding [0,1] --ttl 1h"#).expect(0);
     folder.write("bytes", b"\xff\0");
     folder.run("put raw --file bytes --if-version 0").expect(0);
-    folder.run("put raw again --if-version 0").expect(1).reports("has version 1");
+    folder.run("put raw again --if-version 0").expect(1).expect_stderr("has version 1");
     assert_eq!(folder.run("get n/north").expect(0).stdout, r#"{"year":2}"#);
     assert_eq!(folder.run("get raw --json").json()["base64"], "/wA=");
     assert_eq!(folder.run("list").stdout, "n/east\nn/north\nraw\n");
@@ -92,18 +92,18 @@ fn values_are_written_read_listed_searched_and_repaired() {
     folder.run("get raw").expect(1);
     folder.run("put raw again --if-version 0").expect(0);
     folder.run("change-backend redlock etcd").expect(0);
-    folder.run("change-backend redlock zookeeper").expect(78).reports("tokens from etcd");
+    folder.run("change-backend redlock zookeeper").expect(78).expect_stderr("tokens from etcd");
 }
 
 fn a_bad_record_is_named_and_nothing_is_imported() {
     let folder = Folder::new();
     folder.write("bad", b"{\"key\":\"a\",\"text\":\"x\"}\n{\"text\":\"y\"}\n");
-    folder.run("import bad").expect(2).reports("line 2");
+    folder.run("import bad").expect(2).expect_stderr("line 2");
     assert_eq!(folder.run("list").expect(0).stdout, "");
     folder.write("good", br#"[{"key": "a", "text": "x", "source": "wiki"}]"#);
     assert_eq!(folder.run("import good --json").expect(0).json()["records"], 1);
     folder.run("export missing/dump").expect(74);
-    folder.run("export ./m").expect(2).reports("part of the store");
+    folder.run("export ./m").expect(2).expect_stderr("part of the store");
     assert_eq!(folder.run("get a").expect(0).stdout, "x");
 }
 
@@ -111,15 +111,15 @@ fn a_large_import_is_checked_first_and_then_written_in_batches() {
     let folder = Folder::new();
     let records: String = (0..5001).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":{n}}}\n")).collect();
     folder.write("bad", format!("{records}{{\"key\":\"l\",\"value\":NaN}}").as_bytes());
-    folder.run("import bad").expect(2).reports("line 5002: NaN is not allowed");
+    folder.run("import bad").expect(2).expect_stderr("line 5002: NaN is not allowed");
     assert_eq!(folder.run("list").expect(0).stdout, "");
 
     folder.write("good", records.as_bytes());
     let mut piped = command(&["memory", "--store", &folder.url("m"), "import", "-"]);
     piped.stdin(std::fs::File::open(folder.0.path().join("good")).expect("a file"));
-    finish(piped).expect(0).reports("in batches");
+    finish(piped).expect(0).expect_stderr("in batches");
     assert_eq!(folder.run("get k5000").expect(0).stdout, "5000");
-    assert!(!folder.on("sqlite:n", "import --atomic good").expect(0).stderr.contains("batches"));
+    assert!(!folder.run_on("sqlite:n", "import --atomic good").expect(0).stderr.contains("batches"));
 }
 
 fn purge_reports_what_it_reclaimed_and_only_postgres_has_a_vector_index() {
@@ -128,15 +128,15 @@ fn purge_reports_what_it_reclaimed_and_only_postgres_has_a_vector_index() {
     folder.run("import dump").expect(0);
     let purged = folder.run("purge --json").expect(0).json();
     assert_eq!((&purged["values"], &purged["operations"]), (&json!(1), &json!(0)));
-    folder.run("vector-index").expect(78).reports("PostgreSQL");
+    folder.run("vector-index").expect(78).expect_stderr("PostgreSQL");
     assert_eq!(folder.run("vector-index --drop --json").expect(0).json()["indexed"], false);
 }
 
 fn an_old_store_is_upgraded_only_on_request() {
     let folder = Folder::new();
     folder.write("m", include_bytes!("../../../../tests/upgrade/fixtures/efecec4/store.sqlite"));
-    for words in ["import config", "put k v", "export"] {
-        folder.run(words).expect(78).reports("redfence memory upgrade");
+    for args in ["import config", "put k v", "export"] {
+        folder.run(args).expect(78).expect_stderr("redfence memory upgrade");
     }
     folder.run("upgrade").expect(0);
     assert_eq!(folder.run("get east").expect(0).stdout, "E");
@@ -149,14 +149,14 @@ async fn a_queue_survives_a_restore_and_an_evicted_task() -> Result<(), Box<dyn 
     for task in ["a", "b"] {
         queue.add(task, b"").await?;
     }
-    folder.on(&url, "export dump").expect(0);
+    folder.run_on(&url, "export dump").expect(0);
     queue.claim("w", hour).await?;
-    folder.on(&url, "import dump").expect(0).reports("claim numbers");
+    folder.run_on(&url, "import dump").expect(0).expect_stderr("claim numbers");
     assert_eq!(queue.open_tasks().await?, 2);
 
     redis.ask::<()>(&["DEL", &redis.keys("*task/a")[0]]);
     assert_eq!(queue.claim("w", hour).await?.unwrap().task, "b");
-    let repaired = folder.on(&url, "repair-queues --json").expect(0).json();
+    let repaired = folder.run_on(&url, "repair-queues --json").expect(0).json();
     assert_eq!(repaired["lost"], json!([{ "queue": "q/r", "task": "a" }]));
     assert_eq!((queue.open_tasks().await?, queue.add("a", b"").await?), (1, true));
     Ok(())
@@ -177,8 +177,8 @@ async fn work_continues_after_an_export_through_redis() -> Result<(), Box<dyn st
     let claim = queue.claim("w", hour).await?.unwrap();
     queue.add("waiting", b"\xff").await?;
     for (from, to) in [(folder.url("m"), redis.url()), (redis.url(), folder.url("copy"))] {
-        folder.on(&from, "export dump").expect(0);
-        folder.on(&to, "import dump").expect(0);
+        folder.run_on(&from, "export dump").expect(0);
+        folder.run_on(&to, "import dump").expect(0);
     }
     let (budget, queue) = open("copy").await;
     assert_eq!(budget.idempotent("k").reserve(6).await?, reservation);
@@ -199,9 +199,9 @@ fn the_doctor_checks_an_sqlite_store_without_nodes() {
 
 fn the_doctor_checks_a_redis_store_without_nodes() {
     let (folder, redis) = (Folder::new(), Options::new().append_only(false).start());
-    folder.on(&redis.url(), "put k v").expect(0);
+    folder.run_on(&redis.url(), "put k v").expect(0);
     assert!(doctor(&redis.url()).expect(1).stdout.contains("appendonly"));
     redis.kill();
     doctor(&redis.url()).expect(2);
-    folder.on(&redis.url(), "put k v").expect(69);
+    folder.run_on(&redis.url(), "put k v").expect(69);
 }

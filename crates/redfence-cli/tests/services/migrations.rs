@@ -10,12 +10,12 @@ use redfence::memory::{Change, Expiry, Put, SharedMemory, StoreUrl, new_operatio
 use tempfile::TempDir;
 
 use crate::support::{Live, PostgresServer, RedisServer, live_tests, require_postgres};
-use crate::{CommandOutput, needing, nothing, redfence, require_redis_cli};
+use crate::{CommandOutput, needing, no_requirement, redfence, require_redis_cli};
 
 pub(crate) fn tests() -> Vec<Live> {
     let groups = [
         needing(
-            nothing,
+            no_requirement,
             live_tests![
                 current_thread:
                     an_sqlite_store_and_its_queues_migrate;
@@ -34,7 +34,7 @@ pub(crate) fn tests() -> Vec<Live> {
         ),
         needing(require_redis_cli, live_tests![current_thread: a_redis_store_and_its_queues_migrate]),
         #[cfg(all(feature = "serve", feature = "mcp"))]
-        needing(nothing, live_tests![sync: servers_log_a_migration_by_default]),
+        needing(no_requirement, live_tests![sync: servers_log_a_migration_by_default]),
         live_tests![sync: creating_a_redis_store_logs_no_migration],
     ];
     groups.into_iter().flatten().collect()
@@ -95,9 +95,9 @@ impl OldStore {
     #[track_caller]
     fn run(&self, args: &[&str]) -> CommandOutput {
         let url = self.url();
-        let ran = redfence(&[&["memory", "--store", &url, "--redis-prefix", PREFIX], args].concat());
-        assert!(!ran.stderr.contains(PASSWORD), "{}", ran.stderr);
-        ran
+        let result = redfence(&[&["memory", "--store", &url, "--redis-prefix", PREFIX], args].concat());
+        assert!(!result.stderr.contains(PASSWORD), "{}", result.stderr);
+        result
     }
 
     async fn open(&self) -> Result<SharedMemory> {
@@ -112,9 +112,9 @@ async fn write_and_delete(memory: &SharedMemory, key: &str) -> Result {
     Ok(())
 }
 
-async fn migrates(old: &OldStore) -> Result {
-    old.run(&["migrate-queue", "jobs"]).expect(78).reports("redfence memory upgrade");
-    old.run(&["upgrade"]).expect(0).reports(SCHEMA_LOG).reports(RECORD_LOG);
+async fn check_migration(old: &OldStore) -> Result {
+    old.run(&["migrate-queue", "jobs"]).expect(78).expect_stderr("redfence memory upgrade");
+    old.run(&["upgrade"]).expect(0).expect_stderr(SCHEMA_LOG).expect_stderr(RECORD_LOG);
     let again = old.run(&["upgrade"]).expect(0).stderr;
     assert!(!again.contains("migrated") && !again.contains("record"), "{again}");
 
@@ -129,7 +129,7 @@ async fn migrates(old: &OldStore) -> Result {
         0
     );
     let assigned = old.run(&["migrate-queue", "mail", "--json"]).expect(0);
-    assert_eq!(assigned.reports(QUEUE_LOG).json()["tasks"], 1);
+    assert_eq!(assigned.expect_stderr(QUEUE_LOG).json()["tasks"], 1);
     assert_eq!(queue("mail").open_tasks().await?, 2);
     old.run(&["migrate-queue", &"q".repeat(600)]).expect(2);
 
@@ -155,7 +155,7 @@ async fn is_recorded_after_0_3_0(old: &OldStore, erase: impl FnOnce(&str)) -> Re
     write_and_delete(&old.open().await?, "docs/done").await?;
     erase(&format!("{:032x}", u128::from_be_bytes(*b"redfence:upgrade")));
     let upgraded = old.run(&["upgrade"]).expect(0);
-    assert!(!upgraded.reports(RECORD_LOG).stderr.contains("migrated"), "{}", upgraded.stderr);
+    assert!(!upgraded.expect_stderr(RECORD_LOG).stderr.contains("migrated"), "{}", upgraded.stderr);
     let memory = old.open().await?;
     write_and_delete(&memory, "docs/z").await?;
     let docs = TaskQueue::new(memory, "docs");
@@ -164,26 +164,28 @@ async fn is_recorded_after_0_3_0(old: &OldStore, erase: impl FnOnce(&str)) -> Re
 }
 
 async fn an_sqlite_store_and_its_queues_migrate() -> Result {
-    migrates(&OldStore::sqlite()?).await
+    check_migration(&OldStore::sqlite()?).await
 }
 
 async fn a_postgres_store_and_its_queues_migrate() -> Result {
     let old = OldStore::postgres()?;
-    migrates(&old).await?;
+    check_migration(&old).await?;
     let OldStore::Postgres(server) = &old else { unreachable!() };
-    is_recorded_after_0_3_0(&old, |operation| {
-        server.sql(&format!("DELETE FROM redfence_operation WHERE encode(operation, 'hex') = '{operation}'"));
+    is_recorded_after_0_3_0(&old, |operation_id| {
+        server.sql(&format!(
+            "DELETE FROM redfence_operation WHERE encode(operation, 'hex') = '{operation_id}'"
+        ));
     })
     .await
 }
 
 async fn a_redis_store_and_its_queues_migrate() -> Result {
     let old = OldStore::redis()?;
-    migrates(&old).await?;
+    check_migration(&old).await?;
     let OldStore::Redis(server) = &old else { unreachable!() };
-    is_recorded_after_0_3_0(&old, |operation| {
+    is_recorded_after_0_3_0(&old, |operation_id| {
         for key in server.keys(&format!("{PREFIX}value:*")) {
-            server.ask::<()>(&["HDEL", &key, &format!("o:{operation}")]);
+            server.ask::<()>(&["HDEL", &key, &format!("o:{operation_id}")]);
         }
     })
     .await

@@ -2,15 +2,15 @@
 
 use rustix::process::Signal;
 
-use crate::common::job::{Job, runs};
+use crate::common::job::{Job, is_running};
 use crate::servers::Servers;
 use crate::support::{Live, PostgresServer, SHORT_DEADLINE, require_postgres, wait_until};
-use crate::{command, nothing, redfence};
+use crate::{command, no_requirement, redfence};
 
 pub(crate) fn tests() -> Vec<Live> {
     let cases = [
-        on_each("the_minimum_hold_outlives_the_process", the_minimum_hold_outlives_the_process),
-        on_each(
+        on_each_backend("the_minimum_hold_outlives_the_process", the_minimum_hold_outlives_the_process),
+        on_each_backend(
             "the_lock_is_released_after_the_hold_or_if_the_command_did_not_finish",
             the_lock_is_released_after_the_hold_or_if_the_command_did_not_finish,
         ),
@@ -19,7 +19,7 @@ pub(crate) fn tests() -> Vec<Live> {
 }
 
 /// One test for each back end. `case` gets the option that names it.
-fn on_each(name: &str, case: fn(&str)) -> [Live; 2] {
+fn on_each_backend(name: &str, case: fn(&str)) -> [Live; 2] {
     let embedded = Live::sync(&format!("min_hold::embedded::{name}"), move || {
         let nodes = Servers::initialized(3);
         case(&format!("--nodes={}", nodes.urls()));
@@ -28,7 +28,7 @@ fn on_each(name: &str, case: fn(&str)) -> [Live; 2] {
         let server = PostgresServer::start();
         case(&format!("--backend={}", PostgresServer::url_at(server.addr(), "postgres")));
     });
-    [embedded.needing(nothing), postgres.needing(require_postgres)]
+    [embedded.needing(no_requirement), postgres.needing(require_postgres)]
 }
 
 /// Seconds until the lock expires, or `None` if it is free.
@@ -46,9 +46,9 @@ fn the_minimum_hold_outlives_the_process(service: &str) {
     for (name, signal, options) in cases {
         let mut job = Job::spawn(command(&[&["run", name, service, "-c", "echo $$"], options].concat()));
         let id = job.line();
-        wait_until(SHORT_DEADLINE, || !runs(&id));
+        wait_until(SHORT_DEADLINE, || !is_running(&id));
         job.signal(signal);
-        assert_eq!(job.ends(), (signal == Signal::TERM).then_some(0));
+        assert_eq!(job.wait_for_exit(), (signal == Signal::TERM).then_some(0));
         let left = remaining(service, name);
         assert!(left.is_some_and(|left| (500..=615).contains(&left)), "{name} on {service}: {left:?}");
     }
@@ -65,5 +65,5 @@ fn the_lock_is_released_after_the_hold_or_if_the_command_did_not_finish(service:
     let mut job = Job::spawn(command(&["run", "r", service, "--min-hold=10m", "-c", "echo; exec sleep 60"]));
     job.line();
     job.signal(Signal::TERM);
-    assert_eq!((job.ends(), remaining(service, "r")), (Some(143), None), "{service}");
+    assert_eq!((job.wait_for_exit(), remaining(service, "r")), (Some(143), None), "{service}");
 }

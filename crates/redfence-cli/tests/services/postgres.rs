@@ -33,7 +33,7 @@ pub(crate) fn tests() -> Vec<Live> {
     groups.into_iter().flatten().collect()
 }
 
-fn on(backend: &str, args: &str) -> CommandOutput {
+fn run_on(backend: &str, args: &str) -> CommandOutput {
     let mut command = command(&args.split(' ').collect::<Vec<_>>());
     command.env("REDFENCE_BACKEND", backend);
     finish(command)
@@ -42,7 +42,7 @@ fn on(backend: &str, args: &str) -> CommandOutput {
 fn the_lock_commands_work_on_a_url_with_several_hosts() {
     let (server, down) = (PostgresServer::start(), Port::reserve());
     let url = format!("postgresql://tester@{},{}/postgres", down.addr(), server.addr());
-    let run = |args: &str| on(&url, args);
+    let run = |args: &str| run_on(&url, args);
     run("ready").expect(0);
     let handle = run("acquire a --ttl 5m --json").expect(0).json();
     let owner = handle["owner"].as_str().expect("an owner");
@@ -67,11 +67,11 @@ fn a_password_comes_from_the_url_or_a_file_and_is_never_shown() {
     server.sql("ALTER ROLE tester SET password_encryption = 'scram-sha-256'");
     server.sql(&format!("CREATE ROLE {LOCKED_USER} SUPERUSER LOGIN PASSWORD 'right'"));
     let url = format!("postgres://{LOCKED_USER}:hunter2@{0},{0}/postgres", server.addr());
-    let refused = on(&url, "acquire a --ttl 5m").expect(78);
-    refused.reports("authentication failed");
-    let invalid = on(&format!("{url}?hunter2"), "status a").expect(78);
-    for ran in [refused, invalid, on(&url, "config").expect(0), on(&url, "doctor").expect(2)] {
-        assert!(!format!("{ran:?}").contains("hunter2"), "{ran:?}");
+    let refused = run_on(&url, "acquire a --ttl 5m").expect(78);
+    refused.expect_stderr("authentication failed");
+    let invalid = run_on(&format!("{url}?hunter2"), "status a").expect(78);
+    for result in [refused, invalid, run_on(&url, "config").expect(0), run_on(&url, "doctor").expect(2)] {
+        assert!(!format!("{result:?}").contains("hunter2"), "{result:?}");
     }
     let folder = tempfile::tempdir().unwrap();
     let (password, config) = (folder.path().join("password"), folder.path().join("config.toml"));
@@ -89,7 +89,8 @@ fn the_doctor_reports_durability_replication_and_notifications() {
     server.sql("CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app");
     server.sql("GRANT CREATE ON SCHEMA public TO app");
     let doctor = |address, code| {
-        let found = on(&format!("postgres://app@{address}/postgres"), "doctor --json").expect(code).json();
+        let found =
+            run_on(&format!("postgres://app@{address}/postgres"), "doctor --json").expect(code).json();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let checks =
             found["findings"].as_array().expect("findings").iter().map(|found| text(&found["check"]));
@@ -121,7 +122,7 @@ fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
     // The default since PostgreSQL 15.
     server.sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC");
     server.sql("CREATE ROLE app LOGIN; GRANT ALL ON DATABASE postgres TO app");
-    let run = |args: &str| on(&format!("postgres://app@{}/postgres", server.addr()), args);
+    let run = |args: &str| run_on(&format!("postgres://app@{}/postgres", server.addr()), args);
     // The first check must not create the tables.
     for _ in 0..2 {
         assert!(run("doctor --require-existing").expect(2).stdout.contains("no lock tables"));
@@ -141,7 +142,7 @@ fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
     assert_eq!(server.sql("SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"), "0");
 
     let sleeper = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    let (pid, ran) = std::thread::scope(|scope| {
+    let (pid, result) = std::thread::scope(|scope| {
         scope.spawn(|| {
             server.sql("DO $$ BEGIN PERFORM pg_sleep(120); EXCEPTION WHEN query_canceled THEN END $$")
         });
@@ -155,14 +156,14 @@ fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
         server.sql(&format!("SELECT pg_cancel_backend(pid) {sleeper}"));
         seen
     });
-    let named = ran.expect(0).stdout;
+    let named = result.expect(0).stdout;
     assert!(named.contains(&format!("note: the transaction of process {pid} ")), "{named}");
 }
 
 fn a_missing_synchronous_standby_is_named_and_leaves_no_holder() {
     let primary = PostgresServer::start();
     let standby = primary.synchronous_standby();
-    let run = |args: &str| on(&PostgresServer::url_at(primary.addr(), "postgres"), args);
+    let run = |args: &str| run_on(&PostgresServer::url_at(primary.addr(), "postgres"), args);
     run("run job -- true").expect(0);
     run("memory put note 1").expect(0);
 
@@ -174,7 +175,7 @@ fn a_missing_synchronous_standby_is_named_and_leaves_no_holder() {
 
     standby.stop();
     wait_until(DEADLINE, || primary.sql("SELECT count(*) FROM pg_stat_replication") == "0");
-    run("ready").expect(69).reports("synchronous standby");
+    run("ready").expect(69).expect_stderr("synchronous standby");
     assert_eq!(run("list").expect(69).stdout, "");
 }
 
@@ -182,9 +183,9 @@ fn a_waiter_behind_a_pooler_reports_an_outage_once() {
     let server = PostgresServer::start();
     let pooler = PgBouncer::start_with(server.addr(), "transaction", 4, "server_login_retry=15");
     let url = PostgresServer::url_at(pooler.addr(), "postgres");
-    on(&url, "acquire a --ttl 5m").expect(0);
+    run_on(&url, "acquire a --ttl 5m").expect(0);
     let waited = std::thread::scope(|scope| {
-        let waiter = scope.spawn(|| on(&url, "run a --timeout 8s -- true"));
+        let waiter = scope.spawn(|| run_on(&url, "run a --timeout 8s -- true"));
         wait_until(DEADLINE, || server.sql("SELECT count(*) FROM redfence_lock.entry") == "2");
         server.shutdown();
         waiter.join().unwrap()
@@ -198,20 +199,20 @@ fn a_waiter_behind_a_pooler_reports_an_outage_once() {
 fn advice_about_a_store_names_the_flag_to_change() {
     let server = PostgresServer::start_with_pgvector();
     let url = PostgresServer::url_at(server.addr(), "postgres");
-    let report = on(&format!("{url}?schema=typo"), "doctor").expect(2).stdout;
+    let report = run_on(&format!("{url}?schema=typo"), "doctor").expect(2).stdout;
     assert!(report.contains("--backend names") && !report.contains("check --store"), "{report}");
     server.sql("CREATE SCHEMA closed; GRANT USAGE ON SCHEMA closed TO PUBLIC; CREATE USER guest");
     let guest = format!("postgres://guest@{}/postgres?schema=closed", server.addr());
     for command in ["mcp", "serve --listen=127.0.0.1:0 --stop-with-stdin"] {
-        on(&guest, command).expect(78).reports("--backend names");
+        run_on(&guest, command).expect(78).expect_stderr("--backend names");
     }
 
-    on(&url, "memory put k v").expect(0);
-    on(&url, "memory vector-index --m 64").expect(2).reports("--ef-construction 128");
+    run_on(&url, "memory put k v").expect(0);
+    run_on(&url, "memory vector-index --m 64").expect(2).expect_stderr("--ef-construction 128");
     server.sql(
         "CREATE INDEX redfence_embedding_hnsw ON redfence_embedding USING hnsw ((embedding::vector(2)) vector_cosine_ops);
          UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'redfence_embedding_hnsw'::regclass",
     );
-    let report = on(&url, &format!("doctor --store {url}")).stdout;
+    let report = run_on(&url, &format!("doctor --store {url}")).stdout;
     assert!(report.contains("is invalid") && report.contains("memory vector-index"), "{report}");
 }

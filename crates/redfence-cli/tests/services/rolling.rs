@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use crate::support::{Cluster, DEADLINE, Live, Options, Restart, live_tests, wait_until};
-use crate::{LONG_LIMIT, command, finish};
+use crate::{LONG_TEST_TIMEOUT, command, finish};
 
 const RESTARTS: usize = 200;
 
@@ -13,7 +13,7 @@ const LOCKS: [&str; 6] = ["a", "a", "a", "b", "b", "c"];
 
 pub(crate) fn tests() -> Vec<Live> {
     let tests = live_tests![sync: rolling_restarts_lose_no_lease_and_leave_no_lock];
-    tests.into_iter().map(|test| test.long().within(LONG_LIMIT)).collect()
+    tests.into_iter().map(|test| test.long().within(LONG_TEST_TIMEOUT)).collect()
 }
 
 fn rolling_restarts_lose_no_lease_and_leave_no_lock() {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::common::secrets::{MARKER, searched, words};
+use crate::common::secrets::{MARKER, command_from_line, run_checking_for_leaks};
 use crate::support::{Live, Options, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -30,11 +30,11 @@ fn every_command_uses_the_credentials_and_certificates_and_reveals_none() {
     fs::write(folder.path().join("password"), format!("\u{feff}app\r\n{MARKER}\r\n")).unwrap();
     let key = fs::read_to_string(&files.key).unwrap();
     let run = |line: &str| {
-        let mut command = words(line);
+        let mut command = command_from_line(line);
         command.env("REDFENCE_CONFIG", &config);
-        let ran = searched(command);
-        assert!(!format!("{ran:?}").contains(key.lines().nth(1).unwrap()));
-        ran
+        let result = run_checking_for_leaks(command);
+        assert!(!format!("{result:?}").contains(key.lines().nth(1).unwrap()));
+        result
     };
     for line in
         ["init", "join", "ready", "acquire r --ttl 10m", "status r", "list", "break r --reason x --yes"]
@@ -52,8 +52,14 @@ fn every_command_uses_the_credentials_and_certificates_and_reveals_none() {
         run(&format!("{serve} --store-credentials=")).expect(78);
     }
     run("run t --ttl 10m -- env").expect(0);
-    run("list --node-ca /dev/null").expect(78).reports("error: /dev/null: ").reports("check --node-ca");
-    run("acquire r --node-credentials=").expect(78).reports("WRONGPASS");
-    run("acquire r --node-ca=").expect(78).reports("invalid peer certificate").reports("--node-ca");
-    run("acquire r --node-certificate= --node-key=").expect(78).reports("TLS failed");
+    run("list --node-ca /dev/null")
+        .expect(78)
+        .expect_stderr("error: /dev/null: ")
+        .expect_stderr("check --node-ca");
+    run("acquire r --node-credentials=").expect(78).expect_stderr("WRONGPASS");
+    run("acquire r --node-ca=")
+        .expect(78)
+        .expect_stderr("invalid peer certificate")
+        .expect_stderr("--node-ca");
+    run("acquire r --node-certificate= --node-key=").expect(78).expect_stderr("TLS failed");
 }

@@ -38,8 +38,8 @@ fn a_machine_that_returns_after_the_job_does_not_repeat_it() {
     let mut first = Job::spawn(cron(&nodes.urls(), "2m"));
     assert_eq!(first.line(), "ran");
     first.signal(Signal::KILL);
-    first.ends();
-    assert!(nodes.ask::<u64>(0, &["PTTL", "r"]) > 120_000, "the lock outlasts the other machine's wait");
+    first.wait_for_exit();
+    assert!(nodes.query::<u64>(0, &["PTTL", "r"]) > 120_000, "the lock outlasts the other machine's wait");
 
     proxy.pass();
     wait_until(SHORT_DEADLINE, || late.has_ended());
@@ -52,7 +52,7 @@ fn a_machine_whose_grant_was_lost_runs_the_job_that_the_others_skipped() {
     let (nodes, proxy) = proxied_node();
     proxy.delay(Duration::ZERO, Duration::from_millis(300));
     let mut unlucky = Job::spawn(cron(&proxy.url(), "2m"));
-    wait_until(SHORT_DEADLINE, || nodes.ask(0, &["EXISTS", "r"]));
+    wait_until(SHORT_DEADLINE, || nodes.query::<bool>(0, &["EXISTS", "r"]));
     proxy.cut();
     let other = finish(cron(&nodes.urls(), "2m")).expect(0);
     assert_eq!((other.stdout.as_str(), other.stderr.as_str()), ("", ""));
@@ -68,12 +68,14 @@ fn an_outage_that_outlasts_the_timeout_is_an_error() {
         let mut run =
             command(&["run", "r", "--allow-weak-quorum", "--nodes", &proxy.url(), SHORT_NODE_TIMEOUT]);
         run.args(["-nE0", "--outage-timeout=300ms", "-c", "echo ran"]);
-        assert_eq!(finish(run).expect(69).reports("waited 300.0ms").stdout, "");
+        assert_eq!(finish(run).expect(69).expect_stderr("waited 300.0ms").stdout, "");
     }
     let mut acquire = command(&["acquire", "r", "--allow-weak-quorum", "--nodes", &proxy.url()]);
     acquire.args([SHORT_NODE_TIMEOUT, "--nowait", "--outage-timeout=1s"]);
-    finish(acquire).expect(69).reports("waited 1.0s");
-    finish(command(&["run", "r", "--outage-timeout=1m", "-c", "true"])).expect(2).reports("needs --nowait");
+    finish(acquire).expect(69).expect_stderr("waited 1.0s");
+    finish(command(&["run", "r", "--outage-timeout=1m", "-c", "true"]))
+        .expect(2)
+        .expect_stderr("needs --nowait");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 
 use serde_json::json;
 
-use super::daemon::{Answer, Daemon, read_all};
+use super::daemon::{Daemon, Response, read_all};
 use crate::redfence;
 use crate::support::SHORT_DEADLINE;
 
@@ -16,7 +16,7 @@ const TOKENS: &str = r#"[
     {"name": "reader", "token": "reader-secret-22", "rights": ["read"]}
 ]"#;
 
-fn acquire_as(daemon: &Daemon, token: Option<&str>, resource: &str) -> Answer {
+fn acquire_as(daemon: &Daemon, token: Option<&str>, lock_name: &str) -> Response {
     let bearer = token.map(|token| format!("Bearer {token}"));
     let mut headers = vec![("content-type", "application/json")];
     headers.extend(bearer.as_deref().map(|bearer| ("authorization", bearer)));
@@ -24,12 +24,12 @@ fn acquire_as(daemon: &Daemon, token: Option<&str>, resource: &str) -> Answer {
         "POST",
         "/v1/leases",
         &headers,
-        json!({ "resource": resource, "wait_ms": 20_000 }).to_string().as_bytes(),
+        json!({ "resource": lock_name, "wait_ms": 20_000 }).to_string().as_bytes(),
     )
 }
 
 #[test]
-fn a_token_opens_what_its_client_may_do_and_nothing_else() {
+fn a_bearer_token_grants_only_its_clients_rights() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("tokens.json");
     std::fs::write(&file, TOKENS).unwrap();
@@ -37,18 +37,18 @@ fn a_token_opens_what_its_client_may_do_and_nothing_else() {
     for wrong in
         [None, Some(""), Some("planner-secret-"), Some("planner-secret-11"), Some("Planner-secret-1")]
     {
-        acquire_as(&daemon, wrong, "threads/1").problem(401, "unauthorized");
+        acquire_as(&daemon, wrong, "threads/1").expect_problem(401, "unauthorized");
     }
     daemon
         .call("GET", "/v1/memory", &[("authorization", "Basic cGxhbm5lcg==")], &[])
-        .problem(401, "unauthorized");
-    acquire_as(&daemon, Some("planner-secret-1"), "other/1").problem(403, "forbidden");
-    acquire_as(&daemon, Some("reader-secret-22"), "threads/1").problem(403, "forbidden");
+        .expect_problem(401, "unauthorized");
+    acquire_as(&daemon, Some("planner-secret-1"), "other/1").expect_problem(403, "forbidden");
+    acquire_as(&daemon, Some("reader-secret-22"), "threads/1").expect_problem(403, "forbidden");
     let lease = acquire_as(&daemon, Some("planner-secret-1"), "threads/1").expect(201).json();
 
     let reader = ("authorization", "Bearer reader-secret-22");
-    daemon.call("GET", "/v1/memory/threads%2F1", &[reader], &[]).problem(404, "missing");
-    daemon.call("PUT", "/v1/memory/threads%2F1", &[reader], b"x").problem(403, "forbidden");
+    daemon.call("GET", "/v1/memory/threads%2F1", &[reader], &[]).expect_problem(404, "missing");
+    daemon.call("PUT", "/v1/memory/threads%2F1", &[reader], b"x").expect_problem(403, "forbidden");
     // Another client's lease is treated as unknown.
     let other = format!("/v1/leases/{}", lease["lease_id"].as_str().unwrap());
     assert_eq!(daemon.call("DELETE", &other, &[reader], &[]).expect(200).json()["outcome"], "not_held");
@@ -67,7 +67,8 @@ fn no_route_shows_a_stored_value_to_a_write_only_client() {
     // A JSON string, which a parser's error message would quote.
     daemon.call("PUT", "/v1/memory/q%2Fk", &headers, br#""hunter2""#).expect(200);
     for method in ["PUT", "DELETE"] {
-        let conflict = daemon.call(method, "/v1/memory/q%2Fk", &headers, b"x").problem(412, "conflict");
+        let conflict =
+            daemon.call(method, "/v1/memory/q%2Fk", &headers, b"x").expect_problem(412, "conflict");
         assert_eq!((&conflict["version"], conflict.get("value")), (&json!(1), None), "{method}");
     }
     let body = json!({
@@ -89,44 +90,44 @@ fn no_route_shows_a_stored_value_to_a_write_only_client() {
         ("POST", "/v1/tasks/q/extend", 409),
         ("POST", "/v1/tasks/q/give-back", 409),
     ] {
-        let answer = daemon.call(method, path, &headers[..2], body.to_string().as_bytes());
-        let shown = answer.json().to_string();
-        assert!(answer.status == status && !shown.contains("hunter2"), "{method} {path}: {shown}");
+        let response = daemon.call(method, path, &headers[..2], body.to_string().as_bytes());
+        let shown = response.json().to_string();
+        assert!(response.status == status && !shown.contains("hunter2"), "{method} {path}: {shown}");
     }
 }
 
 #[test]
 fn other_machines_are_served_with_tokens_and_tls_only() {
     let open = redfence(&["serve", "--embedded", "3", "--listen", "0.0.0.0:0"]).expect(78);
-    open.reports("can be reached from other machines").reports("--tls-certificate");
+    open.expect_stderr("can be reached from other machines").expect_stderr("--tls-certificate");
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("tokens.json");
     std::fs::write(&file, r#"[{"name": "a", "token": "short", "rights": []}]"#).unwrap();
     let file = file.to_str().unwrap();
-    redfence(&["serve", "--embedded", "3", "--tokens", file]).expect(78).reports("too short");
+    redfence(&["serve", "--embedded", "3", "--tokens", file]).expect(78).expect_stderr("too short");
     std::fs::write(file, TOKENS).unwrap();
     let plain = redfence(&["serve", "--embedded", "3", "--listen", "0.0.0.0:0", "--tokens", file]);
-    plain.expect(78).reports("can be reached from other machines");
+    plain.expect(78).expect_stderr("can be reached from other machines");
 }
 
 #[test]
-fn web_pages_and_strange_names_are_kept_out() {
+fn browser_origins_and_unknown_hosts_are_rejected() {
     let daemon = Daemon::start(&["--allow-host", "locks.internal"]);
-    daemon.call("GET", "/v1/memory", &[("host", "evil.example")], &[]).problem(403, "forbidden");
-    daemon.call("GET", "/v1/memory", &[("origin", "http://127.0.0.1")], &[]).problem(403, "forbidden");
+    daemon.call("GET", "/v1/memory", &[("host", "evil.example")], &[]).expect_problem(403, "forbidden");
+    daemon.call("GET", "/v1/memory", &[("origin", "http://127.0.0.1")], &[]).expect_problem(403, "forbidden");
     daemon.call("GET", "/v1/memory", &[("host", "locks.internal:80")], &[]).expect(200);
     daemon.call("OPTIONS", "/v1/memory", &[("access-control-request-method", "GET")], &[]).expect(405);
 }
 
 #[test]
-fn bodies_that_are_huge_wrong_or_never_come_harm_nobody() {
+fn oversized_malformed_and_stalled_bodies_do_not_affect_other_clients() {
     let daemon = Daemon::start(&["--max-body", "1000"]);
-    daemon.call("PUT", "/v1/memory/k", &[], &[b'x'; 1_001]).problem(413, "too_large");
+    daemon.call("PUT", "/v1/memory/k", &[], &[b'x'; 1_001]).expect_problem(413, "too_large");
     daemon.call("PUT", "/v1/memory/k", &[], &[b'x'; 1_000]).expect(200);
     let json = ("content-type", "application/json");
-    daemon.call("POST", "/v1/leases", &[json], b"{").problem(400, "invalid");
-    daemon.call("POST", "/v1/leases", &[], b"{}").problem(415, "invalid");
-    daemon.get("/v1/memory/a/b").problem(404, "no_such_call");
+    daemon.call("POST", "/v1/leases", &[json], b"{").expect_problem(400, "invalid");
+    daemon.call("POST", "/v1/leases", &[], b"{}").expect_problem(415, "invalid");
+    daemon.get("/v1/memory/a/b").expect_problem(404, "no_such_call");
     let mut slow: Vec<_> =
         (0..200).map(|_| TcpStream::connect(&daemon.url["http://".len()..]).unwrap()).collect();
     for client in &mut slow {
@@ -149,7 +150,7 @@ fn a_unix_socket_is_for_its_user_alone_and_replaces_one_that_is_dead() {
     assert_eq!(std::fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
     redfence(&["serve", "--embedded", "3", "--listen", &address])
         .expect(78)
-        .reports("another server is listening");
+        .expect_stderr("another server is listening");
     killed.process.child().kill().unwrap();
     killed.process.child().wait().unwrap();
 
@@ -157,8 +158,8 @@ fn a_unix_socket_is_for_its_user_alone_and_replaces_one_that_is_dead() {
     let mut client = UnixStream::connect(&socket).unwrap();
     client.set_read_timeout(Some(SHORT_DEADLINE)).unwrap();
     client.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").unwrap();
-    let answer = read_all(client);
-    assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer}");
+    let response = read_all(client);
+    assert!(response.starts_with("HTTP/1.1 200 OK"), "{response}");
     assert_eq!(daemon.stop(), Some(0));
     assert!(!socket.exists());
 }

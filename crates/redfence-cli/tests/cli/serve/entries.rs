@@ -16,24 +16,24 @@ fn an_idempotency_key_names_one_request_across_restarts_and_lost_leases() {
     let store = format!("sqlite:{}", folder.path().join("memory.sqlite").display());
     let daemon = Daemon::start(&["--store", &store]);
     let lease = daemon.lease("k", 60_000);
-    let (name, under) = (("idempotency-key", "first"), ("redfence-lease", lease.as_str()));
-    daemon.put("k", &[name, under], b"one").expect(200);
+    let (name, lease_header) = (("idempotency-key", "first"), ("redfence-lease", lease.as_str()));
+    daemon.put("k", &[name, lease_header], b"one").expect(200);
     daemon.put("k", &[], b"two").expect(200);
     drop(daemon);
 
     let daemon = Daemon::start(&["--store", &store]);
-    assert_eq!(daemon.put("k", &[name, under], b"one").expect(200).version, Some(1));
+    assert_eq!(daemon.put("k", &[name, lease_header], b"one").expect(200).version, Some(1));
     for other in [
         daemon.put("k", &[name], b"other"),
         daemon.put("k", &[name, ("if-match", "2")], b"one"),
         daemon.put_entry("k", &[name], &json!({ "value": "one", "ttl_ms": 5 })),
         daemon.call("DELETE", "/v1/memory/k", &[name], &[]),
     ] {
-        other.problem(422, "idempotency_key_reused");
+        other.expect_problem(422, "idempotency_key_reused");
     }
-    daemon.put("k", &[("idempotency-key", "")], b"x").problem(422, "invalid");
+    daemon.put("k", &[("idempotency-key", "")], b"x").expect_problem(422, "invalid");
     let name = ("idempotency-key", "second");
-    daemon.put("k", &[name, under], b"three").problem(410, "lost");
+    daemon.put("k", &[name, lease_header], b"three").expect_problem(410, "lost");
     assert_eq!(daemon.put("k", &[name], b"three").expect(200).version, Some(3));
 }
 
@@ -43,20 +43,20 @@ fn conditions_are_honoured_or_refused() {
     let create = ("if-none-match", "*");
     daemon.put("k", &[create], b"one").expect(200);
     let late = [create, ("idempotency-key", "late")];
-    assert_eq!(daemon.put("k", &late, b"two").problem(412, "conflict")["value"], "one");
+    assert_eq!(daemon.put("k", &late, b"two").expect_problem(412, "conflict")["value"], "one");
     daemon.call("DELETE", "/v1/memory/k", &[], &[]).expect(200);
     // A delayed copy of a refused request stays refused.
-    daemon.put("k", &late, b"two").problem(412, "conflict");
+    daemon.put("k", &late, b"two").expect_problem(412, "conflict");
     assert_eq!(daemon.put("k", &[create], b"three").expect(200).version, Some(3));
     let date = ("if-unmodified-since", "Sat, 01 Jan 2000 00:00:00 GMT");
     let current = ("if-match", "3");
     for headers in [&[date][..], &[("if-none-match", "3")], &[create, current], &[current, ("if-match", "1")]]
     {
-        daemon.put("k", headers, b"x").problem(422, "invalid");
+        daemon.put("k", headers, b"x").expect_problem(422, "invalid");
     }
     daemon.read("k", &[("if-none-match", "\"1\", W/\"3\"")]).expect(304);
-    daemon.read("k", &[("if-match", "\"1\"")]).problem(412, "conflict");
-    daemon.read("k", &[date]).problem(422, "invalid");
+    daemon.read("k", &[("if-match", "\"1\"")]).expect_problem(412, "conflict");
+    daemon.read("k", &[date]).expect_problem(422, "invalid");
     assert_eq!(daemon.read("k", &[current, ("if-none-match", "1")]).expect(200).bytes, b"three");
 }
 
@@ -64,17 +64,20 @@ fn conditions_are_honoured_or_refused() {
 fn a_holder_is_overtaken_neither_by_optimistic_writers_nor_by_other_locks() {
     let daemon = Daemon::start(&[]);
     let lease = daemon.lease("k", 120_000);
-    let (under, reserve) = (("redfence-lease", lease.as_str()), ("redfence-reserve", "true"));
-    daemon.read("k", &[reserve]).problem(422, "invalid");
-    daemon.read("k", &[under, reserve]).problem(404, "missing");
-    assert_eq!(daemon.put("k", &[("if-match", "0")], b"optimist").problem(412, "conflict")["version"], 0);
+    let (lease_header, reserve) = (("redfence-lease", lease.as_str()), ("redfence-reserve", "true"));
+    daemon.read("k", &[reserve]).expect_problem(422, "invalid");
+    daemon.read("k", &[lease_header, reserve]).expect_problem(404, "missing");
+    assert_eq!(
+        daemon.put("k", &[("if-match", "0")], b"optimist").expect_problem(412, "conflict")["version"],
+        0
+    );
     for _ in 0..5 {
         let unrelated = daemon.lease("unrelated", 60_000);
-        daemon.read("k", &[("redfence-lease", &unrelated)]).problem(404, "missing");
+        daemon.read("k", &[("redfence-lease", &unrelated)]).expect_problem(404, "missing");
         daemon.release(&unrelated);
     }
-    daemon.put("k", &[under, ("if-match", "0")], b"holder").expect(200);
-    daemon.read("k", &[under, reserve]).expect(200);
+    daemon.put("k", &[lease_header, ("if-match", "0")], b"holder").expect(200);
+    daemon.read("k", &[lease_header, reserve]).expect(200);
     daemon.release(&lease);
     wait_until(DEADLINE, || daemon.put("k", &[("if-match", "1")], b"x").status == 200);
 }
@@ -101,15 +104,21 @@ fn entries_are_found_by_embedding_filter_and_text() {
         assert_eq!(keys(&daemon.get(&format!("/v1/memory?text={phrase}")).expect(200).json()), ["a"]);
     }
     assert_eq!(daemon.get("/v1/keys?after=a&limit=1").json(), json!({ "keys": ["b"], "next": "b" }));
-    let number = daemon.put_entry("d", &[], &json!({ "value": 1 })).problem(422, "invalid");
+    let number = daemon.put_entry("d", &[], &json!({ "value": 1 })).expect_problem(422, "invalid");
     assert!(number["detail"].as_str().unwrap().contains("expected a string"), "{number}");
     for vector in [json!([1, 2, 3]), json!([1e300, 0]), json!([])] {
-        daemon.put_entry("d", &[], &json!({ "value": "", "embeddings": [vector] })).problem(422, "invalid");
-        daemon.post("/v1/search", &json!({ "vector": vector })).problem(422, "invalid");
-        daemon.put_entry("d", &[], &json!({ "value": "", "embedding": vector })).problem(422, "invalid");
+        daemon
+            .put_entry("d", &[], &json!({ "value": "", "embeddings": [vector] }))
+            .expect_problem(422, "invalid");
+        daemon.post("/v1/search", &json!({ "vector": vector })).expect_problem(422, "invalid");
+        daemon
+            .put_entry("d", &[], &json!({ "value": "", "embedding": vector }))
+            .expect_problem(422, "invalid");
     }
-    daemon.post("/v1/search", &json!({ "prefix": redfence::memory::RESERVED })).problem(422, "invalid");
-    daemon.post("/v1/search", &json!({ "query": "coffee" })).problem(501, "unsupported");
+    daemon
+        .post("/v1/search", &json!({ "prefix": redfence::memory::RESERVED }))
+        .expect_problem(422, "invalid");
+    daemon.post("/v1/search", &json!({ "query": "coffee" })).expect_problem(501, "unsupported");
 }
 
 #[test]
@@ -150,10 +159,10 @@ fn holders_of_two_locks_lose_no_update_without_versions() {
     let (a, b) = (daemon.lease("a", 60_000), daemon.lease("b", 60_000));
     for (key, order) in [("k", [&a, &b]), ("l", [&b, &a])] {
         let [first, second] = order.map(|lease| [("redfence-lease", lease.as_str())]);
-        daemon.read(key, &first).problem(404, "missing");
-        daemon.read(key, &second).problem(404, "missing");
+        daemon.read(key, &first).expect_problem(404, "missing");
+        daemon.read(key, &second).expect_problem(404, "missing");
         daemon.put(key, &first, b"first").expect(200);
-        daemon.put(key, &second, b"second").problem(409, "fenced");
+        daemon.put(key, &second, b"second").expect_problem(409, "fenced");
     }
 }
 
@@ -169,7 +178,7 @@ fn the_cause_of_a_store_failure_is_in_the_response_and_in_the_log() {
     serve.args(["-c", r#"exec "$@" 2>"$0""#]).arg(&log).arg(inner.get_program()).args(inner.get_args());
     let daemon = Daemon::start_as(serve, &["--store", &format!("sqlite:{}", file.display())]);
     std::fs::remove_file(file).unwrap();
-    let problem = daemon.put("k", &[], b"x").problem(502, "store");
+    let problem = daemon.put("k", &[], b"x").expect_problem(502, "store");
     let logged = std::fs::read_to_string(log).unwrap();
     assert!(problem["detail"].as_str().unwrap().contains("deleted"), "{problem}");
     assert!(logged.contains("a request to the store failed") && logged.contains("deleted"), "{logged}");

@@ -17,10 +17,10 @@ fn without_a_quorum_the_client_learns_which_nodes_are_missing() {
     assert_eq!((&ready["nodes"], &ready["needed"]), (&3.into(), &2.into()));
     nodes.kill(0);
     nodes.kill(1);
-    let refused = daemon.acquire("other", 60_000, 0).problem(503, "no_quorum");
+    let refused = daemon.acquire("other", 60_000, 0).expect_problem(503, "no_quorum");
     assert_eq!(refused["nodes"].as_array().unwrap().len(), 3, "{refused}");
     // The lease keeps the validity that was already granted.
-    let held = daemon.heartbeat(&id).problem(503, "no_quorum");
+    let held = daemon.heartbeat(&id).expect_problem(503, "no_quorum");
     assert!(held["ms_left"].as_u64().unwrap() > 0, "{held}");
     assert_eq!(daemon.get("/readyz").expect(503).json()["ready"], false);
     daemon.get("/healthz").expect(200);
@@ -78,7 +78,7 @@ fn no_update_is_lost_or_done_twice_when_the_server_is_killed() {
     let mut server = start();
     let url = server.url.clone();
     let done = std::sync::atomic::AtomicBool::new(false);
-    let counted = std::thread::scope(|threads| {
+    let increments = std::thread::scope(|threads| {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let (url, done) = (&url, &done);
@@ -97,8 +97,8 @@ fn no_update_is_lost_or_done_twice_when_the_server_is_killed() {
         writers.into_iter().map(|writer| writer.join().unwrap()).sum::<u64>()
     });
     let value = server.get("/v1/memory/counter").expect(200).bytes;
-    assert_eq!(String::from_utf8(value).unwrap(), counted.to_string());
-    assert!(counted > 20, "the writers were at work: {counted}");
+    assert_eq!(String::from_utf8(value).unwrap(), increments.to_string());
+    assert!(increments > 20, "the writers were at work: {increments}");
 }
 
 fn add_until(url: &str, writer: u64, done: &std::sync::atomic::AtomicBool) -> u64 {
@@ -119,11 +119,11 @@ fn add_until(url: &str, writer: u64, done: &std::sync::atomic::AtomicBool) -> u6
             }
             _ => (0, "\"0\"".to_owned()),
         };
-        let operation = format!("writer {writer}, addition {added}, from {version}");
+        let operation_id = format!("writer {writer}, addition {added}, from {version}");
         let status = loop {
-            let write = agent.put(&key).header("if-match", &version).header("idempotency-key", &operation);
+            let write = agent.put(&key).header("if-match", &version).header("idempotency-key", &operation_id);
             match write.send((value + 1).to_string()) {
-                Ok(answer) if answer.status() != 503 => break answer.status().as_u16(),
+                Ok(response) if response.status() != 503 => break response.status().as_u16(),
                 // The outcome is unknown, so resend the write.
                 _ => std::thread::sleep(Duration::from_millis(10)),
             }

@@ -16,14 +16,14 @@ use crate::support::{DEADLINE, wait_until};
 
 /// Blocks the thread of a request while the gate is locked, as the encoding of a large value does.
 #[derive(Debug, Default)]
-struct Gated {
+struct BlockingStore {
     store: InProcessStore,
     gate: RwLock<()>,
     reached: AtomicBool,
 }
 
-impl Gated {
-    fn pass(&self) -> &InProcessStore {
+impl BlockingStore {
+    fn wait_at_gate(&self) -> &InProcessStore {
         self.reached.store(true, SeqCst);
         drop(self.gate.read());
         &self.store
@@ -31,21 +31,21 @@ impl Gated {
 }
 
 #[async_trait::async_trait]
-impl Store for Gated {
+impl Store for BlockingStore {
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
-        self.pass().read(key, fence).await
+        self.wait_at_gate().read(key, fence).await
     }
 
     async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
-        self.pass().write(key, change).await
+        self.wait_at_gate().write(key, change).await
     }
 
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        self.pass().keys(prefix, after, limit).await
+        self.wait_at_gate().keys(prefix, after, limit).await
     }
 
     async fn forget(&self, key: &str) -> Result<(), StoreError> {
-        self.pass().forget(key).await
+        self.wait_at_gate().forget(key).await
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
@@ -63,15 +63,15 @@ async fn leases_are_served_while_any_request_for_values_blocks_its_thread() {
     let nodes = EmbeddedCluster::start(3).await.unwrap();
     let locks = DistributedLock::builder().nodes(nodes.urls()).node_timeout(Duration::from_secs(20));
     let server = Server::bind(&"127.0.0.1:0".parse().unwrap(), None, None).await.unwrap();
-    let (api, store) = (Api::at(&server.url()), Arc::new(Gated::default()));
+    let (api, store) = (Api::at(&server.url()), Arc::new(BlockingStore::default()));
     let gated = Arc::clone(&store);
     let client = tokio::task::spawn_blocking(move || send_requests(&api, &gated));
     let (clock, done) = (Arc::new(SystemClock::default()), async { client.await.unwrap() });
     server.run(locks.build().unwrap(), store, clock, Options::default(), done).await;
 }
 
-fn send_requests(api: &Api, store: &Gated) {
-    let beside = |request: &(dyn Fn() + Sync)| {
+fn send_requests(api: &Api, store: &BlockingStore) {
+    let check_leases_during = |request: &(dyn Fn() + Sync)| {
         std::thread::scope(|threads| {
             let _closed = store.gate.write().expect("no panic");
             store.reached.store(false, SeqCst);
@@ -84,14 +84,16 @@ fn send_requests(api: &Api, store: &Gated) {
         });
     };
     for status in [200, 412] {
-        beside(&|| drop(api.call("PUT", "/v1/memory/k", &[("if-match", "0")], b"x").expect(status)));
+        check_leases_during(&|| {
+            drop(api.call("PUT", "/v1/memory/k", &[("if-match", "0")], b"x").expect(status))
+        });
     }
     for path in ["/v1/memory", "/v1/keys", "/v1/memory/k", "/v1/entries/k", "/v1/tasks/q"] {
-        beside(&|| drop(api.get(path).expect(200)));
+        check_leases_during(&|| drop(api.get(path).expect(200)));
     }
-    beside(&|| drop(api.post("/v1/search", &json!({})).expect(200)));
+    check_leases_during(&|| drop(api.post("/v1/search", &json!({})).expect(200)));
     #[cfg(feature = "mcp")]
-    beside(&|| {
+    check_leases_during(&|| {
         let session = super::mcp::Session::open(api, "Bearer unused");
         assert_eq!(session.tool("memory_read", &json!({ "key": "k" }))["value"], "x");
     });

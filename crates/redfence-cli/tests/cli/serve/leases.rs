@@ -31,27 +31,28 @@ fn too_late(sent: Stopwatch, ms: u64) -> Option<()> {
 #[test]
 fn a_lock_is_held_by_one_client_until_it_releases_it() {
     let daemon = Daemon::start(&[]);
-    let asked = json!({ "resource": "threads/42", "ttl_ms": 300_000, "wait_ms": 20_000, "holder": { "name": "planner", "note": "step 7" } });
+    let request = json!({ "resource": "threads/42", "ttl_ms": 300_000, "wait_ms": 20_000, "holder": { "name": "planner", "note": "step 7" } });
     let sent = Stopwatch::start();
-    let first = daemon.post("/v1/leases", &asked).expect(201).json();
+    let first = daemon.post("/v1/leases", &request).expect(201).json();
     assert_fields(&first, &["lease_id", "token", "backend_id", "ttl_ms", "elapsed_ms", "validity_ms"]);
     let id = first["lease_id"].as_str().unwrap();
-    let least = 296_000 - sent.elapsed().as_millis() as u64;
-    assert!((least..300_000).contains(&first["validity_ms"].as_u64().unwrap()), "{first}");
+    let min_validity = 296_000 - sent.elapsed().as_millis() as u64;
+    assert!((min_validity..300_000).contains(&first["validity_ms"].as_u64().unwrap()), "{first}");
     // The holder's name is written in the background, after the grant and after each heartbeat.
     wait_until(DEADLINE, || {
         daemon.heartbeat(id).expect(200);
-        daemon.acquire("threads/42", 60_000, 0).problem(409, "contended")["holder"] == "planner: step 7"
+        daemon.acquire("threads/42", 60_000, 0).expect_problem(409, "contended")["holder"]
+            == "planner: step 7"
     });
     // A wait that ends before the nodes have answered reports `no_quorum`.
     let mut waits = [200, 5_000, 20_000].into_iter().map(|wait| daemon.acquire("threads/42", 60_000, wait));
-    let refused = waits.find(|answer| answer.status != 503).unwrap().problem(409, "contended");
+    let refused = waits.find(|response| response.status != 503).unwrap().expect_problem(409, "contended");
     assert_eq!(refused["holder"], "planner: step 7");
     assert!((1..=300_000).contains(&refused["ms_left"].as_u64().unwrap()), "{refused}");
     assert_fields(&daemon.heartbeat(id).expect(200).json(), &["elapsed_ms", "validity_ms"]);
     assert_eq!(daemon.release(id), "released");
     assert_eq!(daemon.release(id), "not_held");
-    daemon.heartbeat(id).problem(410, "lost");
+    daemon.heartbeat(id).expect_problem(410, "lost");
     let next =
         daemon.post("/v1/leases", &json!({ "resource": "threads/42", "wait_ms": 60_000 })).expect(201).json();
     assert_eq!(next["ttl_ms"], 10_000);
@@ -67,20 +68,20 @@ fn locks_of_other_servers_are_shown_and_an_administrator_may_break_them() {
         .unwrap();
     let own = Daemon::start_as(nodes.command(&["serve"]), &["--tokens", file.to_str().unwrap()]);
     let other = Daemon::start_as(nodes.command(&["serve"]), &[]);
-    let asked = json!({ "resource": "jobs/1", "ttl_ms": 60_000, "wait_ms": 60_000, "holder": { "name": "importer" } });
-    let lease = other.post("/v1/leases", &asked).expect(201).json();
+    let request = json!({ "resource": "jobs/1", "ttl_ms": 60_000, "wait_ms": 60_000, "holder": { "name": "importer" } });
+    let lease = other.post("/v1/leases", &request).expect(201).json();
     other.lease("others", 60_000);
 
     let (json, ops) =
         (("content-type", "application/json"), ("authorization", "Bearer 01234567890123456789ops"));
     let agent = ("authorization", "Bearer 01234567890123456789agent");
-    let look = || own.call("GET", "/v1/locks/jobs%2F1", &[agent], &[]).expect(200).json();
+    let read_lock = || own.call("GET", "/v1/locks/jobs%2F1", &[agent], &[]).expect(200).json();
     // The holder's label is written in the background after the grant.
     wait_until(DEADLINE, || {
         other.heartbeat(lease["lease_id"].as_str().unwrap()).expect(200);
-        look()["holder"] == "importer"
+        read_lock()["holder"] == "importer"
     });
-    let seen = look();
+    let seen = read_lock();
     assert!(seen["state"] == "held" && seen["held_on"].as_u64() >= Some(2), "{seen}");
     assert!(
         seen["ms_left"].as_u64().unwrap() <= 60_000 && seen["nodes"].as_array().unwrap().len() == 3,
@@ -90,18 +91,19 @@ fn locks_of_other_servers_are_shown_and_an_administrator_may_break_them() {
     assert_eq!((listed["locks"].as_array().unwrap().len(), &listed["silent_nodes"]), (1, &0.into()));
     assert_eq!(
         own.call("POST", "/v1/leases", &[json, agent], br#"{"resource": "jobs/1"}"#)
-            .problem(409, "contended")["holder"],
+            .expect_problem(409, "contended")["holder"],
         "importer"
     );
 
     let why = br#"{"reason": "stuck since Monday"}"#;
-    other.call("POST", "/v1/locks/jobs%2F1/break", &[json], why).problem(403, "forbidden");
-    own.call("POST", "/v1/locks/jobs%2F1/break", &[json, agent], why).problem(403, "forbidden");
-    own.call("POST", "/v1/locks/jobs%2F1/break", &[json, ops], br#"{"reason": " "}"#).problem(422, "invalid");
+    other.call("POST", "/v1/locks/jobs%2F1/break", &[json], why).expect_problem(403, "forbidden");
+    own.call("POST", "/v1/locks/jobs%2F1/break", &[json, agent], why).expect_problem(403, "forbidden");
+    own.call("POST", "/v1/locks/jobs%2F1/break", &[json, ops], br#"{"reason": " "}"#)
+        .expect_problem(422, "invalid");
     let broken = own.call("POST", "/v1/locks/jobs%2F1/break", &[json, ops], why).expect(200).json();
     assert_eq!((&broken["broken"], &broken["holder"]), (&true.into(), &"importer".into()));
     assert!(broken["token"].as_u64() > lease["token"].as_u64(), "{broken}");
-    other.heartbeat(lease["lease_id"].as_str().unwrap()).problem(410, "lost");
+    other.heartbeat(lease["lease_id"].as_str().unwrap()).expect_problem(410, "lost");
 }
 
 #[test]
@@ -115,10 +117,10 @@ fn a_waiter_gets_the_lock_when_it_is_released() {
         std::thread::sleep(Duration::from_millis(300));
         assert_eq!(daemon.release(&first), "released");
         let released = Stopwatch::start();
-        let answer = waiting.join().unwrap();
+        let response = waiting.join().unwrap();
         assert!(released.elapsed() < MAX_WAIT / 2, "it was granted only at the end of its wait");
         // The client counts from the time at which it sent the request.
-        assert!(answer["elapsed_ms"].as_u64().unwrap() >= 250, "{answer}");
+        assert!(response["elapsed_ms"].as_u64().unwrap() >= 250, "{response}");
     });
 }
 
@@ -139,18 +141,18 @@ fn without_heartbeats_a_lock_ends_one_ttl_after_the_last_and_not_earlier() {
         daemon.lease("r", 60_000);
         let free = confirmed.elapsed();
         assert!(free >= ttl - Duration::from_millis(2) && free < ttl + SHORT_DEADLINE, "free after {free:?}");
-        daemon.heartbeat(&id).problem(410, "lost");
+        daemon.heartbeat(&id).expect_problem(410, "lost");
         Some(())
     });
 }
 
 #[test]
-fn no_heartbeat_extends_a_lock_beyond_its_longest_hold() {
+fn no_heartbeat_extends_a_lock_beyond_its_maximum_hold() {
     let daemon = Daemon::start(&[]);
     with_short_lease(|ms| {
-        let asked = json!({ "resource": "r", "ttl_ms": 300_000, "wait_ms": 60_000, "max_hold_ms": ms });
+        let request = json!({ "resource": "r", "ttl_ms": 300_000, "wait_ms": 60_000, "max_hold_ms": ms });
         let (sent, deadline) = (Stopwatch::start(), Deadline::after(DEADLINE));
-        let lease = daemon.post("/v1/leases", &asked).expect(201).json();
+        let lease = daemon.post("/v1/leases", &request).expect(201).json();
         assert!(lease["validity_ms"].as_u64().unwrap() <= ms, "{lease}");
         let id = lease["lease_id"].as_str().unwrap();
         let mut events = daemon.events(id);
@@ -170,7 +172,7 @@ fn no_heartbeat_extends_a_lock_beyond_its_longest_hold() {
 }
 
 #[test]
-fn events_tell_extensions_losses_and_releases() {
+fn events_report_extensions_losses_and_releases() {
     let daemon = Daemon::start(&[]);
     with_short_lease(|ms| {
         let sent = Stopwatch::start();
@@ -230,10 +232,10 @@ fn arguments_that_cannot_work_are_refused() {
         json!({ "resource": "r", "ttl": 5 }),
         json!({ "resource": "redfence:epoch" }),
     ] {
-        daemon.post("/v1/leases", &wrong).problem(422, "invalid");
+        daemon.post("/v1/leases", &wrong).expect_problem(422, "invalid");
     }
     let id = daemon.lease("r", 50_000);
-    daemon.acquire("other", 50_000, 0).problem(429, "too_many_leases");
+    daemon.acquire("other", 50_000, 0).expect_problem(429, "too_many_leases");
     daemon.release(&id);
     wait_until(DEADLINE, || daemon.acquire("other", 50_000, 0).status == 201);
 }

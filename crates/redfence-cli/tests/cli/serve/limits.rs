@@ -10,7 +10,7 @@ use crate::support::{DEADLINE, wait_until};
 
 /// Sends the head of a request and reads only the status, which must be `expected`.
 #[track_caller]
-fn begin(daemon: &Daemon, request: &str, rest: &str, expected: &str) -> TcpStream {
+fn start_request(daemon: &Daemon, request: &str, rest: &str, expected: &str) -> TcpStream {
     let mut stream = TcpStream::connect(&daemon.url["http://".len()..]).expect("a connection");
     write!(stream, "{request} HTTP/1.1\r\nhost: localhost\r\n{rest}\r\n").expect("it is sent");
     let mut status = String::new();
@@ -23,7 +23,7 @@ fn begin(daemon: &Daemon, request: &str, rest: &str, expected: &str) -> TcpStrea
 fn unfinished_uploads_and_unread_responses_share_one_budget() {
     let daemon = Daemon::start(&["--max-buffered", "20000000"]);
     let upload = |bytes: u64, status| {
-        begin(
+        start_request(
             &daemon,
             "PUT /v1/memory/k",
             &format!("expect: 100-continue\r\ncontent-length: {bytes}\r\n"),
@@ -37,13 +37,13 @@ fn unfinished_uploads_and_unread_responses_share_one_budget() {
     daemon.call("PUT", "/v1/memory/k", &[], &value).expect(200);
     upload(10 << 30, "413");
     let unfinished = || upload(15_000_000, "100");
-    let unread = || begin(&daemon, "GET /v1/memory/k", "", "200");
+    let unread = || start_request(&daemon, "GET /v1/memory/k", "", "200");
     for occupy in [&unfinished as &dyn Fn() -> TcpStream, &unread] {
         let occupied = occupy();
         upload(15_000_000, "503");
         // This client sends its whole body before it reads the refusal.
-        daemon.call("PUT", "/v1/memory/k", &[], &value).problem(503, "overloaded");
-        daemon.get("/v1/memory/k").problem(503, "overloaded");
+        daemon.call("PUT", "/v1/memory/k", &[], &value).expect_problem(503, "overloaded");
+        daemon.get("/v1/memory/k").expect_problem(503, "overloaded");
         daemon.call("PUT", "/v1/memory/small", &[], b"x").expect(200);
         drop(occupied);
         wait_until(DEADLINE, is_empty);
@@ -54,11 +54,11 @@ fn unfinished_uploads_and_unread_responses_share_one_budget() {
 fn sizes_that_are_not_declared_are_limited_too() {
     let daemon = Daemon::start(&["--max-buffered", "200000", "--max-body", "100000"]);
     let chunked = format!("transfer-encoding: chunked\r\n\r\n{:x}\r\n{}", 100_001, "x".repeat(100_001));
-    begin(&daemon, "PUT /v1/memory/k", &chunked, "413");
+    start_request(&daemon, "PUT /v1/memory/k", &chunked, "413");
     let holder = json!({ "name": "n", "note": "x".repeat(4096) });
-    daemon.post("/v1/leases", &json!({ "resource": "r", "holder": holder })).problem(413, "too_large");
+    daemon.post("/v1/leases", &json!({ "resource": "r", "holder": holder })).expect_problem(413, "too_large");
     let tree = json!(vec![["\""]; 10_000]);
-    daemon.post("/v1/tasks/q", &json!({ "task": "t", "payload": tree })).problem(413, "too_large");
+    daemon.post("/v1/tasks/q", &json!({ "task": "t", "payload": tree })).expect_problem(413, "too_large");
     let text = tree.to_string();
     daemon.post("/v1/tasks/q", &json!({ "task": "t", "payload": &text[..30_000] })).expect(200);
     daemon.call("PUT", "/v1/memory/k", &[], text.as_bytes()).expect(200);
@@ -75,11 +75,11 @@ fn the_results_that_mcp_sessions_keep_are_limited() {
         json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params }).to_string()
     };
     let client = json!({ "name": "test", "version": "1" });
-    let hello = message(
+    let initialize = message(
         "initialize",
         json!({ "protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": client }),
     );
-    let opened = daemon.response("POST", "/mcp", &headers, hello.as_bytes()).unwrap();
+    let opened = daemon.response("POST", "/mcp", &headers, initialize.as_bytes()).unwrap();
     headers.push(("mcp-session-id", opened.headers()["mcp-session-id"].to_str().unwrap()));
     daemon
         .call("POST", "/mcp", &headers, br#"{"jsonrpc": "2.0", "method": "notifications/initialized"}"#)
@@ -99,9 +99,9 @@ fn the_results_that_mcp_sessions_keep_are_limited() {
 fn limits_accept_units_and_reject_what_cannot_work() {
     let daemon = Daemon::start(&["--max-body", "1 KiB"]);
     daemon.call("PUT", "/v1/memory/k", &[], &[0; 1024]).expect(200);
-    daemon.call("PUT", "/v1/memory/k", &[], &[0; 1025]).problem(413, "too_large");
-    crate::redfence(&["serve", "--max-buffered", "1X"]).expect(2).reports("16MiB");
-    crate::redfence(&["serve", "--max-ttl", "0s"]).expect(2).reports("at least 1ms");
+    daemon.call("PUT", "/v1/memory/k", &[], &[0; 1025]).expect_problem(413, "too_large");
+    crate::redfence(&["serve", "--max-buffered", "1X"]).expect(2).expect_stderr("16MiB");
+    crate::redfence(&["serve", "--max-ttl", "0s"]).expect(2).expect_stderr("at least 1ms");
 }
 
 #[test]

@@ -18,17 +18,17 @@ use crate::support::Stopwatch;
 const CALLERS: usize = 32;
 
 /// Makes the calls on [`CALLERS`] threads, and returns their sorted latencies.
-fn timed(calls: usize, call: impl Fn(usize) + Sync) -> Vec<Duration> {
+fn measure_latencies(calls: usize, call: impl Fn(usize) + Sync) -> Vec<Duration> {
     let (next, times) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|threads| {
         for _ in 0..CALLERS {
             threads.spawn(|| {
-                while let Some(number) =
+                while let Some(index) =
                     Some(next.fetch_add(1, Ordering::Relaxed)).filter(|next| *next < calls)
                 {
-                    let watch = Stopwatch::start();
-                    call(number);
-                    times.lock().expect("no panic").push(watch.elapsed());
+                    let stopwatch = Stopwatch::start();
+                    call(index);
+                    times.lock().expect("no panic").push(stopwatch.elapsed());
                 }
             });
         }
@@ -38,10 +38,10 @@ fn timed(calls: usize, call: impl Fn(usize) + Sync) -> Vec<Duration> {
     times
 }
 
-fn report(what: &str, watch: Stopwatch, times: &[Duration]) {
-    let rate = times.len() as f64 / watch.elapsed().as_secs_f64();
-    let (half, most) = (times[times.len() / 2], times[times.len() * 99 / 100]);
-    println!("{what}: {rate:.0}/s, median {half:.1?}, 99 % within {most:.1?}");
+fn report(what: &str, stopwatch: Stopwatch, times: &[Duration]) {
+    let rate = times.len() as f64 / stopwatch.elapsed().as_secs_f64();
+    let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
+    println!("{what}: {rate:.0}/s, median {median:.1?}, 99 % within {p99:.1?}");
 }
 
 fn memory_of(server: &Daemon) -> String {
@@ -65,43 +65,43 @@ fn one_server_holds_many_leases_and_lets_many_wait() {
     println!("at the start: {}", memory_of(&daemon));
 
     let held = Mutex::new(Vec::new());
-    let watch = Stopwatch::start();
-    let times = timed(leases, |number| {
-        let lease = daemon.lease(&format!("r/{number}"), 300_000);
+    let stopwatch = Stopwatch::start();
+    let times = measure_latencies(leases, |index| {
+        let lease = daemon.lease(&format!("r/{index}"), 300_000);
         held.lock().unwrap().push(lease);
     });
-    report("acquire", watch, &times);
+    report("acquire", stopwatch, &times);
     let held = held.into_inner().unwrap();
     println!("{leases} leases: {}", memory_of(&daemon));
 
-    let watch = Stopwatch::start();
-    let times = timed(leases, |number| drop(daemon.heartbeat(&held[number]).expect(200)));
-    report("heartbeat", watch, &times);
+    let stopwatch = Stopwatch::start();
+    let times = measure_latencies(leases, |index| drop(daemon.heartbeat(&held[index]).expect(200)));
+    report("heartbeat", stopwatch, &times);
 
     // All clients wait for one lock, and each releases it immediately.
     let (first, ready) = (daemon.lease("one", 300_000), Barrier::new(waiters + 1));
-    let (served, watch) = std::thread::scope(|threads| {
+    let (served, stopwatch) = std::thread::scope(|threads| {
         let wait = |_| {
             threads.spawn(|| {
                 ready.wait();
-                let asked = json!({ "resource": "one", "ttl_ms": 60_000, "wait_ms": 60_000 });
-                let answer = daemon.post("/v1/leases", &asked);
-                answer.status == 201
-                    && daemon.release(answer.json()["lease_id"].as_str().unwrap()) == "released"
+                let request = json!({ "resource": "one", "ttl_ms": 60_000, "wait_ms": 60_000 });
+                let response = daemon.post("/v1/leases", &request);
+                response.status == 201
+                    && daemon.release(response.json()["lease_id"].as_str().unwrap()) == "released"
             })
         };
         let waiting: Vec<_> = (0..waiters).map(wait).collect();
         ready.wait();
         daemon.await_gauge("redfence_waiters", waiters);
         println!("{waiters} waiters more: {}", memory_of(&daemon));
-        let watch = Stopwatch::start();
+        let stopwatch = Stopwatch::start();
         daemon.release(&first);
-        (waiting.into_iter().map(|one| usize::from(one.join().unwrap())).sum::<usize>(), watch)
+        (waiting.into_iter().map(|one| usize::from(one.join().unwrap())).sum::<usize>(), stopwatch)
     });
-    println!("{served} of {waiters} waiters were served in turn within {:.1?}", watch.elapsed());
+    println!("{served} of {waiters} waiters were served in turn within {:.1?}", stopwatch.elapsed());
     assert_eq!(served, waiters);
 
-    let watch = Stopwatch::start();
-    let times = timed(leases, |number| assert_eq!(daemon.release(&held[number]), "released"));
-    report("release", watch, &times);
+    let stopwatch = Stopwatch::start();
+    let times = measure_latencies(leases, |index| assert_eq!(daemon.release(&held[index]), "released"));
+    report("release", stopwatch, &times);
 }

@@ -10,7 +10,7 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 
-use super::daemon::{Answer, Api, Daemon, Header};
+use super::daemon::{Api, Daemon, Header, Response};
 use crate::support::{DEADLINE, wait_until};
 
 const TOKENS: &str = r#"[
@@ -41,8 +41,8 @@ impl<'a> Session<'a> {
     pub(super) fn open(daemon: &'a Api, bearer: &'a str) -> Self {
         let client = json!({ "name": "test", "version": "1" });
         let params = json!({ "protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": client });
-        let hello = json!({ "jsonrpc": "2.0", "id": 0, "method": "initialize", "params": params });
-        let response = daemon.response("POST", "/mcp", &headers(bearer), hello.to_string().as_bytes());
+        let initialize = json!({ "jsonrpc": "2.0", "id": 0, "method": "initialize", "params": params });
+        let response = daemon.response("POST", "/mcp", &headers(bearer), initialize.to_string().as_bytes());
         let id =
             response.expect("an answer").headers()["mcp-session-id"].to_str().expect("a text").to_owned();
         let session = Self { daemon, bearer, id, requests: Cell::new(0) };
@@ -51,7 +51,7 @@ impl<'a> Session<'a> {
         session
     }
 
-    fn send(&self, method: &str, bearer: &str, message: &Value) -> Answer {
+    fn send(&self, method: &str, bearer: &str, message: &Value) -> Response {
         let mut headers = headers(bearer);
         headers.push(("mcp-session-id", &self.id));
         self.daemon.call(method, "/mcp", &headers, message.to_string().as_bytes())
@@ -73,8 +73,8 @@ impl<'a> Session<'a> {
             .take()
     }
 
-    pub(super) fn acquire(&self, resource: &str) -> Value {
-        self.tool("lock_acquire", &json!({ "resource": resource, "purpose": "planning", "wait_s": 20 }))
+    pub(super) fn acquire(&self, lock_name: &str) -> Value {
+        self.tool("lock_acquire", &json!({ "resource": lock_name, "purpose": "planning", "wait_s": 20 }))
     }
 
     /// Calls every tool that the server lists, on the key `FOLDER/k`.
@@ -95,9 +95,9 @@ impl<'a> Session<'a> {
             own.retain(|argument, _| tool["inputSchema"]["properties"].get(argument).is_some());
             (name.to_owned(), self.tool(name, &own.into()))
         };
-        let answers: Vec<_> = tools.map(call).collect();
-        assert_eq!(answers.len(), 16);
-        answers
+        let responses: Vec<_> = tools.map(call).collect();
+        assert_eq!(responses.len(), 16);
+        responses
     }
 }
 
@@ -118,9 +118,9 @@ fn a_session_is_unknown_under_another_token() {
 fn every_tool_checks_the_prefix_and_the_right() {
     let daemon = Daemon::with_tokens(TOKENS, &["--tools", "tasks,budget"]);
     let allowed = |bearer| {
-        let answers = Session::open(&daemon, bearer).every_tool("other").into_iter();
+        let responses = Session::open(&daemon, bearer).every_tool("other").into_iter();
         let mut names: Vec<_> =
-            answers.filter(|(_, answer)| answer["code"] != "forbidden").map(|(name, _)| name).collect();
+            responses.filter(|(_, response)| response["code"] != "forbidden").map(|(name, _)| name).collect();
         names.sort();
         names.join(" ")
     };
@@ -141,8 +141,8 @@ fn no_tool_shows_a_stored_value_to_a_write_only_client() {
     assert_eq!(planner.tool("memory_update", &update)["value"], update["value"]);
     let conflict = writer.tool("memory_update", &update);
     assert_eq!((&conflict["code"], &conflict["version"]), (&json!("conflict"), &json!(1)));
-    for (tool, answer) in writer.every_tool("q") {
-        assert!(answer.is_object() && !answer.to_string().contains("hunter2"), "{tool}: {answer}");
+    for (tool, response) in writer.every_tool("q") {
+        assert!(response.is_object() && !response.to_string().contains("hunter2"), "{tool}: {response}");
     }
 }
 
@@ -151,9 +151,9 @@ fn both_protocols_share_holders_and_the_lease_limit() {
     let daemon = Daemon::start(&["--max-leases", "2"]);
     let session = Session::open(&daemon, PLANNER);
     assert!(session.acquire("a")["lock_id"].is_string());
-    assert_eq!(daemon.acquire("a", 60_000, 0).problem(409, "contended")["holder"], "planning");
+    assert_eq!(daemon.acquire("a", 60_000, 0).expect_problem(409, "contended")["holder"], "planning");
     daemon.lease("b", 300_000);
-    daemon.acquire("c", 60_000, 0).problem(429, "too_many_leases");
+    daemon.acquire("c", 60_000, 0).expect_problem(429, "too_many_leases");
     assert_eq!(session.acquire("c")["code"], "busy");
     // Closing the session frees both its lock and its share of the limit.
     session.send("DELETE", PLANNER, &Value::Null);
@@ -201,10 +201,11 @@ fn embeddings_service() -> String {
             for part in ["POST /v1/embeddings ", "Bearer api-secret", r#""model":"tiny""#] {
                 assert!(request.contains(part), "{request}");
             }
-            let says = |word: &str| request.contains(&format!(r#""input":["{word}"]"#));
-            let embedding = [says("espresso") || says("coffee"), says("bicycle")].map(u8::from);
+            let has_input = |word: &str| request.contains(&format!(r#""input":["{word}"]"#));
+            let embedding =
+                [has_input("espresso") || has_input("coffee"), has_input("bicycle")].map(u8::from);
             let (status, body) = match embedding {
-                [0, 0] if says("malformed") => (200, json!({ "data": [] })),
+                [0, 0] if has_input("malformed") => (200, json!({ "data": [] })),
                 [0, 0] => (429, json!({ "error": { "message": "no quota for api-secret" } })),
                 _ => (200, json!({ "data": [{ "index": 0, "embedding": embedding }] })),
             };
@@ -237,8 +238,8 @@ fn an_embeddings_service_lets_models_search_by_meaning() {
             refusal["code"] == "embeddings" && refusal["hint"].as_str().unwrap().contains(cause),
             "{refusal}"
         );
-        daemon.read(word, &[]).problem(404, "missing");
-        daemon.post("/v1/search", &json!({ "query": word })).problem(502, "embeddings");
+        daemon.read(word, &[]).expect_problem(404, "missing");
+        daemon.post("/v1/search", &json!({ "query": word })).expect_problem(502, "embeddings");
     }
 }
 

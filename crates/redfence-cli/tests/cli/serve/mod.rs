@@ -23,7 +23,7 @@ mod rights;
 use crate::common::daemon::{self, Daemon};
 
 /// The committed OpenAPI document.
-const DOCUMENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
+const OPENAPI_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
 
 #[test]
 fn metrics_count_what_clients_do() {
@@ -35,16 +35,16 @@ fn metrics_count_what_clients_do() {
     assert!(metrics.contains(requests), "{metrics}");
     let port = crate::support::Port::reserve();
     let elsewhere = Daemon::start(&["--metrics", &port.addr().to_string()]);
-    elsewhere.get("/metrics").problem(404, "no_such_call");
+    elsewhere.get("/metrics").expect_problem(404, "no_such_call");
 }
 
 #[test]
 fn the_committed_document_describes_the_calls() {
     let daemon = Daemon::start(&[]);
     let served = String::from_utf8(daemon.get("/openapi.json").expect(200).bytes).unwrap();
-    if std::env::var("TRYCMD").is_ok_and(|wish| wish == "overwrite") {
-        std::fs::write(DOCUMENT, &served).unwrap();
+    if std::env::var("TRYCMD").is_ok_and(|mode| mode == "overwrite") {
+        std::fs::write(OPENAPI_FILE, &served).unwrap();
     }
-    let committed = std::fs::read_to_string(DOCUMENT).unwrap_or_default();
+    let committed = std::fs::read_to_string(OPENAPI_FILE).unwrap_or_default();
     assert!(served == committed, "run the tests of the command line with TRYCMD=overwrite");
 }

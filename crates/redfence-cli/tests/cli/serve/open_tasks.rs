@@ -24,6 +24,6 @@ fn open_tasks_are_listed_by_name_with_payload_and_claim() {
                           "holder": "w", "claimed_until_ms": until });
     assert_eq!(second, json!({ "tasks": [claimed] }));
     for query in ["limit=0", "limit=1001"] {
-        daemon.get(&format!("/v1/tasks/q/open?{query}")).problem(422, "invalid");
+        daemon.get(&format!("/v1/tasks/q/open?{query}")).expect_problem(422, "invalid");
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::daemon::{Answer, Daemon};
+use super::daemon::{Daemon, Response};
 use crate::command;
 use crate::servers::{Server, Servers};
 use crate::support::{DEADLINE, Proxy, wait_until};
@@ -11,12 +11,12 @@ fn server(nodes: &Servers, args: &[&str]) -> Daemon {
     Daemon::start_as(nodes.command(&["serve"]), args)
 }
 
-fn write(server: &Daemon, id: &str) -> Answer {
+fn write(server: &Daemon, id: &str) -> Response {
     server.call("PUT", "/v1/memory/r", &[("redfence-lease", id)], b"x")
 }
 
 fn keys(nodes: &Servers) -> u64 {
-    (0..3).map(|node| nodes.ask::<u64>(node, &["EXISTS", "r"])).sum()
+    (0..3).map(|node| nodes.query::<u64>(node, &["EXISTS", "r"])).sum()
 }
 
 #[test]
@@ -27,14 +27,14 @@ fn a_lease_outlives_the_server_that_granted_it() {
     let restored = || other.heartbeat(&id).status == 200 && keys(&nodes) == 3;
     wait_until(DEADLINE, restored);
     // A key that one node has lost is set again, so that another node may fail.
-    nodes.ask::<u64>(0, &["DEL", "r"]);
+    nodes.query::<u64>(0, &["DEL", "r"]);
     wait_until(DEADLINE, restored);
     nodes.kill(1);
     let path = format!("/v1/leases/{id}/heartbeat");
-    other.post(&path, &json!({ "ttl_ms": 300_001 })).problem(422, "invalid");
+    other.post(&path, &json!({ "ttl_ms": 300_001 })).expect_problem(422, "invalid");
     other.post(&path, &json!({ "ttl_ms": 300_000 })).expect(200);
     assert!(other.heartbeat(&id).expect(200).json()["validity_ms"].as_u64() > Some(120_000));
-    assert!(nodes.ask::<u64>(0, &["PTTL", "r"]) > 120_000);
+    assert!(nodes.query::<u64>(0, &["PTTL", "r"]) > 120_000);
     write(&other, &id).expect(200);
     assert_eq!(other.release(&id), "released");
 }
@@ -49,9 +49,10 @@ fn a_server_that_starts_during_a_store_outage_continues_leases() {
     let restarted = server(&nodes, &["--store", &url]);
     restarted.heartbeat(&id).expect(200);
     assert_eq!(restarted.get("/readyz").expect(503).json()["store"], false);
-    write(&restarted, &id).problem(503, "unavailable");
-    let trial = ["serve", "--embedded=3", "--listen=127.0.0.1:0", "--stop-with-stdin", "--store", &url];
-    crate::redfence(&trial).expect(78).reports("check --store");
+    write(&restarted, &id).expect_problem(503, "unavailable");
+    let embedded_args =
+        ["serve", "--embedded=3", "--listen=127.0.0.1:0", "--stop-with-stdin", "--store", &url];
+    crate::redfence(&embedded_args).expect(78).expect_stderr("check --store");
     proxy.pass();
     wait_until(DEADLINE, || restarted.get("/readyz").status == 200);
     assert_eq!(write(&restarted, &id).expect(200).version, Some(1));
@@ -66,13 +67,13 @@ fn a_lease_that_has_ended_is_lost_on_every_server() {
         drop(nodes.redfence(&["break", "r", "--reason", "stuck", "--yes", "--node-timeout", "20s"]).expect(0))
     };
     // The remaining 2 s are less than the drift allowance for the TTL, so the lease counts as expired.
-    let expire = |_: &str| (0..3).for_each(|node| nodes.ask::<()>(node, &["PEXPIRE", "r", "2000"]));
+    let expire = |_: &str| (0..3).for_each(|node| nodes.query::<()>(node, &["PEXPIRE", "r", "2000"]));
     for end in [&release as &dyn Fn(&str), &evict, &expire] {
         let id = first.lease("r", 300_000);
         end(&id);
         for server in [&first, &second] {
-            write(server, &id).problem(410, "lost");
-            server.heartbeat(&id).problem(410, "lost");
+            write(server, &id).expect_problem(410, "lost");
+            server.heartbeat(&id).expect_problem(410, "lost");
             assert_eq!(server.release(&id), "not_held");
         }
     }
@@ -106,7 +107,7 @@ fn a_lease_that_another_server_released_makes_room_at_once() {
         assert_eq!(second.release(&first.lease(&number.to_string(), 300_000)), "released");
     }
     first.lease("last", 300_000);
-    first.acquire("excess", 300_000, 0).problem(429, "too_many_leases");
+    first.acquire("excess", 300_000, 0).expect_problem(429, "too_many_leases");
     first.heartbeat(&kept).expect(200);
 }
 
@@ -114,17 +115,17 @@ fn a_lease_that_another_server_released_makes_room_at_once() {
 fn an_id_cannot_be_altered_or_extended_past_its_maximum_hold() {
     let nodes = Servers::start(3);
     let (first, second) = (server(&nodes, &[]), server(&nodes, &[]));
-    let asked = json!({ "resource": "r", "ttl_ms": 90_000, "wait_ms": 60_000, "max_hold_ms": 100_000 });
-    let lease = first.post("/v1/leases", &asked).expect(201).json();
+    let request = json!({ "resource": "r", "ttl_ms": 90_000, "wait_ms": 60_000, "max_hold_ms": 100_000 });
+    let lease = first.post("/v1/leases", &request).expect(201).json();
     let id = lease["lease_id"].as_str().unwrap();
     for server in [&second, &first] {
         for (at, old) in id.char_indices() {
             let altered = format!("{}{}{}", &id[..at], if old == 'A' { 'B' } else { 'A' }, &id[at + 1..]);
-            write(server, &altered).problem(410, "lost");
+            write(server, &altered).expect_problem(410, "lost");
         }
         let extended = server.post(&format!("/v1/leases/{id}/heartbeat"), &json!({ "ttl_ms": 300_000 }));
         assert!(extended.expect(200).json()["validity_ms"].as_u64().unwrap() <= 100_000);
-        assert!((0..3).all(|node| nodes.ask::<i64>(node, &["PTTL", "r"]) <= 102_250));
+        assert!((0..3).all(|node| nodes.query::<i64>(node, &["PTTL", "r"]) <= 102_250));
     }
 }
 
@@ -143,7 +144,7 @@ fn a_data_directory_keeps_locks_through_a_crash() {
     write(&first, id).expect(200);
     drop(first);
     let second = start();
-    second.acquire("r", 300_000, 0).problem(409, "contended");
+    second.acquire("r", 300_000, 0).expect_problem(409, "contended");
     assert_eq!(write(&second, id).expect(200).version, Some(2));
     assert_eq!(second.release(id), "released");
     assert!(second.acquire("r", 300_000, 0).expect(201).json()["token"].as_u64() > lease["token"].as_u64());

@@ -6,11 +6,11 @@ use super::daemon::{Api, Daemon};
 use crate::servers::Servers;
 
 fn acquire(api: &Api, mode: &str) -> String {
-    let asked = json!({ "resource": "r", "mode": mode, "ttl_ms": 300_000, "wait_ms": 60_000 });
-    api.post("/v1/leases", &asked).expect(201).json()["lease_id"].as_str().expect("a text").to_owned()
+    let request = json!({ "resource": "r", "mode": mode, "ttl_ms": 300_000, "wait_ms": 60_000 });
+    api.post("/v1/leases", &request).expect(201).json()["lease_id"].as_str().expect("a text").to_owned()
 }
 
-fn under(lease: &str) -> [(&str, &str); 1] {
+fn lease_header(lease: &str) -> [(&str, &str); 1] {
     [("redfence-lease", lease)]
 }
 
@@ -29,11 +29,11 @@ fn a_read_under_a_read_lease_rejects_an_earlier_writer() {
     nodes.redfence(&["break", "r", "--reason=test", "--yes"]).expect(0);
     let (first, second) = (acquire(&other, "read"), acquire(&other, "read"));
     for route in ["memory", "entries"] {
-        one.put(route, &under(&writer), b"old").expect(200);
+        one.put(route, &lease_header(&writer), b"old").expect(200);
         // The later reader's barrier does not reject the earlier reader.
         for reader in [&second, &first] {
-            other.call("GET", &format!("/v1/{route}/{route}"), &under(reader), &[]).expect(200);
-            one.put(route, &under(&writer), b"late").problem(409, "fenced");
+            other.call("GET", &format!("/v1/{route}/{route}"), &lease_header(reader), &[]).expect(200);
+            one.put(route, &lease_header(&writer), b"late").expect_problem(409, "fenced");
         }
     }
 }
@@ -44,20 +44,21 @@ fn a_lease_of_another_server_is_not_reported_as_ended() {
     let [granting, other] = two_servers(&nodes, &folder);
     for mode in ["read", "write"] {
         let id = acquire(&granting, mode);
-        let write = |server: &Daemon| server.put(mode, &[under(&id)[0], ("idempotency-key", mode)], b"v");
+        let write =
+            |server: &Daemon| server.put(mode, &[lease_header(&id)[0], ("idempotency-key", mode)], b"v");
         let events = other.get(&format!("/v1/leases/{id}/events"));
-        for answer in [other.heartbeat(&id), other.read(mode, &under(&id)), write(&other), events] {
-            assert_eq!(answer.problem(503, "unavailable")["reason"], "other_server");
+        for response in [other.heartbeat(&id), other.read(mode, &lease_header(&id)), write(&other), events] {
+            assert_eq!(response.expect_problem(503, "unavailable")["reason"], "other_server");
         }
         assert_eq!(other.release(&id), "unknown");
         for server in [&granting, &other] {
             assert_eq!(write(server).expect(200).version, Some(1));
         }
         assert_eq!(granting.release(&id), "released");
-        granting.heartbeat(&id).problem(410, "lost");
+        granting.heartbeat(&id).expect_problem(410, "lost");
     }
     // An id of release 0.4.0.
-    other.heartbeat(&"7f".repeat(16)).problem(503, "unavailable");
+    other.heartbeat(&"7f".repeat(16)).expect_problem(503, "unavailable");
 }
 
 #[test]
@@ -65,10 +66,10 @@ fn the_second_reader_to_write_is_told_to_use_the_write_lock() {
     let daemon = Daemon::start(&[]);
     let readers = [acquire(&daemon, "read"), acquire(&daemon, "read")];
     for reader in &readers {
-        daemon.read("k", &under(reader)).expect(404);
+        daemon.read("k", &lease_header(reader)).expect(404);
     }
-    daemon.put("k", &under(&readers[0]), b"first").expect(200);
-    let problem = daemon.put("k", &under(&readers[1]), b"second").problem(409, "fenced");
+    daemon.put("k", &lease_header(&readers[0]), b"first").expect(200);
+    let problem = daemon.put("k", &lease_header(&readers[1]), b"second").expect_problem(409, "fenced");
     let detail = problem["detail"].as_str().unwrap();
     assert!(detail.contains("does not protect writes") && !detail.contains("--floor"), "{detail}");
     assert_eq!(problem["reason"], "read_lease");
@@ -86,17 +87,18 @@ fn readers_are_shown_and_a_longer_prefix_cannot_touch_them() {
     };
     let reason = || json!({ "reason": "test" });
     for part in ["reader-1", "permit-0", "permit-queue"] {
-        call(below, "POST", "leases", json!({ "resource": format!("r/{part}") })).problem(403, "forbidden");
+        call(below, "POST", "leases", json!({ "resource": format!("r/{part}") }))
+            .expect_problem(403, "forbidden");
         call(below, "POST", "leases/batch", json!({ "resources": [format!("r/{part}")] }))
-            .problem(403, "forbidden");
-        call(below, "POST", &format!("locks/r%2F{part}/break"), reason()).problem(403, "forbidden");
+            .expect_problem(403, "forbidden");
+        call(below, "POST", &format!("locks/r%2F{part}/break"), reason()).expect_problem(403, "forbidden");
     }
     for name in ["r/reader-16", "r/own/reader-1"] {
         call(below, "POST", "leases", json!({ "resource": name, "wait_ms": 60_000 })).expect(201);
     }
 
-    let asked = json!({ "resource": "r", "mode": "read", "ttl_ms": 300_000, "wait_ms": 60_000 });
-    let slot = call(whole, "POST", "leases", asked).expect(201).json()["resource"].take();
+    let request = json!({ "resource": "r", "mode": "read", "ttl_ms": 300_000, "wait_ms": 60_000 });
+    let slot = call(whole, "POST", "leases", request).expect(201).json()["resource"].take();
     assert_eq!(call(whole, "POST", "locks/r/break", reason()).json()["readers"], json!([slot]));
     assert_eq!(call(whole, "GET", "locks/r", Value::Null).json()["readers"], json!([slot]));
     let list = call(whole, "GET", "locks?prefix=r", Value::Null).json();

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::daemon::{Answer, Daemon, Header};
+use super::daemon::{Daemon, Header, Response};
 
-fn send(daemon: &Daemon, route: &str, headers: &[Header<'_>], body: &Value) -> Answer {
+fn send(daemon: &Daemon, route: &str, headers: &[Header<'_>], body: &Value) -> Response {
     let (method, path) = route.split_once(' ').expect("a method and a path");
     let headers = [headers, &[("content-type", "application/json")]].concat();
     daemon.call(method, &format!("/v1/{path}"), &headers, body.to_string().as_bytes())
@@ -18,12 +18,12 @@ fn every_call_returns_its_first_result_on_another_server() {
     let mut calls = Vec::new();
     let mut call = |route: &'static str, body: Value, status| {
         for condition in ["if-match", "if-none-match", "if-unmodified-since", "redfence-lease"] {
-            send(&first, route, &[(condition, "*")], &body).problem(422, "invalid");
+            send(&first, route, &[(condition, "*")], &body).expect_problem(422, "invalid");
         }
         let key = calls.len().to_string();
-        let answer = send(&first, route, &[("idempotency-key", &key)], &body).expect(status);
-        let document: Value = serde_json::from_slice(&answer.bytes).unwrap_or_default();
-        calls.push((route, key, body, answer));
+        let response = send(&first, route, &[("idempotency-key", &key)], &body).expect(status);
+        let document: Value = serde_json::from_slice(&response.bytes).unwrap_or_default();
+        calls.push((route, key, body, response));
         document
     };
     call("PUT budgets/b", json!({ "limit": 100 }), 200);
@@ -47,12 +47,16 @@ fn every_call_returns_its_first_result_on_another_server() {
     call("POST tasks/q", json!({ "task": "u", "payload": "p" }), 200);
     drop(first);
 
-    for (route, key, body, answer) in calls {
+    for (route, key, body, response) in calls {
         let key = [("idempotency-key", &*key)];
-        assert_eq!(send(&second, route, &key, &body).expect(answer.status).bytes, answer.bytes, "{route}");
+        assert_eq!(
+            send(&second, route, &key, &body).expect(response.status).bytes,
+            response.bytes,
+            "{route}"
+        );
         let other = if route.contains("budgets") { "POST budgets/b/reserve" } else { "POST tasks/q" };
         let body = json!({ "amount": 1, "task": "u", "payload": "other" });
-        send(&second, other, &key, &body).problem(422, "idempotency_key_reused");
+        send(&second, other, &key, &body).expect_problem(422, "idempotency_key_reused");
     }
     assert_eq!(
         second.get("/v1/budgets/b").json(),
@@ -61,11 +65,11 @@ fn every_call_returns_its_first_result_on_another_server() {
     assert_eq!(second.get("/v1/tasks/q").json(), json!({ "open": 1, "dead": 0 }));
     assert_eq!(second.post("/v1/tasks/q/claim", &worker).json()["number"], 1);
     for query in ["limit=0", "after=x"] {
-        second.get(&format!("/v1/tasks/q/dead?{query}")).problem(422, "invalid");
+        second.get(&format!("/v1/tasks/q/dead?{query}")).expect_problem(422, "invalid");
     }
     second
         .post("/v1/tasks/q", &json!({ "task": "v", "payload": "", "max_attempts": 0 }))
-        .problem(422, "invalid");
+        .expect_problem(422, "invalid");
 }
 
 #[test]
@@ -80,7 +84,7 @@ fn clients_without_read_learn_no_totals_and_share_no_keys() {
     let reserve = |headers: &[Header<'_>], amount: u64| {
         send(&daemon, "POST budgets/b/reserve", headers, &json!({ "amount": amount }))
     };
-    let exceeded = reserve(&[spender], 8000).problem(409, "exceeded");
+    let exceeded = reserve(&[spender], 8000).expect_problem(409, "exceeded");
     assert!(!exceeded.to_string().contains("7777"), "{exceeded}");
     let [one, two] =
         [writer, spender].map(|client| reserve(&[client, ("idempotency-key", "1")], 1).expect(200).json());

@@ -78,10 +78,10 @@ fn a_lease_survives_a_rotation_and_invalid_files_change_nothing() {
     serve.arg("--tokens").arg(&tokens).arg("--tls-certificate").arg(&files.certificate);
     serve.arg("--tls-key").arg(&files.key).stdout(Stdio::piped()).stderr(File::create(&log).unwrap());
     serve.env("REDFENCE_NODES", node.url.replace("//", &format!("//:{MARKER}@"))).env("RUST_LOG", "trace");
-    let nobody = Port::reserve();
+    let closed_port = Port::reserve();
     serve.args([
         "--embeddings-model=m",
-        &format!("--embeddings-url=http://{}/v1?key={MARKER}", nobody.addr()),
+        &format!("--embeddings-url=http://{}/v1?key={MARKER}", closed_port.addr()),
     ]);
     serve.env("REDFENCE_EMBEDDINGS_KEY", MARKER);
     let mut process = KillOnDrop::spawn(&mut serve).unwrap();
@@ -135,8 +135,8 @@ fn a_lease_survives_a_rotation_and_invalid_files_change_nothing() {
 fn mcp_session(client: &Https<'_>) -> impl Fn() -> bool {
     let info = json!({ "name": "test", "version": "1" });
     let params = json!({ "protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": info });
-    let hello = json!({ "jsonrpc": "2.0", "id": 0, "method": "initialize", "params": params });
-    let opened = client.expect(200, "guest", "POST /mcp", &hello.to_string());
+    let initialize = json!({ "jsonrpc": "2.0", "id": 0, "method": "initialize", "params": params });
+    let opened = client.expect(200, "guest", "POST /mcp", &initialize.to_string());
     let header = opened.split_inclusive('\n').find(|line| line.starts_with("mcp-session-id"));
     let header = header.expect("a session").to_owned();
     let send = move |message: Value| {

@@ -3,16 +3,18 @@
 use super::daemon::Daemon;
 
 fn reserve(daemon: &Daemon, key: &str, lease: &str) {
-    daemon.read(key, &[("redfence-lease", lease), ("redfence-reserve", "true")]).problem(404, "missing");
+    daemon
+        .read(key, &[("redfence-lease", lease), ("redfence-reserve", "true")])
+        .expect_problem(404, "missing");
 }
 
 /// Tries to create the key without waiting.
 fn is_reserved(daemon: &Daemon, key: &str) -> bool {
-    let answer = daemon.put(key, &[("if-match", "0"), ("redfence-wait-ms", "0")], b"x");
-    if answer.status == 200 {
+    let response = daemon.put(key, &[("if-match", "0"), ("redfence-wait-ms", "0")], b"x");
+    if response.status == 200 {
         return false;
     }
-    assert_eq!(answer.problem(412, "conflict")["reason"], "reserved");
+    assert_eq!(response.expect_problem(412, "conflict")["reason"], "reserved");
     true
 }
 
@@ -58,13 +60,13 @@ fn a_shutdown_ends_all_reservations() {
 fn a_changed_value_is_not_reported_as_reserved() {
     let daemon = Daemon::start(&[]);
     daemon.put("k", &[], b"x").expect(200);
-    assert!(daemon.put("k", &[("if-match", "0")], b"y").problem(412, "conflict")["reason"].is_null());
+    assert!(daemon.put("k", &[("if-match", "0")], b"y").expect_problem(412, "conflict")["reason"].is_null());
 }
 
 #[test]
 fn a_malformed_wait_is_refused() {
     let daemon = Daemon::start(&[]);
     for wait in ["-1", "0.5", "soon"] {
-        daemon.put("k", &[("redfence-wait-ms", wait)], b"x").problem(422, "invalid");
+        daemon.put("k", &[("redfence-wait-ms", wait)], b"x").expect_problem(422, "invalid");
     }
 }

@@ -19,7 +19,7 @@ fn results_shows_claims_and_totals_and_nothing_else() {
 
     assert_eq!(worker("PUT budgets/ours%2Fb", json!({ "limit": 9 })).expect(200).json()["available"], 9);
     let reserve = |amount: u64| worker("POST budgets/ours%2Fb/reserve", json!({ "amount": amount }));
-    assert_eq!(reserve(10).problem(409, "exceeded")["available"], 9);
+    assert_eq!(reserve(10).expect_problem(409, "exceeded")["available"], 9);
     let spent = json!({ "reservation": reserve(5).expect(200).json(), "spent": 2 });
     assert_eq!(worker("POST budgets/ours%2Fb/settle", spent).expect(200).json()["spent"], 2);
     let swept = worker("POST budgets/ours%2Fb/settle-abandoned", json!({ "age_ms": 0 }));

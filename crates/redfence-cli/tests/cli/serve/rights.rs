@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::daemon::{Answer, Daemon};
+use super::daemon::{Daemon, Response};
 
 const RIGHTS: [&str; 5] = ["lock", "read", "write", "spend", "admin"];
 
@@ -18,7 +18,7 @@ const PUBLIC: [&str; 3] = ["GET /healthz", "GET /metrics", "GET /readyz"];
 const FILTERED: [&str; 1] = ["GET /v1/overview"];
 
 /// Open to the lease's holder only, with the status that every other client gets.
-const OF_A_LEASE: [(&str, u16); 3] = [
+const HOLDER_ONLY: [(&str, u16); 3] = [
     ("DELETE /v1/leases/{lease_id}", 200),
     ("GET /v1/leases/{lease_id}/events", 410),
     ("POST /v1/leases/{lease_id}/heartbeat", 410),
@@ -99,7 +99,7 @@ impl Caller {
         self.prefix == "ours-" && (self.rights.contains(&right) || (right == "spend" && self.has("write")))
     }
 
-    fn call(&self, daemon: &Daemon, line: &str, body: &str, outdated: bool) -> Answer {
+    fn call(&self, daemon: &Daemon, line: &str, body: &str, outdated: bool) -> Response {
         let bearer = format!("Bearer {}", self.token());
         let mut headers = vec![("authorization", bearer.as_str()), ("content-type", "application/json")];
         headers.extend(outdated.then_some(("if-match", "\"0\"")));
@@ -116,15 +116,16 @@ fn start() -> Daemon {
 }
 
 /// Substitutes `name` for the operation's parameter.
-fn on(operation: &str, name: &str) -> String {
+fn with_name(operation: &str, name: &str) -> String {
     let segments = operation.split('/').map(|segment| if segment.starts_with('{') { name } else { segment });
     segments.collect::<Vec<_>>().join("/").replace("NAME", name)
 }
 
 /// Stores what the operation works on. Returns the request that reads it back, and the completed body.
 fn seed(daemon: &Daemon, operation: &str, name: &str, body: &str) -> (String, String) {
-    let root =
-        |line, body: &str| Caller::root().call(daemon, &on(line, name), body, false).expect(200).json();
+    let root = |line, body: &str| {
+        Caller::root().call(daemon, &with_name(line, name), body, false).expect(200).json()
+    };
     let mut body = body.replace("NAME", name);
     let state = if operation.contains("/budgets/") {
         root("PUT /v1/budgets/NAME", &format!(r#"{{"limit": {CONTENT}9}}"#));
@@ -142,7 +143,7 @@ fn seed(daemon: &Daemon, operation: &str, name: &str, body: &str) -> (String, St
         root("PUT /v1/memory/NAME", CONTENT);
         "GET /v1/memory/NAME"
     };
-    (on(state, name), body)
+    (with_name(state, name), body)
 }
 
 #[test]
@@ -153,7 +154,7 @@ fn every_documented_operation_is_listed_here_and_requires_a_token() {
     for (path, methods) in document["paths"].as_object().unwrap() {
         for method in methods.as_object().unwrap().keys().map(|method| method.to_uppercase()) {
             let operation = format!("{method} {path}");
-            let status = daemon.call(&method, &on(path, "x"), &[], &[]).status;
+            let status = daemon.call(&method, &with_name(path, "x"), &[], &[]).status;
             assert_eq!(status != 401, PUBLIC.contains(&operation.as_str()), "{operation}: {status}");
             documented.insert(operation);
         }
@@ -162,7 +163,7 @@ fn every_documented_operation_is_listed_here_and_requires_a_token() {
     let listed: BTreeSet<_> = protected
         .chain(PUBLIC)
         .chain(FILTERED)
-        .chain(OF_A_LEASE.map(|row| row.0))
+        .chain(HOLDER_ONLY.map(|row| row.0))
         .map(str::to_owned)
         .collect();
     assert_eq!(documented.symmetric_difference(&listed).collect::<Vec<_>>(), [""; 0]);
@@ -177,9 +178,9 @@ fn each_operation_requires_its_rights_and_shows_content_only_to_readers() {
             .into_iter()
             .partition(|caller| required.split(' ').all(|right| caller.has(right)));
         let mut check = |caller: &Caller, name: &str, body: &str, expected| {
-            let answer = caller.call(&daemon, &on(operation, name), body, status == 412);
-            let shown = String::from_utf8_lossy(&answer.bytes);
-            let got = if answer.status < 300 { 200 } else { answer.status };
+            let response = caller.call(&daemon, &with_name(operation, name), body, status == 412);
+            let shown = String::from_utf8_lossy(&response.bytes);
+            let got = if response.status < 300 { 200 } else { response.status };
             if got != expected || (shown.contains(CONTENT) && !caller.has("read")) {
                 wrong.push(format!("{operation} with {}: {got} {shown}", caller.token()));
             }
@@ -207,11 +208,11 @@ fn no_right_gives_access_to_the_lease_of_another_client() {
     let lease = holder.call(&daemon, "POST /v1/leases", wanted, false).expect(201).json();
     let id = lease["lease_id"].as_str().unwrap();
     for caller in Caller::others() {
-        for (operation, status) in OF_A_LEASE {
-            caller.call(&daemon, &on(operation, id), "", false).expect(status);
+        for (operation, status) in HOLDER_ONLY {
+            caller.call(&daemon, &with_name(operation, id), "", false).expect(status);
         }
     }
-    holder.call(&daemon, &on("POST /v1/leases/NAME/heartbeat", id), "", false).expect(200);
+    holder.call(&daemon, &with_name("POST /v1/leases/NAME/heartbeat", id), "", false).expect(200);
 }
 
 #[test]
@@ -222,12 +223,12 @@ fn an_admin_cannot_delete_application_data_from_the_nodes() {
         .unwrap();
     let serve = nodes.command(&["serve", "--node-timeout=20s"]);
     let daemon = Daemon::start_as(serve, &["--tokens", file.path().to_str().unwrap()]);
-    (0..3).for_each(|node| nodes.ask::<()>(node, &["SET", "setting", CONTENT]));
-    nodes.ask::<()>(0, &["SET", "cached", CONTENT, "PX", "600000"]);
+    (0..3).for_each(|node| nodes.query::<()>(node, &["SET", "setting", CONTENT]));
+    nodes.query::<()>(0, &["SET", "cached", CONTENT, "PX", "600000"]);
     for key in ["setting", "cached"] {
-        let answer =
-            admin.call(&daemon, &on("POST /v1/locks/NAME/break", key), r#"{"reason": "typo"}"#, false);
-        assert_eq!(answer.expect(200).json()["broken"], false);
-        assert_eq!(nodes.ask::<String>(0, &["GET", key]), CONTENT);
+        let response =
+            admin.call(&daemon, &with_name("POST /v1/locks/NAME/break", key), r#"{"reason": "typo"}"#, false);
+        assert_eq!(response.expect(200).json()["broken"], false);
+        assert_eq!(nodes.query::<String>(0, &["GET", key]), CONTENT);
     }
 }

@@ -13,11 +13,11 @@ use crate::common::blocks;
 use crate::common::job::Job;
 use crate::servers::Servers;
 use crate::support::{DEADLINE, Live, live_tests, wait_until};
-use crate::{finish, needing, nothing, program, require_shell_tools};
+use crate::{finish, needing, no_requirement, program, require_shell_tools};
 
 pub(crate) fn tests() -> Vec<Live> {
     let groups = [
-        needing(nothing, live_tests![sync: the_cron_line_runs_its_job_on_one_machine_of_three]),
+        needing(no_requirement, live_tests![sync: the_cron_line_runs_its_job_on_one_machine_of_three]),
         needing(require_shell_tools, live_tests![sync: the_shell_blocks_of_the_cli_readme_work_as_written]),
     ];
     groups.into_iter().flatten().collect()
@@ -35,12 +35,12 @@ fn cron_job() -> &'static str {
 }
 
 /// Three nodes, and a directory in place of `/usr/local/bin` that holds `redfence` and a backup job.
-struct Site {
+struct Deployment {
     nodes: Servers,
     bin: TempDir,
 }
 
-impl Site {
+impl Deployment {
     fn start() -> Self {
         let bin = TempDir::new().expect("a directory");
         symlink(env!("CARGO_BIN_EXE_redfence"), bin.path().join("redfence")).expect("a link");
@@ -86,23 +86,23 @@ impl Site {
 }
 
 fn the_cron_line_runs_its_job_on_one_machine_of_three() {
-    let (site, job) = (Site::start(), cron_job());
-    let mut machines: Vec<_> = (0..3).map(|_| Job::spawn(site.cron(job))).collect();
+    let (deployment, job) = (Deployment::start(), cron_job());
+    let mut machines: Vec<_> = (0..3).map(|_| Job::spawn(deployment.cron(job))).collect();
     // On the machine that runs the job, the process remains until --min-hold ends.
     wait_until(DEADLINE, || {
         machines.retain_mut(|machine| {
             let ended = machine.process.has_ended();
-            assert!(!ended || machine.ends() == Some(0), "a machine that skips the job succeeds");
+            assert!(!ended || machine.wait_for_exit() == Some(0), "a machine that skips the job succeeds");
             !ended
         });
-        machines.len() == 1 && !site.backups().is_empty()
+        machines.len() == 1 && !deployment.backups().is_empty()
     });
-    let late = finish(site.cron(job)).expect(0);
+    let late = finish(deployment.cron(job)).expect(0);
     assert_eq!((late.stdout.as_str(), late.stderr.as_str()), ("", ""), "cron would mail this");
     machines[0].signal(Signal::TERM);
-    machines[0].ends();
-    finish(site.cron(job)).expect(0);
-    assert_eq!(site.backups().len(), 1);
+    machines[0].wait_for_exit();
+    finish(deployment.cron(job)).expect(0);
+    assert_eq!(deployment.backups().len(), 1);
 }
 
 fn the_shell_blocks_of_the_cli_readme_work_as_written() {
@@ -110,25 +110,25 @@ fn the_shell_blocks_of_the_cli_readme_work_as_written() {
         panic!("a block is not tested")
     };
     assert!(install.starts_with("cargo install"), "{install}");
-    let site = Site::start();
+    let deployment = Deployment::start();
 
-    finish(site.shell(run)).expect(0);
-    let [(first, arguments)] = &site.backups()[..] else { panic!("{:?}", site.backups()) };
+    finish(deployment.shell(run)).expect(0);
+    let [(first, arguments)] = &deployment.backups()[..] else { panic!("{:?}", deployment.backups()) };
     assert_eq!(arguments, "--full");
-    assert!(site.is_free());
+    assert!(deployment.is_free());
 
     let work = script.replace("# Work here", "echo \"$token\" # Work here");
-    let mut shell = site.shell(&work);
-    shell.env("REDFENCE_NODES", site.nodes.urls());
+    let mut shell = deployment.shell(&work);
+    shell.env("REDFENCE_NODES", deployment.nodes.urls());
     let printed = finish(shell).expect(0).stdout;
     let second: u64 = printed.lines().next().unwrap().parse().unwrap();
     assert!(second > *first, "{second} after {first}");
-    assert!(site.is_free());
+    assert!(deployment.is_free());
 
     let mut shell =
-        site.shell(&primitives.replace("./", "/usr/local/bin/backup ").replace("10.0.0.5", "leader"));
-    shell.env("REDFENCE_NODES", site.nodes.urls());
+        deployment.shell(&primitives.replace("./", "/usr/local/bin/backup ").replace("10.0.0.5", "leader"));
+    shell.env("REDFENCE_NODES", deployment.nodes.urls());
     finish(shell).expect(0);
-    let jobs: Vec<_> = site.backups().into_iter().skip(1).map(|(_, job)| job).collect();
+    let jobs: Vec<_> = deployment.backups().into_iter().skip(1).map(|(_, job)| job).collect();
     assert_eq!(jobs, ["transfer", "export", "rebuild", "scheduler"]);
 }

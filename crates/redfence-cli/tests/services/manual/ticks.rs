@@ -4,12 +4,12 @@ use std::fs;
 use std::thread;
 use std::time::Duration;
 
-use super::{Site, cron_job};
+use super::{Deployment, cron_job};
 use crate::support::{
     DEADLINE, KillOnDrop, Live, Options, PostgresServer, RedisCluster, SentinelGroup, Stopwatch, live_tests,
     require_postgres, wait_until,
 };
-use crate::{LONG_LIMIT, needing};
+use crate::{LONG_TEST_TIMEOUT, needing};
 
 pub(crate) fn tests() -> Vec<Live> {
     let groups = [
@@ -20,7 +20,7 @@ pub(crate) fn tests() -> Vec<Live> {
         ],
         needing(require_postgres, live_tests![sync: the_job_runs_once_in_each_tick_on_postgres]),
     ];
-    groups.into_iter().flatten().map(|test| test.long().within(LONG_LIMIT)).collect()
+    groups.into_iter().flatten().map(|test| test.long().within(LONG_TEST_TIMEOUT)).collect()
 }
 
 const MACHINES: usize = 3;
@@ -30,14 +30,14 @@ const TICKS: u32 = 20;
 const PERIOD: Duration = Duration::from_millis(300);
 
 /// The maximum delay of a machine's start.
-const SKEW: u32 = 1_500;
+const MAX_START_DELAY_MS: u32 = 1_500;
 
 /// Longer than the cron line's `--outage-timeout`.
 const OUTAGE_DEADLINE: Duration = DEADLINE.saturating_mul(3);
 
 /// Simulated machines that share one lock service.
 struct Fleet {
-    site: Site,
+    deployment: Deployment,
     /// The environment variable that names the service.
     variable: &'static str,
     url: String,
@@ -47,7 +47,13 @@ struct Fleet {
 
 impl Fleet {
     fn new(variable: &'static str, url: String) -> Self {
-        let fleet = Self { site: Site::start(), variable, url, rng: fastrand::Rng::with_seed(1), ticks: 0 };
+        let fleet = Self {
+            deployment: Deployment::start(),
+            variable,
+            url,
+            rng: fastrand::Rng::with_seed(1),
+            ticks: 0,
+        };
         let first = fleet.start("first");
         wait_until(OUTAGE_DEADLINE, || fleet.runs("first") == 1);
         drop(first);
@@ -57,40 +63,40 @@ impl Fleet {
     /// Ticks overlap, so each has its own lock. The job logs that name.
     fn start(&self, tick: &str) -> KillOnDrop {
         let job = cron_job().replace("run backup ", &format!("run {tick} "));
-        let mut cron = self.site.cron(&format!("{job} {tick}"));
+        let mut cron = self.deployment.cron(&format!("{job} {tick}"));
         cron.env_remove("REDFENCE_NODES").env(self.variable, &self.url);
-        let mail = fs::File::options().create(true).append(true).open(self.site.bin.path().join(tick));
+        let mail = fs::File::options().create(true).append(true).open(self.deployment.bin.path().join(tick));
         // The default timeouts, as on a user's machine.
         cron.env("REDFENCE_CONFIG", "/dev/null").stderr(mail.expect("a file"));
         KillOnDrop::spawn(&mut cron).expect("the job starts")
     }
 
     fn runs(&self, tick: &str) -> usize {
-        self.site.backups().iter().filter(|(_, name)| name == tick).count()
+        self.deployment.backups().iter().filter(|(_, name)| name == tick).count()
     }
 
-    fn tick_around(&mut self, what: &str, fault: impl FnOnce() + Send) {
+    fn run_ticks_during(&mut self, what: &str, fault: impl FnOnce() + Send) {
         let names: Vec<_> = (0..TICKS).map(|tick| format!("tick-{}", self.ticks + tick)).collect();
         let mut starts = Vec::new();
         for tick in 0..TICKS {
-            let mut skew = || Duration::from_millis(self.rng.u32(..SKEW).into());
+            let mut skew = || Duration::from_millis(self.rng.u32(..MAX_START_DELAY_MS).into());
             starts.extend((0..MACHINES).map(|_| (PERIOD * tick + skew(), tick as usize)));
         }
         starts.sort_unstable();
         let mut machines: Vec<Vec<KillOnDrop>> = names.iter().map(|_| Vec::new()).collect();
-        let watch = Stopwatch::start();
+        let stopwatch = Stopwatch::start();
         thread::scope(|scope| {
             scope.spawn(move || {
                 thread::sleep(PERIOD * 4);
                 fault();
             });
             for (at, tick) in starts {
-                thread::sleep(at.saturating_sub(watch.elapsed()));
+                thread::sleep(at.saturating_sub(stopwatch.elapsed()));
                 machines[tick].push(self.start(&names[tick]));
             }
         });
         for (name, machines) in names.iter().zip(&mut machines) {
-            let mail = || fs::read_to_string(self.site.bin.path().join(name)).unwrap_or_default();
+            let mail = || fs::read_to_string(self.deployment.bin.path().join(name)).unwrap_or_default();
             // The process that has run the job remains for the minimum hold. The others exit.
             wait_until(OUTAGE_DEADLINE, || {
                 machines.retain_mut(|machine| {
@@ -103,7 +109,7 @@ impl Fleet {
             assert_eq!(self.runs(name), 1, "{what}, {name}: {}", mail());
         }
         self.ticks += TICKS;
-        println!("{what}: {TICKS} ticks ran once, within {:.0?}", watch.elapsed());
+        println!("{what}: {TICKS} ticks ran once, within {:.0?}", stopwatch.elapsed());
     }
 }
 
@@ -111,9 +117,9 @@ fn the_job_runs_once_in_each_tick_on_sentinel() {
     let group = SentinelGroup::start(2, 3);
     let mut fleet = Fleet::new("REDFENCE_NODES", group.url());
     for _ in 0..2 {
-        fleet.tick_around("SENTINEL FAILOVER", || _ = group.fail_over());
+        fleet.run_ticks_during("SENTINEL FAILOVER", || _ = group.fail_over());
     }
-    fleet.tick_around("a crash under Sentinel", || _ = group.crash());
+    fleet.run_ticks_during("a crash under Sentinel", || _ = group.crash());
     assert_eq!(fleet.ticks, 60);
 }
 
@@ -121,9 +127,9 @@ fn the_job_runs_once_in_each_tick_on_a_cluster() {
     let cluster = RedisCluster::start(&Options::new());
     let mut fleet = Fleet::new("REDFENCE_NODES", cluster.url());
     for _ in 0..2 {
-        fleet.tick_around("CLUSTER FAILOVER", || cluster.fail_over());
+        fleet.run_ticks_during("CLUSTER FAILOVER", || cluster.fail_over());
     }
-    fleet.tick_around("a crash in a cluster", || cluster.crash());
+    fleet.run_ticks_during("a crash in a cluster", || cluster.crash());
     assert_eq!(fleet.ticks, 60);
 }
 
@@ -131,7 +137,7 @@ fn the_job_runs_once_in_each_tick_on_postgres() {
     let server = PostgresServer::start();
     let mut fleet = Fleet::new("REDFENCE_BACKEND", PostgresServer::url_at(server.addr(), "postgres"));
     for (clean, seconds) in [(true, 0), (false, 0), (true, 3), (false, 8)] {
-        fleet.tick_around(&format!("PostgreSQL away for {seconds} s, clean shutdown: {clean}"), || {
+        fleet.run_ticks_during(&format!("PostgreSQL away for {seconds} s, clean shutdown: {clean}"), || {
             if clean {
                 server.shutdown()
             } else {

@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::daemon::{Answer, Daemon};
+use super::daemon::{Daemon, Response};
 use crate::support::{Live, PostgresServer, RedisServer, live_tests, require_postgres};
-use crate::{command, needing, nothing};
+use crate::{command, needing, no_requirement};
 
 pub(crate) fn tests() -> Vec<Live> {
     let groups = [
         needing(
-            nothing,
+            no_requirement,
             live_tests![
                 sync:
                     a_claim_fences_sqlite,
@@ -27,7 +27,7 @@ pub(crate) fn tests() -> Vec<Live> {
 
 const HOUR_MS: u64 = 3_600_000;
 
-fn claim(daemon: &Daemon, claim_ms: u64) -> Answer {
+fn claim(daemon: &Daemon, claim_ms: u64) -> Response {
     daemon.post("/v1/tasks/q/claim", &json!({ "holder": "w", "claim_ms": claim_ms, "lease": true }))
 }
 
@@ -35,7 +35,7 @@ fn lease_id(claimed: &Value) -> String {
     claimed["lease_id"].as_str().expect("a lease id").to_owned()
 }
 
-fn put(daemon: &Daemon, leases: &str, name: &str) -> Answer {
+fn put(daemon: &Daemon, leases: &str, name: &str) -> Response {
     let headers = [("redfence-lease", leases), ("idempotency-key", name)];
     daemon.call("PUT", "/v1/memory/document", &headers, name.as_bytes())
 }
@@ -47,22 +47,22 @@ fn a_successor_fences_the_earlier_claim(daemon: &Daemon) {
     daemon.heartbeat(&slow).expect(200);
     let outdated = [("redfence-lease", slow.as_str()), ("if-match", "\"0\"")];
     assert_eq!(
-        daemon.call("PUT", "/v1/memory/document", &outdated, b"x").problem(412, "conflict")["value"],
+        daemon.call("PUT", "/v1/memory/document", &outdated, b"x").expect_problem(412, "conflict")["value"],
         "first"
     );
 
     let successor = claim(daemon, HOUR_MS).expect(200).json();
     let lock = daemon.lease("document", 120_000);
-    let under = [("redfence-lease", slow.as_str())];
+    let lease_header = [("redfence-lease", slow.as_str())];
     for refused in [
         put(daemon, &slow, "late"),
         put(daemon, &format!("{lock}, {slow}"), "late and locked"),
-        daemon.call("DELETE", "/v1/memory/document", &under, &[]),
-        daemon.call("GET", "/v1/entries/document", &under, &[]),
-        daemon.put_entry("other", &under, &json!({ "value": "late" })),
+        daemon.call("DELETE", "/v1/memory/document", &lease_header, &[]),
+        daemon.call("GET", "/v1/entries/document", &lease_header, &[]),
+        daemon.put_entry("other", &lease_header, &json!({ "value": "late" })),
         daemon.heartbeat(&slow),
     ] {
-        assert_eq!(refused.problem(410, "lost")["reason"], "stale");
+        assert_eq!(refused.expect_problem(410, "lost")["reason"], "stale");
     }
     assert_eq!(daemon.release(&slow), "not_held");
     assert_eq!(daemon.get("/v1/memory/document").expect(200).bytes, b"first");
@@ -72,12 +72,12 @@ fn a_successor_fences_the_earlier_claim(daemon: &Daemon) {
     assert_eq!(put(daemon, &slow, "first").expect(200).version, Some(1), "a resent write is confirmed");
     assert_eq!(daemon.release(&lock), "released");
     assert_eq!(
-        put(daemon, &format!("{current},{lock}"), "unlocked").problem(410, "lost")["reason"],
+        put(daemon, &format!("{current},{lock}"), "unlocked").expect_problem(410, "lost")["reason"],
         "not_held"
     );
-    put(daemon, &format!("{current},{slow}"), "two claims").problem(422, "invalid");
+    put(daemon, &format!("{current},{slow}"), "two claims").expect_problem(422, "invalid");
     daemon.post("/v1/tasks/q/complete", &successor).expect(204);
-    put(daemon, &current, "completed").problem(410, "lost");
+    put(daemon, &current, "completed").expect_problem(410, "lost");
 }
 
 fn a_claim_fences_sqlite() {
@@ -108,7 +108,7 @@ fn any_server_renews_and_releases_a_claim() {
     let longer = second.post(&format!("/v1/leases/{lease}/heartbeat"), &json!({ "ttl_ms": 300_000 })).json();
     assert_eq!(longer["elapsed_ms"].as_u64().unwrap() + longer["validity_ms"].as_u64().unwrap(), 300_000);
     claim(&second, 0).expect(204);
-    second.get(&format!("/v1/leases/{lease}/events")).problem(422, "invalid");
+    second.get(&format!("/v1/leases/{lease}/events")).expect_problem(422, "invalid");
     assert_eq!(second.release(&lease), "released");
     assert_eq!(claim(&second, 0).expect(200).json()["number"], 2);
 }
@@ -127,8 +127,8 @@ fn a_claims_lease_needs_the_right_to_write_its_queue() {
     let wanted = r#"{"holder": "w", "claim_ms": 3600000, "lease": true}"#;
     let lease = lease_id(&call(worker, "POST", "/v1/tasks/q/claim", None, wanted).json());
     let (release, heartbeat) = (format!("/v1/leases/{lease}"), format!("/v1/leases/{lease}/heartbeat"));
-    call(other, "PUT", "/v1/memory/document", Some(&lease), "x").problem(403, "forbidden");
-    call(other, "POST", &heartbeat, None, "").problem(403, "forbidden");
+    call(other, "PUT", "/v1/memory/document", Some(&lease), "x").expect_problem(403, "forbidden");
+    call(other, "POST", &heartbeat, None, "").expect_problem(403, "forbidden");
     assert_eq!(call(other, "DELETE", &release, None, "").json()["outcome"], "not_held");
     call(worker, "POST", &heartbeat, None, "").expect(200);
 }
@@ -157,7 +157,7 @@ fn an_overrun_is_recorded_only_on_request() {
         let spent = json!({ "reservation": reserve().json(), "spent": 400, "in_full": in_full });
         daemon.post("/v1/budgets/b/settle", &spent)
     };
-    settle(false).problem(409, "above_reservation");
+    settle(false).expect_problem(409, "above_reservation");
     assert_eq!(settle(true).json(), json!({ "limit": 450, "spent": 500, "reserved": 0, "available": 0 }));
-    reserve().problem(409, "exceeded");
+    reserve().expect_problem(409, "exceeded");
 }

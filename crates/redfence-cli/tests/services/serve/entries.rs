@@ -20,6 +20,6 @@ fn renewing_a_reservation_does_not_hide_the_write_of_another_lock() {
     daemon.put("k", &[theirs], b"second").expect(200);
     // Wait for three script calls: that write, the renewal that detects it, and the end of the reservation.
     wait_until(DEADLINE, || scripts() >= before + 3);
-    daemon.put("k", &[ours], b"computed from first").problem(409, "fenced");
+    daemon.put("k", &[ours], b"computed from first").expect_problem(409, "fenced");
     assert_eq!(daemon.read("k", &[]).expect(200).bytes, b"second");
 }

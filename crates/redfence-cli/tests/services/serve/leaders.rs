@@ -29,9 +29,9 @@ fn serve(options: &[&str]) -> Daemon {
 }
 
 fn campaign(server: &Daemon) -> Value {
-    let asked =
+    let request =
         json!({ "resource": "r", "mode": "leader", "value": "a:1", "ttl_ms": 300_000, "wait_ms": 60_000 });
-    server.post("/v1/leases", &asked).expect(201).json()
+    server.post("/v1/leases", &request).expect(201).json()
 }
 
 #[track_caller]

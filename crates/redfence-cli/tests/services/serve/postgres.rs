@@ -18,8 +18,8 @@ fn one_url_gives_locks_memory_and_vector_search() {
     let lease = one.lease("a", 120_000);
     other.acquire("a", 120_000, 0).expect(409);
     other.heartbeat(&lease).expect(200);
-    let under = [("redfence-lease", lease.as_str())];
-    one.put_entry("a", &under, &json!({ "value": "east", "embedding": [1, 0] })).expect(200);
+    let lease_header = [("redfence-lease", lease.as_str())];
+    one.put_entry("a", &lease_header, &json!({ "value": "east", "embedding": [1, 0] })).expect(200);
     one.put_entry("b", &[], &json!({ "value": "north", "embedding": [0, 1] })).expect(200);
     let nearest = other.post("/v1/search", &json!({ "vector": [2, 1], "limit": 1 })).expect(200).json();
     assert_eq!(nearest["items"][0]["key"], "a");

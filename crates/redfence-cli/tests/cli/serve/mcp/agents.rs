@@ -29,8 +29,8 @@ fn only_the_call_that_won_a_lock_learns_its_id() {
         let status = session.tool("lock_status", &json!({ "resource": "main.py", "agent": names[1] }));
         assert_eq!(status["yours"], false);
         let read = session.tool("memory_read", &json!({ "key": "k", "agent": names[1] }));
-        for answer in [refused, status, read] {
-            assert!(answer["locks_held"] == json!([]) && !answer.to_string().contains(id), "{answer}");
+        for response in [refused, status, read] {
+            assert!(response["locks_held"] == json!([]) && !response.to_string().contains(id), "{response}");
         }
         let own = json!({ "resource": "main.py", "lock_id": id });
         let status = session.tool("lock_status", &own);
@@ -52,7 +52,7 @@ fn each_named_agent_is_reminded_of_its_own_locks() {
 }
 
 #[test]
-fn an_equal_label_gives_another_agent_its_own_result_or_a_warning() {
+fn a_reused_idempotency_key_gives_another_agent_its_own_result_or_a_warning() {
     let daemon = Daemon::start(&["--tools", "tasks,budget"]);
     daemon.call("PUT", "/v1/budgets/b", &super::headers(PLANNER), br#"{"limit": 10}"#).expect(200);
     for task in ["one", "two"] {
@@ -104,9 +104,9 @@ fn a_holder_is_named_while_the_nodes_lack_its_label() {
     let daemon = Daemon::start_as(nodes.command(&["serve"]), &[]);
     let session = Session::open(&daemon, PLANNER);
     session.acquire("main.py");
-    let owner = (0..3).find_map(|node| nodes.ask::<Option<String>>(node, &["GET", "main.py"])).unwrap();
+    let owner = (0..3).find_map(|node| nodes.query::<Option<String>>(node, &["GET", "main.py"])).unwrap();
     for node in 0..3 {
-        wait_until(DEADLINE, || nodes.ask(node, &["DEL", &format!("redfence:label:{owner}")]));
+        wait_until(DEADLINE, || nodes.query::<bool>(node, &["DEL", &format!("redfence:label:{owner}")]));
     }
     assert_eq!(session.tool("lock_status", &json!({ "resource": "main.py" }))["holder"], "planning");
     assert_eq!(session.tool("lock_list", &json!({}))["locks"][0]["holder"], "planning");

@@ -7,7 +7,7 @@ use crate::support::{DEADLINE, wait_until};
 
 const TOOLS: [&str; 2] = ["--tools", "tasks,budget"];
 
-fn own(claim: &Value) -> Value {
+fn claim_arguments(claim: &Value) -> Value {
     json!({ "queue": "q", "task": claim["task"], "number": claim["number"] })
 }
 
@@ -33,10 +33,10 @@ fn tasks_are_added_delayed_given_back_and_listed() {
     let first = claim();
     assert_eq!((&first["payload"], &first["renewed_for_s"]), (&json!("p"), &json!(300)));
     assert_eq!(states(&session), ["later delayed null", "now claimed a"]);
-    assert_eq!(session.tool("task_give_back", &own(&first))["given_back"], true);
-    session.tool("task_give_back", &own(&claim()));
+    assert_eq!(session.tool("task_give_back", &claim_arguments(&first))["given_back"], true);
+    session.tool("task_give_back", &claim_arguments(&claim()));
     add("next", 0);
-    let mut back = own(&claim());
+    let mut back = claim_arguments(&claim());
     back["delay_s"] = 3600.into();
     session.tool("task_give_back", &back);
     assert_eq!(states(&session), ["later delayed null", "next delayed null"], "`now` has no attempt left");
@@ -66,29 +66,32 @@ fn a_claim_fences_memory_calls() {
     assert_eq!(write(&old, 1)["code"], "stale");
     assert_eq!(session.tool("memory_read", &json!({ "key": "q/k", "claim_id": old }))["code"], "stale");
     assert_eq!(write(&new["claim_id"], 1)["version"], 2);
-    assert_eq!(session.tool("task_complete", &own(&new)), json!({ "completed": true, "locks_held": [] }));
+    assert_eq!(
+        session.tool("task_complete", &claim_arguments(&new)),
+        json!({ "completed": true, "locks_held": [] })
+    );
     assert_eq!(write(&new["claim_id"], 2)["code"], "stale");
     assert_eq!(write(&json!("t"), 2)["code"], "rejected");
     assert_eq!(write(&json!("1:5:other/t"), 2)["code"], "forbidden");
 }
 
 #[test]
-fn the_loss_of_a_claim_is_told_once_to_its_agent() {
+fn the_loss_of_a_claim_is_reported_once_to_its_agent() {
     let daemon = Daemon::start(&TOOLS);
     let (session, other) = (Session::open(&daemon, PLANNER), Session::open(&daemon, PLANNER));
     session.tool("task_add", &json!({ "queue": "q", "task": "t" }));
     let claim =
         session.tool("task_claim", &json!({ "queue": "q", "claim_s": 3, "renew": true, "agent": "a" }));
-    other.tool("task_complete", &own(&claim));
+    other.tool("task_complete", &claim_arguments(&claim));
     let lost =
         |agent| session.tool("memory_read", &json!({ "key": "k", "agent": agent }))["claims_lost"].take();
-    let mut told = Value::Null;
+    let mut reported = Value::Null;
     wait_until(DEADLINE, || {
         assert_eq!(lost("b"), Value::Null);
-        told = lost("a");
-        !told.is_null()
+        reported = lost("a");
+        !reported.is_null()
     });
-    assert_eq!((&told[0]["claim_id"], &told[0]["lost"]), (&claim["claim_id"], &json!("stale")));
+    assert_eq!((&reported[0]["claim_id"], &reported[0]["lost"]), (&claim["claim_id"], &json!("stale")));
     assert_eq!(lost("a"), Value::Null);
 }
 
@@ -99,7 +102,7 @@ fn an_expired_claim_is_resumed_in_a_new_session() {
     session.tool("task_add", &json!({ "queue": "q", "task": "t" }));
     let claim = session.tool("task_claim", &json!({ "queue": "q", "claim_s": 0 }));
     assert_eq!(states(&next), ["t waiting null"]);
-    assert_eq!(next.tool("task_extend", &own(&claim))["renewed_for_s"], 300);
+    assert_eq!(next.tool("task_extend", &claim_arguments(&claim))["renewed_for_s"], 300);
     assert_eq!(states(&next), ["t claimed model"]);
 }
 

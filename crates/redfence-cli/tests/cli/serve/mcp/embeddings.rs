@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use super::{Daemon, PLANNER, Session};
 
-const LIMIT: usize = 1_000;
+const MAX_INPUT_BYTES: usize = 1_000;
 
-/// Starts a server whose service rejects more than [`LIMIT`] bytes. The input `wait X` is answered with 429
-/// and `Retry-After: X` for a second. Also returns the inputs that were accepted.
+/// Starts a server whose service rejects more than [`MAX_INPUT_BYTES`] bytes. The input `wait X` is answered
+/// with 429 and `Retry-After: X` for a second. Also returns the inputs that were accepted.
 fn start() -> (Daemon, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
@@ -33,7 +33,7 @@ fn start() -> (Daemon, Arc<Mutex<Vec<String>>>) {
                 Some(pause) if pause != "1" || early() => {
                     (format!("429 -\r\nretry-after: {pause}"), json!("slow"))
                 }
-                _ if input.len() > LIMIT || input.contains("poison") => {
+                _ if input.len() > MAX_INPUT_BYTES || input.contains("poison") => {
                     ("400 -".to_owned(), json!("refused"))
                 }
                 _ => {
@@ -65,14 +65,14 @@ fn a_long_value_is_embedded_in_pieces_and_found_by_its_end() {
         assert_eq!(write(&session, key, &value), json!({ "version": 1, "locks_held": [] }));
         assert_eq!(embedded(), value.trim());
     }
-    let huge = "word ".repeat(10 * LIMIT);
+    let huge = "word ".repeat(10 * MAX_INPUT_BYTES);
     assert_eq!(write(&session, "d", &huge)["embedded_bytes"], embedded().len());
     assert_eq!(session.tool("memory_read", &json!({ "key": "d" }))["value"], huge);
-    let found = session.tool("memory_search", &json!({ "query": "coffee ".repeat(LIMIT) }));
+    let found = session.tool("memory_search", &json!({ "query": "coffee ".repeat(MAX_INPUT_BYTES) }));
     assert_eq!(found["items"][0]["key"], "b");
 
     assert_eq!(write(&session, "e", &("word ".repeat(900) + "poison"))["code"], "embeddings");
-    daemon.read("e", &[]).problem(404, "missing");
+    daemon.read("e", &[]).expect_problem(404, "missing");
 }
 
 #[test]
@@ -83,5 +83,5 @@ fn a_short_retry_after_is_awaited_and_a_long_one_is_passed_on() {
     assert_eq!(write(&session, "b", "wait 120")["retry_after_s"], 120);
     let dated = write(&session, "b", "wait Fri, 31 Dec 9999 23:59:59 GMT");
     assert!(dated["retry_after_s"].as_u64() > Some(1_000_000), "{dated}");
-    daemon.read("b", &[]).problem(404, "missing");
+    daemon.read("b", &[]).expect_problem(404, "missing");
 }

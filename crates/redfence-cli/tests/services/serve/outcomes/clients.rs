@@ -8,11 +8,11 @@ use redfence::memory::recipes::{Budget, BudgetError, Claim, Reservation, TaskErr
 use redfence::memory::{SharedMemory, Strategy, UpdateError};
 use serde_json::json;
 
-use super::super::daemon::Answer;
+use super::super::daemon::Response;
 use super::{CLIENTS, Call, Deployment, Outcome, Progress};
 
 /// No claim expires during a run.
-const LEASE: Duration = Duration::from_secs(3600);
+const CLAIM_DURATION: Duration = Duration::from_secs(3600);
 
 pub(super) struct Client<'a> {
     pub(super) id: u64,
@@ -77,38 +77,40 @@ impl Client<'_> {
                 json!({ "reservation": { "id": id, "amount": amount }, "spent": amount }),
             ),
             Call::Add(number) => ("tasks/q", json!({ "task": number.to_string(), "payload": "work" })),
-            Call::Claim => ("tasks/q/claim", json!({ "holder": "w", "claim_ms": LEASE.as_millis() })),
+            Call::Claim => {
+                ("tasks/q/claim", json!({ "holder": "w", "claim_ms": CLAIM_DURATION.as_millis() }))
+            }
             Call::Complete(task) => ("tasks/q/complete", json!({ "task": task, "number": 1 })),
         };
-        let answer =
+        let response =
             self.mutate("POST", path, ("content-type", "application/json"), body.to_string().as_bytes())?;
-        let field = |name| answer.json()[name].as_str().expect("a string").to_owned();
-        Ok(match (call, answer.status) {
+        let field = |name| response.json()[name].as_str().expect("a string").to_owned();
+        Ok(match (call, response.status) {
             (Call::Reserve(_), 200) => Outcome::Applied(field("id")),
             (Call::Claim, 200) => Outcome::Applied(field("task")),
             (Call::Claim, 204) => Outcome::NotApplied,
-            (Call::Add(_), 200) if answer.json()["added"] == true => Outcome::Applied(String::new()),
+            (Call::Add(_), 200) if response.json()["added"] == true => Outcome::Applied(String::new()),
             (Call::Settle(..), 200) | (Call::Complete(_), 204) => Outcome::Applied(String::new()),
-            _ => panic!("{call:?} was refused: {}", answer.json()),
+            _ => panic!("{call:?} was refused: {}", response.json()),
         })
     }
 
     fn append(&mut self, number: u64) -> Result<Outcome, Outcome> {
         let read = self.deployment.server(self.rng.usize(..2)).try_call("GET", "/v1/memory/log", &[], &[]);
         let (log, version) = match read {
-            Ok(Answer { status: 200, bytes, version: Some(version), .. }) => (bytes, version),
+            Ok(Response { status: 200, bytes, version: Some(version), .. }) => (bytes, version),
             _ => (Vec::new(), 0),
         };
-        let answer = self.mutate(
+        let response = self.mutate(
             "PUT",
             "memory/log",
             ("if-match", &format!("\"{version}\"")),
             &appended(log, number),
         )?;
-        Ok(match answer.status {
+        Ok(match response.status {
             200 => Outcome::Applied(String::new()),
             412 => Outcome::NotApplied,
-            _ => panic!("the write was refused: {}", answer.json()),
+            _ => panic!("the write was refused: {}", response.json()),
         })
     }
 
@@ -119,24 +121,24 @@ impl Client<'_> {
         path: &str,
         header: (&str, &str),
         body: &[u8],
-    ) -> Result<Answer, Outcome> {
+    ) -> Result<Response, Outcome> {
         let (path, key) = (format!("/v1/{path}"), format!("{}.{}", self.id, self.history.len()));
-        let mut known: Result<Answer, _> = Err(Outcome::NotApplied);
+        let mut known: Result<Response, _> = Err(Outcome::NotApplied);
         loop {
             let server = self.deployment.server(self.rng.usize(..2));
             match server.try_call(method, &path, &[header, ("idempotency-key", &key)], body) {
-                Ok(answer) if answer.status < 500 => {
+                Ok(response) if response.status < 500 => {
                     if let Ok(first) = &known {
                         // The body of a conflict contains the current value, so it may differ.
-                        let same = first.status == answer.status
-                            && (first.bytes == answer.bytes || first.status == 412);
-                        assert!(same, "{path}: {first:?}, then {answer:?}");
+                        let same = first.status == response.status
+                            && (first.bytes == response.bytes || first.status == 412);
+                        assert!(same, "{path}: {first:?}, then {response:?}");
                     }
-                    known = Ok(answer);
+                    known = Ok(response);
                 }
                 failure => {
                     self.failed();
-                    if !failure.is_ok_and(|answer| answer.json()["code"] != "unknown") {
+                    if !failure.is_ok_and(|response| response.json()["code"] != "unknown") {
                         known = known.or(Err(Outcome::Unknown));
                     }
                 }
@@ -177,7 +179,7 @@ async fn in_process(memory: &SharedMemory, call: &Call) -> Result<Outcome, Box<U
             budget.settle(&Reservation::known(id, amount), amount).await.map_err(of_budget)?
         }
         Call::Add(number) => assert!(queue.add(&number.to_string(), b"work").await.map_err(of_queue)?),
-        Call::Claim => match queue.claim("w", LEASE).await.map_err(of_queue)? {
+        Call::Claim => match queue.claim("w", CLAIM_DURATION).await.map_err(of_queue)? {
             Some(claim) => name = claim.task,
             None => return Ok(Outcome::NotApplied),
         },

@@ -9,14 +9,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Runtime;
 
 use super::super::daemon::Daemon;
-use super::{CLIENTS, Progress, rises};
+use super::{CLIENTS, Progress, wait_for_increase};
 use crate::support::{DEADLINE, Options, PostgresServer, Proxy, RedisServer, Restart, wait_until};
 
 /// Replies wait in the proxy, so a fault usually strikes between a write and its acknowledgement.
 const REPLY_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Kind {
+pub(super) enum StoreKind {
     Sqlite,
     Redis,
     Postgres,
@@ -34,7 +34,7 @@ pub(super) enum Fault {
     Failover,
 }
 
-impl Kind {
+impl StoreKind {
     pub(super) fn faults(self) -> Vec<Fault> {
         use Fault::*;
         match self {
@@ -59,21 +59,21 @@ pub(super) struct Deployment {
 }
 
 impl Deployment {
-    pub(super) fn start(kind: Kind) -> Self {
+    pub(super) fn start(kind: StoreKind) -> Self {
         let (url, database) = match kind {
-            Kind::Sqlite => {
+            StoreKind::Sqlite => {
                 let folder = tempfile::tempdir().expect("a folder");
                 (
                     format!("sqlite:{}", folder.path().join("m").display()),
                     Database::Sqlite { _folder: folder },
                 )
             }
-            Kind::Redis => {
+            StoreKind::Redis => {
                 let server = durable_redis();
                 let proxy = Proxy::unwatched(&server);
                 (proxy.url(), Database::Redis(server.into(), proxy))
             }
-            Kind::Postgres => {
+            StoreKind::Postgres => {
                 let server = PostgresServer::start();
                 let proxy = Proxy::to(server.addr());
                 (PostgresServer::url_at(proxy.addr(), "postgres"), Database::Postgres(server.into(), proxy))
@@ -107,7 +107,7 @@ impl Deployment {
             (Fault::LoseReplies, Redis(_, proxy) | Postgres(_, proxy)) => proxy.reset(),
             (Fault::Partition, Redis(_, proxy) | Postgres(_, proxy)) => {
                 proxy.cut();
-                rises(&progress.failed, 2 * CLIENTS as usize);
+                wait_for_increase(&progress.failed, 2 * CLIENTS as usize);
                 proxy.delay(Duration::ZERO, REPLY_DELAY);
             }
             (Fault::KillStore, Redis(server, _)) => server.restart(Restart::KeepData),
@@ -151,8 +151,8 @@ fn durable_redis() -> RedisServer {
         .start()
 }
 
-fn await_info(server: &RedisServer, facts: &[&str]) {
+fn await_info(server: &RedisServer, fields: &[&str]) {
     wait_until(DEADLINE, || {
-        server.try_ask::<String>(&["INFO"]).is_ok_and(|info| facts.iter().all(|fact| info.contains(fact)))
+        server.try_ask::<String>(&["INFO"]).is_ok_and(|info| fields.iter().all(|field| info.contains(field)))
     });
 }

@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use fastrand::Rng;
 
 use crate::support::{DEADLINE, Live, require_postgres, require_redis, wait_until};
-use crate::{LONG_LIMIT, Requirement, nothing};
+use crate::{LONG_TEST_TIMEOUT, Requirement, no_requirement};
 use clients::Client;
-use deployment::{Deployment, Kind};
+use deployment::{Deployment, StoreKind};
 
 const CLIENTS: u64 = 6;
 
 /// Calls that must succeed before and after each fault.
-const PROGRESS: usize = 12;
+const CALLS_BETWEEN_FAULTS: usize = 12;
 
 /// A mutating call. Each number is unique to one round of one client.
 #[derive(Clone, PartialEq, Debug)]
@@ -58,20 +58,20 @@ impl Drop for StopOnDrop<'_> {
 
 pub(crate) fn tests() -> Vec<Live> {
     let stores: [(_, _, Requirement); 3] = [
-        ("sqlite", Kind::Sqlite, nothing),
-        ("redis", Kind::Redis, require_redis),
-        ("postgres", Kind::Postgres, require_postgres),
+        ("sqlite", StoreKind::Sqlite, no_requirement),
+        ("redis", StoreKind::Redis, require_redis),
+        ("postgres", StoreKind::Postgres, require_postgres),
     ];
     let tests = stores.into_iter().flat_map(|(name, kind, needs)| {
         let once = Live::sync(&format!("outcomes::{name}"), move || run(kind, 0));
         let soak =
             Live::sync(&format!("outcomes::soak::{name}"), move || (1..=10).for_each(|seed| run(kind, seed)));
-        [once.needing(needs), soak.needing(needs).long().within(LONG_LIMIT)]
+        [once.needing(needs), soak.needing(needs).long().within(LONG_TEST_TIMEOUT)]
     });
     tests.collect()
 }
 
-fn run(kind: Kind, seed: u64) {
+fn run(kind: StoreKind, seed: u64) {
     let mut rng = Rng::with_seed(seed);
     let mut faults = kind.faults();
     rng.shuffle(&mut faults);
@@ -88,10 +88,10 @@ fn run(kind: Kind, seed: u64) {
         });
         let threads: Vec<_> = clients.map(|client| scope.spawn(|| client.run())).collect();
         for fault in faults {
-            rises(&progress.applied, PROGRESS);
+            wait_for_increase(&progress.applied, CALLS_BETWEEN_FAULTS);
             deployment.inject(fault, &progress);
         }
-        rises(&progress.applied, PROGRESS);
+        wait_for_increase(&progress.applied, CALLS_BETWEEN_FAULTS);
         drop(stop);
         threads.into_iter().flat_map(|thread| thread.join().expect("the client's checks pass")).collect()
     });
@@ -108,7 +108,7 @@ fn run(kind: Kind, seed: u64) {
 }
 
 #[track_caller]
-fn rises(counter: &AtomicUsize, by: usize) {
+fn wait_for_increase(counter: &AtomicUsize, by: usize) {
     let target = counter.load(Relaxed) + by;
     wait_until(DEADLINE, || counter.load(Relaxed) >= target);
 }
