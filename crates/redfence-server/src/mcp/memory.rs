@@ -16,8 +16,9 @@ use super::excerpts::{Part, fit};
 use super::session::{Session, not_held};
 use crate::EmbedderError;
 use crate::service::client::Right;
+use crate::service::keys::new_name;
 use crate::service::memory::reported;
-use crate::service::write::{Condition, Content, Outcome, Write, new_name};
+use crate::service::write::{Condition, Content, Outcome, Write};
 
 /// Most values that a search returns: a model reads them all.
 const HITS: usize = 20;

@@ -22,6 +22,7 @@ mod recipes;
 #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only HTTP sessions keep results"))]
 pub(crate) mod retention;
 mod session;
+mod settings;
 #[cfg(feature = "serve")]
 pub(crate) mod shared;
 mod tasks;
@@ -38,17 +39,7 @@ use rmcp::transport::stdio;
 use crate::service::Service;
 use crate::service::client::Client;
 use session::Session;
-pub use session::Terms;
-
-/// Tools that not everybody needs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum Tools {
-    /// Claim tasks that are each done once.
-    Tasks,
-    /// Reserve before you spend.
-    Budget,
-}
+pub use settings::{Terms, Tools};
 
 /// Serves one client over standard input and output until it disconnects or `shutdown` completes, then
 /// releases its locks and gives back its renewed claims.

@@ -5,7 +5,7 @@ use redfence::memory::UpdateError;
 use super::answer::Refusal;
 use super::caller::PORTABLE_KEY_BYTES;
 use super::session::Session;
-use crate::service::write::checked_name;
+use crate::service::keys::checked_name;
 
 impl Session {
     /// Confines a short idempotency key to this session and agent name, because two copies of a model

@@ -20,13 +20,13 @@ use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 
-use super::Tools;
 use super::answer::{Refusal, told};
 use super::caller::{Answered, Caller};
 use super::claims::{HeldClaims, Renewed};
 use super::held::HeldLocks;
 use super::hold::Hold;
 use super::retention::Retention;
+use super::settings::{Terms, Tools};
 use super::{arguments, paths};
 use crate::service::Service;
 use crate::service::client::Client;
@@ -43,15 +43,6 @@ const INSTRUCTIONS: &str = "Locks and shared memory for several agents. To chang
     that is long-running or has external side effects, and release it as soon as the work is done. Never work on \
     a resource whose lock you failed to acquire. Other agents may share this connection, and locks_held can list \
     their locks: you hold only a lock whose lock_id your own lock_acquire returned.";
-
-/// How long locks live.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Terms {
-    /// How long a lock outlives a killed server.
-    pub ttl: Duration,
-    /// How long a lock may be held without `lock_extend` before the server releases it.
-    pub max_hold: Duration,
-}
 
 /// The tools, with what they share. Clones are one session.
 #[derive(Clone)]

@@ -8,9 +8,9 @@ use rmcp::transport::streamable_http_server::session::local::LocalSessionManager
 use rmcp::transport::{StreamableHttpServerConfig, StreamableHttpService};
 use tokio::sync::Semaphore;
 
-use super::Tools;
 use super::retention::{RESUMABLE, Retention};
-use super::session::{Session, Terms};
+use super::session::Session;
+use super::settings::{Terms, Tools};
 use crate::service::Service;
 use crate::service::client::Client;
 

@@ -9,7 +9,6 @@ use axum::middleware::Next;
 use axum::response::Response;
 use subtle::ConstantTimeEq;
 
-use super::daemon::Daemon;
 use super::problem::Problem;
 use super::tokens::Entry;
 use crate::service::client::Client;
@@ -88,11 +87,11 @@ impl Access {
 
 /// Finds out who calls, before anything else is done.
 pub(super) async fn authenticate(
-    State(daemon): State<Arc<Daemon>>,
+    State(access): State<Access>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let client = daemon.access.client(request.headers())?;
+    let client = access.client(request.headers())?;
     request.extensions_mut().insert(client);
     Ok(next.run(request).await)
 }
@@ -100,7 +99,7 @@ pub(super) async fn authenticate(
 /// The names by which this server may be called. A web page can let its own name lead to this machine
 /// and then talk to its servers (DNS rebinding); its requests say that name, or where they come from.
 pub(super) async fn check_host(
-    State(daemon): State<Arc<Daemon>>,
+    State(allowed_hosts): State<Arc<[String]>>,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
@@ -108,7 +107,7 @@ pub(super) async fn check_host(
         return Err(Problem::forbidden("web pages may not call this server"));
     }
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    if !is_allowed(host, &daemon.hosts) {
+    if !is_allowed(host, &allowed_hosts) {
         return Err(Problem::forbidden(format_args!(
             "the Host header {host:?} is not allowed: use the server's address, or allow the name with \
              --allow-host"

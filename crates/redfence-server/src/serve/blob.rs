@@ -1,11 +1,9 @@
 //! Bytes inside JSON.
 
-use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use base64::{DecodeError, Engine as _};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use super::problem::Problem;
 
 /// Bytes, encoded as a string if they are valid UTF-8 and as `{"base64": ".."}` otherwise. Text over 64 KiB
 /// is also returned as base64 if more than a sixteenth of it is control characters, which JSON would expand
@@ -29,14 +27,12 @@ impl From<Vec<u8>> for Blob {
 }
 
 impl TryFrom<Blob> for Vec<u8> {
-    type Error = Problem;
+    type Error = DecodeError;
 
-    fn try_from(blob: Blob) -> Result<Self, Problem> {
+    fn try_from(blob: Blob) -> Result<Self, DecodeError> {
         match blob {
             Blob::Text(text) => Ok(text.into_bytes()),
-            Blob::Binary { base64 } => BASE64_STANDARD
-                .decode(base64)
-                .map_err(|error| Problem::invalid(format_args!("not in base64: {error}"))),
+            Blob::Binary { base64 } => BASE64_STANDARD.decode(base64),
         }
     }
 }

@@ -17,8 +17,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connections::Busy;
-use super::observe::BUFFERED_BYTES;
 use super::problem::Problem;
+
+/// The name of the gauge.
+pub(super) const BUFFERED_BYTES: &str = "http_server_buffered_bytes";
 
 /// Bodies up to this size are bounded by the number of connections, and are not counted.
 pub(super) const SMALL: usize = 16 << 10;

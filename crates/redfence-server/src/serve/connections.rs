@@ -14,7 +14,8 @@ use redfence::lock::clock::Clock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use super::observe::OPEN_CONNECTIONS;
+/// The name of the gauge.
+pub(super) const OPEN_CONNECTIONS: &str = "http_server_open_connections";
 
 /// The time that a connection gets to send its request before it can be replaced.
 const GRACE: Duration = Duration::from_millis(100);

@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::State;
 use axum::http::HeaderMap;
 use metrics_exporter_prometheus::PrometheusHandle;
 use redfence::health::HealthCheck;
@@ -12,11 +13,10 @@ use redfence::memory::{Fence, SharedMemory};
 use super::access::Access;
 use super::capacity::Capacity;
 use super::claim::ClaimId;
-use super::lease::{ClientLease, Lookup};
-use super::observe::JoinTrace;
+use super::lease::{ClientLease, ClientLeases, Lookup};
+use super::observe::Telemetry;
 use super::observers::Observers;
 use super::parked::Parked;
-use super::portable::Registry;
 use super::problem::Problem;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
@@ -37,20 +37,20 @@ pub(super) struct Limits {
 /// The [`Service`], with the settings that only HTTP needs.
 pub(super) struct Daemon {
     pub(super) service: Arc<Service>,
-    pub(super) portable: Arc<Registry>,
+    pub(super) client_leases: ClientLeases,
     pub(super) observers: Observers,
     pub(super) overview: crate::overview::Collector,
     pub(super) health: HealthCheck,
-    pub(super) parked: Parked,
+    pub(super) parked: Arc<Parked>,
     pub(super) limits: Limits,
     pub(super) capacity: Capacity,
     #[cfg(feature = "mcp")]
     pub(super) max_sessions: usize,
     #[cfg(feature = "mcp")]
     pub(super) max_retained: usize,
-    pub(super) join_trace: Option<JoinTrace>,
+    pub(super) telemetry: Telemetry,
     pub(super) access: Access,
-    pub(super) hosts: Vec<String>,
+    pub(super) hosts: Arc<[String]>,
     /// What a model finds under `/mcp` beside locks and memory.
     #[cfg(feature = "mcp")]
     pub(super) tools: Vec<crate::mcp::Tools>,
@@ -58,10 +58,13 @@ pub(super) struct Daemon {
     pub(super) metrics: Option<PrometheusHandle>,
 }
 
+/// The extractor through which a handler receives the [`Daemon`].
+pub(super) type Shared = State<Arc<Daemon>>;
+
 impl Daemon {
     /// The lease of this number, if it is this client's and still held.
     pub(super) async fn lease(&self, id: &str, client: &Client) -> Result<ClientLease, Problem> {
-        self.find(id, client, Lookup::Verified).await
+        self.client_leases.find(id, client, Lookup::Verified).await
     }
 
     /// What a store compares, if the client names the lease under which it works.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::listen::Address;
+use super::address::Address;
 
 /// Why a server cannot start.
 #[derive(Debug, thiserror::Error)]

@@ -6,9 +6,8 @@ use std::time::Duration;
 use redfence::memory::Fence;
 use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome};
 
-use super::daemon::Daemon;
 use super::lease_id::LeaseId;
-use super::portable::{Found, Portable, clipped};
+use super::portable::{Found, Portable, Registry, clipped};
 use super::problem::Problem;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
@@ -30,7 +29,18 @@ pub(super) enum Lookup {
     Unverified,
 }
 
-impl Daemon {
+/// Grants and finds the leases of HTTP clients, both portable and local ones.
+#[derive(Clone)]
+pub(super) struct ClientLeases {
+    pub(super) service: Arc<Service>,
+    portable: Arc<Registry>,
+}
+
+impl ClientLeases {
+    pub(super) fn new(service: Arc<Service>) -> Self {
+        Self { portable: Registry::new(Arc::clone(&service)), service }
+    }
+
     /// Acquires one lease for each lock. None if the locks issue no tokens.
     pub(super) async fn acquire(
         &self,
@@ -39,7 +49,7 @@ impl Daemon {
         wait: Duration,
     ) -> Result<Vec<ClientLease>, NotAcquired> {
         self.portable.make_room().await;
-        if !self.locks.capabilities().extend_by_owner || !resource.kind.is_portable() {
+        if !self.service.locks.capabilities().extend_by_owner || !resource.kind.is_portable() {
             let local = |held| ClientLease::Local(Arc::clone(&self.service), held);
             return Ok(resource.acquire_each(terms, wait).await?.into_iter().map(local).collect());
         }
@@ -62,16 +72,17 @@ impl Daemon {
         lookup: Lookup,
     ) -> Result<ClientLease, Problem> {
         let allowed = |resource: &str| client.may(Right::Lock, resource).is_ok();
-        if let Some(held) = self.leases.find(id, client).filter(|held| allowed(held.lease.resource())) {
+        if let Some(held) = self.service.leases.find(id, client).filter(|held| allowed(held.lease.resource()))
+        {
             return match held.lost_reason() {
                 None => Ok(ClientLease::Local(Arc::clone(&self.service), held)),
                 Some(reason) => Err(ExtendError::Lost(reason).into()),
             };
         }
-        match self.leases.origin(id) {
+        match self.service.leases.origin(id) {
             Some(Origin::OtherServer) => return Err(Problem::other_server()),
             // A server that stops forgets its leases without ending them.
-            Some(Origin::ThisServer) if self.stop.is_cancelled() => return Err(Problem::stopping()),
+            Some(Origin::ThisServer) if self.service.stop.is_cancelled() => return Err(Problem::stopping()),
             _ => {}
         }
         let id = LeaseId::parse(id).filter(|id| allowed(&id.claims.resource));

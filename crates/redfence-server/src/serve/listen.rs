@@ -1,10 +1,8 @@
 //! Where the server listens, and its connections.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
+use super::address::Address;
 use super::connections::{Connection, Connections};
 use super::error::StartError;
 
@@ -41,30 +40,6 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// How long the rest of a refused upload is discarded. Closing at once would reset the connection, and the
 /// client might never read the refusal.
 const LINGER: Duration = Duration::from_secs(10);
-
-/// The value of `--listen`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Address {
-    /// `HOST:PORT`.
-    Tcp(String),
-    /// `unix:PATH`.
-    Unix(PathBuf),
-}
-
-impl FromStr for Address {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text.strip_prefix("unix:") {
-            Some("") => Err("write unix:PATH".to_owned()),
-            Some(path) => Ok(Self::Unix(path.into())),
-            None if text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()) => {
-                Ok(Self::Tcp(text.to_owned()))
-            }
-            None => Err("write HOST:PORT or unix:PATH".to_owned()),
-        }
-    }
-}
 
 /// Who can reach a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -239,27 +214,4 @@ async fn open_socket(path: &Path, mode: u32) -> std::io::Result<Listener> {
 #[cfg(not(unix))]
 async fn open_socket(_: &Path, _: u32) -> std::io::Result<Listener> {
     Err(std::io::Error::new(std::io::ErrorKind::Unsupported, "this system has no Unix sockets"))
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tcp(address) => f.write_str(address),
-            Self::Unix(path) => write!(f, "unix:{}", path.display()),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_address_is_a_host_with_a_port_or_the_path_of_a_socket() {
-        assert_eq!("[::1]:0".parse(), Ok(Address::Tcp("[::1]:0".to_owned())));
-        assert_eq!("unix:/run/a:b".parse(), Ok(Address::Unix("/run/a:b".into())));
-        for wrong in ["", "localhost", "localhost:", "localhost:99999", "unix:", "/run/a"] {
-            assert!(wrong.parse::<Address>().is_err(), "{wrong}");
-        }
-    }
 }

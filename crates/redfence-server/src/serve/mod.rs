@@ -1,11 +1,22 @@
 //! `redfence serve`: locks and shared memory over HTTP, for programs in any language.
 //!
-//! Start with [`Server`]. Internally, `api` has the calls, one file for each group; `daemon` is what they
-//! work with. `access` authenticates clients, `problem` is every error that a client can get. `listen`
-//! and `tls` serve the connections. `lease`, `portable` and `lease_id` let any server continue a lease;
-//! `connections`, `capacity` and `buffers` bound its resources.
+//! Start with [`Server`].
+//!
+//! Internally, the modules form these layers. None imports from a layer above its own.
+//!
+//! | Layer | Modules | Responsibility |
+//! |---|---|---|
+//! | Server | this module | Builds the state, runs, and shuts down |
+//! | Routes | `api`, `admission` | The handlers, and the decision whether a request may run |
+//! | State | `daemon` | What all handlers share |
+//! | Leases | `parked`, `lease`, `portable`, `observers` | Waits and leases that outlast a request |
+//! | Security | `reload`, `access`, `tokens`, `tls` | Bearer tokens, allowed hosts, the certificate |
+//! | Transport | `listen`, `observe`, `capacity`, `buffers`, `connections` | Sockets, telemetry, limits |
+//! | Formats | `problem`, `blob`, `lease_id`, `claim`, `error`, `address` | Errors, IDs and encodings |
 
 mod access;
+mod address;
+mod admission;
 mod api;
 mod blob;
 mod buffers;
@@ -37,8 +48,9 @@ use redfence::lock::clock::Clock;
 use redfence::memory::Store;
 use tokio_rustls::TlsAcceptor;
 
+pub use address::Address;
 pub use error::StartError;
-pub use listen::{Address, BindOptions};
+pub use listen::BindOptions;
 pub use observe::{JoinTrace, REQUEST_DURATION};
 pub use reload::Reloader;
 
@@ -191,22 +203,26 @@ impl Server {
         observe::describe();
         let max_connections = options.max_connections.clamp(8, tokio::sync::Semaphore::MAX_PERMITS);
         let connections = Connections::new(max_connections, Arc::clone(&service.clock));
+        let client_leases = lease::ClientLeases::new(Arc::clone(&service));
         let daemon = Arc::new(Daemon {
-            portable: portable::Registry::new(Arc::clone(&service)),
+            client_leases: client_leases.clone(),
             observers: observers::Observers::default(),
             overview: crate::overview::Collector::new(
                 service.locks.clone(),
                 options.store_in_overview.then(|| Arc::clone(service.memory.store())),
             ),
             health,
-            parked: parked::Parked::default(),
+            parked: parked::Parked::new(client_leases),
             service: Arc::clone(&service),
             capacity: Capacity::new(max_connections, options.max_buffered),
             #[cfg(feature = "mcp")]
             max_sessions: options.max_sessions,
             #[cfg(feature = "mcp")]
             max_retained: options.max_buffered,
-            join_trace: options.join_trace,
+            telemetry: observe::Telemetry {
+                clock: Arc::clone(&service.clock),
+                join_trace: options.join_trace,
+            },
             limits: Limits {
                 ttl: options.max_ttl,
                 hold: options.max_hold,
@@ -215,7 +231,7 @@ impl Server {
             },
             access: self.access,
             metrics: options.metrics,
-            hosts: options.hosts,
+            hosts: options.hosts.into(),
             #[cfg(feature = "mcp")]
             tools: options.tools,
         });

@@ -6,18 +6,25 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use metrics::Unit;
+use redfence::lock::clock::Clock;
 use tracing::field::Empty;
 use tracing::{Instrument, Span};
 
-use super::daemon::Daemon;
+use super::buffers::BUFFERED_BYTES;
+use super::connections::OPEN_CONNECTIONS;
 
 /// The name of the histogram of request durations, for setting its buckets.
 pub const REQUEST_DURATION: &str = "http_server_request_duration_seconds";
-pub(super) const OPEN_CONNECTIONS: &str = "http_server_open_connections";
-pub(super) const BUFFERED_BYTES: &str = "http_server_buffered_bytes";
 
 /// Makes a request's span a child of the caller's. It receives the `traceparent` and `tracestate` headers.
 pub type JoinTrace = fn(&Span, &str, &str);
+
+/// The state of the [`observe`] middleware.
+#[derive(Clone)]
+pub(super) struct Telemetry {
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) join_trace: Option<JoinTrace>,
+}
 
 const METHODS: [&str; 7] = ["GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH"];
 
@@ -32,8 +39,8 @@ pub(super) fn describe() {
     metrics::gauge!(BUFFERED_BYTES).increment(0);
 }
 
-pub(super) async fn observe(State(daemon): State<Arc<Daemon>>, request: Request, next: Next) -> Response {
-    let begun = daemon.clock.now();
+pub(super) async fn observe(State(telemetry): State<Telemetry>, request: Request, next: Next) -> Response {
+    let begun = telemetry.clock.now();
     let method = METHODS.into_iter().find(|known| *known == request.method().as_str()).unwrap_or("_OTHER");
     let route = request.extensions().get::<MatchedPath>().map_or("unmatched", MatchedPath::as_str).to_owned();
     let span = match route.as_str() {
@@ -50,7 +57,7 @@ pub(super) async fn observe(State(daemon): State<Arc<Daemon>>, request: Request,
     };
     let [parent, state] =
         ["traceparent", "tracestate"].map(|name| request.headers().get(name)?.to_str().ok());
-    if let (Some(join), Some(parent), false) = (daemon.join_trace, parent, span.is_disabled()) {
+    if let (Some(join), Some(parent), false) = (telemetry.join_trace, parent, span.is_disabled()) {
         join(&span, parent, state.unwrap_or_default());
     }
     let response = next.run(request).instrument(span.clone()).await;
@@ -60,6 +67,6 @@ pub(super) async fn observe(State(daemon): State<Arc<Daemon>>, request: Request,
         span.record("otel.status_code", "ERROR");
     }
     metrics::histogram!(REQUEST_DURATION, "method" => method, "route" => route, "status" => status.as_str().to_owned())
-        .record(daemon.clock.now().since(begun));
+        .record(telemetry.clock.now().since(begun));
     response
 }

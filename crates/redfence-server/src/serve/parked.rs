@@ -8,8 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use redfence::lock::error::AcquireError;
 
-use super::daemon::Daemon;
-use super::lease::ClientLease;
+use super::lease::{ClientLease, ClientLeases};
 use crate::service::leases::Terms;
 use crate::service::locks::{Kind, NotAcquired, Resource};
 
@@ -38,8 +37,10 @@ struct Key {
 }
 
 /// Acquisitions between two requests. Each counts against `--max-leases`.
-#[derive(Default)]
-pub(super) struct Parked(Mutex<State>);
+pub(super) struct Parked {
+    leases: ClientLeases,
+    state: Mutex<State>,
+}
 
 #[derive(Default)]
 struct State {
@@ -48,13 +49,15 @@ struct State {
 }
 
 impl Parked {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn new(leases: ClientLeases) -> Arc<Self> {
+        Arc::new(Self { leases, state: Mutex::default() })
     }
-}
 
-impl Daemon {
-    /// Like [`acquire`](Self::acquire), but continues the wait of this waiter's previous request.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Like [`ClientLeases::acquire`], but continues the wait of this waiter's previous request.
     /// `None` if the wait continues and its obstacle is unknown.
     pub(super) async fn acquire_as(
         self: &Arc<Self>,
@@ -73,17 +76,17 @@ impl Daemon {
         if wait.is_zero() {
             // The parked acquisition would be in the way of this attempt, and of other clients.
             if key.kind.holds_while_waiting() {
-                let parked = self.parked.state().acquisitions.remove(&key);
+                let parked = self.state().acquisitions.remove(&key);
                 drop(parked);
             }
-            return Some(self.acquire(resource, key.terms, wait).await);
+            return Some(self.leases.acquire(resource, key.terms, wait).await);
         }
-        let parked = self.parked.state().acquisitions.remove(&key);
+        let parked = self.state().acquisitions.remove(&key);
         let mut acquiring = parked.map_or_else(|| self.start(&key, resource), |(_, acquiring)| acquiring);
         tokio::select! {
             biased;
             acquired = &mut acquiring => return Some(acquired),
-            () = self.clock.sleep(wait) => {}
+            () = self.leases.service.clock.sleep(wait) => {}
         }
         // A separate attempt would only find the locks that this one has taken.
         if key.kind.holds_while_waiting() {
@@ -94,7 +97,7 @@ impl Daemon {
         let mut acquired = tokio::select! {
             biased;
             acquired = &mut acquiring => return Some(acquired),
-            acquired = self.acquire(resource, key.terms.clone(), Duration::ZERO) => acquired,
+            acquired = self.leases.acquire(resource, key.terms.clone(), Duration::ZERO) => acquired,
         };
         if let Err(NotAcquired::Lock(
             AcquireError::Contended { waited, .. } | AcquireError::NoQuorum { waited, .. },
@@ -108,24 +111,25 @@ impl Daemon {
         Some(acquired)
     }
 
-    fn start(self: &Arc<Self>, key: &Key, resource: &Resource<'_>) -> BoxFuture<'static, Acquired> {
-        let (daemon, client, key) = (Arc::clone(self), resource.client.clone(), key.clone());
+    fn start(&self, key: &Key, resource: &Resource<'_>) -> BoxFuture<'static, Acquired> {
+        let (leases, client, key) = (self.leases.clone(), resource.client.clone(), key.clone());
         Box::pin(async move {
             let resource =
-                Resource { service: &daemon, client: &client, name: &key.resource, kind: key.kind };
-            daemon.acquire(&resource, key.terms, UNLIMITED).await
+                Resource { service: &leases.service, client: &client, name: &key.resource, kind: key.kind };
+            leases.acquire(&resource, key.terms, UNLIMITED).await
         })
     }
 
     fn park(self: &Arc<Self>, key: Key, acquiring: BoxFuture<'static, Acquired>) {
-        let mut state = self.parked.state();
+        let mut state = self.state();
         state.issued += 1;
-        let (daemon, serial) = (Arc::clone(self), state.issued);
+        let (parked, serial) = (Arc::clone(self), state.issued);
         state.acquisitions.insert(key.clone(), (serial, acquiring));
         tokio::spawn(async move {
-            daemon.stop.run_until_cancelled(daemon.clock.sleep(GRACE)).await;
-            let mut state = daemon.parked.state();
-            if state.acquisitions.get(&key).is_some_and(|(parked, _)| *parked == serial) {
+            let service = &parked.leases.service;
+            service.stop.run_until_cancelled(service.clock.sleep(GRACE)).await;
+            let mut state = parked.state();
+            if state.acquisitions.get(&key).is_some_and(|(latest, _)| *latest == serial) {
                 state.acquisitions.remove(&key);
             }
         });

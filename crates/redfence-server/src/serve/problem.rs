@@ -191,6 +191,14 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", detail)
     }
 
+    pub(super) fn aborted() -> Self {
+        Self::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "internal",
+            "the request was aborted; it may have been applied",
+        )
+    }
+
     pub(super) fn stopping() -> Self {
         let detail = "the server is shutting down; leases stay until their TTL ends";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "stopping", detail)
@@ -200,6 +208,12 @@ impl Problem {
 impl From<Forbidden> for Problem {
     fn from(why: Forbidden) -> Self {
         Self::forbidden(why)
+    }
+}
+
+impl From<base64::DecodeError> for Problem {
+    fn from(error: base64::DecodeError) -> Self {
+        Self::invalid(format_args!("not in base64: {error}"))
     }
 }
 

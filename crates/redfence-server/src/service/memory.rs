@@ -7,14 +7,14 @@ use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::{LockState, Overview};
 use redfence::memory::recipes::{Budget, TaskQueue};
 use redfence::memory::{
-    Entry, Fence, Fetch, Page, Query, RESERVED, Read, SharedMemory, Store, StoreError, UpdateError,
-    is_reserved,
+    Entry, Fence, Fetch, Page, Query, Read, SharedMemory, Store, StoreError, UpdateError,
 };
 use redfence::{FencingToken, Owner};
 
 use super::Service;
 use super::client::{Client, Forbidden, Right};
 use super::embeddings::demote_outdated;
+use super::keys::public;
 use super::leases::Held;
 use super::search::{LOOKED_AT, PAGE_BYTES, Search};
 use super::write::Writer;
@@ -145,16 +145,6 @@ impl<'a> Reader<'a> {
         let expiring = entries.iter().filter(|entry| self.may_write && entry.ttl.is_some());
         let keys: Vec<_> = expiring.map(|entry| entry.key.as_str()).collect();
         if keys.is_empty() { Ok(()) } else { self.store.touch(&keys).await }
-    }
-}
-
-/// Refuses the keys under which tasks and receipts are stored.
-pub(super) fn public(key: &str) -> Result<&str, StoreError> {
-    match is_reserved(key) {
-        true => {
-            Err(StoreError::Invalid { problem: format!("keys that begin with {RESERVED:?} are reserved") })
-        }
-        false => Ok(key),
     }
 }
 

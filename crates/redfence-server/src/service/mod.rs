@@ -8,6 +8,7 @@ pub(crate) mod client;
 pub(crate) mod embedder;
 pub(crate) mod embeddings;
 mod history;
+pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod memory;
@@ -28,6 +29,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use leases::Leases;
+use reservations::Reservations;
 use workers::Workers;
 
 /// How long cancelled tasks may keep the store open at shutdown.
@@ -39,7 +41,7 @@ pub(crate) struct Service {
     pub(crate) locks: DistributedLock,
     pub(crate) memory: SharedMemory,
     pub(crate) embeddings: embeddings::Embeddings,
-    pub(crate) reservations: Arc<reservations::Reservations>,
+    pub(crate) reservations: Arc<Reservations>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) workers: Workers,
     /// One permit for each held or pending lease.
@@ -58,12 +60,14 @@ impl Service {
         let stop = CancellationToken::new();
         let purging = history::purge_periodically(Arc::downgrade(&store));
         tokio::spawn(stop.clone().run_until_cancelled_owned(purging));
+        let memory = SharedMemory::shared(store).with_locks(locks.clone());
+        let reservations = Reservations::new(Arc::clone(memory.store()), Arc::clone(&clock), stop.clone());
         Self {
             leases: Arc::new(Leases::new(Arc::clone(&clock), stop.clone())),
             clock,
-            memory: SharedMemory::shared(store).with_locks(locks.clone()),
+            memory,
             embeddings: embeddings::Embeddings::default(),
-            reservations: Arc::default(),
+            reservations: Arc::new(reservations),
             locks,
             workers: Workers::start(),
             places: Arc::new(Semaphore::new(max_leases.min(Semaphore::MAX_PERMITS))),

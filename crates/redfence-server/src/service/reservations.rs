@@ -7,15 +7,13 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use redfence::memory::{Entry, Fence, Fetch, Read, StoreError};
+use redfence::lock::clock::Clock;
+use redfence::memory::{Entry, Fence, Fetch, Read, Store};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use super::memory::public;
-use super::write::Writer;
-
 /// How long a reservation outlives a killed server.
-const TTL: Duration = Duration::from_secs(10);
+pub(super) const TTL: Duration = Duration::from_secs(10);
 
 /// How often a reservation is renewed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -43,13 +41,63 @@ struct Renewal {
 }
 
 /// The reservations that this server renews.
-#[derive(Default)]
 pub(crate) struct Reservations {
+    store: Arc<dyn Store>,
+    clock: Arc<dyn Clock>,
+    shutdown: CancellationToken,
     renewals: Mutex<HashMap<Id, Renewal>>,
     tasks: TaskTracker,
 }
 
 impl Reservations {
+    pub(super) fn new(store: Arc<dyn Store>, clock: Arc<dyn Clock>, shutdown: CancellationToken) -> Self {
+        Self { store, clock, shutdown, renewals: Mutex::default(), tasks: TaskTracker::new() }
+    }
+
+    /// Renews the reservation that `read` made, until the key is written, the lease is released or `lost`, or
+    /// the server stops.
+    pub(super) fn start_renewal(
+        self: &Arc<Self>,
+        key: String,
+        fence: Fence,
+        read: &Read<Entry>,
+        lost: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let base = version(read);
+        let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
+        let clear = self.shutdown.child_token();
+        let renewal =
+            Renewal { _stop: stop.clone().drop_guard(), clear: clear.clone(), finished: finished.clone() };
+        if base.is_none() || !self.begin(&key, &fence, renewal) {
+            return;
+        }
+        let reservations = Arc::clone(self);
+        self.tasks.spawn(async move {
+            let Self { store, clock, .. } = &*reservations;
+            let _finished = finished.drop_guard();
+            let mut lost = pin!(lost);
+            let reserve = |ttl| store.fetch(&key, Fetch::default().under(&fence).renewing(ttl));
+            loop {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    () = clear.cancelled() => break,
+                    () = &mut lost => break,
+                    () = clock.sleep(INTERVAL) => {}
+                }
+                // The holder may have written meanwhile, also through another server.
+                if reserve(TTL).await.is_ok_and(|read| version(&read) != base) {
+                    break;
+                }
+            }
+            // If this fails, the reservation expires.
+            let _ = reserve(Duration::ZERO).await;
+            if !stop.is_cancelled() {
+                reservations.end(&key, &fence);
+            }
+        });
+    }
+
     /// Stops renewing a reservation.
     pub(super) fn end(&self, key: &str, fence: &Fence) {
         self.renewals().remove(&id(key, fence));
@@ -91,54 +139,6 @@ impl Reservations {
 
     fn renewals(&self) -> MutexGuard<'_, HashMap<Id, Renewal>> {
         self.renewals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Writer<'_> {
-    /// Reads the key, and reserves it until it is written, the lease is released or `lost`, or the server
-    /// stops. The caller checks the right to read.
-    pub(crate) async fn reserve(
-        &self,
-        options: Fetch<'_>,
-        lost: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<Read<Entry>, StoreError> {
-        let key = public(self.key)?.to_owned();
-        // A classic lock has no token to reserve with.
-        let Some(fence) = options.fence.cloned() else { return self.store().fetch(&key, options).await };
-        let read = self.store().fetch(&key, options.reserving(TTL)).await?;
-        let (base, all) = (version(&read), Arc::clone(&self.service.reservations));
-        let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
-        let clear = self.service.stop.child_token();
-        let renewal =
-            Renewal { _stop: stop.clone().drop_guard(), clear: clear.clone(), finished: finished.clone() };
-        if base.is_none() || !all.begin(&key, &fence, renewal) {
-            return Ok(read);
-        }
-        let (store, clock) = (Arc::clone(self.service.memory.store()), Arc::clone(&self.service.clock));
-        self.service.reservations.tasks.spawn(async move {
-            let _finished = finished.drop_guard();
-            let mut lost = pin!(lost);
-            let reserve = |ttl| store.fetch(&key, Fetch::default().under(&fence).renewing(ttl));
-            loop {
-                tokio::select! {
-                    biased;
-                    () = stop.cancelled() => return,
-                    () = clear.cancelled() => break,
-                    () = &mut lost => break,
-                    () = clock.sleep(INTERVAL) => {}
-                }
-                // The holder may have written meanwhile, also through another server.
-                if reserve(TTL).await.is_ok_and(|read| version(&read) != base) {
-                    break;
-                }
-            }
-            // If this fails, the reservation expires.
-            let _ = reserve(Duration::ZERO).await;
-            if !stop.is_cancelled() {
-                all.end(&key, &fence);
-            }
-        });
-        Ok(read)
     }
 }
 

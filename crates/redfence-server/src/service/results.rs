@@ -7,7 +7,7 @@ use redfence::memory::{StoreError, UpdateError};
 
 use super::Service;
 use super::client::{Client, Forbidden, Right};
-use super::memory::public;
+use super::keys::public;
 use super::write::{Condition, Content};
 
 /// The store applies them in one transaction, during which other writers may wait.

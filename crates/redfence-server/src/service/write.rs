@@ -8,19 +8,17 @@ use std::time::Duration;
 
 use redfence::FencingToken;
 use redfence::memory::{
-    Expiry, Fence, Idempotency, KeyedWrite, Put, Read, SharedMemory, Store, StoreError, new_operation,
+    Entry, Expiry, Fence, Fetch, Idempotency, KeyedWrite, Put, Read, SharedMemory, Store, StoreError,
 };
 
-use super::Service;
 use super::embeddings::Computed;
-use super::memory::public;
+use super::keys::public;
+use super::{Service, reservations};
 
 /// How long a conditional write waits for a reserved key. Clients time out after 15 s.
 const PATIENCE: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
-
-const MAX_NAME_BYTES: usize = 255;
 
 /// A key that a client may write.
 pub(crate) struct Writer<'a> {
@@ -196,6 +194,21 @@ impl<'a> Writer<'a> {
         self.outcome(written).await
     }
 
+    /// Reads the key, and reserves it until it is written, the lease is released or `lost`, or the server
+    /// stops. The caller checks the right to read.
+    pub(crate) async fn reserve(
+        &self,
+        options: Fetch<'_>,
+        lost: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<Read<Entry>, StoreError> {
+        let key = public(self.key)?.to_owned();
+        // A classic lock has no token to reserve with.
+        let Some(fence) = options.fence.cloned() else { return self.store().fetch(&key, options).await };
+        let read = self.store().fetch(&key, options.reserving(reservations::TTL)).await?;
+        self.service.reservations.start_renewal(key, fence, &read, lost);
+        Ok(read)
+    }
+
     /// The result of an earlier send, if one was applied.
     pub(crate) async fn recall(&self, write: &Write<'_>) -> Result<Option<Outcome>, StoreError> {
         let Some(earlier) = write.idempotency.recall(self.store(), public(self.key)?).await? else {
@@ -212,7 +225,7 @@ impl<'a> Writer<'a> {
         self.outcome(earlier).await.map(Some)
     }
 
-    pub(super) fn store(&self) -> &dyn Store {
+    fn store(&self) -> &dyn Store {
         &**self.memory.store()
     }
 
@@ -231,16 +244,4 @@ impl<'a> Writer<'a> {
         };
         Ok(Outcome::Conflict { version, value: value.filter(|_| self.may_read), reserved })
     }
-}
-
-/// An idempotency key for a client that sent none.
-pub(crate) fn new_name() -> String {
-    format!("{:032x}", new_operation().0)
-}
-
-pub(crate) fn checked_name(name: &[u8]) -> Result<&[u8], StoreError> {
-    if (1..=MAX_NAME_BYTES).contains(&name.len()) {
-        return Ok(name);
-    }
-    Err(StoreError::Invalid { problem: format!("an idempotency key must have 1 to {MAX_NAME_BYTES} bytes") })
 }

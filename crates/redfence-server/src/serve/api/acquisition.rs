@@ -8,11 +8,11 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, Report};
 use redfence::primitives::MAX_READERS;
 
-use super::super::daemon::{Daemon, Limits};
-use super::super::lease::ClientLease;
-use super::super::parked::{MAX_WAITER_BYTES, WAITER};
-use super::super::problem::{NodeSaid, Problem};
-use super::{MAX_WAIT, millis};
+use super::durations::{checked_wait, millis, within};
+use crate::serve::daemon::{Daemon, Limits};
+use crate::serve::lease::ClientLease;
+use crate::serve::parked::{MAX_WAITER_BYTES, WAITER};
+use crate::serve::problem::{NodeSaid, Problem};
 use crate::service::leases::{Renewal, Terms};
 use crate::service::locks::{Kind, MAX_NOTE_BYTES, NotAcquired, Resource, agent_and_holder};
 
@@ -33,9 +33,9 @@ pub(super) async fn acquire(
             return Err(Problem::invalid(format_args!("Redfence-Waiter: 1 to {MAX_WAITER_BYTES} bytes")));
         }
         Some(name) => {
-            Box::pin(daemon.acquire_as(name, resource, terms, wait)).await.ok_or_else(still_waiting)?
+            Box::pin(daemon.parked.acquire_as(name, resource, terms, wait)).await.ok_or_else(still_waiting)?
         }
-        None => daemon.acquire(resource, terms, wait).await,
+        None => daemon.client_leases.acquire(resource, terms, wait).await,
     };
     match acquired {
         Ok(held) if held.is_empty() => Err(no_token()),
@@ -60,15 +60,6 @@ fn still_waiting() -> Problem {
     Problem::new(StatusCode::CONFLICT, "contended", detail)
 }
 
-pub(super) fn checked_wait(wait_ms: u64) -> Result<Duration, Problem> {
-    match Duration::from_millis(wait_ms) {
-        wait if wait > MAX_WAIT => {
-            Err(Problem::invalid(format_args!("wait_ms: at most {}", MAX_WAIT.as_millis())))
-        }
-        wait => Ok(wait),
-    }
-}
-
 pub(super) fn no_token() -> Problem {
     Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "the lock has no token")
 }
@@ -82,13 +73,6 @@ pub(super) fn terms(
     let ttl = within("ttl_ms", ttl_ms, limits.ttl)?;
     let max_hold = within("max_hold_ms", max_hold_ms.unwrap_or(millis(limits.hold)), limits.hold)?;
     Ok(Terms { renewal: Renewal::Heartbeat, holder, ttl, max_hold })
-}
-
-pub(super) fn within(field: &str, given_ms: u64, max: Duration) -> Result<Duration, Problem> {
-    match (1..=millis(max)).contains(&given_ms) {
-        true => Ok(Duration::from_millis(given_ms)),
-        false => Err(Problem::invalid(format_args!("{field}: this server allows 1 to {}", millis(max)))),
-    }
 }
 
 pub(super) async fn not_acquired(daemon: &Daemon, resource: &Resource<'_>, error: AcquireError) -> Problem {

@@ -8,10 +8,10 @@ use axum::http::{HeaderMap, StatusCode};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::super::problem::{Problem, ProblemDocument};
-use super::Shared;
 use super::acquisition::{acquire, terms};
 use super::leases::{Holder, Lease, default_ttl};
+use crate::serve::daemon::Shared;
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::Client;
 
 const MAX_NAMES: usize = 100;

@@ -10,9 +10,10 @@ use redfence::memory::recipes::{Adjustment, BudgetError, Reservation, Totals};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::super::problem::{Problem, ProblemDocument};
+use super::memory;
 use super::recipes::{Mutation, Unconditional, admitted_wait, key_reused};
-use super::{Shared, memory};
+use crate::serve::daemon::Shared;
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::{Client, Right};
 
 /// The spending limit.

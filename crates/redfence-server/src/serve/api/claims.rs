@@ -5,12 +5,11 @@ use std::time::Duration;
 use redfence::ReleaseOutcome;
 use redfence::memory::recipes::TaskError;
 
-use super::super::capacity::aborted;
-use super::super::claim::ClaimId;
-use super::super::daemon::Daemon;
-use super::super::problem::Problem;
 use super::memory::STALE;
 use super::tasks::refused;
+use crate::serve::claim::ClaimId;
+use crate::serve::daemon::Daemon;
+use crate::serve::problem::Problem;
 use crate::service::client::{Client, Right};
 
 /// Makes the claim last for at least `ttl` from the start of this call.
@@ -43,7 +42,7 @@ async fn run(
     call: impl Future<Output = Result<(), TaskError>> + Send + 'static,
 ) -> Result<bool, Problem> {
     let _turn = daemon.capacity.claim_calls.acquire().await;
-    match daemon.workers.run(call).await.ok_or_else(aborted)? {
+    match daemon.workers.run(call).await.ok_or_else(Problem::aborted)? {
         Ok(()) => Ok(true),
         Err(TaskError::Stale { .. }) => Ok(false),
         Err(error) => Err(refused(error)),

@@ -3,7 +3,7 @@
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use super::super::problem::Problem;
+use crate::serve::problem::Problem;
 use crate::service::write::Condition;
 
 const IF_MATCH: &str = "If-Match";

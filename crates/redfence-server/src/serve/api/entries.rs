@@ -10,10 +10,12 @@ use redfence::memory::Entry;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::super::blob::Blob;
-use super::super::problem::{Problem, ProblemDocument};
+use super::conditions;
+use super::durations::millis;
 use super::memory::{Stored, change, failed, fetch};
-use super::{Shared, conditions, millis};
+use crate::serve::blob::Blob;
+use crate::serve::daemon::Shared;
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::Client;
 use crate::service::write::Content;
 

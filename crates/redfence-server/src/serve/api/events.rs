@@ -10,11 +10,11 @@ use futures_util::Stream;
 use futures_util::stream::unfold;
 use redfence::LostReason;
 
-use super::super::claim::ClaimId;
-use super::super::daemon::Daemon;
-use super::super::lease::ClientLease;
-use super::super::problem::{Problem, ProblemDocument};
-use super::{Shared, millis};
+use super::durations::millis;
+use crate::serve::claim::ClaimId;
+use crate::serve::daemon::{Daemon, Shared};
+use crate::serve::lease::ClientLease;
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::Client;
 
 /// How often a stream says that it still stands.

@@ -6,8 +6,8 @@ use axum::http::StatusCode;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::super::problem::{Problem, ProblemDocument};
-use super::Shared;
+use crate::serve::daemon::Shared;
+use crate::serve::problem::{Problem, ProblemDocument};
 
 /// Whether locks can be acquired and memory can be written.
 #[derive(Debug, Serialize, ToSchema)]

@@ -10,10 +10,10 @@ use redfence::primitives::{self, LeaderWatch};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::super::daemon::Daemon;
-use super::super::problem::{Problem, ProblemDocument};
-use super::acquisition::{checked_wait, not_acquired};
-use super::{Shared, millis};
+use super::acquisition::not_acquired;
+use super::durations::{checked_wait, millis};
+use crate::serve::daemon::{Daemon, Shared};
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::Client;
 
 /// After this long without a usable reading, an observer is told that no leader is known.

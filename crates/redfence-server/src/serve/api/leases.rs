@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 use tracing::Instrument;
 use utoipa::ToSchema;
 
-use super::super::claim::ClaimId;
-use super::super::daemon::{Daemon, Limits};
-use super::super::lease::{ClientLease, Lookup};
-use super::super::problem::{Problem, ProblemDocument};
-use super::acquisition::{acquire, no_token, terms, within};
-use super::{Shared, claims, millis};
+use super::acquisition::{acquire, no_token, terms};
+use super::claims;
+use super::durations::{millis, within};
+use crate::serve::claim::ClaimId;
+use crate::serve::daemon::{Daemon, Limits, Shared};
+use crate::serve::lease::{ClientLease, Lookup};
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::Client;
 use crate::service::locks::{Kind, Resource};
 
@@ -246,7 +247,7 @@ pub(super) async fn heartbeat(
         let validity_ms = millis(ttl).saturating_sub(elapsed_ms);
         return Ok(Json(Deadline { elapsed_ms, validity_ms, ends_at_max_hold: None }));
     }
-    let lease = daemon.find(&id, &client, Lookup::Unverified).await?;
+    let lease = daemon.client_leases.find(&id, &client, Lookup::Unverified).await?;
     let ttl = ttl.unwrap_or(lease.ttl());
     match lease.extend(ttl).await {
         Ok(()) => Ok(Json(Deadline::since(begun, &daemon, &lease, ttl))),
@@ -280,7 +281,7 @@ pub(super) async fn release(State(daemon): Shared, client: Client, Path(id): Pat
         if let Some(claim) = ClaimId::parse(&id) {
             return claims::release(&daemon, &client, claim).await;
         }
-        match daemon.find(&id, &client, Lookup::Unverified).await {
+        match daemon.client_leases.find(&id, &client, Lookup::Unverified).await {
             Ok(lease) => {
                 let outcome = lease.release().await;
                 daemon.reservations.release(lease.fence()).await;

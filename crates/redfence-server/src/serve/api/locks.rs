@@ -12,8 +12,9 @@ use redfence::proto::rwlock::parse_reader;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::super::problem::{Problem, ProblemDocument};
-use super::{Shared, millis};
+use super::durations::millis;
+use crate::serve::daemon::Shared;
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::{Client, Right};
 use crate::service::locks::{MAX_NOTE_BYTES, agent_and_holder};
 

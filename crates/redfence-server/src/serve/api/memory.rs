@@ -13,16 +13,17 @@ use redfence::memory::{Entry, Fetch, Idempotency, Read, StoreError, UpdateError}
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::super::blob::Blob;
-use super::super::daemon::{Daemon, LEASE, Leases};
-use super::super::lease::{ClientLease, Lookup};
-use super::super::problem::{Problem, ProblemDocument};
 use super::conditions::{self, etag, single};
+use super::durations::millis;
 use super::schemas::RawValue;
-use super::{Shared, millis};
+use crate::serve::blob::Blob;
+use crate::serve::daemon::{Daemon, LEASE, Leases, Shared};
+use crate::serve::lease::{ClientLease, Lookup};
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::Client;
+use crate::service::keys::{checked_name, new_name};
 use crate::service::memory::{is_bad_input, reported};
-use crate::service::write::{Content, Outcome, Write, checked_name, new_name};
+use crate::service::write::{Content, Outcome, Write};
 
 /// Names a write, so that the same one sent again is done once.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -277,7 +278,11 @@ fn fenced(seen: FencingToken) -> Problem {
 /// Like [`fenced`], and names the cause if the request's lease is still held.
 async fn diagnosed(daemon: &Daemon, client: &Client, headers: &HeaderMap, seen: FencingToken) -> Problem {
     let behind = async {
-        let lease = daemon.find(Leases::named(headers).ok()?.lock?, client, Lookup::Unverified).await.ok()?;
+        let lease = daemon
+            .client_leases
+            .find(Leases::named(headers).ok()?.lock?, client, Lookup::Unverified)
+            .await
+            .ok()?;
         let fence = lease.fence()?;
         let behind = daemon.tokens_behind(&fence, lease.owner(), seen).await?;
         // The store reports the next token if the holder of another lock has written since this lease's read.

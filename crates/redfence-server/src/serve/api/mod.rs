@@ -5,6 +5,7 @@ mod batches;
 mod budgets;
 mod claims;
 mod conditions;
+mod durations;
 mod entries;
 mod events;
 mod health;
@@ -38,17 +39,11 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::access::{authenticate, check_host};
+use super::admission::admit;
 use super::buffers::close_if_unread;
-use super::capacity::admit;
-use super::daemon::Daemon;
+use super::daemon::{Daemon, Shared};
 use super::observe::observe;
 use super::problem::{Problem, described};
-
-/// What every handler is given.
-type Shared = State<Arc<Daemon>>;
-
-/// The longest wait for a lock.
-const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// How long a whole request may take: the longest wait, and time for the nodes. Slow bodies end with it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
@@ -123,7 +118,7 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
     // Only authenticated clients can use up capacity.
     let calls = calls
         .route_layer(from_fn_with_state(state(), admit))
-        .route_layer(from_fn_with_state(state(), authenticate));
+        .route_layer(from_fn_with_state(daemon.access.clone(), authenticate));
     let (probes, probes_document) = OpenApiRouter::new()
         .routes(routes!(health::alive))
         .routes(routes!(health::ready))
@@ -137,7 +132,7 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
     calls
         .route("/openapi.json", described_by)
         .merge(overview::page())
-        .layer(from_fn_with_state(state(), check_host))
+        .layer(from_fn_with_state(Arc::clone(&daemon.hosts), check_host))
         // Probes come under whatever name an orchestrator uses.
         .merge(probes.route_layer(from_fn_with_state(state(), admit)))
         // `admit` limits bodies.
@@ -146,7 +141,7 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
         .layer(from_fn(described))
         .layer(from_fn(close_if_unread))
         .layer(from_fn_with_state(state(), identify))
-        .layer(from_fn_with_state(state(), observe))
+        .layer(from_fn_with_state(daemon.telemetry.clone(), observe))
         .with_state(state())
 }
 
@@ -169,9 +164,4 @@ async fn in_time(request: Request, next: Next) -> Result<Response, Problem> {
             "the request took too long; it may have been applied",
         )
     })
-}
-
-/// Whole milliseconds, for a response.
-fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }

@@ -7,10 +7,10 @@ use axum::{Json, Router};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::super::problem::Problem;
-use super::Shared;
 use super::tasks::page_size;
 use crate::overview::{Overview, Selection};
+use crate::serve::daemon::Shared;
+use crate::serve::problem::Problem;
 use crate::service::client::{Client, Right};
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \

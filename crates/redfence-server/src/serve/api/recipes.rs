@@ -8,10 +8,10 @@ use axum::http::request::Parts;
 use tokio::sync::OwnedSemaphorePermit;
 use utoipa::IntoParams;
 
-use super::super::daemon::Daemon;
-use super::super::problem::Problem;
-use super::acquisition::checked_wait;
+use super::durations::checked_wait;
 use super::memory;
+use crate::serve::daemon::Daemon;
+use crate::serve::problem::Problem;
 
 const CONDITIONS: [&str; 6] =
     ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range", "redfence-lease"];

@@ -7,11 +7,11 @@ use redfence::memory::recipes::TaskError;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::super::blob::Blob;
-use super::super::problem::{Problem, ProblemDocument};
-use super::Shared;
 use super::recipes::Mutation;
 use super::tasks::{claim_of, refused};
+use crate::serve::blob::Blob;
+use crate::serve::daemon::Shared;
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::Client;
 use crate::service::results::TaskResult;
 

@@ -7,11 +7,12 @@ use redfence::memory::{self, Entry, Filter};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::super::blob::Blob;
-use super::super::problem::{Problem, ProblemDocument};
+use super::conditions;
 use super::entries::{Record, Vector};
 use super::memory::failed;
-use super::{Shared, conditions};
+use crate::serve::blob::Blob;
+use crate::serve::daemon::Shared;
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::Client;
 use crate::service::search::LOOKED_AT;
 

@@ -11,11 +11,13 @@ use redfence::memory::recipes::{self, TaskError};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::super::blob::Blob;
-use super::super::claim::ClaimId;
-use super::super::problem::{Problem, ProblemDocument};
+use super::durations::millis;
+use super::memory;
 use super::recipes::{Mutation, Unconditional, admitted_wait, key_reused};
-use super::{Shared, memory, millis};
+use crate::serve::blob::Blob;
+use crate::serve::claim::ClaimId;
+use crate::serve::daemon::Shared;
+use crate::serve::problem::{Problem, ProblemDocument};
 use crate::service::client::{Client, Right};
 
 /// A task to add.

@@ -8,10 +8,9 @@ use axum::http::StatusCode;
 use axum::routing::{MethodRouter, any};
 use tokio::sync::Semaphore;
 
-use super::Shared;
 use crate::mcp::retention::Retention;
 use crate::mcp::shared::{Endpoint, endpoint};
-use crate::serve::daemon::{Daemon, Limits};
+use crate::serve::daemon::{Daemon, Limits, Shared};
 use crate::serve::problem::Problem;
 use crate::service::client::Client;
 
