@@ -3,10 +3,10 @@
 use rmcp::model::{JsonObject, Tool};
 use serde_json::{Value, json};
 
-use super::answer::Refusal;
+use super::result::Refusal;
 
 /// The tools of 0.3.0. They accept unknown arguments, which their clients may send.
-const LENIENT: [&str; 10] = [
+const LENIENT_TOOLS: [&str; 10] = [
     "budget_reserve",
     "budget_settle",
     "lock_acquire",
@@ -20,26 +20,29 @@ const LENIENT: [&str; 10] = [
 ];
 
 /// The arguments that fence a write, each with the names that it is mistaken for.
-const FENCES: [(&str, &[&str]); 2] =
+const FENCING_ARGUMENTS: [(&str, &[&str]); 2] =
     [("claim_id", &["claim", "claimnumber"]), ("lock_id", &["lock", "lease", "leaseid"])];
 
 /// The names of the arguments that the tool will ignore, or a refusal if it must not ignore them.
-pub(super) fn unknown(tool: &Tool, arguments: &JsonObject) -> Result<Vec<String>, Refusal> {
+pub(super) fn check_unknown(tool: &Tool, arguments: &JsonObject) -> Result<Vec<String>, Refusal> {
     let known = properties(tool);
     let unknown: Vec<_> = arguments.keys().filter(|name| known.get(*name).is_none()).cloned().collect();
-    // Misspelt results would be lost. Release 0.4.0 required `number`.
+    // A misspelt `results` argument would silently be lost. Only a call with `number` can come from a client
+    // of 0.4.0, which required it.
     let is_like_results = |name: &String| arguments[name][0].get("key").is_some();
     let may_lose_results = tool.name == "task_complete"
         && (!arguments.contains_key("number") || unknown.iter().any(is_like_results));
-    if let Some(name) = unknown.first().filter(|_| may_lose_results || !LENIENT.contains(&&*tool.name)) {
+    if let Some(name) = unknown.first().filter(|_| may_lose_results || !LENIENT_TOOLS.contains(&&*tool.name))
+    {
         let names: Vec<_> = known.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
         return Err(rejected(name, &format!("is unknown; {} takes {}", tool.name, names.join(", "))));
     }
-    for (fence, synonyms) in FENCES {
+    for (fence, synonyms) in FENCING_ARGUMENTS {
         let is_unfenced = tool.name == "memory_update" && arguments.get(fence).is_none_or(Value::is_null);
         let is_misspelt = |name: &&String| {
-            let name = folded(name);
-            synonyms.contains(&name.as_str()) || is_near(name.as_bytes(), folded(fence).as_bytes())
+            let name = normalize(name);
+            synonyms.contains(&name.as_str())
+                || is_within_one_edit(name.as_bytes(), normalize(fence).as_bytes())
         };
         if let Some(name) = unknown.iter().find(is_misspelt).filter(|_| is_unfenced) {
             return Err(rejected(name, &format!("is unknown; pass {fence} to protect this write")));
@@ -56,8 +59,8 @@ pub(super) fn mismatch(tool: &Tool, arguments: &JsonObject) -> Option<Refusal> {
         return Some(rejected(name, "is required"));
     }
     arguments.iter().find_map(|(name, value)| {
-        let schema = properties(tool).get(name).filter(|schema| !fits(value, schema))?;
-        Some(rejected(name, &format!("must be {}", expected(schema))))
+        let schema = properties(tool).get(name).filter(|schema| !matches_schema(value, schema))?;
+        Some(rejected(name, &format!("must be {}", describe_type(schema))))
     })
 }
 
@@ -75,19 +78,19 @@ fn types(schema: &Value) -> impl Iterator<Item = &str> {
     types.as_array().map_or(std::slice::from_ref(types), Vec::as_slice).iter().filter_map(Value::as_str)
 }
 
-fn range(schema: &Value) -> std::ops::RangeInclusive<u64> {
+fn integer_range(schema: &Value) -> std::ops::RangeInclusive<u64> {
     let max = if schema["format"] == "uint32" { u32::MAX.into() } else { u64::MAX };
     schema["minimum"].as_u64().unwrap_or(0)..=max
 }
 
-fn fits(value: &Value, schema: &Value) -> bool {
+fn matches_schema(value: &Value, schema: &Value) -> bool {
     types(schema).any(|kind| match (kind, value) {
-        ("integer", _) => value.as_u64().is_some_and(|number| range(schema).contains(&number)),
-        ("array", Value::Array(items)) => items.iter().all(|item| fits(item, &schema["items"])),
+        ("integer", _) => value.as_u64().is_some_and(|number| integer_range(schema).contains(&number)),
+        ("array", Value::Array(items)) => items.iter().all(|item| matches_schema(item, &schema["items"])),
         ("object", Value::Object(fields)) if schema["additionalProperties"] == false => {
             let mut required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
             required.all(|name| fields.contains_key(name))
-                && fields.iter().all(|(name, value)| fits(value, &schema["properties"][name]))
+                && fields.iter().all(|(name, value)| matches_schema(value, &schema["properties"][name]))
         }
         ("string", Value::String(_))
         | ("number", Value::Number(_))
@@ -98,18 +101,19 @@ fn fits(value: &Value, schema: &Value) -> bool {
     })
 }
 
-fn expected(schema: &Value) -> String {
+fn describe_type(schema: &Value) -> String {
     match types(schema).find(|&kind| kind != "null").unwrap_or_default() {
-        "integer" => match range(schema).into_inner() {
+        "integer" => match integer_range(schema).into_inner() {
             (min, u64::MAX) => format!("a whole number of at least {min}"),
             (min, max) => format!("a whole number from {min} to {max}"),
         },
         "string" => "a string (encode other values as JSON text)".to_owned(),
         "boolean" => "true or false".to_owned(),
-        "array" => format!("an array, each item {}", expected(&schema["items"])),
+        "array" => format!("an array, each item {}", describe_type(&schema["items"])),
         "object" if schema["properties"].is_object() => {
             let fields = schema["properties"].as_object().into_iter().flatten();
-            let fields: Vec<_> = fields.map(|(name, field)| format!("{name}: {}", expected(field))).collect();
+            let fields: Vec<_> =
+                fields.map(|(name, field)| format!("{name}: {}", describe_type(field))).collect();
             format!(
                 "an object with at least {}, and only these fields: {}",
                 schema["required"],
@@ -120,14 +124,16 @@ fn expected(schema: &Value) -> String {
     }
 }
 
-fn folded(name: &str) -> String {
+fn normalize(name: &str) -> String {
     name.to_lowercase().replace(['_', '-', ' '], "")
 }
 
 /// Whether two names differ by at most one letter, or one swap of neighbours.
-fn is_near(one: &[u8], other: &[u8]) -> bool {
+fn is_within_one_edit(one: &[u8], other: &[u8]) -> bool {
     match (one, other) {
-        ([a, one @ ..], [b, other @ ..]) | ([one @ .., a], [other @ .., b]) if a == b => is_near(one, other),
+        ([a, one @ ..], [b, other @ ..]) | ([one @ .., a], [other @ .., b]) if a == b => {
+            is_within_one_edit(one, other)
+        }
         ([a, b], [c, d]) => (a, b) == (d, c),
         _ => one.len() <= 1 && other.len() <= 1,
     }

@@ -9,9 +9,9 @@ use rmcp::{RoleServer, tool, tool_router};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::answer::Refusal;
-use super::progress::{limited, with_progress};
-use super::recipes::{failed, key_reused};
+use super::progress::{capped_wait, with_progress};
+use super::recipes::{key_reused, update_refusal};
+use super::result::Refusal;
 use super::session::Session;
 use crate::service::client::Right;
 
@@ -62,22 +62,25 @@ impl Session {
     ) -> CallToolResult {
         let reserved = async {
             let key = self.scoped_key(idempotency_key.as_deref())?;
-            let budget = self.service.budget_call(&self.client, Right::Spend, &name, key.as_deref())?;
-            let reserved =
-                with_progress(&context, &name, budget.reserve_until(amount, limited(wait_s), &context.ct))
-                    .await;
-            if let (Ok(unseen), None, true) = (&reserved, &key, context.ct.is_cancelled()) {
-                budget.settle(unseen, 0).await.map_err(refused)?;
+            let budget = self.service.budget_for_call(&self.client, Right::Spend, &name, key.as_deref())?;
+            let reserved = with_progress(
+                &context,
+                &name,
+                budget.reserve_until(amount, capped_wait(wait_s), &context.ct),
+            )
+            .await;
+            if let (Ok(undelivered), None, true) = (&reserved, &key, context.ct.is_cancelled()) {
+                budget.settle(undelivered, 0).await.map_err(budget_refusal)?;
                 return Err(Refusal::cancelled());
             }
             reserved.map_err(|error| match error {
                 BudgetError::Exceeded { .. } if !self.client.can(Right::Results, &name) => {
                     Refusal::new("exceeded", "This amount exceeds the budget. Reserve less, or stop.")
                 }
-                error => refused(error),
+                error => budget_refusal(error),
             })
         };
-        self.answer(reserved.await.map(|reserved| json!({ "reservation": reserved.id(), "amount": amount })))
+        self.respond(reserved.await.map(|reserved| json!({ "reservation": reserved.id(), "amount": amount })))
     }
 
     /// Settle a reservation with the amount actually spent. The remainder becomes available again.
@@ -87,25 +90,25 @@ impl Session {
         let settled = async {
             let key = self.scoped_key(settle.idempotency_key.as_deref())?;
             let budget =
-                self.service.budget_call(&self.client, Right::Spend, &settle.budget, key.as_deref())?;
+                self.service.budget_for_call(&self.client, Right::Spend, &settle.budget, key.as_deref())?;
             let settled = match settle.in_full {
                 true => budget.settle_in_full(&reservation, settle.spent).await,
                 false => budget.settle(&reservation, settle.spent).await,
             };
-            settled.map_err(refused)
+            settled.map_err(budget_refusal)
         };
-        self.answer(settled.await.map(|()| json!({ "settled": true })))
+        self.respond(settled.await.map(|()| json!({ "settled": true })))
     }
 }
 
-fn refused(error: BudgetError) -> Refusal {
+fn budget_refusal(error: BudgetError) -> Refusal {
     match error {
         BudgetError::Exceeded { available, .. } => {
             let hint =
                 format!("Only {available} is left. Do it for less, wait with wait_s, or do not do it.");
             Refusal::new("exceeded", hint).with(json!({ "available": available }))
         }
-        BudgetError::Memory(error) => failed(*error),
+        BudgetError::Memory(error) => update_refusal(*error),
         BudgetError::Settled => {
             let hint = "This budget has no such open reservation, and this call did nothing. If an argument differs \
                         from what you gave to budget_reserve or got from it, correct it and call again. Otherwise \

@@ -1,4 +1,5 @@
-//! Who makes a call. Subagents share the connection of their host, and MCP does not identify them.
+//! Identifies the agent behind a call. Subagents share the connection of their host, and MCP does not
+//! identify them.
 //!
 //! A different `agent` argument proves that two callers differ. An equal one proves nothing, because
 //! copies of a model invent the same names. Only an ID that was returned to one call identifies a holder.
@@ -10,21 +11,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rmcp::model::{CallToolRequestParams, CallToolResult, ContentBlock, Tool};
 use serde_json::{Value, json};
 
-use super::answer::Refusal;
+use super::result::Refusal;
 
 const MAX_NAME_BYTES: usize = 100;
 
 /// A key of this length is taken to be random, and so is valid for every caller.
-pub(super) const PORTABLE_KEY_BYTES: usize = 32;
+pub(super) const MIN_GLOBAL_KEY_BYTES: usize = 32;
 
 /// How many calls with a short key a session remembers.
-const REMEMBERED: usize = 1_000;
+const MAX_RECENT_CALLS: usize = 1_000;
 
-pub(super) const REPEATED: &str = "This is the result of an earlier call with the same idempotency_key. If you did \
+pub(super) const REPEATED_CALL_WARNING: &str = "This is the result of an earlier call with the same idempotency_key. If you did \
     not make that call, the result belongs to another agent on this connection: do not use it, and call again with \
     another key or none.";
 
-/// What a call reveals about its sender.
+/// The agent that sent a call, as far as its arguments identify it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Caller {
     /// Empty if the call gave no name.
@@ -36,7 +37,7 @@ pub(super) struct Caller {
 
 impl Caller {
     /// Adds the `agent` argument to a tool's schema.
-    pub(super) fn describe(tool: &mut Tool) {
+    pub(super) fn add_agent_argument(tool: &mut Tool) {
         let description = "Your unique name, if you were given one. Pass it in every call.";
         let properties = Arc::make_mut(&mut tool.input_schema).entry("properties").or_insert(json!({}));
         properties["agent"] = json!({ "type": ["string", "null"], "description": description });
@@ -60,13 +61,14 @@ impl Caller {
 
 /// The latest successful calls that had a short idempotency key.
 #[derive(Default)]
-pub(super) struct Answered(Mutex<VecDeque<u64>>);
+pub(super) struct RecentCalls(Mutex<VecDeque<u64>>);
 
-impl Answered {
+impl RecentCalls {
     /// Identifies a call by its caller and its key, if that is short.
     pub(super) fn digest(caller: &Caller, request: &CallToolRequestParams) -> Option<u64> {
         let arguments = request.arguments.as_ref()?;
-        let key = arguments.get("idempotency_key")?.as_str().filter(|key| key.len() < PORTABLE_KEY_BYTES)?;
+        let key =
+            arguments.get("idempotency_key")?.as_str().filter(|key| key.len() < MIN_GLOBAL_KEY_BYTES)?;
         let target = ["key", "queue", "budget"].map(|name| arguments.get(name).and_then(Value::as_str));
         let mut hasher = DefaultHasher::new();
         (&caller.agent, &request.name, target, key).hash(&mut hasher);
@@ -74,16 +76,16 @@ impl Answered {
     }
 
     /// Adds a warning to the second success of a call, which may go to another agent than the first.
-    pub(super) fn note(&self, digest: u64, result: &mut CallToolResult) {
+    pub(super) fn warn_if_repeated(&self, digest: u64, result: &mut CallToolResult) {
         if result.is_error == Some(true) {
             return;
         }
-        let mut answered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if answered.contains(&digest) {
-            result.content.push(ContentBlock::text(REPEATED));
+        let mut recent_calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if recent_calls.contains(&digest) {
+            result.content.push(ContentBlock::text(REPEATED_CALL_WARNING));
         } else {
-            answered.truncate(REMEMBERED - 1);
-            answered.push_front(digest);
+            recent_calls.truncate(MAX_RECENT_CALLS - 1);
+            recent_calls.push_front(digest);
         }
     }
 }

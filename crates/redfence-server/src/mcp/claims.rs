@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::held::Untold;
-use super::hold::Hold;
+use super::held::UnreportedLosses;
+use super::hold::HoldDeadline;
 
 /// How many claims one session can have renewed.
 pub(super) const MAX_RENEWED: usize = 100;
 
-/// Names a claim without any state, so that the name outlives a session.
+/// Encodes a claim in an ID. The ID needs no server state, so it outlives a session.
 pub(super) fn claim_id(queue: &str, claim: &Claim) -> String {
     format!("{}:{}:{queue}/{}", claim.number, queue.len(), claim.task)
 }
@@ -30,11 +30,11 @@ pub(super) fn parse_claim_id(id: &str) -> Option<(&str, Claim)> {
     Some((queue, Claim { task, payload: Vec::new(), number: number.parse().ok()? }))
 }
 
-/// `None` once the renewal has stopped.
+/// A claim's guard, shared with the timer that ends its hold. `None` once the renewal has stopped.
 #[derive(Clone)]
-struct Slot(Arc<Mutex<Option<ClaimGuard>>>);
+struct GuardSlot(Arc<Mutex<Option<ClaimGuard>>>);
 
-impl Slot {
+impl GuardSlot {
     fn take(&self) -> Option<ClaimGuard> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -47,26 +47,26 @@ impl Slot {
 
 /// A claim that is renewed until its hold is over. Dropping it gives the task back, unless another session has
 /// resumed the claim.
-pub(super) struct Renewed {
-    guard: Slot,
+pub(super) struct RenewedClaim {
+    guard: GuardSlot,
     lease: Lease,
-    hold: Arc<Hold>,
+    hold: Arc<HoldDeadline>,
     agent: String,
     shutdown: CancellationToken,
     _timer: AbortOnDropHandle<()>,
 }
 
-impl Renewed {
+impl RenewedClaim {
     pub(super) fn new(
         guard: ClaimGuard,
-        hold: Arc<Hold>,
+        hold: Arc<HoldDeadline>,
         agent: String,
         shutdown: CancellationToken,
     ) -> Self {
         let lease = guard.lease().clone();
-        let guard = Slot(Arc::new(Mutex::new(Some(guard))));
-        let forgotten = guard.clone();
-        let _timer = hold.then(async move { forgotten.stop() });
+        let guard = GuardSlot(Arc::new(Mutex::new(Some(guard))));
+        let timer_guard = guard.clone();
+        let _timer = hold.on_expiry(async move { timer_guard.stop() });
         Self { guard, lease, hold, agent, shutdown, _timer }
     }
 
@@ -75,7 +75,8 @@ impl Renewed {
         self.guard.stop();
     }
 
-    /// Leaves a claim that another session has resumed. If the store fails, the claim expires.
+    /// Gives the task back, unless another session has resumed the claim. If the store fails, the claim
+    /// expires.
     pub(super) async fn give_back(self) {
         if let Some(guard) = self.guard.take().filter(|guard| guard.is_held()) {
             let _ = guard.abandon().await;
@@ -87,7 +88,7 @@ impl Renewed {
     }
 }
 
-impl Drop for Renewed {
+impl Drop for RenewedClaim {
     fn drop(&mut self) {
         // At shutdown, sessions end although their clients may still be working.
         match self.shutdown.is_cancelled() {
@@ -97,11 +98,11 @@ impl Drop for Renewed {
     }
 }
 
-/// By `claim_id`.
+/// The claims that a session renews, by `claim_id`.
 #[derive(Default)]
 pub(super) struct HeldClaims {
-    renewed: BTreeMap<String, Renewed>,
-    lost: Untold,
+    renewed: BTreeMap<String, RenewedClaim>,
+    lost: UnreportedLosses,
 }
 
 impl HeldClaims {
@@ -110,15 +111,15 @@ impl HeldClaims {
     }
 
     /// Replaces an earlier renewal of the same claim. Returns false if there was one.
-    pub(super) fn insert(&mut self, id: String, claim: Renewed) -> bool {
-        self.renewed.insert(id, claim).map(Renewed::stop).is_none()
+    pub(super) fn insert(&mut self, id: String, claim: RenewedClaim) -> bool {
+        self.renewed.insert(id, claim).map(RenewedClaim::stop).is_none()
     }
 
-    pub(super) fn remove(&mut self, id: &str) -> Option<Renewed> {
+    pub(super) fn remove(&mut self, id: &str) -> Option<RenewedClaim> {
         self.renewed.remove(id)
     }
 
-    pub(super) fn remove_all(&mut self) -> Vec<Renewed> {
+    pub(super) fn remove_all(&mut self) -> Vec<RenewedClaim> {
         std::mem::take(&mut self.renewed).into_values().collect()
     }
 
@@ -128,7 +129,7 @@ impl HeldClaims {
     }
 
     /// The claims of this agent that were lost since its last call.
-    pub(super) fn losses(&mut self, agent: &str) -> Vec<Value> {
+    pub(super) fn take_losses(&mut self, agent: &str) -> Vec<Value> {
         self.renewed.retain(|id, claim| {
             let Some(reason) = claim.lost_reason() else { return true };
             claim.guard.stop();

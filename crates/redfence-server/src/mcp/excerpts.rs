@@ -19,8 +19,8 @@ pub(super) struct Part {
 
 impl Part {
     pub(super) fn of(&self, mut item: Value, field: &str) -> Value {
-        // Room for any character, so that a reader always advances.
-        cut(
+        // Four bytes hold any character, so a reader always advances.
+        truncate(
             &mut item,
             field,
             self.offset as usize,
@@ -31,22 +31,22 @@ impl Part {
 }
 
 /// Shortens the longest texts to equal lengths, until all fit. Returns whether it shortened any.
-pub(super) fn fit(items: &mut [Value], field: &str, max_bytes: Option<u32>) -> bool {
+pub(super) fn truncate_to_fit(items: &mut [Value], field: &str, max_bytes: Option<u32>) -> bool {
     let mut lengths: Vec<_> = items.iter().map(|item| item[field].as_str().map_or(0, str::len)).collect();
     lengths.sort_unstable();
-    let mut room = max_bytes.map_or(MAX_BYTES, |max| max as usize);
+    let mut remaining = max_bytes.map_or(MAX_BYTES, |max| max as usize);
     for (index, length) in lengths.into_iter().enumerate() {
-        let share = room / (items.len() - index);
+        let share = remaining / (items.len() - index);
         if length > share {
-            items.iter_mut().for_each(|item| cut(item, field, 0, share));
+            items.iter_mut().for_each(|item| truncate(item, field, 0, share));
             return true;
         }
-        room -= length;
+        remaining -= length;
     }
     false
 }
 
-fn cut(item: &mut Value, field: &str, offset: usize, length: usize) {
+fn truncate(item: &mut Value, field: &str, offset: usize, length: usize) {
     let Some(text) = item[field].as_str() else { return };
     let (start, bytes) = (text.floor_char_boundary(offset), text.len());
     let end = text.floor_char_boundary(start.saturating_add(length));

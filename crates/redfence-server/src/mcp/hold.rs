@@ -7,19 +7,19 @@ use redfence::lock::clock::Clock;
 use redfence::{Lease, LostReason, Timestamp};
 use tokio_util::task::AbortOnDropHandle;
 
-/// A deadline that can be moved until it has passed.
-pub(super) struct Hold {
+/// The end of a maximum hold. It can be extended until it has passed.
+pub(super) struct HoldDeadline {
     clock: Arc<dyn Clock>,
     period: Duration,
-    ceiling: Timestamp,
+    latest_end: Timestamp,
     until: Mutex<Timestamp>,
 }
 
-impl Hold {
+impl HoldDeadline {
     /// Ends `period` after the last extension, and at the latest `total` from now.
     pub(super) fn begin(clock: Arc<dyn Clock>, period: Duration, total: Duration) -> Arc<Self> {
         let now = clock.now();
-        Arc::new(Self { clock, period, ceiling: now + total, until: Mutex::new(now + period.min(total)) })
+        Arc::new(Self { clock, period, latest_end: now + total, until: Mutex::new(now + period.min(total)) })
     }
 
     /// Starts a new period. Returns the time left, or `None` if the hold is over.
@@ -27,7 +27,7 @@ impl Hold {
         let mut until = self.until();
         let now = self.clock.now();
         (now < *until).then(|| {
-            *until = self.ceiling.min(now + self.period);
+            *until = self.latest_end.min(now + self.period);
             until.since(now)
         })
     }
@@ -41,25 +41,25 @@ impl Hold {
     }
 
     fn is_over(&self) -> bool {
-        self.left().is_zero()
+        self.remaining().is_zero()
     }
 
     /// Runs `end` when the hold is over, unless the result is dropped first.
-    pub(super) fn then(
+    pub(super) fn on_expiry(
         self: &Arc<Self>,
         end: impl Future<Output = ()> + Send + 'static,
     ) -> AbortOnDropHandle<()> {
         let hold = Arc::clone(self);
         AbortOnDropHandle::new(tokio::spawn(async move {
             while !hold.is_over() {
-                hold.clock.sleep(hold.left()).await;
+                hold.clock.sleep(hold.remaining()).await;
             }
             end.await;
         }))
     }
 
     /// The clock is read under the mutex, so a hold that was seen to be over is never extended.
-    fn left(&self) -> Duration {
+    fn remaining(&self) -> Duration {
         let until = self.until();
         until.since(self.clock.now())
     }
@@ -78,9 +78,9 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[derive(Debug)]
-    struct Virtual(Instant);
+    struct VirtualClock(Instant);
 
-    impl Clock for Virtual {
+    impl Clock for VirtualClock {
         fn now(&self) -> Timestamp {
             Timestamp::ORIGIN + self.0.elapsed()
         }
@@ -94,9 +94,9 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "virtual time")]
     async fn extensions_move_the_end_up_to_the_ceiling() {
         for (extensions, minutes) in [(&[][..], 5), (&[5], 9), (&[5, 4], 12)] {
-            let begun = Instant::now();
-            let hold = Hold::begin(Arc::new(Virtual(begun)), MINUTE * 5, MINUTE * 12);
-            let ended = hold.then(async move { assert_eq!(begun.elapsed(), MINUTE * minutes) });
+            let started = Instant::now();
+            let hold = HoldDeadline::begin(Arc::new(VirtualClock(started)), MINUTE * 5, MINUTE * 12);
+            let ended = hold.on_expiry(async move { assert_eq!(started.elapsed(), MINUTE * minutes) });
             for &left in extensions {
                 sleep(MINUTE * 4).await;
                 assert_eq!(hold.extend(), Some(MINUTE * left));

@@ -10,18 +10,18 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
-use super::answer::Refusal;
 use super::claims::parse_claim_id;
-use super::excerpts::{Part, fit};
+use super::excerpts::{Part, truncate_to_fit};
+use super::result::Refusal;
 use super::session::{Session, not_held};
 use crate::EmbedderError;
 use crate::service::client::Right;
-use crate::service::keys::new_name;
-use crate::service::memory::reported;
-use crate::service::write::{Condition, Content, Outcome, Write};
+use crate::service::keys::new_idempotency_key;
+use crate::service::memory::describe_and_log;
+use crate::service::write::{Condition, Content, Write, WriteOutcome};
 
-/// Most values that a search returns: a model reads them all.
-const HITS: usize = 20;
+/// The maximum number of search results. It is small because they all enter the model's context.
+const MAX_HITS: usize = 20;
 
 /// The value to read.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -103,57 +103,57 @@ struct Find {
 impl Session {
     /// Read a shared value and its version. Call this immediately before memory_update.
     #[tool(annotations(read_only_hint = true))]
-    async fn memory_read(&self, Parameters(wanted): Parameters<ReadValue>) -> CallToolResult {
-        let read = self.read(&wanted).await;
-        self.answer(read)
+    async fn memory_read(&self, Parameters(arguments): Parameters<ReadValue>) -> CallToolResult {
+        let read = self.read(&arguments).await;
+        self.respond(read)
     }
 
     /// Replace a shared value, unless it has changed since you read it. No lock is needed.
     #[tool(annotations(read_only_hint = false, idempotent_hint = true))]
     async fn memory_update(&self, Parameters(update): Parameters<Update>) -> CallToolResult {
         let written = self.write(&update).await;
-        self.answer(written)
+        self.respond(written)
     }
 
     /// Search shared values by text, by meaning, or by their JSON fields.
     #[tool(annotations(read_only_hint = true))]
     async fn memory_search(&self, Parameters(find): Parameters<Find>) -> CallToolResult {
         let found = self.search(find).await;
-        self.answer(found)
+        self.respond(found)
     }
 }
 
 impl Session {
-    async fn read(&self, wanted: &ReadValue) -> Result<Value, Refusal> {
-        let reader = self.service.reader(&self.client, &wanted.key)?;
-        let claimed = self.claimed(wanted.claim_id.as_deref())?;
-        self.verify(wanted.lock_id.as_deref()).await;
-        let fence = self.fence(wanted.lock_id.as_deref())?;
+    async fn read(&self, arguments: &ReadValue) -> Result<Value, Refusal> {
+        let reader = self.service.reader(&self.client, &arguments.key)?;
+        let claimed = self.claim_memory(arguments.claim_id.as_deref())?;
+        self.verify(arguments.lock_id.as_deref()).await;
+        let fence = self.fence(arguments.lock_id.as_deref())?;
         let mut options = Fetch::default();
         options.fence = fence.as_ref();
-        let read = match (wanted.reserve, &wanted.lock_id) {
-            (false, _) => reader.under(claimed.as_ref()).read(options).await,
+        let read = match (arguments.reserve, &arguments.lock_id) {
+            (false, _) => reader.under_claim(claimed.as_ref()).read(options).await,
             (true, None) => return Err(Refusal::new("rejected", "reserve needs a lock_id.")),
             (true, Some(id)) => {
                 let lease = self.lease(id)?;
                 let lost = async move { _ = lease.lost().await };
                 self.service
-                    .writer(&self.client, &wanted.key)?
-                    .under(claimed.as_ref())
+                    .writer(&self.client, &arguments.key)?
+                    .under_claim(claimed.as_ref())
                     .reserve(options, lost)
                     .await
             }
         };
-        match read.map_err(not_done)? {
-            Read::Value { value: entry, .. } => Ok(wanted.part.of(described(&entry), "value")),
+        match read.map_err(refusal_without_effect)? {
+            Read::Value { value: entry, .. } => Ok(arguments.part.of(entry_json(&entry), "value")),
             Read::Missing { version } => Ok(json!({ "value": null, "version": version })),
-            Read::Fenced { seen } => Err(self.fenced(wanted.lock_id.as_deref(), seen).await),
+            Read::Fenced { seen } => Err(self.fenced(arguments.lock_id.as_deref(), seen).await),
         }
     }
 
     async fn search(&self, find: Find) -> Result<Value, Refusal> {
         let reader = self.service.reader(&self.client, &find.prefix)?;
-        let mut query = Query::prefix("").offset(find.offset as usize).limit(HITS);
+        let mut query = Query::prefix("").offset(find.offset as usize).limit(MAX_HITS);
         query.text = Some(find.text).filter(|text| !text.is_empty());
         let filtered = find.filter.is_some();
         if let Some(filter) = find.filter {
@@ -175,15 +175,15 @@ impl Session {
         let found = match &query.text {
             _ if query.near.is_some() => reader.query_by_meaning(query).await,
             Some(phrase) if !filtered => reader
-                .scan(phrase, query.offset, HITS)
+                .scan(phrase, query.offset, MAX_HITS)
                 .await
                 .map(|(entries, more)| (Page { entries, more }, 0)),
             _ => reader.query(query).await.map(|page| (page, 0)),
         };
-        let (page, unembedded) = found.map_err(not_done)?;
-        let mut items: Vec<_> = page.entries.iter().map(described).collect();
+        let (page, unembedded) = found.map_err(refusal_without_effect)?;
+        let mut items: Vec<_> = page.entries.iter().map(entry_json).collect();
         let (mut found, mut hints) = (json!({ "more": page.more }), Vec::new());
-        if fit(&mut items, "value", find.max_bytes) {
+        if truncate_to_fit(&mut items, "value", find.max_bytes) {
             hints.push(
                 "Truncated values are excerpts. Never write one back; memory_read returns the whole value.",
             );
@@ -206,11 +206,11 @@ impl Session {
     }
 
     async fn write(&self, update: &Update) -> Result<Value, Refusal> {
-        let claimed = self.claimed(update.claim_id.as_deref())?;
-        let writer = self.service.writer(&self.client, &update.key)?.under(claimed.as_ref());
-        let name = update.idempotency_key.clone().unwrap_or_else(new_name);
-        let scoped = self.scoped_key(Some(&name))?.unwrap_or_default();
-        let value = stored(&update.value, update.json);
+        let claimed = self.claim_memory(update.claim_id.as_deref())?;
+        let writer = self.service.writer(&self.client, &update.key)?.under_claim(claimed.as_ref());
+        let idempotency_key = update.idempotency_key.clone().unwrap_or_else(new_idempotency_key);
+        let scoped = self.scoped_key(Some(&idempotency_key))?.unwrap_or_default();
+        let value = encode_value(&update.value, update.json);
         let content = Content {
             value: Some(&value),
             embeddings: update.embedding.as_ref().map(std::slice::from_ref),
@@ -219,7 +219,7 @@ impl Session {
         let (lock, condition) = (update.lock_id.as_deref(), Condition::Version(update.expected_version));
         let leases = [lock, update.claim_id.as_deref()].map(Option::unwrap_or_default).concat();
         let mut write = Write::new(&scoped, Some(leases.as_bytes()), condition, content);
-        let failed = |error| write_failed(error, &name);
+        let failed = |error| write_failed(error, &idempotency_key);
         let computed = match update.embedding {
             Some(_) => Ok(None),
             None => self
@@ -230,7 +230,7 @@ impl Session {
                 .map_err(Refusal::from),
         };
         self.verify(lock).await;
-        // An earlier call with this name may have been applied, whatever stops this one.
+        // An earlier call with this idempotency key may have been applied, even if this one cannot proceed.
         let outcome = match (self.fence(lock), computed) {
             (Err(refusal), _) | (_, Err(refusal)) if update.idempotency_key.is_none() => return Err(refusal),
             (Err(lost), _) => writer.cancel(&write).await.map_err(failed)?.ok_or(lost)?,
@@ -241,22 +241,24 @@ impl Session {
             }
         };
         let (value, version) = match outcome {
-            Outcome::Applied { version } => {
+            WriteOutcome::Applied { version } => {
                 let mut applied = json!({ "version": version });
                 if let Some(bytes) = write.computed.and_then(|computed| computed.partial) {
                     applied["embedded_bytes"] = bytes.into();
                 }
                 return Ok(applied);
             }
-            Outcome::Conflict { value, version, reserved: false } => (value.as_deref().map(text_of), version),
-            Outcome::Conflict { value, version, reserved: true } => {
+            WriteOutcome::Conflict { value, version, reserved: false } => {
+                (value.as_deref().map(text_of), version)
+            }
+            WriteOutcome::Conflict { value, version, reserved: true } => {
                 let hint = "A lock holder is updating this value, and nothing was written. Read it again later, \
                             and do not reuse the idempotency_key.";
                 let current = json!({ "value": value.as_deref().map(text_of), "version": version });
                 return Err(Refusal::new("conflict", hint).retry_after(5).with(current));
             }
-            Outcome::Fenced { seen } => return Err(self.fenced(lock, seen).await),
-            Outcome::Reused => {
+            WriteOutcome::Fenced { seen } => return Err(self.fenced(lock, seen).await),
+            WriteOutcome::Reused => {
                 let hint = "This idempotency_key belongs to a different write, and nothing was written. Use a new one.";
                 return Err(Refusal::new("idempotency_key_reused", hint));
             }
@@ -273,13 +275,13 @@ impl Session {
     }
 
     /// The memory that a claim fences, if the model names one.
-    fn claimed(&self, claim_id: Option<&str>) -> Result<Option<SharedMemory>, Refusal> {
+    fn claim_memory(&self, claim_id: Option<&str>) -> Result<Option<SharedMemory>, Refusal> {
         let Some(id) = claim_id else { return Ok(None) };
         let (queue, claim) = parse_claim_id(id).ok_or_else(Refusal::malformed_claim_id)?;
         Ok(Some(self.service.queue(&self.client, Right::Write, queue)?.fenced(&claim)))
     }
 
-    /// The store has rejected the token of this lock.
+    /// Explains why the store rejected the token of this lock.
     async fn fenced(&self, lock_id: Option<&str>, seen: FencingToken) -> Refusal {
         let behind = async {
             let (fence, lease) = (self.fence(lock_id).ok()??, self.lease(lock_id?).ok()?);
@@ -293,7 +295,7 @@ impl Session {
 }
 
 /// With `json`, text that is not JSON becomes a JSON string.
-pub(super) fn stored(text: &str, json: bool) -> Vec<u8> {
+pub(super) fn encode_value(text: &str, json: bool) -> Vec<u8> {
     match json && serde_json::from_str::<IgnoredAny>(text).is_err() {
         true => json!(text).to_string().into_bytes(),
         false => text.into(),
@@ -310,22 +312,22 @@ impl From<EmbedderError> for Refusal {
     }
 }
 
-fn write_failed(error: StoreError, name: &str) -> Refusal {
+fn write_failed(error: StoreError, idempotency_key: &str) -> Refusal {
     if !matches!(error, StoreError::Unknown { .. }) {
-        return not_done(error);
+        return refusal_without_effect(error);
     }
     let hint = format!(
         "It is not known whether this was written. Repeat the call with the same arguments and idempotency_key \
-         {name:?} until it succeeds or reports a conflict or a lost lock."
+         {idempotency_key:?} until it succeeds or reports a conflict or a lost lock."
     );
     Refusal::new("unknown", hint)
         .retry_after(1)
-        .with(json!({ "idempotency_key": name, "cause": reported(&error) }))
+        .with(json!({ "idempotency_key": idempotency_key, "cause": describe_and_log(&error) }))
 }
 
 /// The failure of a call that cannot have changed a value.
-fn not_done(error: StoreError) -> Refusal {
-    let cause = json!({ "cause": reported(&error) });
+fn refusal_without_effect(error: StoreError) -> Refusal {
+    let cause = json!({ "cause": describe_and_log(&error) });
     let error = match error {
         StoreError::Unknown { store, source } => StoreError::Unavailable { store, source },
         error => error,
@@ -333,7 +335,7 @@ fn not_done(error: StoreError) -> Refusal {
     Refusal::from(error).with(cause)
 }
 
-fn described(entry: &Entry) -> Value {
+fn entry_json(entry: &Entry) -> Value {
     let mut item = json!({ "key": entry.key, "version": entry.version, "value": text_of(&entry.value) });
     if let Some(score) = entry.score {
         item["score"] = score.into();
@@ -344,7 +346,6 @@ fn described(entry: &Entry) -> Value {
     item
 }
 
-/// Models read text.
 fn text_of(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
 }

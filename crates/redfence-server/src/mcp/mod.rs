@@ -1,11 +1,10 @@
 //! `redfence mcp`: locks and shared memory as tools for a model.
 //!
-//! `session` is what one client holds. The fencing token of a lock never passes through the model: it
-//! is bound to the `lock_id`, and goes from here to the memory. `locks`, `memory`, `queues`, `tasks` and `budget`
-//! are the tools; `answer` is what each of them tells the model. `shared` has them for many clients at
+//! `session` has the state of one client. The fencing token of a lock never passes through the model: the
+//! server looks it up by `lock_id`, and sends it to the store. `locks`, `memory`, `queues`, `tasks` and
+//! `budget` implement the tools, and `result` builds their results. `http` offers them to many clients at
 //! once, under `/mcp` of `redfence serve`.
 
-mod answer;
 mod arguments;
 mod budget;
 mod caller;
@@ -13,18 +12,19 @@ mod claims;
 mod excerpts;
 mod held;
 mod hold;
+#[cfg(feature = "serve")]
+pub(crate) mod http;
 mod locks;
 mod memory;
 mod paths;
 mod progress;
 mod queues;
 mod recipes;
+mod result;
 #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only HTTP sessions keep results"))]
 pub(crate) mod retention;
 mod session;
 mod settings;
-#[cfg(feature = "serve")]
-pub(crate) mod shared;
 mod tasks;
 
 use std::path::Path;
@@ -72,9 +72,9 @@ pub async fn serve_stdio_in(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let service =
-        Service::new(locks, store, Arc::new(SystemClock::default()), usize::MAX).embedding(embedder);
+        Service::new(locks, store, Arc::new(SystemClock::default()), usize::MAX).with_embedder(embedder);
     let service = Arc::new(service);
-    let mut session = Session::new(Arc::clone(&service), Client::anybody(), terms, tools);
+    let mut session = Session::new(Arc::clone(&service), Client::anonymous(), terms, tools);
     session.project = project.map(Arc::from);
     let serving = async {
         let service = session.clone().serve(stdio()).await?;
@@ -85,7 +85,7 @@ pub async fn serve_stdio_in(
         ended = serving => ended,
         () = shutdown => Ok(()),
     };
-    // Whoever was to work under these locks is gone.
+    // The client is gone, so no work continues under its locks.
     session.release_all().await;
     drop(session);
     service.close().await;

@@ -17,7 +17,7 @@ pub(super) fn lock_name(project: &Path, name: &str) -> String {
     if name.is_empty() { ".".to_owned() } else { name }
 }
 
-/// The same for the beginning of a name.
+/// Like [`lock_name`], for a prefix of lock names.
 pub(super) fn lock_prefix(project: &Path, prefix: &str) -> String {
     let Some(end) = prefix.rfind('/').filter(|_| !prefix.contains("://")) else { return prefix.to_owned() };
     let (directory, rest) = prefix.split_at(end + 1);

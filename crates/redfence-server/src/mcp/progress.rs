@@ -1,4 +1,4 @@
-//! Tools that wait.
+//! Progress notifications and cancellation for tools that wait.
 //!
 //! A cancellation counts only until the call is answered. Some clients send one later, while the model is already
 //! working. A grant that the model never saw ends with its hold.
@@ -12,22 +12,22 @@ use rmcp::service::RequestContext;
 /// The longest wait: clients give up on tools that take longer.
 pub(super) const MAX_WAIT_S: u64 = 30;
 
-/// How often a client that waits is told so.
-const PROGRESS: Duration = Duration::from_secs(1);
+/// The interval between progress notifications.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) fn limited(wait_s: u64) -> Duration {
+pub(super) fn capped_wait(wait_s: u64) -> Duration {
     Duration::from_secs(wait_s.min(MAX_WAIT_S))
 }
 
-/// Tells a client that asked for it that the tool still waits. Ends when the client cancels the call.
-pub(super) async fn progress(context: &RequestContext<RoleServer>, resource: &str) {
+/// Sends progress notifications if the client requested them. Completes when the client cancels the call.
+pub(super) async fn progress(context: &RequestContext<RoleServer>, name: &str) {
     let report = async {
         let Some(token) = context.meta.get_progress_token() else { return std::future::pending().await };
         for seconds in 1_u32.. {
-            tokio::time::sleep(PROGRESS).await;
-            let told = ProgressNotificationParam::new(token.clone(), f64::from(seconds));
-            let told = told.with_message(format!("waiting for {resource}"));
-            if context.peer.notify_progress(told).await.is_err() {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            let notification = ProgressNotificationParam::new(token.clone(), f64::from(seconds));
+            let notification = notification.with_message(format!("waiting for {name}"));
+            if context.peer.notify_progress(notification).await.is_err() {
                 break;
             }
         }

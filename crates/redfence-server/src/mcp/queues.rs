@@ -11,15 +11,15 @@ use rmcp::{tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::answer::Refusal;
 use super::arguments::rejected;
-use super::excerpts::{Part, fit};
+use super::excerpts::{Part, truncate_to_fit};
+use super::result::Refusal;
 use super::session::Session;
-use super::tasks::{Named, refused};
+use super::tasks::{Named, task_refusal};
 use crate::service::client::Right;
 
-/// Most tasks on one page of a listing: a model reads them all.
-const PAGE: usize = 20;
+/// The maximum number of tasks on one page. It is small because they all enter the model's context.
+const PAGE_SIZE: usize = 20;
 
 /// The task to add.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -70,7 +70,7 @@ impl Session {
     #[tool(annotations(read_only_hint = false, destructive_hint = false, idempotent_hint = true))]
     async fn task_add(&self, Parameters(add): Parameters<Add>) -> CallToolResult {
         let added = async {
-            let mut queue = self.queue_call(&add.queue, add.idempotency_key.as_deref())?;
+            let mut queue = self.queue_for_call(&add.queue, add.idempotency_key.as_deref())?;
             // The library and the HTTP route accept an empty name, as their releases did.
             if add.task.is_empty() {
                 return Err(rejected("task", "must not be empty"));
@@ -79,16 +79,16 @@ impl Session {
                 queue = queue.max_attempts(attempts.get());
             }
             let delay = Duration::from_secs(add.delay_s.into());
-            queue.add_after(&add.task, add.payload.as_bytes(), delay).await.map_err(refused)
+            queue.add_after(&add.task, add.payload.as_bytes(), delay).await.map_err(task_refusal)
         };
-        self.answer(added.await.map(|added| json!({ "added": added })))
+        self.respond(added.await.map(|added| json!({ "added": added })))
     }
 
     /// List the tasks of a queue that are waiting, delayed or claimed, or its dead tasks.
     #[tool(annotations(read_only_hint = true))]
     async fn task_list(&self, Parameters(list): Parameters<List>) -> CallToolResult {
         let listed = self.list_tasks(&list).await;
-        self.answer(listed)
+        self.respond(listed)
     }
 
     /// Read the payload of a task that is not completed, without claiming it.
@@ -101,10 +101,10 @@ impl Session {
                 .queue(&self.client, Right::Read, queue)?
                 .payload(&task)
                 .await
-                .map_err(refused)?;
+                .map_err(task_refusal)?;
             Ok(json!({ "task": task, "payload": payload.as_deref().map(String::from_utf8_lossy) }))
         };
-        self.answer(payload.await.map(|task| read.part.of(task, "payload")))
+        self.respond(payload.await.map(|task| read.part.of(task, "payload")))
     }
 
     /// Give a dead task its attempts again. `retried` is false if the task is not dead.
@@ -112,9 +112,9 @@ impl Session {
     async fn task_retry(&self, Parameters(named): Parameters<Named>) -> CallToolResult {
         let retried = async {
             let (queue, task) = named.task()?;
-            self.queue_call(queue, None)?.retry(&task).await.map_err(refused)
+            self.queue_for_call(queue, None)?.retry(&task).await.map_err(task_refusal)
         };
-        self.answer(retried.await.map(|retried| json!({ "retried": retried })))
+        self.respond(retried.await.map(|retried| json!({ "retried": retried })))
     }
 }
 
@@ -123,25 +123,25 @@ impl Session {
         let (queue, after) =
             (self.service.queue(&self.client, Right::Read, &list.queue)?, list.after.as_deref());
         let (mut tasks, next): (Vec<_>, _) = if list.dead {
-            let page = queue.dead_tasks(after, PAGE).await.map_err(refused)?;
-            (page.tasks.iter().map(dead).collect(), page.next)
+            let page = queue.dead_tasks(after, PAGE_SIZE).await.map_err(task_refusal)?;
+            (page.tasks.iter().map(dead_task_json).collect(), page.next)
         } else {
-            let page = queue.list_open(after, PAGE).await.map_err(refused)?;
-            (page.tasks.iter().map(open).collect(), page.next)
+            let page = queue.list_open(after, PAGE_SIZE).await.map_err(task_refusal)?;
+            (page.tasks.iter().map(open_task_json).collect(), page.next)
         };
-        let is_truncated = fit(&mut tasks, "payload", list.max_bytes);
+        let is_truncated = truncate_to_fit(&mut tasks, "payload", list.max_bytes);
         let mut listed = json!({ "tasks": tasks, "next": next });
         if is_truncated {
             listed["hint"] = "Truncated payloads are excerpts; task_read returns a whole one.".into();
         }
-        if let dead @ 1.. = queue.counts().await.map_err(refused)?.dead {
+        if let dead @ 1.. = queue.counts().await.map_err(task_refusal)?.dead {
             listed["dead"] = dead.into();
         }
         Ok(listed)
     }
 }
 
-fn open(task: &OpenTask) -> Value {
+fn open_task_json(task: &OpenTask) -> Value {
     let state = match (task.claimed, task.delayed_until) {
         (true, _) => "claimed",
         (false, Some(_)) => "delayed",
@@ -152,7 +152,7 @@ fn open(task: &OpenTask) -> Value {
     json!({ "task": task.task, "payload": payload, "state": state, "holder": holder })
 }
 
-fn dead(task: &DeadTask) -> Value {
+fn dead_task_json(task: &DeadTask) -> Value {
     let payload = String::from_utf8_lossy(&task.payload);
     json!({ "task": task.task, "payload": payload, "state": "dead", "attempts": task.attempts })
 }

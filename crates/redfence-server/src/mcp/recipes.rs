@@ -2,10 +2,10 @@
 
 use redfence::memory::UpdateError;
 
-use super::answer::Refusal;
-use super::caller::PORTABLE_KEY_BYTES;
+use super::caller::MIN_GLOBAL_KEY_BYTES;
+use super::result::Refusal;
 use super::session::Session;
-use crate::service::keys::checked_name;
+use crate::service::keys::checked_idempotency_key;
 
 impl Session {
     /// Confines a short idempotency key to this session and agent name, because two copies of a model
@@ -13,8 +13,8 @@ impl Session {
     pub(super) fn scoped_key(&self, key: Option<&str>) -> Result<Option<Vec<u8>>, Refusal> {
         let Some(key) = key else { return Ok(None) };
         let agent = &self.caller.agent;
-        Ok(Some(match checked_name(key.as_bytes())?.len() {
-            PORTABLE_KEY_BYTES.. => key.into(),
+        Ok(Some(match checked_idempotency_key(key.as_bytes())?.len() {
+            MIN_GLOBAL_KEY_BYTES.. => key.into(),
             _ => format!("{:032x}/{}:{agent}/{key}", self.id, agent.len()).into_bytes(),
         }))
     }
@@ -24,7 +24,7 @@ pub(super) fn key_reused() -> Refusal {
     Refusal::new("idempotency_key_reused", "This idempotency_key belongs to a different call. Use a new one.")
 }
 
-pub(super) fn failed(error: UpdateError) -> Refusal {
+pub(super) fn update_refusal(error: UpdateError) -> Refusal {
     match error {
         UpdateError::Unknown { .. } => {
             let hint = "This call may have taken effect. If it had an idempotency_key, repeat it unchanged to \

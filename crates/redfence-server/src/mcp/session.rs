@@ -1,4 +1,4 @@
-//! What one client of the protocol holds.
+//! One MCP session: its locks and claims, and the dispatch of its tool calls.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -20,31 +20,31 @@ use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 
-use super::answer::{Refusal, told};
-use super::caller::{Answered, Caller};
-use super::claims::{HeldClaims, Renewed};
+use super::caller::{Caller, RecentCalls};
+use super::claims::{HeldClaims, RenewedClaim};
 use super::held::HeldLocks;
-use super::hold::Hold;
-use super::retention::Retention;
+use super::hold::HoldDeadline;
+use super::result::{Refusal, tool_result};
+use super::retention::ResultBudget;
 use super::settings::{Terms, Tools};
 use super::{arguments, paths};
 use crate::service::Service;
 use crate::service::client::Client;
 
-/// How long releases may take at the end.
+/// How long releases may take when the session ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long extensions can keep a lock over stdio, unless one period is longer.
 const TOTAL_HOLD: Duration = Duration::from_secs(24 * 3600);
 
-/// Told to the model once, before it uses any tool.
+/// The instructions that the client receives when it initializes the session.
 const INSTRUCTIONS: &str = "Locks and shared memory for several agents. To change a shared value in one quick step, \
     call memory_read and then memory_update with expected_version; no lock is needed. Acquire a lock only for work \
     that is long-running or has external side effects, and release it as soon as the work is done. Never work on \
     a resource whose lock you failed to acquire. Other agents may share this connection, and locks_held can list \
     their locks: you hold only a lock whose lock_id your own lock_acquire returned.";
 
-/// The tools, with what they share. Clones are one session.
+/// The state of one session. Each call runs on a clone, which shares that state.
 #[derive(Clone)]
 pub(crate) struct Session {
     pub(super) service: Arc<Service>,
@@ -55,28 +55,28 @@ pub(crate) struct Session {
     pub(super) caller: Caller,
     /// How long extensions can keep a lock or a claim.
     pub(super) total_hold: Duration,
-    /// The directory that lock names are paths in.
+    /// If set, lock names are paths relative to this directory.
     pub(super) project: Option<Arc<Path>>,
     held: Arc<Mutex<HeldLocks>>,
     claims: Arc<Mutex<HeldClaims>>,
-    answered: Arc<Answered>,
+    recent_calls: Arc<RecentCalls>,
     tools: ToolRouter<Self>,
-    newest: ProtocolVersion,
-    retention: Option<Retention>,
-    /// Its share of the server's limit on sessions.
-    _place: Option<Arc<OwnedSemaphorePermit>>,
+    max_version: ProtocolVersion,
+    retention: Option<ResultBudget>,
+    /// Counts this session against `--max-sessions`.
+    _permit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl Session {
-    pub(super) fn new(service: Arc<Service>, client: Client, terms: Terms, more: &[Tools]) -> Self {
+    pub(super) fn new(service: Arc<Service>, client: Client, terms: Terms, optional_tools: &[Tools]) -> Self {
         let mut tools = Self::lock_tools() + Self::memory_tools();
-        for kind in more {
+        for kind in optional_tools {
             tools.merge(match kind {
                 Tools::Tasks => Self::queue_tools() + Self::task_tools(),
                 Tools::Budget => Self::budget_tools(),
             });
         }
-        tools.map.values_mut().for_each(|route| Caller::describe(&mut route.attr));
+        tools.map.values_mut().for_each(|route| Caller::add_agent_argument(&mut route.attr));
         Self {
             service,
             client,
@@ -87,27 +87,28 @@ impl Session {
             project: None,
             held: Arc::default(),
             claims: Arc::default(),
-            answered: Arc::default(),
+            recent_calls: Arc::default(),
             tools,
-            newest: ProtocolVersion::LATEST,
+            max_version: ProtocolVersion::LATEST,
             retention: None,
-            _place: None,
+            _permit: None,
         }
     }
 
-    /// Over HTTP the newest version has no sessions, and a lock belongs to one.
+    /// Adapts the session to HTTP. It offers an older MCP version there, because the newest has no sessions,
+    /// and every lock belongs to one.
     #[cfg(feature = "serve")]
     pub(super) fn over_http(
         self,
-        place: OwnedSemaphorePermit,
-        retention: Retention,
+        permit: OwnedSemaphorePermit,
+        retention: ResultBudget,
         total_hold: Duration,
     ) -> Self {
         Self {
             total_hold,
-            newest: ProtocolVersion::LATEST_WITH_INITIALIZE,
+            max_version: ProtocolVersion::LATEST_WITH_INITIALIZE,
             retention: Some(retention),
-            _place: Some(Arc::new(place)),
+            _permit: Some(Arc::new(permit)),
             ..self
         }
     }
@@ -120,21 +121,21 @@ impl Session {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn new_hold(&self) -> Arc<Hold> {
-        Hold::begin(Arc::clone(&self.service.clock), self.terms.max_hold, self.total_hold)
+    pub(super) fn new_hold(&self) -> Arc<HoldDeadline> {
+        HoldDeadline::begin(Arc::clone(&self.service.clock), self.terms.max_hold, self.total_hold)
     }
 
     /// Answers the model, and reminds it of its locks and of lost claims.
-    pub(super) fn answer(&self, done: Result<Value, Refusal>) -> CallToolResult {
+    pub(super) fn respond(&self, result: Result<Value, Refusal>) -> CallToolResult {
         let mut caller = self.caller.clone();
-        if let Some(granted) = done.as_ref().ok().and_then(|done| done["lock_id"].as_str()) {
+        if let Some(granted) = result.as_ref().ok().and_then(|result| result["lock_id"].as_str()) {
             caller.lock_id = Some(granted.to_owned());
         }
         let locks = self.held().list(&caller);
-        let lost_claims = self.claims().losses(&caller.agent);
+        let lost_claims = self.claims().take_losses(&caller.agent);
         match &self.retention {
-            Some(retention) => told(retention.admit(done), locks, lost_claims, &caller.ignored),
-            None => told(done, locks, lost_claims, &caller.ignored),
+            Some(retention) => tool_result(retention.admit(result), locks, lost_claims, &caller.ignored),
+            None => tool_result(result, locks, lost_claims, &caller.ignored),
         }
     }
 
@@ -147,11 +148,11 @@ impl Session {
         let is_ours = |owner| owner == lease.owner();
         let found = self.service.locks.resume(lease.resource(), self.terms.ttl, lease.token(), is_ours);
         if let Err(ExtendError::Lost(reason)) = Box::pin(found).await {
-            self.held().lose(id, reason);
+            self.held().mark_lost(id, reason);
         }
     }
 
-    /// What the memory compares, if the model works under a lock.
+    /// The fence for store requests, if the call names a lock.
     pub(super) fn fence(&self, lock_id: Option<&str>) -> Result<Option<Fence>, Refusal> {
         let Some(id) = lock_id else { return Ok(None) };
         let held = self.held();
@@ -164,7 +165,6 @@ impl Session {
         self.held().get(id).map(|handle| handle.held.lease.clone()).ok_or_else(not_held)
     }
 
-    /// Gives one lock back.
     pub(super) async fn release(&self, id: &str) -> Result<&'static str, Refusal> {
         let handle = self.held().remove(id).ok_or_else(not_held)?;
         let outcome = self.service.leases.release(&handle.held).await;
@@ -176,12 +176,13 @@ impl Session {
         }
     }
 
-    /// Gives all locks and renewed claims back: the client is gone.
+    /// Releases all locks and renewed claims, after the client has disconnected.
     pub(super) async fn release_all(&self) {
         let held = std::mem::take(&mut *self.held());
         drop(held);
-        let giving: JoinSet<_> = self.claims().remove_all().into_iter().map(Renewed::give_back).collect();
-        let given = tokio::time::timeout(DRAIN_TIMEOUT, giving.join_all());
+        let releases: JoinSet<_> =
+            self.claims().remove_all().into_iter().map(RenewedClaim::give_back).collect();
+        let given = tokio::time::timeout(DRAIN_TIMEOUT, releases.join_all());
         let _ = tokio::join!(given, self.service.locks.drain(DRAIN_TIMEOUT));
     }
 }
@@ -208,7 +209,7 @@ impl ServerHandler for Session {
     ) -> Result<CallToolResponse, ErrorData> {
         let mut session = match Caller::take(&mut request) {
             Ok(caller) => Self { caller, ..self.clone() },
-            Err(refusal) => return Ok(self.answer(Err(refusal)).into()),
+            Err(refusal) => return Ok(self.respond(Err(refusal)).into()),
         };
         if let (Some(project), Some(given)) = (&self.project, &mut request.arguments)
             && let Some(Value::String(name)) = given.get_mut("resource")
@@ -217,22 +218,22 @@ impl ServerHandler for Session {
         }
         let mut mismatch = None;
         if let (Some(route), Some(given)) = (self.tools.map.get(&*request.name), &request.arguments) {
-            match arguments::unknown(&route.attr, given) {
+            match arguments::check_unknown(&route.attr, given) {
                 Ok(ignored) => session.caller.ignored = ignored,
-                Err(refusal) => return Ok(session.answer(Err(refusal)).into()),
+                Err(refusal) => return Ok(session.respond(Err(refusal)).into()),
             }
             mismatch = arguments::mismatch(&route.attr, given);
         }
-        let digest = Answered::digest(&session.caller, &request);
+        let digest = RecentCalls::digest(&session.caller, &request);
         let uses_store = !request.name.starts_with("lock_");
         let call = async move {
             let response = session.tools.call(ToolCallContext::new(&session, request, context)).await?;
             Ok::<CallToolResponse, ErrorData>(match (response, mismatch) {
-                // Only the parser of the arguments answers without a structure.
+                // A result without structured content comes from rmcp's argument parser.
                 (CallToolResponse::Complete(result), Some(refusal))
                     if result.structured_content.is_none() =>
                 {
-                    session.answer(Err(refusal)).into()
+                    session.respond(Err(refusal)).into()
                 }
                 (response, _) => response,
             })
@@ -243,12 +244,12 @@ impl ServerHandler for Session {
         let aborted = || ErrorData::internal_error("the call was aborted; it may have been applied", None);
         let mut response = self.service.workers.run(call).await.ok_or_else(aborted)??;
         if let (Some(digest), CallToolResponse::Complete(result)) = (digest, &mut response) {
-            self.answered.note(digest, result);
+            self.recent_calls.warn_if_repeated(digest, result);
         }
         Ok(response)
     }
 
     fn supported_protocol_versions(&self) -> Cow<'static, [ProtocolVersion]> {
-        Cow::Borrowed(ProtocolVersion::known_up_to(&self.newest))
+        Cow::Borrowed(ProtocolVersion::known_up_to(&self.max_version))
     }
 }

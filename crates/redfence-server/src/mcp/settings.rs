@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// How long locks live.
+/// The TTL and the maximum hold of the locks that the tools acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Terms {
     /// How long a lock outlives a killed server.
@@ -11,7 +11,7 @@ pub struct Terms {
     pub max_hold: Duration,
 }
 
-/// Tools that not everybody needs.
+/// Optional groups of tools.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Tools {

@@ -11,13 +11,13 @@ use rmcp::{RoleServer, tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::answer::Refusal;
 use super::arguments::rejected;
-use super::caller::REPEATED;
-use super::claims::{MAX_RENEWED, Renewed, claim_id, parse_claim_id};
-use super::memory::stored;
-use super::progress::{limited, with_progress};
-use super::recipes::{failed, key_reused};
+use super::caller::REPEATED_CALL_WARNING;
+use super::claims::{MAX_RENEWED, RenewedClaim, claim_id, parse_claim_id};
+use super::memory::encode_value;
+use super::progress::{capped_wait, with_progress};
+use super::recipes::{key_reused, update_refusal};
+use super::result::Refusal;
 use super::session::Session;
 use crate::service::results::TaskResult;
 
@@ -85,7 +85,7 @@ struct NewResult {
     expected_version: Option<u64>,
 }
 
-enum Ending {
+enum ClaimEnd {
     Complete(Vec<TaskResult>),
     GiveBack { delay_s: u32 },
 }
@@ -142,7 +142,7 @@ impl Session {
         context: RequestContext<RoleServer>,
     ) -> CallToolResult {
         let claimed = with_progress(&context, &take.queue, self.claim(&take, &context)).await;
-        self.answer(
+        self.respond(
             claimed.map(|claim| {
                 claim.unwrap_or_else(|| json!({ "task": null, "hint": "No task is free now." }))
             }),
@@ -154,7 +154,7 @@ impl Session {
     #[tool(annotations(read_only_hint = false, destructive_hint = false, idempotent_hint = true))]
     async fn task_extend(&self, Parameters(claimed): Parameters<Claimed>) -> CallToolResult {
         let left = self.extend_claim(&claimed).await;
-        self.answer(left.map(|left| json!({ "renewed_for_s": left.as_secs() })))
+        self.respond(left.map(|left| json!({ "renewed_for_s": left.as_secs() })))
     }
 
     /// Write the results of a claimed task and complete it, in one step. Prefer this to memory_update, after which
@@ -165,31 +165,31 @@ impl Session {
         Parameters(Complete { done, results }): Parameters<Complete>,
     ) -> CallToolResult {
         let allowed = |new: NewResult| {
-            TaskResult::new(&self.client, new.key, stored(&new.value, new.json), new.expected_version)
+            TaskResult::new(&self.client, new.key, encode_value(&new.value, new.json), new.expected_version)
         };
         let completed = match results.into_iter().map(allowed).collect() {
-            Ok(results) => self.end_claim(&done, Ending::Complete(results)).await,
+            Ok(results) => self.end_claim(&done, ClaimEnd::Complete(results)).await,
             Err(forbidden) => Err(forbidden.into()),
         };
-        self.answer(completed.map(|()| json!({ "completed": true })))
+        self.respond(completed.map(|()| json!({ "completed": true })))
     }
 
     /// Give back a claimed task that you will not finish, so that it can be claimed again.
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
     async fn task_give_back(&self, Parameters(back): Parameters<GiveBack>) -> CallToolResult {
-        let given = self.end_claim(&back.done, Ending::GiveBack { delay_s: back.delay_s }).await;
-        self.answer(given.map(|()| json!({ "given_back": true })))
+        let given = self.end_claim(&back.done, ClaimEnd::GiveBack { delay_s: back.delay_s }).await;
+        self.respond(given.map(|()| json!({ "given_back": true })))
     }
 }
 
 impl Session {
-    pub(super) fn queue_call(
+    pub(super) fn queue_for_call(
         &self,
         queue: &str,
         idempotency_key: Option<&str>,
     ) -> Result<TaskQueue, Refusal> {
         let key = self.scoped_key(idempotency_key)?;
-        Ok(self.service.queue_call(&self.client, queue, key.as_deref())?)
+        Ok(self.service.queue_for_call(&self.client, queue, key.as_deref())?)
     }
 
     async fn claim(
@@ -198,58 +198,59 @@ impl Session {
         context: &RequestContext<RoleServer>,
     ) -> Result<Option<Value>, Refusal> {
         let key = self.scoped_key(take.idempotency_key.as_deref())?;
-        let mut queue = self.service.claim_call(&self.client, &take.queue, key.as_deref())?;
+        let mut queue = self.service.queue_for_claim(&self.client, &take.queue, key.as_deref())?;
         if let Some(wait_s) = take.wait_s {
-            queue = queue.wait(limited(wait_s)).stop_waiting_on(context.ct.clone());
+            queue = queue.wait(capped_wait(wait_s)).stop_waiting_on(context.ct.clone());
         }
         let holder = if self.caller.agent.is_empty() { "model" } else { &self.caller.agent };
         let ttl = take.claim_s.map_or(self.terms.ttl, Duration::from_secs);
-        let described = |claim: &Claim| {
+        let claim_json = |claim: &Claim| {
             let (payload, id) = (String::from_utf8_lossy(&claim.payload), claim_id(&take.queue, claim));
             json!({ "task": claim.task, "payload": payload, "number": claim.number, "claim_id": id })
         };
         if !take.renew.unwrap_or(take.claim_s.is_none()) {
-            return Ok(queue.claim(holder, ttl).await.map_err(refused)?.as_ref().map(described));
+            return Ok(queue.claim(holder, ttl).await.map_err(task_refusal)?.as_ref().map(claim_json));
         }
-        let guard = match self.renewing(queue)?.acquire(holder, ttl).await {
-            // This process was paused, and another worker took the task before the model heard of it.
+        let guard = match self.queue_for_renewal(queue)?.acquire(holder, ttl).await {
+            // This process was paused, and another worker took the task before the model received it.
             Err(TaskError::Stale { .. }) if key.is_none() => None,
-            other => other.map_err(refused)?,
+            other => other.map_err(task_refusal)?,
         };
         let Some(guard) = guard else { return Ok(None) };
-        let mut claimed = described(guard.claim());
+        let mut claimed = claim_json(guard.claim());
         claimed["renewed_for_s"] = self.terms.max_hold.as_secs().into();
         // A cancelled call with a key may be repeated, and must then find its claim.
         if key.is_none() && context.ct.is_cancelled() {
             return Err(Refusal::cancelled());
         }
         if !self.renew(&take.queue, guard) {
-            claimed["hint"] = REPEATED.into();
+            claimed["hint"] = REPEATED_CALL_WARNING.into();
         }
         Ok(Some(claimed))
     }
 
     async fn extend_claim(&self, claimed: &Claimed) -> Result<Duration, Refusal> {
         let (name, claim) = claimed.named.claim(claimed.number)?;
-        let queue = self.queue_call(name, None)?;
+        let queue = self.queue_for_call(name, None)?;
         if let Some(left) = self.claims().extend(&claim_id(name, &claim)) {
             return Ok(left);
         }
-        let guard = self.renewing(queue)?.hold(claim, self.terms.ttl).await.map_err(refused)?;
+        let guard = self.queue_for_renewal(queue)?.hold(claim, self.terms.ttl).await.map_err(task_refusal)?;
         self.renew(name, guard);
         Ok(self.terms.max_hold)
     }
 
     /// The renewal continues if the store fails, or rejects a result.
-    async fn end_claim(&self, done: &Done, ending: Ending) -> Result<(), Refusal> {
+    async fn end_claim(&self, done: &Done, ending: ClaimEnd) -> Result<(), Refusal> {
         let (name, claim) = done.claimed.named.claim(done.claimed.number)?;
-        let (queue, id) = (self.queue_call(name, done.idempotency_key.as_deref())?, claim_id(name, &claim));
+        let (queue, id) =
+            (self.queue_for_call(name, done.idempotency_key.as_deref())?, claim_id(name, &claim));
         // Meanwhile the renewal may see the end of the claim, which must not be reported as a loss.
         let renewed = self.claims().remove(&id);
         let ended = match ending {
-            Ending::Complete(results) => self.service.complete(&queue, &claim, &results).await,
-            Ending::GiveBack { delay_s: 0 } => queue.back_off(&claim).await,
-            Ending::GiveBack { delay_s } => {
+            ClaimEnd::Complete(results) => self.service.complete(&queue, &claim, &results).await,
+            ClaimEnd::GiveBack { delay_s: 0 } => queue.back_off(&claim).await,
+            ClaimEnd::GiveBack { delay_s } => {
                 queue.give_back_after(&claim, Duration::from_secs(delay_s.into())).await
             }
         };
@@ -260,11 +261,11 @@ impl Session {
                 self.claims().insert(id, renewed);
             }
         }
-        ended.map_err(refused)
+        ended.map_err(task_refusal)
     }
 
     /// The queue, if this session may have another claim renewed.
-    fn renewing(&self, queue: TaskQueue) -> Result<TaskQueue, Refusal> {
+    fn queue_for_renewal(&self, queue: TaskQueue) -> Result<TaskQueue, Refusal> {
         if self.claims().is_full() {
             let hint =
                 format!("This connection holds {MAX_RENEWED} tasks. Complete or give back some first.");
@@ -276,12 +277,12 @@ impl Session {
     /// Returns false if this session was already renewing the claim.
     fn renew(&self, queue: &str, guard: ClaimGuard) -> bool {
         let (id, agent) = (claim_id(queue, guard.claim()), self.caller.agent.clone());
-        let renewed = Renewed::new(guard, self.new_hold(), agent, self.service.stop.clone());
+        let renewed = RenewedClaim::new(guard, self.new_hold(), agent, self.service.stop.clone());
         self.claims().insert(id, renewed)
     }
 }
 
-pub(super) fn refused(error: TaskError) -> Refusal {
+pub(super) fn task_refusal(error: TaskError) -> Refusal {
     match error {
         TaskError::Conflict { ref key, .. } | TaskError::Reserved { ref key } => {
             let hint = format!(
@@ -295,7 +296,7 @@ pub(super) fn refused(error: TaskError) -> Refusal {
             let hint = "The claim expired before the store confirmed it. Try again later.";
             Refusal::new("unavailable", hint).retry_after(5)
         }
-        TaskError::Memory(error) => failed(*error),
+        TaskError::Memory(error) => update_refusal(*error),
         TaskError::KeyReused => key_reused(),
         error => Refusal::new("rejected", format!("{error}. This key is not a task queue.")),
     }

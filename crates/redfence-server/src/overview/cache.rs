@@ -8,18 +8,18 @@ use redfence::lock::clock::{Clock, SystemClock};
 use tokio::sync::{Mutex, watch};
 
 /// A result is used for this many times the duration of its scan, so scans run for at most a fifth of the time.
-const REUSE: u32 = 4;
+const REUSE_FACTOR: u32 = 4;
 
 /// How long a request waits for a scan if there is an earlier result.
 const MAX_WAIT: Duration = Duration::from_millis(300);
 
-type Scanned<T> = Result<Arc<T>, String>;
+type ScanResult<T> = Result<Arc<T>, String>;
 
 pub(super) struct Cache<T> {
     clock: Arc<SystemClock>,
     /// When the next scan is due. It is locked while one runs.
     due: Arc<Mutex<Timestamp>>,
-    latest: watch::Sender<Option<Scanned<T>>>,
+    latest: watch::Sender<Option<ScanResult<T>>>,
 }
 
 impl<T: Send + Sync + 'static> Cache<T> {
@@ -34,12 +34,12 @@ impl<T: Send + Sync + 'static> Cache<T> {
     pub(super) async fn get(
         &self,
         scan: impl Future<Output = Result<T, String>> + Send + 'static,
-    ) -> Scanned<T> {
-        let (clock, latest, begun) = (Arc::clone(&self.clock), self.latest.clone(), self.clock.now());
-        if let Some(mut due) = Arc::clone(&self.due).try_lock_owned().ok().filter(|due| **due <= begun) {
+    ) -> ScanResult<T> {
+        let (clock, latest, started) = (Arc::clone(&self.clock), self.latest.clone(), self.clock.now());
+        if let Some(mut due) = Arc::clone(&self.due).try_lock_owned().ok().filter(|due| **due <= started) {
             let scanning = tokio::spawn(async move {
                 let (result, now) = (scan.await.map(Arc::new), clock.now());
-                *due = now + now.since(begun) * if result.is_ok() { REUSE } else { 1 };
+                *due = now + now.since(started) * if result.is_ok() { REUSE_FACTOR } else { 1 };
                 latest.send_replace(Some(result));
             });
             let _ = tokio::time::timeout(MAX_WAIT, scanning).await;

@@ -1,4 +1,4 @@
-//! Collects locks, leaders, queues, budgets and health for a person. It works only when it is asked.
+//! Collects locks, leaders, queues, budgets and health for an operator. It reads them only on request.
 
 mod cache;
 mod report;
@@ -21,8 +21,8 @@ pub use report::{BudgetState, Health, HeldLock, Overview, QueueState, SectionSiz
 /// The default for [`Selection::limit`].
 pub const DEFAULT_LIMIT: usize = 100;
 
-/// A name that nobody locks.
-const PROBE: &str = "readiness";
+/// An unused lock name, which is inspected to check the nodes.
+const PROBE_LOCK: &str = "readiness";
 
 /// How many locks are inspected at once.
 const CONCURRENCY: usize = 16;
@@ -32,7 +32,7 @@ const CONCURRENCY: usize = 16;
 pub struct Selection {
     /// Text that a name or a holder's label must contain.
     pub filter: String,
-    /// The most items of each section.
+    /// The maximum number of items in each section.
     pub limit: usize,
     /// The prefixes that the caller may see.
     pub(crate) locks: Option<String>,
@@ -94,8 +94,11 @@ impl Collector {
             let label = lock.label.as_ref().map_or("", |label| &label.text);
             let matches = name.contains(&selection.filter) || label.contains(&selection.filter);
             if matches && name.starts_with(prefix) && lock.state != LockState::Free {
-                let total =
-                    if is_term(lock) { &mut overview.totals.leaders } else { &mut overview.totals.locks };
+                let total = if is_leader_term(lock) {
+                    &mut overview.totals.leaders
+                } else {
+                    &mut overview.totals.locks
+                };
                 *total += 1;
                 shown.extend((*total <= selection.limit).then_some((name, lock)));
             }
@@ -106,13 +109,13 @@ impl Collector {
             for (&(name, listed), nodes) in chunk.iter().zip(join_all(inspections).await) {
                 let lock = nodes
                     .map_or_else(|_| listed.clone(), |nodes| lock::Overview::of(&nodes, self.locks.quorum()));
-                let (section, total) = match is_term(listed) {
+                let (section, total) = match is_leader_term(listed) {
                     true => (&mut overview.leaders, &mut overview.totals.leaders),
                     false => (&mut overview.locks, &mut overview.totals.locks),
                 };
                 match lock.state {
                     LockState::Free => *total -= 1,
-                    _ => section.push(held(name, &lock)),
+                    _ => section.push(held_lock(name, &lock)),
                 }
             }
         }
@@ -120,13 +123,13 @@ impl Collector {
     }
 
     async fn lock_health(&self) -> Result<Vec<Health>, String> {
-        let nodes = self.locks.inspect(PROBE).await.map_err(|error| error.to_string())?;
+        let nodes = self.locks.inspect(PROBE_LOCK).await.map_err(|error| error.to_string())?;
         let is_unknown = lock::Overview::of(&nodes, self.locks.quorum()).state == LockState::Unknown;
         let mut health =
             vec![Health { name: "locks".to_owned(), problem: is_unknown.then(|| "no quorum".to_owned()) }];
         health.extend(nodes.iter().map(|node| {
             let problem = match &node.answer {
-                Ok(seen) => seen.rejoin_in.is_some().then(|| "it has no vote".to_owned()),
+                Ok(inspection) => inspection.rejoin_in.is_some().then(|| "it has no vote".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
             Health { name: format!("node {}", node.address), problem }
@@ -207,13 +210,13 @@ async fn queue(memory: &SharedMemory, name: String, limit: usize) -> Result<Queu
     })
 }
 
-fn is_term(lock: &lock::Overview) -> bool {
+fn is_leader_term(lock: &lock::Overview) -> bool {
     lock.label.as_ref().and_then(Label::term).is_some()
 }
 
-fn held(name: &str, lock: &lock::Overview) -> HeldLock {
+fn held_lock(name: &str, lock: &lock::Overview) -> HeldLock {
     let parts = lock.label.as_ref().map(|label| match Label::split(&label.text) {
-        _ if is_term(lock) => (None, label.text.as_str()),
+        _ if is_leader_term(lock) => (None, label.text.as_str()),
         // HTTP clients and commands write `NAME: PURPOSE`.
         (None, text) => text.split_once(": ").map_or((None, text), |(agent, purpose)| (Some(agent), purpose)),
         named => named,

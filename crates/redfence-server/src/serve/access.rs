@@ -1,4 +1,4 @@
-//! Who may call, and what each client may do.
+//! Authenticates clients by bearer token, and checks the `Host` and `Origin` headers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -10,7 +10,7 @@ use axum::response::Response;
 use subtle::ConstantTimeEq;
 
 use super::problem::Problem;
-use super::tokens::Entry;
+use super::tokens::ClientConfig;
 use crate::service::client::Client;
 
 impl<S: Sync> FromRequestParts<S> for Client {
@@ -24,12 +24,12 @@ impl<S: Sync> FromRequestParts<S> for Client {
     }
 }
 
-/// The clients that are known by their tokens; everybody, where there is no list. Clones share the list.
+/// Maps bearer tokens to clients. Without a token file, it admits every request. Clones share the table.
 #[derive(Clone)]
-pub(super) struct Access(Option<Arc<RwLock<Table>>>);
+pub(super) struct Access(Option<Arc<RwLock<TokenTable>>>);
 
 #[derive(Default)]
-struct Table {
+struct TokenTable {
     tokens: Vec<(String, Client)>,
     /// Removed clients stay, without rights: their sessions may outlive them, and they may be added again.
     clients: BTreeMap<String, Client>,
@@ -42,9 +42,9 @@ impl Access {
     }
 
     /// Admits exactly these clients from now on.
-    pub(super) fn replace(&self, entries: Vec<Entry>) {
+    pub(super) fn replace(&self, entries: Vec<ClientConfig>) {
         let Some(table) = &self.0 else { return };
-        let Table { tokens, clients } = &mut *table.write().unwrap_or_else(PoisonError::into_inner);
+        let TokenTable { tokens, clients } = &mut *table.write().unwrap_or_else(PoisonError::into_inner);
         let names: BTreeSet<_> = entries.iter().map(|entry| &entry.name).collect();
         for (_, removed) in clients.iter().filter(|(name, _)| !names.contains(name)) {
             removed.grant(String::new(), BTreeSet::new());
@@ -58,22 +58,22 @@ impl Access {
         }
     }
 
-    pub(super) fn asks_for_tokens(&self) -> bool {
+    pub(super) fn requires_tokens(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Who sends these headers.
+    /// Identifies the client by its bearer token.
     fn client(&self, headers: &HeaderMap) -> Result<Client, Problem> {
-        let Some(table) = &self.0 else { return Ok(Client::anybody()) };
+        let Some(table) = &self.0 else { return Ok(Client::anonymous()) };
         let unauthorized = |detail| Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", detail);
-        let shown = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes());
-        let (scheme, token) = shown
-            .and_then(|shown| shown.split_at_checked("Bearer ".len()))
+        let authorization = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes());
+        let (scheme, token) = authorization
+            .and_then(|authorization| authorization.split_at_checked("Bearer ".len()))
             .ok_or_else(|| unauthorized("send the header Authorization: Bearer TOKEN"))?;
         if !scheme.eq_ignore_ascii_case(b"Bearer ") {
             return Err(unauthorized("send the header Authorization: Bearer TOKEN"));
         }
-        // All are compared, and each in full: the time tells nothing about a token.
+        // Compare every token, in constant time, so that timing reveals nothing about any of them.
         let table = table.read().unwrap_or_else(PoisonError::into_inner);
         let mut found = None;
         for (known, client) in &table.tokens {
@@ -85,7 +85,7 @@ impl Access {
     }
 }
 
-/// Finds out who calls, before anything else is done.
+/// Middleware that authenticates the client and adds it to the request's extensions.
 pub(super) async fn authenticate(
     State(access): State<Access>,
     mut request: Request,
@@ -96,8 +96,8 @@ pub(super) async fn authenticate(
     Ok(next.run(request).await)
 }
 
-/// The names by which this server may be called. A web page can let its own name lead to this machine
-/// and then talk to its servers (DNS rebinding); its requests say that name, or where they come from.
+/// Middleware against DNS rebinding, in which a web page points its own host name at this machine to reach
+/// local servers. Such a request has an unknown `Host`, or an `Origin` header.
 pub(super) async fn check_host(
     State(allowed_hosts): State<Arc<[String]>>,
     request: Request,

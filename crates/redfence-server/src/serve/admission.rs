@@ -12,25 +12,26 @@ use tokio::sync::Semaphore;
 use tower::limit::ConcurrencyLimit;
 use tower::{Service, ServiceExt};
 
-use super::buffers::{Format, SMALL};
+use super::buffers::{Format, MAX_UNCOUNTED_BYTES};
 use super::capacity::Capacity;
 use super::connections::Connection;
-use super::daemon::Daemon;
 use super::problem::Problem;
+use super::state::ServerState;
 
-/// How long a read may wait for its turn.
+/// How long a read may wait for a permit.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
-enum Lane<'a> {
-    Essential,
+/// Determines which limits apply to a request, and on which threads it runs.
+enum RequestClass<'a> {
+    AlwaysAdmitted,
     Stream,
     Read(&'a Arc<Semaphore>),
     /// Does not wait for the store's threads, unless its body is large. MCP tools move there themselves.
-    Direct,
+    Inline,
     Ordinary,
 }
 
-impl<'a> Lane<'a> {
+impl<'a> RequestClass<'a> {
     fn of(capacity: &'a Capacity, method: &Method, route: &str) -> Self {
         match (method.as_str(), route) {
             (
@@ -41,7 +42,7 @@ impl<'a> Lane<'a> {
                 | "/readyz"
                 | "/metrics",
             )
-            | ("DELETE", "/mcp") => Self::Essential,
+            | ("DELETE", "/mcp") => Self::AlwaysAdmitted,
             ("GET", "/v1/leases/{lease_id}/events" | "/mcp") => Self::Stream,
             ("GET" | "HEAD", "/v1/memory/{key}" | "/v1/entries/{key}") => Self::Read(&capacity.value_reads),
             (
@@ -53,55 +54,57 @@ impl<'a> Lane<'a> {
                 | "/v1/tasks/{queue}/open",
             ) => Self::Read(&capacity.page_reads),
             (_, "/v1/locks" | "/v1/overview") => Self::Read(&capacity.lock_listings),
-            (_, "/v1/leases" | "/v1/leases/batch" | "/v1/leaders/{election}" | "/mcp") => Self::Direct,
+            (_, "/v1/leases" | "/v1/leases/batch" | "/v1/leaders/{election}" | "/mcp") => Self::Inline,
             _ => Self::Ordinary,
         }
     }
 }
 
-/// Refuses a request for which there is no room. An admitted one keeps its share until its response has
-/// been sent, which tower's limit alone would not do.
+/// Refuses a request that exceeds a limit. An admitted one keeps its permits until its response has been
+/// sent, which tower's limit alone would not do.
 pub(super) async fn admit(
-    State(daemon): State<Arc<Daemon>>,
+    State(server): State<Arc<ServerState>>,
     route: MatchedPath,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let (capacity, buffers) = (&daemon.capacity, &daemon.capacity.buffers);
+    let (capacity, buffers) = (&server.capacity, &server.capacity.buffers);
     let connection = request.extensions_mut().remove::<Arc<Connection>>();
-    let lane = Lane::of(capacity, request.method(), route.as_str());
-    if let Lane::Essential = lane {
-        let (request, _) = buffers.receive(request, SMALL, Format::Raw).await?;
+    let class = RequestClass::of(capacity, request.method(), route.as_str());
+    if let RequestClass::AlwaysAdmitted = class {
+        let (request, _) = buffers.receive(request, MAX_UNCOUNTED_BYTES, Format::Raw).await?;
         let _busy = connection.as_ref().map(Connection::busy);
         return Ok(next.run(request).await);
     }
     let slot = Arc::clone(&capacity.requests).try_acquire_owned();
     let slot = slot.map_err(|_| Problem::overloaded("requests in progress (--max-connections)"))?;
-    let waiter = matches!(lane, Lane::Stream).then(|| capacity.waiter()).transpose()?;
+    let waiter = matches!(class, RequestClass::Stream).then(|| capacity.waiter_permit()).transpose()?;
     let busy = connection.as_ref().map(Connection::busy);
     buffers.check_overdraft()?;
     let format = if route.as_str() == "/v1/memory/{key}" { Format::Raw } else { Format::Json };
-    let (request, received) = buffers.receive(request, daemon.limits.body, format).await?;
-    let response = match lane {
-        Lane::Read(turns) => {
-            let mut limited = ConcurrencyLimit::with_semaphore(next, Arc::clone(turns));
+    let (request, received) = buffers.receive(request, server.limits.body, format).await?;
+    let response = match class {
+        RequestClass::Read(permits) => {
+            let mut limited = ConcurrencyLimit::with_semaphore(next, Arc::clone(permits));
             let ready = tokio::time::timeout(QUEUE_TIMEOUT, ServiceExt::<Request>::ready(&mut limited)).await;
             let Ok(ready) = ready.map_err(|_| Problem::overloaded("queued reads"))?;
-            let Ok(response) = daemon.workers.run(ready.call(request)).await.ok_or_else(Problem::aborted)?;
+            let Ok(response) = server.workers.run(ready.call(request)).await.ok_or_else(Problem::aborted)?;
             response
         }
-        Lane::Stream | Lane::Direct if request.body().size_hint().lower() <= SMALL as u64 => {
+        RequestClass::Stream | RequestClass::Inline
+            if request.body().size_hint().lower() <= MAX_UNCOUNTED_BYTES as u64 =>
+        {
             next.run(request).await
         }
-        _ => daemon.workers.run(next.run(request)).await.ok_or_else(Problem::aborted)?,
+        _ => server.workers.run(next.run(request)).await.ok_or_else(Problem::aborted)?,
     };
     drop(received);
     let size = response.body().size_hint().exact().map(|size| size as usize);
     let mut charge = buffers.charge();
     match size {
-        Some(..=SMALL) => return Ok(response),
-        // Only the response to a request that changed nothing can be withheld.
-        Some(size) if matches!(lane, Lane::Read(_)) || response.status().is_client_error() => {
+        Some(..=MAX_UNCOUNTED_BYTES) => return Ok(response),
+        // A response can be replaced with `overloaded` only if its request changed nothing.
+        Some(size) if matches!(class, RequestClass::Read(_)) || response.status().is_client_error() => {
             charge.grow_to(size)?
         }
         _ => {}

@@ -19,7 +19,7 @@ pub(crate) enum Blob {
 impl From<Vec<u8>> for Blob {
     fn from(bytes: Vec<u8>) -> Self {
         match String::from_utf8(bytes) {
-            Ok(text) if expands(&text) => Self::Binary { base64: BASE64_STANDARD.encode(text) },
+            Ok(text) if expands_in_json(&text) => Self::Binary { base64: BASE64_STANDARD.encode(text) },
             Ok(text) => Self::Text(text),
             Err(error) => Self::Binary { base64: BASE64_STANDARD.encode(error.as_bytes()) },
         }
@@ -37,7 +37,7 @@ impl TryFrom<Blob> for Vec<u8> {
     }
 }
 
-fn expands(text: &str) -> bool {
+fn expands_in_json(text: &str) -> bool {
     let escaped = text.bytes().filter(|byte| *byte < b' ' && !byte.is_ascii_whitespace());
     text.len() > 64 << 10 && escaped.count() > text.len() / 16
 }
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_bytes_come_back_and_text_stays_readable() {
+    fn bytes_round_trip_and_text_stays_readable() {
         for (bytes, json) in [(&b"a \"b\""[..], r#""a \"b\"""#), (&[0xff, 0][..], r#"{"base64":"/wA="}"#)] {
             let blob = Blob::from(bytes.to_vec());
             assert_eq!(serde_json::to_string(&blob).unwrap(), json);

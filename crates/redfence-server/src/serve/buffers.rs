@@ -1,4 +1,7 @@
 //! The budget for request and response bodies that are held in memory.
+//!
+//! A limit per body is not enough: many slow clients can each keep a large body in memory, and parsed JSON is
+//! much larger than its text. Large bodies are therefore charged to one budget until they are dropped.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -16,14 +19,14 @@ use hyper::body::{Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::connections::Busy;
+use super::connections::BusyGuard;
 use super::problem::Problem;
 
 /// The name of the gauge.
 pub(super) const BUFFERED_BYTES: &str = "http_server_buffered_bytes";
 
 /// Bodies up to this size are bounded by the number of connections, and are not counted.
-pub(super) const SMALL: usize = 16 << 10;
+pub(super) const MAX_UNCOUNTED_BYTES: usize = 16 << 10;
 
 /// How long a client may take to read one large response or event.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,7 +38,7 @@ const UPLOAD_STEPS: usize = 16;
 
 /// Set once the body of a request has been read to its end.
 #[derive(Clone, Default)]
-struct Received(Arc<AtomicBool>);
+struct BodyReceived(Arc<AtomicBool>);
 
 /// After a request with an unread body, hyper may close the connection without saying so. A client that
 /// has already sent its next request on it cannot tell whether that one was applied.
@@ -43,7 +46,7 @@ pub(super) async fn close_if_unread(mut request: Request, next: Next) -> Respons
     if request.body().is_end_stream() {
         return next.run(request).await;
     }
-    let received = Received::default();
+    let received = BodyReceived::default();
     request.extensions_mut().insert(received.clone());
     let mut response = next.run(request).await;
     if !received.0.load(Ordering::Relaxed) {
@@ -52,14 +55,14 @@ pub(super) async fn close_if_unread(mut request: Request, next: Next) -> Respons
     response
 }
 
-pub(super) struct Buffers {
+pub(super) struct BufferBudget {
     limit: usize,
     used: AtomicUsize,
 }
 
 /// A share of the budget, returned on drop.
-pub(super) struct Charge {
-    buffers: Arc<Buffers>,
+pub(super) struct BufferCharge {
+    buffers: Arc<BufferBudget>,
     bytes: usize,
 }
 
@@ -70,18 +73,19 @@ pub(super) enum Format {
     Json,
 }
 
-impl Buffers {
+impl BufferBudget {
     pub(super) fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self { limit, used: AtomicUsize::new(0) })
     }
 
-    pub(super) fn charge(self: &Arc<Self>) -> Charge {
-        Charge { buffers: Arc::clone(self), bytes: 0 }
+    pub(super) fn charge(self: &Arc<Self>) -> BufferCharge {
+        BufferCharge { buffers: Arc::clone(self), bytes: 0 }
     }
 
-    /// Fails while responses that could not be withheld exceed the budget.
+    /// Fails while the budget is exceeded, by responses that had to be sent because their requests took
+    /// effect.
     pub(super) fn check_overdraft(&self) -> Result<(), Problem> {
-        if self.used.load(Ordering::Relaxed) > self.limit { Err(full()) } else { Ok(()) }
+        if self.used.load(Ordering::Relaxed) > self.limit { Err(budget_exhausted()) } else { Ok(()) }
     }
 
     /// Reads a body of at most `max` bytes. One whose declared length does not fit is refused unread.
@@ -90,17 +94,17 @@ impl Buffers {
         request: Request,
         max: usize,
         format: Format,
-    ) -> Result<(Request, Charge), Problem> {
+    ) -> Result<(Request, BufferCharge), Problem> {
         let (parts, body) = request.into_parts();
         let mut charge = self.charge();
-        let mut make_room = |size: usize| match size > max {
+        let mut reserve = |size: usize| match size > max {
             true => Err(Problem::too_large(format_args!("the body exceeds {max} bytes (see --max-body)"))),
             false => charge.grow_to(size),
         };
         let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        make_room(declared)?;
+        reserve(declared)?;
         let (mut bytes, mut chunks) = (Vec::with_capacity(declared), body.into_data_stream());
-        let (mut tree, mut step_start) = (TreeSize::default(), 0);
+        let (mut tree, mut step_start) = (JsonTreeSize::default(), 0);
         let mut step_timeout = pin!(tokio::time::sleep(UPLOAD_STEP_TIMEOUT));
         loop {
             let chunk = tokio::select! {
@@ -110,7 +114,7 @@ impl Buffers {
             };
             let Some(chunk) = chunk else { break };
             let chunk = chunk.map_err(|error| Problem::new(StatusCode::BAD_REQUEST, "invalid", error))?;
-            make_room(bytes.len() + chunk.len())?;
+            reserve(bytes.len() + chunk.len())?;
             bytes.extend_from_slice(&chunk);
             if format == Format::Json {
                 tree.scan(&chunk);
@@ -120,10 +124,10 @@ impl Buffers {
                 step_timeout.set(tokio::time::sleep(UPLOAD_STEP_TIMEOUT));
             }
         }
-        if let Some(Received(received)) = parts.extensions.get::<Received>() {
+        if let Some(BodyReceived(received)) = parts.extensions.get::<BodyReceived>() {
             received.store(true, Ordering::Relaxed);
         }
-        if tree.bytes > self.limit.max(SMALL) {
+        if tree.bytes > self.limit.max(MAX_UNCOUNTED_BYTES) {
             return Err(Problem::too_large("the JSON body has too many elements (see --max-buffered)"));
         }
         charge.grow_to(bytes.len() + tree.bytes)?;
@@ -131,15 +135,15 @@ impl Buffers {
     }
 }
 
-impl Charge {
-    /// Fails if the budget is used up. A body that is alone always fits.
+impl BufferCharge {
+    /// Fails if the budget is used up. If no other body is charged, any size is accepted.
     pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), Problem> {
-        if bytes <= self.bytes.max(SMALL) {
+        if bytes <= self.bytes.max(MAX_UNCOUNTED_BYTES) {
             return Ok(());
         }
-        let (more, Buffers { limit, used }) = (bytes - self.bytes, &*self.buffers);
+        let (more, BufferBudget { limit, used }) = (bytes - self.bytes, &*self.buffers);
         let add = |used: usize| used.checked_add(more).filter(|sum| sum <= limit || used == self.bytes);
-        used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| full())?;
+        used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| budget_exhausted())?;
         metrics::gauge!(BUFFERED_BYTES).increment(more as f64);
         self.bytes = bytes;
         Ok(())
@@ -149,14 +153,21 @@ impl Charge {
     pub(super) fn send(
         self,
         body: Body,
-        busy: Option<Busy>,
+        busy: Option<BusyGuard>,
         permits: [Option<OwnedSemaphorePermit>; 2],
     ) -> Body {
-        Body::new(Outgoing { body, rest: Bytes::new(), charge: self, timeout: None, busy, _permits: permits })
+        Body::new(ChargedBody {
+            body,
+            rest: Bytes::new(),
+            charge: self,
+            timeout: None,
+            busy,
+            _permits: permits,
+        })
     }
 
-    /// Sets the share, whatever is left of the budget.
-    fn force(&mut self, bytes: usize) {
+    /// Sets the charge, even if that exceeds the budget.
+    fn set_unchecked(&mut self, bytes: usize) {
         if bytes != self.bytes {
             self.buffers.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
             metrics::gauge!(BUFFERED_BYTES).increment(bytes as f64 - self.bytes as f64);
@@ -165,24 +176,24 @@ impl Charge {
     }
 }
 
-impl Drop for Charge {
+impl Drop for BufferCharge {
     fn drop(&mut self) {
-        self.force(0);
+        self.set_unchecked(0);
     }
 }
 
 /// Hands hyper a large frame in small copies. Given all of it, hyper would drop the body at once and keep
 /// the bytes for as long as the client does not read.
-struct Outgoing {
+struct ChargedBody {
     body: Body,
     rest: Bytes,
-    charge: Charge,
+    charge: BufferCharge,
     timeout: Option<AbortOnDropHandle<()>>,
-    busy: Option<Busy>,
+    busy: Option<BusyGuard>,
     _permits: [Option<OwnedSemaphorePermit>; 2],
 }
 
-impl HttpBody for Outgoing {
+impl HttpBody for ChargedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -195,12 +206,12 @@ impl HttpBody for Outgoing {
             let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(context)?) else {
                 return Poll::Ready(None);
             };
-            let Some(large) = frame.data_ref().filter(|data| data.len() > SMALL) else {
+            let Some(large) = frame.data_ref().filter(|data| data.len() > MAX_UNCOUNTED_BYTES) else {
                 return Poll::Ready(Some(Ok(frame)));
             };
             this.rest = large.clone();
-            this.charge.force(large.len());
-            this.timeout = this.busy.as_ref().map(|Busy(connection)| {
+            this.charge.set_unchecked(large.len());
+            this.timeout = this.busy.as_ref().map(|BusyGuard(connection)| {
                 let close = connection.close.clone();
                 AbortOnDropHandle::new(tokio::spawn(async move {
                     tokio::time::sleep(SEND_TIMEOUT).await;
@@ -208,10 +219,10 @@ impl HttpBody for Outgoing {
                 }))
             });
         }
-        let piece = Bytes::copy_from_slice(&this.rest.split_to(this.rest.len().min(SMALL)));
+        let piece = Bytes::copy_from_slice(&this.rest.split_to(this.rest.len().min(MAX_UNCOUNTED_BYTES)));
         if this.rest.is_empty() {
             (this.rest, this.timeout) = (Bytes::new(), None);
-            this.charge.force(0);
+            this.charge.set_unchecked(0);
         }
         Poll::Ready(Some(Ok(Frame::data(piece))))
     }
@@ -222,7 +233,7 @@ impl HttpBody for Outgoing {
     }
 }
 
-fn full() -> Problem {
+fn budget_exhausted() -> Problem {
     Problem::overloaded("buffered bodies (--max-buffered)")
 }
 
@@ -232,13 +243,13 @@ fn stalled() -> Problem {
 
 /// Estimates the memory for the tree of a JSON text, which can be a hundred times its length.
 #[derive(Default)]
-struct TreeSize {
+struct JsonTreeSize {
     bytes: usize,
     quoted: bool,
     escaped: bool,
 }
 
-impl TreeSize {
+impl JsonTreeSize {
     fn scan(&mut self, chunk: &[u8]) {
         for byte in chunk {
             match byte {
@@ -267,7 +278,7 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(pause)).await;
             Ok::<_, Infallible>(vec![0_u8; size])
         });
-        let (buffers, request) = (Buffers::new(1 << 20), Request::new(Body::from_stream(chunks)));
+        let (buffers, request) = (BufferBudget::new(1 << 20), Request::new(Body::from_stream(chunks)));
         let received = buffers.receive(request, 1 << 20, Format::Raw).await.map(drop);
         assert_eq!(buffers.used.load(Ordering::Relaxed), 0);
         received

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::buffers::Buffers;
+use super::buffers::BufferBudget;
 use super::problem::Problem;
 
 pub(super) struct Capacity {
@@ -13,7 +13,7 @@ pub(super) struct Capacity {
     pub(super) requests: Arc<Semaphore>,
     /// Half of the connections.
     waiters: Arc<Semaphore>,
-    pub(super) buffers: Arc<Buffers>,
+    pub(super) buffers: Arc<BufferBudget>,
     // The size of a response is unknown until it is in memory, so few are assembled at a time.
     pub(super) value_reads: Arc<Semaphore>,
     pub(super) page_reads: Arc<Semaphore>,
@@ -28,7 +28,7 @@ impl Capacity {
         Self {
             requests: permits(connections - connections / 4),
             waiters: permits(connections / 2),
-            buffers: Buffers::new(buffered),
+            buffers: BufferBudget::new(buffered),
             value_reads: permits(16),
             page_reads: permits(4),
             lock_listings: permits(2),
@@ -37,7 +37,7 @@ impl Capacity {
     }
 
     /// Permission for a request to stay open for long.
-    pub(super) fn waiter(&self) -> Result<OwnedSemaphorePermit, Problem> {
+    pub(super) fn waiter_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
         Arc::clone(&self.waiters).try_acquire_owned().map_err(|_| {
             let detail = "too many clients are waiting (half of --max-connections); try again later";
             Problem::new(StatusCode::TOO_MANY_REQUESTS, "too_many_leases", detail)

@@ -48,9 +48,9 @@ mod tests {
 
     #[test]
     fn the_format_is_stable() {
-        const KNOWN: &str = "claim.AAAABwAAAAAAAOpgYS9iAGMvZA";
+        const KNOWN_ID: &str = "claim.AAAABwAAAAAAAOpgYS9iAGMvZA";
         let id = ClaimId::new("a/b", "c/d", 7, 60_000);
-        assert_eq!((id.encode().as_str(), ClaimId::parse(KNOWN)), (KNOWN, Some(id)));
-        assert_eq!([&KNOWN[6..], &KNOWN[..22], "claim.!"].map(ClaimId::parse), [None, None, None]);
+        assert_eq!((id.encode().as_str(), ClaimId::parse(KNOWN_ID)), (KNOWN_ID, Some(id)));
+        assert_eq!([&KNOWN_ID[6..], &KNOWN_ID[..22], "claim.!"].map(ClaimId::parse), [None, None, None]);
     }
 }

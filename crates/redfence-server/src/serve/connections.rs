@@ -18,21 +18,21 @@ use tokio_util::sync::CancellationToken;
 pub(super) const OPEN_CONNECTIONS: &str = "http_server_open_connections";
 
 /// The time that a connection gets to send its request before it can be replaced.
-const GRACE: Duration = Duration::from_millis(100);
+const GRACE_PERIOD: Duration = Duration::from_millis(100);
 
-/// By the time at which they became idle, and their number.
-type Idle = BTreeMap<(Timestamp, u64), CancellationToken>;
+/// The tokens that close idle connections, ordered by the start of the idle period and the connection's ID.
+type IdleConnections = BTreeMap<(Timestamp, u64), CancellationToken>;
 
 pub(super) struct Connections {
     clock: Arc<dyn Clock>,
     slots: Arc<Semaphore>,
-    idle: Mutex<Idle>,
+    idle: Mutex<IdleConnections>,
     opened: AtomicU64,
 }
 
 pub(super) struct Connection {
-    all: Arc<Connections>,
-    number: u64,
+    connections: Arc<Connections>,
+    id: u64,
     idle_since: AtomicU64,
     /// Cancelled to close the connection at once.
     pub(super) close: CancellationToken,
@@ -40,7 +40,7 @@ pub(super) struct Connection {
 }
 
 /// Keeps a connection from being replaced.
-pub(super) struct Busy(pub(super) Arc<Connection>);
+pub(super) struct BusyGuard(pub(super) Arc<Connection>);
 
 impl Connections {
     pub(super) fn new(limit: usize, clock: Arc<dyn Clock>) -> Arc<Self> {
@@ -55,15 +55,15 @@ impl Connections {
                 self.close_oldest();
             }
             if let Ok(Ok(slot)) =
-                tokio::time::timeout(GRACE / 10, Arc::clone(&self.slots).acquire_owned()).await
+                tokio::time::timeout(GRACE_PERIOD / 10, Arc::clone(&self.slots).acquire_owned()).await
             {
                 break slot;
             }
         };
         metrics::gauge!(OPEN_CONNECTIONS).increment(1);
         let connection = Arc::new(Connection {
-            all: Arc::clone(self),
-            number: self.opened.fetch_add(1, Ordering::Relaxed),
+            connections: Arc::clone(self),
+            id: self.opened.fetch_add(1, Ordering::Relaxed),
             idle_since: AtomicU64::new(0),
             close: CancellationToken::new(),
             _slot: slot,
@@ -74,32 +74,32 @@ impl Connections {
 
     fn close_oldest(&self) {
         if let Some(oldest) = self.idle().first_entry()
-            && self.clock.now().since(oldest.key().0) >= GRACE
+            && self.clock.now().since(oldest.key().0) >= GRACE_PERIOD
         {
             oldest.remove().cancel();
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Idle> {
+    fn idle(&self) -> MutexGuard<'_, IdleConnections> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Connection {
-    pub(super) fn busy(self: &Arc<Self>) -> Busy {
+    pub(super) fn busy(self: &Arc<Self>) -> BusyGuard {
         self.leave_idle();
-        Busy(Arc::clone(self))
+        BusyGuard(Arc::clone(self))
     }
 
     fn enter_idle(&self) {
-        let now = self.all.clock.now();
+        let now = self.connections.clock.now();
         self.idle_since.store(now.as_micros(), Ordering::Relaxed);
-        self.all.idle().insert((now, self.number), self.close.clone());
+        self.connections.idle().insert((now, self.id), self.close.clone());
     }
 
     fn leave_idle(&self) {
         let since = Timestamp::from_micros(self.idle_since.load(Ordering::Relaxed));
-        self.all.idle().remove(&(since, self.number));
+        self.connections.idle().remove(&(since, self.id));
     }
 }
 
@@ -110,7 +110,7 @@ impl Drop for Connection {
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.enter_idle();
     }

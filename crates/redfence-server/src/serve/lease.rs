@@ -7,25 +7,26 @@ use redfence::memory::Fence;
 use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome};
 
 use super::lease_id::LeaseId;
-use super::portable::{Found, Portable, Registry, clipped};
+use super::portable::{FoundLease, PortableHandle, Registry, capped_ttl};
 use super::problem::Problem;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
-use crate::service::leases::{Held, Origin, Terms};
-use crate::service::locks::{NotAcquired, Resource};
+use crate::service::leases::{LeaseOptions, LocalLease, Origin};
+use crate::service::locks::{LockTarget, NotAcquired};
 
 #[derive(Clone)]
 pub(crate) enum ClientLease {
-    Portable(Arc<Portable>),
+    /// Any server can extend or release it.
+    Portable(Arc<PortableHandle>),
     /// It depends on this process: a read or write lock, or any lock on ZooKeeper.
-    Local(Arc<Service>, Arc<Held>),
+    Local(Arc<Service>, Arc<LocalLease>),
 }
 
 /// Whether a lookup must show that no other server has released the lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Lookup {
     Verified,
-    /// The caller asks the nodes anyway.
+    /// For a caller that is about to contact the nodes anyway.
     Unverified,
 }
 
@@ -44,22 +45,22 @@ impl ClientLeases {
     /// Acquires one lease for each lock. None if the locks issue no tokens.
     pub(super) async fn acquire(
         &self,
-        resource: &Resource<'_>,
-        terms: Terms,
+        target: &LockTarget<'_>,
+        options: LeaseOptions,
         wait: Duration,
     ) -> Result<Vec<ClientLease>, NotAcquired> {
-        self.portable.make_room().await;
-        if !self.service.locks.capabilities().extend_by_owner || !resource.kind.is_portable() {
+        self.portable.sweep_if_full().await;
+        if !self.service.locks.capabilities().extend_by_owner || !target.kind.is_portable() {
             let local = |held| ClientLease::Local(Arc::clone(&self.service), held);
-            return Ok(resource.acquire_each(terms, wait).await?.into_iter().map(local).collect());
+            return Ok(target.acquire_each(options, wait).await?.into_iter().map(local).collect());
         }
-        let first = Terms { ttl: clipped(terms.ttl, terms.max_hold), ..terms.clone() };
+        let initial = LeaseOptions { ttl: capped_ttl(options.ttl, options.max_hold), ..options.clone() };
         let mut leases = Vec::new();
-        for granted in resource.acquire_portable(&first, wait).await? {
+        for granted in target.acquire_portable(&initial, wait).await? {
             if granted.0.token().is_none() {
                 granted.0.release().await;
             }
-            leases.extend(self.portable.grant(granted, resource.client, &terms).map(ClientLease::Portable));
+            leases.extend(self.portable.grant(granted, target.client, &options).map(ClientLease::Portable));
         }
         Ok(leases)
     }
@@ -71,7 +72,7 @@ impl ClientLeases {
         client: &Client,
         lookup: Lookup,
     ) -> Result<ClientLease, Problem> {
-        let allowed = |resource: &str| client.may(Right::Lock, resource).is_ok();
+        let allowed = |lock_name: &str| client.require(Right::Lock, lock_name).is_ok();
         if let Some(held) = self.service.leases.find(id, client).filter(|held| allowed(held.lease.resource()))
         {
             return match held.lost_reason() {
@@ -85,15 +86,17 @@ impl ClientLeases {
             Some(Origin::ThisServer) if self.service.stop.is_cancelled() => return Err(Problem::stopping()),
             _ => {}
         }
-        let id = LeaseId::parse(id).filter(|id| allowed(&id.claims.resource));
+        let id = LeaseId::parse(id).filter(|id| allowed(&id.payload.lock_name));
         let id = id.ok_or(ExtendError::Lost(LostReason::Released))?;
         let portable = match (self.portable.find(id, client).await?, lookup) {
-            (Found::Registered(portable) | Found::Resumed(portable), Lookup::Unverified) => portable,
-            (Found::Registered(portable), Lookup::Verified) => {
+            (FoundLease::Registered(portable) | FoundLease::Resumed(portable), Lookup::Unverified) => {
+                portable
+            }
+            (FoundLease::Registered(portable), Lookup::Verified) => {
                 portable.verify().await?;
                 portable
             }
-            (Found::Resumed(portable), Lookup::Verified) => {
+            (FoundLease::Resumed(portable), Lookup::Verified) => {
                 portable.check()?;
                 portable
             }
@@ -110,9 +113,9 @@ impl ClientLease {
         }
     }
 
-    pub(super) fn resource(&self) -> &str {
+    pub(super) fn lock_name(&self) -> &str {
         match self {
-            Self::Portable(portable) => &portable.id.claims.resource,
+            Self::Portable(portable) => &portable.id.payload.lock_name,
             Self::Local(_, held) => held.lease.resource(),
         }
     }
@@ -127,8 +130,8 @@ impl ClientLease {
     /// The TTL of the grant.
     pub(super) fn ttl(&self) -> Duration {
         match self {
-            Self::Portable(portable) => portable.id.claims.ttl,
-            Self::Local(_, held) => held.terms.ttl,
+            Self::Portable(portable) => portable.id.payload.ttl,
+            Self::Local(_, held) => held.options.ttl,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Where the server listens, and its connections.
+//! Accepts connections on a TCP or Unix socket, and serves HTTP on them.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ use super::error::StartError;
 /// How long a client may take for the head of a request, and how long a connection may be idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a client may take to agree on keys.
+/// The time limit of the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause after a connection could not be accepted: usually too many files are open.
@@ -41,7 +41,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// client might never read the refusal.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// Who can reach a server.
+/// Settings that control which clients can connect to a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct BindOptions {
@@ -65,7 +65,7 @@ pub(super) enum Listener {
     Unix(UnixListener, SocketFile),
 }
 
-/// The file of a socket, removed at the end.
+/// The file of a Unix socket, which is removed on drop.
 pub(super) struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
@@ -197,7 +197,8 @@ async fn open_socket(path: &Path, mode: u32) -> std::io::Result<Listener> {
     use std::io::{Error, ErrorKind};
     use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 
-    // A server that was killed leaves its file behind; one that answers keeps it.
+    // A killed server leaves its socket file behind. Remove it unless a server still accepts connections
+    // there.
     if std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
         match tokio::net::UnixStream::connect(path).await {
             Ok(_) => return Err(Error::new(ErrorKind::AddrInUse, "another server is listening there")),

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | Server | this module | Builds the state, runs, and shuts down |
 //! | Routes | `api`, `admission` | The handlers, and the decision whether a request may run |
-//! | State | `daemon` | What all handlers share |
+//! | State | `state` | What all handlers share |
 //! | Leases | `parked`, `lease`, `portable`, `observers` | Waits and leases that outlast a request |
 //! | Security | `reload`, `access`, `tokens`, `tls` | Bearer tokens, allowed hosts, the certificate |
 //! | Transport | `listen`, `observe`, `capacity`, `buffers`, `connections` | Sockets, telemetry, limits |
@@ -23,7 +23,6 @@ mod buffers;
 mod capacity;
 mod claim;
 mod connections;
-mod daemon;
 mod error;
 mod lease;
 mod lease_id;
@@ -34,6 +33,7 @@ mod parked;
 mod portable;
 mod problem;
 mod reload;
+mod state;
 mod tls;
 mod tokens;
 
@@ -58,17 +58,17 @@ use crate::service::Service;
 use access::Access;
 use capacity::Capacity;
 use connections::Connections;
-use daemon::{Daemon, Limits};
 use listen::Listener;
+use state::{Limits, ServerState};
 
-/// How long requests under way and releases may take at the end.
+/// How long running requests, and then releases, may take at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often measured times are put together.
-const METRICS_UPKEEP: Duration = Duration::from_secs(5);
+/// How often histogram samples are aggregated.
+const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Stands for no maximum hold.
-const CENTURY: Duration = Duration::from_hours(24 * 365 * 100);
+/// A maximum hold that is unlimited in practice.
+const UNLIMITED_HOLD: Duration = Duration::from_hours(24 * 365 * 100);
 
 /// The settings of a [`Server`]. The default limits are those of `redfence serve`.
 #[derive(Clone, Debug)]
@@ -167,7 +167,7 @@ impl Server {
         let reloader = Reloader::load(tokens, tls)?;
         let (access, tls) = (reloader.access(), reloader.acceptor());
         let listener = Listener::open(address, options.socket_mode).await?;
-        let is_protected = (tls.is_some() || options.behind_tls_proxy) && access.asks_for_tokens();
+        let is_protected = (tls.is_some() || options.behind_tls_proxy) && access.requires_tokens();
         if !is_protected && (options.behind_tls_proxy || !listener.is_local()) {
             return Err(StartError::Unprotected(address.clone()));
         }
@@ -196,7 +196,7 @@ impl Server {
     ) {
         let health = options.health.unwrap_or_else(|| HealthCheck::new(locks.clone()).with_store(&store));
         let service =
-            Arc::new(Service::new(locks, store, clock, options.max_leases).embedding(options.embedder));
+            Arc::new(Service::new(locks, store, clock, options.max_leases).with_embedder(options.embedder));
         let stop = service.stop.clone();
         // The background tasks must also end if this future is dropped.
         let _stop_on_drop = stop.clone().drop_guard();
@@ -204,15 +204,15 @@ impl Server {
         let max_connections = options.max_connections.clamp(8, tokio::sync::Semaphore::MAX_PERMITS);
         let connections = Connections::new(max_connections, Arc::clone(&service.clock));
         let client_leases = lease::ClientLeases::new(Arc::clone(&service));
-        let daemon = Arc::new(Daemon {
+        let server = Arc::new(ServerState {
             client_leases: client_leases.clone(),
-            observers: observers::Observers::default(),
+            observers: observers::ElectionObservers::default(),
             overview: crate::overview::Collector::new(
                 service.locks.clone(),
                 options.store_in_overview.then(|| Arc::clone(service.memory.store())),
             ),
             health,
-            parked: parked::Parked::new(client_leases),
+            parked: parked::ParkedAcquisitions::new(client_leases),
             service: Arc::clone(&service),
             capacity: Capacity::new(max_connections, options.max_buffered),
             #[cfg(feature = "mcp")]
@@ -226,7 +226,7 @@ impl Server {
             limits: Limits {
                 ttl: options.max_ttl,
                 hold: options.max_hold,
-                term: if options.unlimited_terms { CENTURY } else { options.max_hold },
+                term: if options.unlimited_terms { UNLIMITED_HOLD } else { options.max_hold },
                 body: options.max_body,
             },
             access: self.access,
@@ -235,24 +235,24 @@ impl Server {
             #[cfg(feature = "mcp")]
             tools: options.tools,
         });
-        tokio::spawn(stop.clone().run_until_cancelled_owned(keep_up(Arc::clone(&daemon))));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(run_metrics_upkeep(Arc::clone(&server))));
         let serving =
-            tokio::spawn(self.listener.serve(api::app(&daemon), self.tls, connections, stop.clone()));
+            tokio::spawn(self.listener.serve(api::app(&server), self.tls, connections, stop.clone()));
         shutdown.await;
         stop.cancel();
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, serving).await;
-        daemon.leases.leave().await;
-        daemon.locks.drain(DRAIN_TIMEOUT).await;
-        drop(daemon);
+        server.leases.leave_to_expire().await;
+        server.locks.drain(DRAIN_TIMEOUT).await;
+        drop(server);
         service.close().await;
     }
 }
 
-/// Metrics that nobody reads must not pile up.
-async fn keep_up(daemon: Arc<Daemon>) {
-    let Some(metrics) = &daemon.metrics else { return };
+/// Aggregates histogram samples, which would otherwise accumulate while `/metrics` is not scraped.
+async fn run_metrics_upkeep(server: Arc<ServerState>) {
+    let Some(metrics) = &server.metrics else { return };
     loop {
-        tokio::time::sleep(METRICS_UPKEEP).await;
+        tokio::time::sleep(METRICS_UPKEEP_INTERVAL).await;
         metrics.run_upkeep();
     }
 }

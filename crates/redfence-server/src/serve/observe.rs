@@ -40,7 +40,7 @@ pub(super) fn describe() {
 }
 
 pub(super) async fn observe(State(telemetry): State<Telemetry>, request: Request, next: Next) -> Response {
-    let begun = telemetry.clock.now();
+    let started = telemetry.clock.now();
     let method = METHODS.into_iter().find(|known| *known == request.method().as_str()).unwrap_or("_OTHER");
     let route = request.extensions().get::<MatchedPath>().map_or("unmatched", MatchedPath::as_str).to_owned();
     let span = match route.as_str() {
@@ -67,6 +67,6 @@ pub(super) async fn observe(State(telemetry): State<Telemetry>, request: Request
         span.record("otel.status_code", "ERROR");
     }
     metrics::histogram!(REQUEST_DURATION, "method" => method, "route" => route, "status" => status.as_str().to_owned())
-        .record(telemetry.clock.now().since(begun));
+        .record(telemetry.clock.now().since(started));
     response
 }

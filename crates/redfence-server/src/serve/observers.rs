@@ -8,9 +8,9 @@ use redfence::primitives::LeaderWatch;
 
 /// One watch for each election that has observers.
 #[derive(Default)]
-pub(super) struct Observers(Mutex<HashMap<String, Weak<LeaderWatch>>>);
+pub(super) struct ElectionObservers(Mutex<HashMap<String, Weak<LeaderWatch>>>);
 
-impl Observers {
+impl ElectionObservers {
     /// The watch to clone. Later observers get the same one for as long as the caller keeps it.
     pub(super) fn join(&self, locks: &DistributedLock, election: &str) -> Arc<LeaderWatch> {
         let mut watches = self.0.lock().unwrap_or_else(PoisonError::into_inner);

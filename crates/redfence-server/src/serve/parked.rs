@@ -1,5 +1,7 @@
-//! Keeps a waiter's place in the queue from one request to the next, because a request waits for at most
-//! a minute.
+//! Continues one acquisition over several requests.
+//!
+//! A request waits for at most a minute. If each started a new acquisition, the waiter would return to the
+//! end of the queue every time. The unfinished future is therefore parked until the waiter's next request.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,69 +11,70 @@ use futures_util::future::BoxFuture;
 use redfence::lock::error::AcquireError;
 
 use super::lease::{ClientLease, ClientLeases};
-use crate::service::leases::Terms;
-use crate::service::locks::{Kind, NotAcquired, Resource};
+use crate::service::leases::LeaseOptions;
+use crate::service::locks::{LeaseKind, LockTarget, NotAcquired};
 
 /// The header with which a client names its waiter.
-pub(super) const WAITER: &str = "redfence-waiter";
+pub(super) const WAITER_HEADER: &str = "redfence-waiter";
 
 /// The longest value of that header.
 pub(super) const MAX_WAITER_BYTES: usize = 64;
 
-/// How long a place is kept without a request. At the head of the queue it delays others that long.
-const GRACE: Duration = Duration::from_secs(2);
+/// How long an acquisition stays parked without a request. At the head of the queue it delays others that
+/// long.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// The requests bound the wait, and not the acquisition.
-const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The acquisition has no timeout of its own. It ends when the client stops sending requests.
+const UNLIMITED_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-type Acquired = Result<Vec<ClientLease>, NotAcquired>;
+type AcquireResult = Result<Vec<ClientLease>, NotAcquired>;
 
 /// A request continues an acquisition only if all of this is the same.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Key {
+struct AcquisitionKey {
     client: String,
     waiter: Vec<u8>,
-    resource: String,
-    kind: Kind,
-    terms: Terms,
+    lock_name: String,
+    kind: LeaseKind,
+    options: LeaseOptions,
 }
 
 /// Acquisitions between two requests. Each counts against `--max-leases`.
-pub(super) struct Parked {
+pub(super) struct ParkedAcquisitions {
     leases: ClientLeases,
-    state: Mutex<State>,
+    state: Mutex<ParkedState>,
 }
 
 #[derive(Default)]
-struct State {
-    issued: u64,
-    acquisitions: HashMap<Key, (u64, BoxFuture<'static, Acquired>)>,
+struct ParkedState {
+    last_serial: u64,
+    acquisitions: HashMap<AcquisitionKey, (u64, BoxFuture<'static, AcquireResult>)>,
 }
 
-impl Parked {
+impl ParkedAcquisitions {
     pub(super) fn new(leases: ClientLeases) -> Arc<Self> {
         Arc::new(Self { leases, state: Mutex::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ParkedState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Like [`ClientLeases::acquire`], but continues the wait of this waiter's previous request.
-    /// `None` if the wait continues and its obstacle is unknown.
-    pub(super) async fn acquire_as(
+    /// `None` if the wait continues and there is no error to report.
+    pub(super) async fn acquire(
         self: &Arc<Self>,
         waiter: &[u8],
-        resource: &Resource<'_>,
-        terms: Terms,
+        target: &LockTarget<'_>,
+        options: LeaseOptions,
         wait: Duration,
-    ) -> Option<Acquired> {
-        let key = Key {
-            client: resource.client.name.to_string(),
+    ) -> Option<AcquireResult> {
+        let key = AcquisitionKey {
+            client: target.client.name.to_string(),
             waiter: waiter.to_vec(),
-            resource: resource.name.to_owned(),
-            kind: resource.kind.clone(),
-            terms,
+            lock_name: target.name.to_owned(),
+            kind: target.kind.clone(),
+            options,
         };
         if wait.is_zero() {
             // The parked acquisition would be in the way of this attempt, and of other clients.
@@ -79,10 +82,10 @@ impl Parked {
                 let parked = self.state().acquisitions.remove(&key);
                 drop(parked);
             }
-            return Some(self.leases.acquire(resource, key.terms, wait).await);
+            return Some(self.leases.acquire(target, key.options, wait).await);
         }
         let parked = self.state().acquisitions.remove(&key);
-        let mut acquiring = parked.map_or_else(|| self.start(&key, resource), |(_, acquiring)| acquiring);
+        let mut acquiring = parked.map_or_else(|| self.start(&key, target), |(_, acquiring)| acquiring);
         tokio::select! {
             biased;
             acquired = &mut acquiring => return Some(acquired),
@@ -93,11 +96,11 @@ impl Parked {
             self.park(key, acquiring);
             return None;
         }
-        // A separate attempt finds out what the obstacle is.
+        // Make a separate attempt, so that the response can report why the lock is unavailable.
         let mut acquired = tokio::select! {
             biased;
             acquired = &mut acquiring => return Some(acquired),
-            acquired = self.leases.acquire(resource, key.terms.clone(), Duration::ZERO) => acquired,
+            acquired = self.leases.acquire(target, key.options.clone(), Duration::ZERO) => acquired,
         };
         if let Err(NotAcquired::Lock(
             AcquireError::Contended { waited, .. } | AcquireError::NoQuorum { waited, .. },
@@ -111,23 +114,27 @@ impl Parked {
         Some(acquired)
     }
 
-    fn start(&self, key: &Key, resource: &Resource<'_>) -> BoxFuture<'static, Acquired> {
-        let (leases, client, key) = (self.leases.clone(), resource.client.clone(), key.clone());
+    fn start(&self, key: &AcquisitionKey, target: &LockTarget<'_>) -> BoxFuture<'static, AcquireResult> {
+        let (leases, client, key) = (self.leases.clone(), target.client.clone(), key.clone());
         Box::pin(async move {
-            let resource =
-                Resource { service: &leases.service, client: &client, name: &key.resource, kind: key.kind };
-            leases.acquire(&resource, key.terms, UNLIMITED).await
+            let target = LockTarget {
+                service: &leases.service,
+                client: &client,
+                name: &key.lock_name,
+                kind: key.kind,
+            };
+            leases.acquire(&target, key.options, UNLIMITED_WAIT).await
         })
     }
 
-    fn park(self: &Arc<Self>, key: Key, acquiring: BoxFuture<'static, Acquired>) {
+    fn park(self: &Arc<Self>, key: AcquisitionKey, acquiring: BoxFuture<'static, AcquireResult>) {
         let mut state = self.state();
-        state.issued += 1;
-        let (parked, serial) = (Arc::clone(self), state.issued);
+        state.last_serial += 1;
+        let (parked, serial) = (Arc::clone(self), state.last_serial);
         state.acquisitions.insert(key.clone(), (serial, acquiring));
         tokio::spawn(async move {
             let service = &parked.leases.service;
-            service.stop.run_until_cancelled(service.clock.sleep(GRACE)).await;
+            service.stop.run_until_cancelled(service.clock.sleep(GRACE_PERIOD)).await;
             let mut state = parked.state();
             if state.acquisitions.get(&key).is_some_and(|(latest, _)| *latest == serial) {
                 state.acquisitions.remove(&key);

@@ -18,71 +18,73 @@ use redfence::memory::Fence;
 use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome, Timestamp};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::lease_id::{Claims, LeaseId, Tag, is_secret};
+use super::lease_id::{LeaseId, LeasePayload, Signature, is_secret};
 use crate::service::Service;
 use crate::service::client::Client;
-use crate::service::leases::Terms;
+use crate::service::leases::LeaseOptions;
 
 /// How many ended leases are remembered, to tell their clients the reason.
-const REMEMBERED: usize = 1024;
+const MAX_ENDED_LEASES: usize = 1024;
 
-/// How soon, and at least how often, the granting server checks on a lease that it does not hear of.
-const FIRST_CHECK: Duration = Duration::from_secs(3);
-const RAREST_CHECK: Duration = Duration::from_secs(60);
+/// The first and the maximum interval at which the granting server checks a lease that gets no heartbeats
+/// through it.
+const FIRST_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How many leases a full server checks at a time, and how long it refuses unchecked if all were held.
+/// How many leases a server at `--max-leases` checks in one sweep, and the pause after a sweep that freed
+/// none.
 const SWEEP_SIZE: usize = 32;
 const SWEEP_PAUSE: Duration = Duration::from_millis(100);
 
-/// The pauses between the checks for an observer, which get shorter near the deadline.
-const LONGEST_POLL: Duration = Duration::from_secs(1);
-const SHORTEST_POLL: Duration = Duration::from_millis(50);
+/// The bounds on the polling interval of an event stream, which gets shorter near the deadline.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// An allowance for the duration of one round.
-const SLACK: Duration = Duration::from_millis(250);
+/// An allowance for one round trip to the nodes.
+const ROUND_TRIP_MARGIN: Duration = Duration::from_millis(250);
 
 /// The TTL with which a lock stays valid for `hold`, and expires soon after.
-pub(super) fn clipped(ttl: Duration, hold: Duration) -> Duration {
-    Duration::from_millis(ttl.min(hold.saturating_add(hold / 50 + SLACK)).as_millis() as u64)
+pub(super) fn capped_ttl(ttl: Duration, hold: Duration) -> Duration {
+    Duration::from_millis(ttl.min(hold.saturating_add(hold / 50 + ROUND_TRIP_MARGIN)).as_millis() as u64)
 }
 
 /// The portable leases that this server has granted.
 pub(super) struct Registry {
     service: Arc<Service>,
-    entries: Mutex<Entries>,
+    entries: Mutex<RegistryEntries>,
     /// Locked during a sweep.
     next_sweep: tokio::sync::Mutex<Timestamp>,
 }
 
 #[derive(Default)]
-struct Entries {
-    held: HashMap<Tag, (Arc<Portable>, OwnedSemaphorePermit)>,
-    ended: VecDeque<(Tag, LostReason)>,
+struct RegistryEntries {
+    held: HashMap<Signature, (Arc<PortableHandle>, OwnedSemaphorePermit)>,
+    ended: VecDeque<(Signature, LostReason)>,
 }
 
 /// One lease, whose id has been verified.
-pub(crate) struct Portable {
+pub(crate) struct PortableHandle {
     registry: Arc<Registry>,
     pub(super) id: LeaseId,
     lease: PortableLease,
-    news: watch::Sender<News>,
+    status: watch::Sender<LeaseStatus>,
     created: Timestamp,
     /// When the nodes were last asked about it, in microseconds; 0 if never.
-    checked: AtomicU64,
+    last_checked: AtomicU64,
 }
 
 #[derive(Clone, Copy, Default)]
-struct News {
+struct LeaseStatus {
     extensions: u64,
     end: Option<LostReason>,
 }
 
 /// How a lease was found.
-pub(super) enum Found {
+pub(super) enum FoundLease {
     /// In the registry. Another server may have released it.
-    Registered(Arc<Portable>),
+    Registered(Arc<PortableHandle>),
     /// On the nodes, just now.
-    Resumed(Arc<Portable>),
+    Resumed(Arc<PortableHandle>),
 }
 
 impl Registry {
@@ -92,7 +94,7 @@ impl Registry {
     }
 
     /// At `--max-leases`, looks for leases that have ended on another server.
-    pub(super) async fn make_room(&self) {
+    pub(super) async fn sweep_if_full(&self) {
         let service = &self.service;
         if !service.is_full() {
             return;
@@ -108,11 +110,12 @@ impl Registry {
         }
     }
 
-    fn least_recently_checked(&self) -> Vec<Arc<Portable>> {
+    fn least_recently_checked(&self) -> Vec<Arc<PortableHandle>> {
         let entries = self.entries();
         let leases = entries.held.values().map(|(lease, _)| lease);
-        let mut leases: Vec<_> =
-            leases.map(|lease| ((lease.checked.load(Ordering::Relaxed), lease.created), lease)).collect();
+        let mut leases: Vec<_> = leases
+            .map(|lease| ((lease.last_checked.load(Ordering::Relaxed), lease.created), lease))
+            .collect();
         if leases.len() > SWEEP_SIZE {
             leases.select_nth_unstable_by_key(SWEEP_SIZE, |(rank, _)| *rank);
         }
@@ -122,52 +125,63 @@ impl Registry {
     /// Registers a new lease. `None` if it has no token.
     pub(super) fn grant(
         self: &Arc<Self>,
-        (lease, place): (PortableLease, OwnedSemaphorePermit),
+        (lease, permit): (PortableLease, OwnedSemaphorePermit),
         client: &Client,
-        terms: &Terms,
-    ) -> Option<Arc<Portable>> {
-        let short = terms.max_hold < terms.ttl;
-        let left = terms.max_hold.saturating_sub(lease.age());
-        let hold = if short { left.min(lease.remaining()) } else { left };
-        let (ttl, hold_until) = (clipped(terms.ttl, terms.max_hold), self.wall_clock().saturating_add(hold));
-        let claims = Claims { resource: lease.resource().to_owned(), token: lease.token()?, ttl, hold_until };
-        let portable = self.portable(claims.seal(lease.owner(), &client.name), lease);
-        self.entries().held.insert(portable.id.tag, (Arc::clone(&portable), place));
-        tokio::spawn(Arc::clone(&portable).attend());
+        options: &LeaseOptions,
+    ) -> Option<Arc<PortableHandle>> {
+        let hold_is_shorter = options.max_hold < options.ttl;
+        let left = options.max_hold.saturating_sub(lease.age());
+        let hold = if hold_is_shorter { left.min(lease.remaining()) } else { left };
+        let (ttl, hold_until) =
+            (capped_ttl(options.ttl, options.max_hold), self.wall_clock().saturating_add(hold));
+        let payload =
+            LeasePayload { lock_name: lease.resource().to_owned(), token: lease.token()?, ttl, hold_until };
+        let portable = self.new_handle(payload.sign(lease.owner(), &client.name), lease);
+        self.entries().held.insert(portable.id.signature, (Arc::clone(&portable), permit));
+        tokio::spawn(Arc::clone(&portable).monitor());
         Some(portable)
     }
 
     /// Verifies an id. One that is forged, or unknown for any other reason, reads as released.
-    pub(super) async fn find(self: &Arc<Self>, id: LeaseId, client: &Client) -> Result<Found, ExtendError> {
-        let registered = self.entries().held.get(&id.tag).map(|(portable, _)| Arc::clone(portable));
-        if let Some(portable) = registered.filter(|known| id.is_sealed_by(known.lease.owner(), &client.name))
+    pub(super) async fn find(
+        self: &Arc<Self>,
+        id: LeaseId,
+        client: &Client,
+    ) -> Result<FoundLease, ExtendError> {
+        let registered = self.entries().held.get(&id.signature).map(|(portable, _)| Arc::clone(portable));
+        if let Some(portable) = registered.filter(|known| id.is_signed_by(known.lease.owner(), &client.name))
         {
-            return Ok(Found::Registered(portable));
+            return Ok(FoundLease::Registered(portable));
         }
-        let ended = self.entries().ended.iter().find(|(tag, _)| *tag == id.tag).map(|(_, reason)| *reason);
+        let ended = self
+            .entries()
+            .ended
+            .iter()
+            .find(|(signature, _)| *signature == id.signature)
+            .map(|(_, reason)| *reason);
         // The release may not have reached the nodes yet.
         if ended == Some(LostReason::Released) {
             return Err(ExtendError::Lost(LostReason::Released));
         }
-        let Claims { resource, token, ttl, hold_until } = &id.claims;
-        let is_ours = |owner| is_secret(owner) && id.is_sealed_by(owner, &client.name);
-        let resumed = self.service.locks.resume(resource, *ttl, Some(*token), is_ours).await;
+        let LeasePayload { lock_name, token, ttl, hold_until } = &id.payload;
+        let is_ours = |owner| is_secret(owner) && id.is_signed_by(owner, &client.name);
+        let resumed = self.service.locks.resume(lock_name, *ttl, Some(*token), is_ours).await;
         let overdue = (*hold_until <= self.wall_clock()).then_some(LostReason::MaxHold);
         match resumed {
-            Ok(lease) => Ok(Found::Resumed(self.portable(id, lease))),
+            Ok(lease) => Ok(FoundLease::Resumed(self.new_handle(id, lease))),
             Err(error @ ExtendError::NoQuorum { .. }) if overdue.is_none() => Err(error),
             Err(_) => Err(ExtendError::Lost(ended.or(overdue).unwrap_or(LostReason::Released))),
         }
     }
 
-    fn portable(self: &Arc<Self>, id: LeaseId, lease: PortableLease) -> Arc<Portable> {
-        Arc::new(Portable {
+    fn new_handle(self: &Arc<Self>, id: LeaseId, lease: PortableLease) -> Arc<PortableHandle> {
+        Arc::new(PortableHandle {
             registry: Arc::clone(self),
             id,
             lease,
-            news: watch::Sender::default(),
+            status: watch::Sender::default(),
             created: self.service.clock.now(),
-            checked: AtomicU64::new(0),
+            last_checked: AtomicU64::new(0),
         })
     }
 
@@ -175,19 +189,19 @@ impl Registry {
         Duration::from_millis(self.service.clock.unix_micros() / 1_000)
     }
 
-    fn entries(&self) -> MutexGuard<'_, Entries> {
+    fn entries(&self) -> MutexGuard<'_, RegistryEntries> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Portable {
+impl PortableHandle {
     pub(super) fn owner(&self) -> Owner {
         self.lease.owner()
     }
 
     pub(super) fn fence(&self) -> Fence {
-        Fence::new(self.registry.service.locks.backend_id(), self.id.claims.token)
-            .for_lock(&self.id.claims.resource)
+        Fence::new(self.registry.service.locks.backend_id(), self.id.payload.token)
+            .for_lock(&self.id.payload.lock_name)
     }
 
     /// How long the client may rely on the lease, as far as this server knows.
@@ -197,10 +211,10 @@ impl Portable {
 
     /// Fails if the lease is known to have ended. Asks no node.
     pub(super) fn check(&self) -> Result<(), ExtendError> {
-        let end = self.news.borrow().end;
+        let end = self.status.borrow().end;
         match end {
             Some(reason) => Err(ExtendError::Lost(reason)),
-            None if self.hold_left().is_zero() => Err(self.lose(LostReason::MaxHold)),
+            None if self.hold_left().is_zero() => Err(self.mark_lost(LostReason::MaxHold)),
             None => Ok(()),
         }
     }
@@ -208,28 +222,28 @@ impl Portable {
     /// Asks the nodes whether the lease is held. If they cannot say, its known validity decides.
     pub(super) async fn verify(&self) -> Result<(), ExtendError> {
         self.check()?;
-        self.note_check();
+        self.record_check();
         let known = self.lease.valid_until();
         // Boxed to keep the task of every lease small.
         match Box::pin(self.lease.verify()).await {
-            Ok(()) if self.lease.valid_until() > known + SLACK => {
-                self.news.send_modify(|news| news.extensions += 1)
+            Ok(()) if self.lease.valid_until() > known + ROUND_TRIP_MARGIN => {
+                self.status.send_modify(|status| status.extensions += 1)
             }
             Ok(()) => {}
             Err(ExtendError::NoQuorum { remaining, .. }) if !remaining.is_zero() => {}
-            // Only Redis nodes tell a release on another server from a loss.
+            // Only Redis nodes distinguish a release on another server from a loss.
             Err(ExtendError::Lost(reason @ LostReason::QuorumGone))
                 if self.registry.service.locks.backend_name() != "redlock" =>
             {
                 self.end(reason);
             }
-            Err(ExtendError::Lost(reason)) => return Err(self.lose(reason)),
+            Err(ExtendError::Lost(reason)) => return Err(self.mark_lost(reason)),
             Err(error) => return Err(error),
         }
         self.check()
     }
 
-    /// A heartbeat.
+    /// Extends the lease for a heartbeat, but not beyond its maximum hold.
     pub(super) async fn extend(&self, ttl: Duration) -> Result<(), ExtendError> {
         // The keys outlive the validity by the drift margin, and must not be extended then.
         if self.lease.remaining().is_zero() {
@@ -239,10 +253,10 @@ impl Portable {
         if self.lease.remaining() >= self.hold_left().min(ttl) {
             return self.verify().await;
         }
-        self.note_check();
-        match self.lease.extend(clipped(ttl, self.hold_left())).await {
-            Ok(()) => self.news.send_modify(|news| news.extensions += 1),
-            Err(ExtendError::Lost(reason)) => return Err(self.lose(reason)),
+        self.record_check();
+        match self.lease.extend(capped_ttl(ttl, self.hold_left())).await {
+            Ok(()) => self.status.send_modify(|status| status.extensions += 1),
+            Err(ExtendError::Lost(reason)) => return Err(self.mark_lost(reason)),
             Err(error) => return Err(error),
         }
         self.check()
@@ -256,30 +270,30 @@ impl Portable {
     }
 
     pub(super) fn extensions(&self) -> u64 {
-        self.news.borrow().extensions
+        self.status.borrow().extensions
     }
 
-    /// Waits for more than `known` extensions, or for the end, which it reports by the deadline even if
-    /// no node answers.
+    /// Waits until the lease has more than `known` extensions, or has ended. An expiry is reported on time
+    /// even if no node replies.
     pub(super) async fn changed(&self, known: u64) -> Result<(), LostReason> {
-        let (mut news, clock) = (self.news.subscribe(), &self.registry.service.clock);
+        let (mut status, clock) = (self.status.subscribe(), &self.registry.service.clock);
         loop {
-            let (validity, News { extensions, end }) = (self.validity(), *news.borrow_and_update());
+            let (validity, LeaseStatus { extensions, end }) = (self.validity(), *status.borrow_and_update());
             match end {
                 Some(reason) => return Err(reason),
                 None if extensions > known => return Ok(()),
-                None if validity.is_zero() => return Err(self.expiry()),
+                None if validity.is_zero() => return Err(self.expiry_reason()),
                 None => {}
             }
             let poll = async {
-                clock.sleep((validity / 2).clamp(SHORTEST_POLL, LONGEST_POLL)).await;
-                if self.validity() > SHORTEST_POLL {
+                clock.sleep((validity / 2).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+                if self.validity() > MIN_POLL_INTERVAL {
                     let _ = self.verify().await;
                 }
             };
             tokio::select! {
                 biased;
-                _ = news.changed() => {}
+                _ = status.changed() => {}
                 () = clock.sleep(validity) => {}
                 () = poll => {}
             }
@@ -287,43 +301,43 @@ impl Portable {
     }
 
     /// Removes the lease from the registry once it has ended, on whichever server.
-    async fn attend(self: Arc<Self>) {
-        let (service, ttl) = (&self.registry.service, self.id.claims.ttl);
-        let (mut news, mut pause) = (self.news.subscribe(), FIRST_CHECK);
-        while news.borrow_and_update().end.is_none() {
-            // A check well before the deadline tells a release elsewhere from an expiry.
+    async fn monitor(self: Arc<Self>) {
+        let (service, ttl) = (&self.registry.service, self.id.payload.ttl);
+        let (mut status, mut pause) = (self.status.subscribe(), FIRST_CHECK_INTERVAL);
+        while status.borrow_and_update().end.is_none() {
+            // A check well before the deadline distinguishes a release elsewhere from an expiry.
             let validity = self.validity();
             let due = if validity > ttl / 3 { validity - ttl / 4 } else { validity };
             tokio::select! {
                 biased;
                 () = service.stop.cancelled() => break,
-                _ = news.changed() => {}
+                _ = status.changed() => {}
                 () = service.clock.sleep(due.min(pause)) => {
                     let _ = self.verify().await;
                     if self.validity().is_zero() {
-                        self.lose(self.expiry());
+                        self.mark_lost(self.expiry_reason());
                     }
                 }
             }
-            pause = (pause * 3).min(RAREST_CHECK);
+            pause = (pause * 3).min(MAX_CHECK_INTERVAL);
         }
-        self.registry.entries().held.remove(&self.id.tag);
+        self.registry.entries().held.remove(&self.id.signature);
     }
 
-    fn note_check(&self) {
-        self.checked.store(self.registry.service.clock.now().as_micros(), Ordering::Relaxed);
+    fn record_check(&self) {
+        self.last_checked.store(self.registry.service.clock.now().as_micros(), Ordering::Relaxed);
     }
 
     pub(super) fn hold_left(&self) -> Duration {
-        self.id.claims.hold_until.saturating_sub(self.registry.wall_clock())
+        self.id.payload.hold_until.saturating_sub(self.registry.wall_clock())
     }
 
-    fn expiry(&self) -> LostReason {
-        if self.hold_left() < SHORTEST_POLL { LostReason::MaxHold } else { LostReason::Expired }
+    fn expiry_reason(&self) -> LostReason {
+        if self.hold_left() < MIN_POLL_INTERVAL { LostReason::MaxHold } else { LostReason::Expired }
     }
 
-    fn lose(&self, reason: LostReason) -> ExtendError {
-        let reason = if reason == LostReason::Expired { self.expiry() } else { reason };
+    fn mark_lost(&self, reason: LostReason) -> ExtendError {
+        let reason = if reason == LostReason::Expired { self.expiry_reason() } else { reason };
         if self.end(reason) {
             self.lease.record_end(reason);
         }
@@ -332,13 +346,14 @@ impl Portable {
 
     /// Returns false if the lease had ended already.
     fn end(&self, reason: LostReason) -> bool {
-        let first =
-            self.news.send_if_modified(|news| news.end.is_none() && news.end.replace(reason).is_none());
+        let first = self
+            .status
+            .send_if_modified(|status| status.end.is_none() && status.end.replace(reason).is_none());
         if first {
             let mut entries = self.registry.entries();
-            entries.held.remove(&self.id.tag);
-            entries.ended.truncate(REMEMBERED - 1);
-            entries.ended.push_front((self.id.tag, reason));
+            entries.held.remove(&self.id.signature);
+            entries.ended.truncate(MAX_ENDED_LEASES - 1);
+            entries.ended.push_front((self.id.signature, reason));
         }
         first
     }

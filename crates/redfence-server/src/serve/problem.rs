@@ -1,4 +1,4 @@
-//! What a call answers when it fails: `application/problem+json`, as in RFC 9457.
+//! Error responses, as `application/problem+json` (RFC 9457).
 
 use std::fmt::Display;
 
@@ -16,7 +16,7 @@ use super::blob::Blob;
 use crate::service::client::Forbidden;
 
 /// Where the problems are described, one heading each.
-const MANUAL: &str = "https://github.com/redfence/redfence/blob/main/docs/serve.md#";
+const MANUAL_URL: &str = "https://github.com/redfence/redfence/blob/main/docs/serve.md#";
 
 pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 
@@ -54,7 +54,7 @@ pub(super) const CODES: &[&str] = &[
     "internal",
 ];
 
-/// A call that failed.
+/// An error response and its HTTP status.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Problem {
     status: StatusCode,
@@ -125,8 +125,8 @@ pub(crate) struct NodeSaid {
 
 impl NodeSaid {
     pub(super) fn all(report: &Report) -> Vec<Self> {
-        let said = report.iter().map(|node| (node.address.clone(), node.answer.to_string()));
-        said.map(|(node, said)| Self { node, said }).collect()
+        let replies = report.iter().map(|node| (node.address.clone(), node.answer.to_string()));
+        replies.map(|(node, said)| Self { node, said }).collect()
     }
 }
 
@@ -134,7 +134,7 @@ impl Problem {
     pub(super) fn new(status: StatusCode, code: &'static str, detail: impl Display) -> Self {
         debug_assert!(CODES.contains(&code), "the OpenAPI document lacks the code {code}");
         let document = ProblemDocument {
-            kind: format!("{MANUAL}{code}"),
+            kind: format!("{MANUAL_URL}{code}"),
             code,
             status: status.as_u16(),
             detail: detail.to_string(),
@@ -143,13 +143,13 @@ impl Problem {
         Self { status, document: Box::new(document) }
     }
 
-    /// Adds what a program can use.
+    /// Sets optional fields of the document.
     pub(super) fn with(mut self, add: impl FnOnce(&mut ProblemDocument)) -> Self {
         add(&mut self.document);
         self
     }
 
-    /// Arguments that cannot work.
+    /// The request has an invalid argument.
     pub(super) fn invalid(detail: impl Display) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail)
     }
@@ -185,7 +185,7 @@ impl Problem {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail)
     }
 
-    /// The request changed nothing.
+    /// The server is at `limit`, and the request changed nothing.
     pub(super) fn overloaded(limit: &str) -> Self {
         let detail = format!("the server has reached its limit of {limit}; try again later");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", detail)
@@ -206,8 +206,8 @@ impl Problem {
 }
 
 impl From<Forbidden> for Problem {
-    fn from(why: Forbidden) -> Self {
-        Self::forbidden(why)
+    fn from(error: Forbidden) -> Self {
+        Self::forbidden(error)
     }
 }
 
@@ -249,7 +249,7 @@ impl IntoResponse for Problem {
 }
 
 /// Turns the plain text with which the web framework rejects a request into a problem.
-pub(super) async fn described(request: Request, next: Next) -> Response {
+pub(super) async fn rejections_as_problems(request: Request, next: Next) -> Response {
     let response = next.run(request).await;
     let status = response.status();
     let kind = response.headers().get(header::CONTENT_TYPE);

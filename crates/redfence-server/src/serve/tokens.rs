@@ -12,10 +12,10 @@ use crate::service::client::Right;
 /// Shorter tokens can be guessed.
 const MIN_TOKEN_BYTES: usize = 16;
 
-/// One client.
+/// One client's entry in the token file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with name, token and rights")]
-pub(super) struct Entry {
+pub(super) struct ClientConfig {
     pub(super) name: String,
     token: Tokens,
     #[serde(default)]
@@ -31,8 +31,8 @@ enum Tokens {
     Several(Vec<String>),
 }
 
-impl Entry {
-    /// Without surrounding whitespace, which an HTTP header cannot carry.
+impl ClientConfig {
+    /// The client's tokens, without surrounding whitespace, which an HTTP header cannot carry.
     pub(super) fn tokens(&self) -> Vec<&str> {
         match &self.token {
             Tokens::One(token) => vec![token.trim_ascii()],
@@ -41,13 +41,13 @@ impl Entry {
     }
 }
 
-pub(super) fn read(file: &Path) -> Result<Vec<Entry>, StartError> {
+pub(super) fn read(file: &Path) -> Result<Vec<ClientConfig>, StartError> {
     let text = redfence::text::read(file).map_err(|error| error.to_string());
     text.and_then(|text| parse(&text)).map_err(|why| StartError::Tokens { file: file.to_owned(), why })
 }
 
-fn parse(text: &str) -> Result<Vec<Entry>, String> {
-    let entries: Vec<Entry> = serde_json::from_str(text).map_err(redacted)?;
+fn parse(text: &str) -> Result<Vec<ClientConfig>, String> {
+    let entries: Vec<ClientConfig> = serde_json::from_str(text).map_err(redacted)?;
     let sources: Vec<&RawValue> = serde_json::from_str(text).map_err(redacted)?;
     if entries.is_empty() {
         return Err("it names no client".to_owned());

@@ -11,7 +11,7 @@ use serde::Deserialize;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Right {
-    /// Acquire locks, and look at them.
+    /// Acquire and inspect locks.
     Lock,
     /// Read memory, budgets and tasks. Implies `Results`.
     Read,
@@ -31,34 +31,34 @@ pub(crate) enum Right {
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) name: Arc<str>,
-    grant: Arc<RwLock<Grant>>,
+    grant: Arc<RwLock<Permissions>>,
 }
 
 #[derive(Debug)]
-struct Grant {
+struct Permissions {
     prefix: String,
     rights: BTreeSet<Right>,
 }
 
 impl Client {
     pub(crate) fn new(name: String, prefix: String, rights: BTreeSet<Right>) -> Self {
-        Self { name: Arc::from(name), grant: Arc::new(RwLock::new(Grant { prefix, rights })) }
+        Self { name: Arc::from(name), grant: Arc::new(RwLock::new(Permissions { prefix, rights })) }
     }
 
-    /// Whoever can connect, where no tokens are asked for.
-    pub(crate) fn anybody() -> Self {
+    /// The client of every request on a server that requires no tokens.
+    pub(crate) fn anonymous() -> Self {
         Self::new("anybody".to_owned(), String::new(), [Right::Lock, Right::Read, Right::Write].into())
     }
 
     /// Replaces the prefix and the rights.
     #[cfg(feature = "serve")]
     pub(crate) fn grant(&self, prefix: String, rights: BTreeSet<Right>) {
-        *self.grant.write().unwrap_or_else(PoisonError::into_inner) = Grant { prefix, rights };
+        *self.grant.write().unwrap_or_else(PoisonError::into_inner) = Permissions { prefix, rights };
     }
 
-    /// Rejects what this client may not do with this name, or with all names that begin with it.
-    pub(crate) fn may(&self, right: Right, name: &str) -> Result<(), Forbidden> {
-        let Grant { prefix, rights } = &*self.grant.read().unwrap_or_else(PoisonError::into_inner);
+    /// Fails unless the client has `right` for this name, and thus for all names that begin with it.
+    pub(crate) fn require(&self, right: Right, name: &str) -> Result<(), Forbidden> {
+        let Permissions { prefix, rights } = &*self.grant.read().unwrap_or_else(PoisonError::into_inner);
         let implied = match right {
             Right::Spend => rights.contains(&Right::Write),
             Right::Results => rights.contains(&Right::Read),
@@ -73,16 +73,16 @@ impl Client {
         }
     }
 
-    /// Like [`may`](Self::may). A lock that is part of a read-write lock or a semaphore can block it, and so also
-    /// needs the right for that name.
-    pub(crate) fn may_use_lock(&self, right: Right, name: &str) -> Result<(), Forbidden> {
-        self.may(right, name)?;
-        let whole = parse_reader(name).or(parse_permit(name)).map(|(whole, _)| whole);
-        match whole.or_else(|| name.strip_suffix(&queue_name(""))) {
+    /// Like [`require`](Self::require). A lock that is part of a read-write lock or a semaphore can block it,
+    /// and so also needs the right for that name.
+    pub(crate) fn require_for_lock(&self, right: Right, name: &str) -> Result<(), Forbidden> {
+        self.require(right, name)?;
+        let parent = parse_reader(name).or(parse_permit(name)).map(|(parent, _)| parent);
+        match parent.or_else(|| name.strip_suffix(&queue_name(""))) {
             None | Some("") => Ok(()),
-            Some(whole) => self
-                .may(right, whole)
-                .map_err(|why| Forbidden(format!("the lock {name:?} is part of {whole:?}, and {why}"))),
+            Some(parent) => self
+                .require(right, parent)
+                .map_err(|error| Forbidden(format!("the lock {name:?} is part of {parent:?}, and {error}"))),
         }
     }
 
@@ -92,9 +92,9 @@ impl Client {
         self.can(right, &prefix).then_some(prefix)
     }
 
-    /// Whether [`may`](Self::may) succeeds: for the parts of a reply that need another right.
+    /// Whether [`require`](Self::require) succeeds: for the parts of a reply that need another right.
     pub(crate) fn can(&self, right: Right, name: &str) -> bool {
-        self.may(right, name).is_ok()
+        self.require(right, name).is_ok()
     }
 }
 

@@ -13,14 +13,14 @@ use ring::digest::{SHA256, digest};
 
 use super::embedder::{Embedded, Embedder, EmbedderError};
 
-/// The rest of a value is stored without embeddings.
+/// How many pieces of a value are embedded. The rest is stored without embeddings.
 const MAX_PIECES: usize = 32;
 
 /// How long a write waits for optional embeddings. HTTP clients time out after 15 s.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long writes go without optional embeddings after the service has been unavailable.
-const SUSPENSION: Duration = Duration::from_secs(5);
+const OUTAGE_BACKOFF: Duration = Duration::from_secs(5);
 
 const DIGEST_BYTES: usize = 16;
 
@@ -73,7 +73,8 @@ impl Embeddings {
         Ok(Some((vector, (bytes < text.len()).then_some(bytes))))
     }
 
-    /// For a write that must fail with this process's own service. `value` is the stored form of `text`.
+    /// Computes embeddings for a write that must fail if the service does. `None` unless this process was
+    /// configured with the service. `value` is the stored form of `text`.
     pub(crate) async fn required(
         &self,
         key: &str,
@@ -89,8 +90,8 @@ impl Embeddings {
             .map(|embedded| Computed::new(key, value, embedded, text.len())))
     }
 
-    /// For a write that succeeds whether or not the service does. `expected` is the version whose embeddings it
-    /// would keep. `None` leaves the write as it is.
+    /// Computes embeddings for a write that succeeds even if the service fails. `expected` is the version
+    /// whose embeddings the write would keep. `None` leaves the write as it is.
     pub async fn optional(
         &self,
         store: &dyn Store,
@@ -130,9 +131,10 @@ impl Embeddings {
             Ok(Err(error)) if !error.is_transient => None,
             _ => {
                 tracing::warn!(
-                    "the embeddings service is unavailable; values get no embeddings for {SUSPENSION:?}"
+                    "the embeddings service is unavailable; values get no embeddings for {OUTAGE_BACKOFF:?}"
                 );
-                self.suspended_until.store((self.clock.now() + SUSPENSION).as_micros(), Ordering::Relaxed);
+                self.suspended_until
+                    .store((self.clock.now() + OUTAGE_BACKOFF).as_micros(), Ordering::Relaxed);
                 None
             }
         }

@@ -1,4 +1,4 @@
-//! Drops the store's expired operations while no client writes.
+//! Drops the store's expired operation IDs while no client writes.
 
 use std::sync::Weak;
 use std::time::Duration;

@@ -32,44 +32,44 @@ pub(crate) enum Origin {
 /// Who extends a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Renewal {
-    /// The client, through [`Leases::extend`].
+    /// The client, through [`LocalLeases::extend`].
     Heartbeat,
-    /// The server, until the maximum hold time or [`Leases::abandon`].
+    /// The server, until the maximum hold time or [`LocalLeases::abandon`].
     Automatic,
 }
 
-/// What a client was granted.
+/// The options with which a lease is requested or was granted.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Terms {
+pub(crate) struct LeaseOptions {
     pub(crate) renewal: Renewal,
-    /// Who holds it, for those who wait.
+    /// The holder's label, which waiters see.
     pub(crate) holder: String,
     pub(crate) ttl: Duration,
     pub(crate) max_hold: Duration,
 }
 
 /// One lock that is held for a client.
-pub(crate) struct Held {
+pub(crate) struct LocalLease {
     pub(crate) id: String,
     client: Client,
     pub(crate) lease: Lease,
     /// For a reader, the fence that rejects earlier writers.
     pub(crate) barrier: Option<Fence>,
-    pub(crate) terms: Terms,
-    /// The end of the longest hold.
-    until: Timestamp,
-    overdue: AtomicBool,
+    pub(crate) options: LeaseOptions,
+    /// The end of the maximum hold.
+    hold_until: Timestamp,
+    exceeded_max_hold: AtomicBool,
     /// `None` once the lock was released or left to its TTL. Extensions share it.
     guard: RwLock<Option<LockGuard>>,
-    /// One of the leases that this server allows.
-    _place: OwnedSemaphorePermit,
+    /// Counts this lease against `--max-leases`.
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Held {
+impl LocalLease {
     /// Why the lease has ended, if it has.
     pub(crate) fn lost_reason(&self) -> Option<LostReason> {
         let reason = self.lease.lost_reason()?;
-        Some(if self.overdue.load(Ordering::Acquire) { LostReason::MaxHold } else { reason })
+        Some(if self.exceeded_max_hold.load(Ordering::Acquire) { LostReason::MaxHold } else { reason })
     }
 
     /// Waits for the end of the lease.
@@ -79,22 +79,22 @@ impl Held {
     }
 }
 
-/// All of them, by the number that their clients know.
-pub(crate) struct Leases {
+/// The leases that depend on this process, by lease ID.
+pub(crate) struct LocalLeases {
     /// A random name for this process.
-    pub(crate) server: String,
+    pub(crate) server_id: String,
     clock: Arc<dyn Clock>,
-    held: Mutex<HashMap<String, Arc<Held>>>,
+    held: Mutex<HashMap<String, Arc<LocalLease>>>,
     /// Cancelled when the server shuts down.
     stop: CancellationToken,
 }
 
-impl Leases {
+impl LocalLeases {
     pub(crate) fn new(clock: Arc<dyn Clock>, stop: CancellationToken) -> Self {
-        Self { server: random_name(), clock, held: Mutex::default(), stop }
+        Self { server_id: random_name(), clock, held: Mutex::default(), stop }
     }
 
-    fn held(&self) -> MutexGuard<'_, HashMap<String, Arc<Held>>> {
+    fn held(&self) -> MutexGuard<'_, HashMap<String, Arc<LocalLease>>> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -105,34 +105,34 @@ impl Leases {
         guard: LockGuard,
         barrier: Option<Fence>,
         client: Client,
-        terms: Terms,
-        place: OwnedSemaphorePermit,
-    ) -> Arc<Held> {
-        let held = Arc::new(Held {
-            id: format!("{ID_PREFIX}{}-{}", self.server, random_name()),
+        options: LeaseOptions,
+        permit: OwnedSemaphorePermit,
+    ) -> Arc<LocalLease> {
+        let held = Arc::new(LocalLease {
+            id: format!("{ID_PREFIX}{}-{}", self.server_id, random_name()),
             barrier,
             lease: guard.lease().clone(),
-            until: self.clock.now() + terms.max_hold.saturating_sub(guard.age()),
-            overdue: AtomicBool::new(false),
+            hold_until: self.clock.now() + options.max_hold.saturating_sub(guard.age()),
+            exceeded_max_hold: AtomicBool::new(false),
             client,
-            terms,
+            options,
             guard: RwLock::new(Some(guard)),
-            _place: place,
+            _permit: permit,
         });
         self.held().insert(held.id.clone(), Arc::clone(&held));
-        tokio::spawn(Arc::clone(self).attend(Arc::clone(&held)));
+        tokio::spawn(Arc::clone(self).monitor(Arc::clone(&held)));
         held
     }
 
-    async fn attend(self: Arc<Self>, held: Arc<Held>) {
-        let automatic = held.terms.renewal == Renewal::Automatic;
+    async fn monitor(self: Arc<Self>, held: Arc<LocalLease>) {
+        let automatic = held.options.renewal == Renewal::Automatic;
         let release = tokio::select! {
             biased;
             // With automatic renewal the lock enforces the maximum hold time, and reports it as a loss.
             _ = held.lease.lost() => automatic,
             () = self.stop.cancelled(), if automatic => false,
-            () = self.clock.sleep(held.until.since(self.clock.now())), if !automatic => {
-                held.overdue.store(true, Ordering::Release);
+            () = self.clock.sleep(held.hold_until.since(self.clock.now())), if !automatic => {
+                held.exceeded_max_hold.store(true, Ordering::Release);
                 true
             }
         };
@@ -141,20 +141,21 @@ impl Leases {
         if release {
             guard.release().await;
         } else {
-            // The client counts by a clock of its own: the keys keep others out for their whole TTL.
+            // The client measures its deadline on its own clock, so the keys must exclude others for their
+            // whole TTL.
             guard.keep();
         }
     }
 
-    /// The lease of this number, if it is this client's and has not ended.
-    pub(crate) fn find(&self, id: &str, client: &Client) -> Option<Arc<Held>> {
+    /// The lease with this ID, if it is this client's and has not ended.
+    pub(crate) fn find(&self, id: &str, client: &Client) -> Option<Arc<LocalLease>> {
         self.held().get(id).filter(|held| held.client.name == client.name).cloned()
     }
 
     /// `None` unless this is the id of a lease that depends on one process.
     pub(crate) fn origin(&self, id: &str) -> Option<Origin> {
         match id.strip_prefix(ID_PREFIX).and_then(|rest| rest.split_once('-')) {
-            Some((server, _)) if server == self.server => Some(Origin::ThisServer),
+            Some((server_id, _)) if server_id == self.server_id => Some(Origin::ThisServer),
             Some(_) => Some(Origin::OtherServer),
             // The ids of release 0.4.0 consist of the secret alone.
             None => (id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -162,42 +163,43 @@ impl Leases {
         }
     }
 
-    /// Who holds this resource, if it is one of this server's clients.
-    pub(crate) fn holder(&self, resource: &str) -> Option<String> {
+    /// The holder's label, if one of this server's clients holds the lock.
+    pub(crate) fn holder(&self, lock_name: &str) -> Option<String> {
         let held = self.held();
-        let held = held.values().find(|held| held.lease.resource() == resource && held.lease.is_held());
-        held.map(|held| held.terms.holder.clone())
+        let held = held.values().find(|held| held.lease.resource() == lock_name && held.lease.is_held());
+        held.map(|held| held.options.holder.clone())
     }
 
-    /// The holder's label in `seen`. It reaches the nodes after the grant, so this server's own leases supply it too.
-    pub(crate) fn label(&self, resource: &str, seen: &Overview) -> Option<String> {
-        if let Some(label) = &seen.label {
+    /// The label of the holder in `overview`. Labels reach the nodes after the grant, so this server's own
+    /// leases are the fallback.
+    pub(crate) fn label(&self, lock_name: &str, overview: &Overview) -> Option<String> {
+        if let Some(label) = &overview.label {
             return Some(label.text.clone());
         }
-        let owner = seen.holder.as_ref().filter(|_| seen.state == LockState::Held)?;
-        let is_seen = |lease: &Lease| lease.resource() == resource && lease.owner().to_string() == *owner;
-        self.held().values().find(|held| is_seen(&held.lease)).map(|held| held.terms.holder.clone())
+        let owner = overview.holder.as_ref().filter(|_| overview.state == LockState::Held)?;
+        let is_holder = |lease: &Lease| lease.resource() == lock_name && lease.owner().to_string() == *owner;
+        self.held().values().find(|held| is_holder(&held.lease)).map(|held| held.options.holder.clone())
     }
 
     /// How long this lease may still be relied on.
-    pub(crate) fn validity(&self, held: &Held) -> Duration {
+    pub(crate) fn validity(&self, held: &LocalLease) -> Duration {
         held.lease.remaining().min(self.hold_left(held))
     }
 
     /// The time until its maximum hold ends.
-    pub(crate) fn hold_left(&self, held: &Held) -> Duration {
-        held.until.since(self.clock.now())
+    pub(crate) fn hold_left(&self, held: &LocalLease) -> Duration {
+        held.hold_until.since(self.clock.now())
     }
 
-    /// A heartbeat: the lock lives for `ttl` from now, and never beyond its longest hold.
-    pub(crate) async fn extend(&self, held: &Held, ttl: Duration) -> Result<(), ExtendError> {
-        let left = held.until.since(self.clock.now());
+    /// Extends the lock to `ttl` from now, but not beyond its maximum hold.
+    pub(crate) async fn extend(&self, held: &LocalLease, ttl: Duration) -> Result<(), ExtendError> {
+        let left = held.hold_until.since(self.clock.now());
         let ttl = Duration::from_millis(ttl.min(left).as_millis() as u64);
         if ttl > held.lease.remaining() {
             let guard = held.guard.read().await;
             let guard = guard.as_ref().ok_or(ExtendError::Lost(LostReason::Released))?;
             match guard.extend(ttl).await {
-                // Two heartbeats at the same time: the later one reports.
+                // A concurrent, later heartbeat has overtaken this one, and reports the result.
                 Ok(_) | Err(ExtendError::Overtaken) => {}
                 Err(error) => return Err(error),
             }
@@ -208,8 +210,7 @@ impl Leases {
         }
     }
 
-    /// Gives a lock back.
-    pub(crate) async fn release(&self, held: &Held) -> ReleaseOutcome {
+    pub(crate) async fn release(&self, held: &LocalLease) -> ReleaseOutcome {
         self.held().remove(&held.id);
         // Waits for an extension that is under way: it must not come after the release.
         match held.guard.write().await.take() {
@@ -220,7 +221,7 @@ impl Leases {
 
     /// Releases an automatically renewed lease in the background. Does nothing during shutdown, when
     /// sessions end although their clients may still be working.
-    pub(crate) fn abandon(&self, held: &Held) {
+    pub(crate) fn abandon(&self, held: &LocalLease) {
         // Such a lease has no heartbeats, so any other user of the guard is already ending it.
         if !self.stop.is_cancelled()
             && let Ok(mut guard) = held.guard.try_write()
@@ -229,8 +230,8 @@ impl Leases {
         }
     }
 
-    /// Leaves all locks to their TTL: the clients go on working, and know until when they may.
-    pub(crate) async fn leave(&self) {
+    /// Leaves all locks to expire at shutdown, because their clients may keep working until their deadlines.
+    pub(crate) async fn leave_to_expire(&self) {
         let all: Vec<_> = self.held().drain().map(|(_, held)| held).collect();
         for held in all {
             if let Some(guard) = held.guard.write().await.take() {

@@ -14,25 +14,25 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::Service;
 use super::client::{Client, Forbidden, Right};
-use super::leases::{Held, Renewal, Terms};
+use super::leases::{LeaseOptions, LocalLease, Renewal};
 
 /// The longest description of a holder.
-pub(crate) const MAX_NOTE_BYTES: usize = 4096;
+pub(crate) const MAX_LABEL_BYTES: usize = 4096;
 
 /// The longest maximum hold that the library accepts.
-const YEAR: Duration = Duration::from_hours(24 * 365);
+const MAX_LIBRARY_HOLD: Duration = Duration::from_hours(24 * 365);
 
 /// A lock that a client may acquire and inspect.
-pub(crate) struct Resource<'a> {
+pub(crate) struct LockTarget<'a> {
     pub(crate) service: &'a Service,
     pub(crate) client: &'a Client,
     pub(crate) name: &'a str,
-    pub(crate) kind: Kind,
+    pub(crate) kind: LeaseKind,
 }
 
-/// What is acquired under a name. Every lock that it uses begins with a name that was checked.
+/// The kind of lease. The names of all locks that it uses begin with a name that the client has the right to.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum LeaseKind {
     Lock,
     /// One permit of a semaphore of this size.
     Permit(u32),
@@ -40,11 +40,11 @@ pub(crate) enum Kind {
     Write,
     /// A term of an election. The holder's description is the published value.
     Leader,
-    /// All of these locks. The resource's name is the first.
+    /// All of these locks. The target's name is the first.
     All(BTreeSet<String>),
 }
 
-impl Kind {
+impl LeaseKind {
     /// Whether the acquisition holds one lock while it waits for another.
     pub(crate) fn holds_while_waiting(&self) -> bool {
         matches!(self, Self::Read | Self::Write | Self::All(_))
@@ -56,14 +56,16 @@ impl Kind {
     }
 }
 
-/// Applies a client's terms to any of the library's request types. With heartbeats, the library's maximum hold
-/// bounds only a lock that is held during the wait for another.
-macro_rules! on_terms {
-    ($request:expr, $terms:expr, $wait:expr) => {{
-        let request = $request.ttl($terms.ttl).timeout($wait).label(&$terms.holder);
-        match $terms.renewal {
-            Renewal::Heartbeat => request.auto_extend(false).max_hold($terms.max_hold.min(YEAR)),
-            Renewal::Automatic => request.auto_extend(true).max_hold($terms.max_hold),
+/// Applies a client's options to any of the library's request types. With heartbeats, the library's maximum
+/// hold bounds only a lock that is held during the wait for another.
+macro_rules! with_options {
+    ($request:expr, $options:expr, $wait:expr) => {{
+        let request = $request.ttl($options.ttl).timeout($wait).label(&$options.holder);
+        match $options.renewal {
+            Renewal::Heartbeat => {
+                request.auto_extend(false).max_hold($options.max_hold.min(MAX_LIBRARY_HOLD))
+            }
+            Renewal::Automatic => request.auto_extend(true).max_hold($options.max_hold),
         }
     }};
 }
@@ -72,11 +74,11 @@ macro_rules! on_terms {
 #[derive(Debug)]
 pub(crate) enum NotAcquired {
     /// The server is at its limit of held and pending leases.
-    Full,
+    TooManyLeases,
     /// The server is shutting down.
     Stopping,
-    /// The description of the holder exceeds [`MAX_NOTE_BYTES`].
-    LongNote,
+    /// The description of the holder exceeds [`MAX_LABEL_BYTES`].
+    LabelTooLong,
     Lock(AcquireError),
 }
 
@@ -84,19 +86,20 @@ pub(crate) enum NotAcquired {
 type NodeViews = Vec<NodeReport<Result<Inspection, NodeError>>>;
 
 impl Service {
-    pub(crate) fn resource<'a>(
+    pub(crate) fn lock_target<'a>(
         &'a self,
         client: &'a Client,
         name: &'a str,
-    ) -> Result<Resource<'a>, Forbidden> {
-        client.may_use_lock(Right::Lock, name)?;
-        Ok(Resource { service: self, client, name, kind: Kind::Lock })
+    ) -> Result<LockTarget<'a>, Forbidden> {
+        client.require_for_lock(Right::Lock, name)?;
+        Ok(LockTarget { service: self, client, name, kind: LeaseKind::Lock })
     }
 
-    /// The locks of the readers of `name`, whose own state is `seen`. The caller checks the client's rights.
-    pub(crate) async fn readers(&self, name: &str, seen: &Overview) -> Vec<String> {
+    /// The locks of the readers of `name`, whose own state is `overview`. The caller checks the client's
+    /// rights.
+    pub(crate) async fn readers(&self, name: &str, overview: &Overview) -> Vec<String> {
         // Clients inspect slots and permits in bulk.
-        if seen.state == LockState::Unknown || parse_reader(name).or(parse_permit(name)).is_some() {
+        if overview.state == LockState::Unknown || parse_reader(name).or(parse_permit(name)).is_some() {
             return Vec::new();
         }
         // A name that is too long for a read-write lock has no readers.
@@ -104,108 +107,117 @@ impl Service {
     }
 
     /// Several locks, if the client may acquire each of them.
-    pub(crate) fn resources<'a>(
+    pub(crate) fn batch_target<'a>(
         &'a self,
         client: &'a Client,
         names: &'a BTreeSet<String>,
-    ) -> Result<Resource<'a>, Forbidden> {
-        names.iter().try_for_each(|name| client.may_use_lock(Right::Lock, name))?;
+    ) -> Result<LockTarget<'a>, Forbidden> {
+        names.iter().try_for_each(|name| client.require_for_lock(Right::Lock, name))?;
         let name = names.first().map_or("", String::as_str);
-        Ok(Resource { service: self, client, name, kind: Kind::All(names.clone()) })
+        Ok(LockTarget { service: self, client, name, kind: LeaseKind::All(names.clone()) })
     }
 }
 
-impl Resource<'_> {
+impl LockTarget<'_> {
     /// Acquires the lock within `wait` and registers the lease. Dropping the future ends the wait.
-    pub(crate) async fn acquire(&self, terms: Terms, wait: Duration) -> Result<Arc<Held>, NotAcquired> {
-        let mut place = self.places(&terms.holder)?;
+    pub(crate) async fn acquire(
+        &self,
+        options: LeaseOptions,
+        wait: Duration,
+    ) -> Result<Arc<LocalLease>, NotAcquired> {
+        let mut permit = self.take_permits(&options.holder)?;
         let locks = &self.service.locks;
         let mut barrier = None;
         let guard = match self.kind {
-            Kind::Read => {
-                let request = on_terms!(locks.read(self.name), terms, wait);
+            LeaseKind::Read => {
+                let request = with_options!(locks.read(self.name), options, wait);
                 let reader = self.unless_stopping(Box::pin(request.acquire())).await?;
                 barrier = reader.barrier().cloned();
                 reader.into_inner()
             }
-            Kind::Write => {
-                let request = on_terms!(locks.write(self.name), terms, wait);
+            LeaseKind::Write => {
+                let request = with_options!(locks.write(self.name), options, wait);
                 self.unless_stopping(Box::pin(request.acquire())).await?.into_inner()
             }
-            _ => self.unless_stopping(Box::pin(self.request(&terms, wait)?.acquire())).await?,
+            _ => self.unless_stopping(Box::pin(self.request(&options, wait)?.acquire())).await?,
         };
-        let terms = self.granted(terms, &guard).await;
-        let place = place.pop().ok_or(NotAcquired::Full)?;
-        Ok(self.service.leases.keep(guard, barrier, self.client.clone(), terms, place))
+        let options = self.with_granted_ttl(options, &guard).await;
+        let permit = permit.pop().ok_or(NotAcquired::TooManyLeases)?;
+        Ok(self.service.leases.keep(guard, barrier, self.client.clone(), options, permit))
     }
 
     /// Like [`acquire`](Self::acquire), with one lease for each lock.
     pub(crate) async fn acquire_each(
         &self,
-        mut terms: Terms,
+        mut options: LeaseOptions,
         wait: Duration,
-    ) -> Result<Vec<Arc<Held>>, NotAcquired> {
-        let Kind::All(names) = &self.kind else { return Ok(vec![self.acquire(terms, wait).await?]) };
-        let places = self.places(&terms.holder)?;
-        let request = on_terms!(self.service.locks.lock_all(names), terms, wait);
+    ) -> Result<Vec<Arc<LocalLease>>, NotAcquired> {
+        let LeaseKind::All(names) = &self.kind else { return Ok(vec![self.acquire(options, wait).await?]) };
+        let permits = self.take_permits(&options.holder)?;
+        let request = with_options!(self.service.locks.lock_all(names), options, wait);
         let guards = self.unless_stopping(Box::pin(request.acquire())).await?.into_guards();
         if let Some(guard) = guards.first() {
-            terms = self.granted(terms, guard).await;
+            options = self.with_granted_ttl(options, guard).await;
         }
-        let keep =
-            |(guard, place)| self.service.leases.keep(guard, None, self.client.clone(), terms.clone(), place);
-        Ok(guards.into_iter().zip(places).map(keep).collect())
+        let keep = |(guard, permit)| {
+            self.service.leases.keep(guard, None, self.client.clone(), options.clone(), permit)
+        };
+        Ok(guards.into_iter().zip(permits).map(keep).collect())
     }
 
     /// Acquires leases that other servers can continue, each with its share of the limit.
     pub(crate) async fn acquire_portable(
         &self,
-        terms: &Terms,
+        options: &LeaseOptions,
         wait: Duration,
     ) -> Result<Vec<(PortableLease, OwnedSemaphorePermit)>, NotAcquired> {
-        let places = self.places(&terms.holder)?;
+        let permits = self.take_permits(&options.holder)?;
         let leases = match &self.kind {
-            Kind::All(names) => {
-                let request = on_terms!(self.service.locks.lock_all(names), terms, wait);
+            LeaseKind::All(names) => {
+                let request = with_options!(self.service.locks.lock_all(names), options, wait);
                 self.unless_stopping(Box::pin(request.acquire_portable())).await?
             }
-            _ => vec![self.unless_stopping(Box::pin(self.request(terms, wait)?.acquire_portable())).await?],
+            _ => vec![self.unless_stopping(Box::pin(self.request(options, wait)?.acquire_portable())).await?],
         };
-        Ok(leases.into_iter().zip(places).collect())
+        Ok(leases.into_iter().zip(permits).collect())
     }
 
-    fn request(&self, terms: &Terms, wait: Duration) -> Result<LockRequest, NotAcquired> {
+    fn request(&self, options: &LeaseOptions, wait: Duration) -> Result<LockRequest, NotAcquired> {
         let locks = &self.service.locks;
         let request = match self.kind {
-            Kind::Lock => Ok(locks.lock(self.name)),
-            Kind::Permit(permits) => Ok(locks.semaphore(self.name, permits)),
-            Kind::Leader => locks.election(self.name).request(&terms.holder),
-            Kind::Read | Kind::Write | Kind::All(_) => {
+            LeaseKind::Lock => Ok(locks.lock(self.name)),
+            LeaseKind::Permit(permits) => Ok(locks.semaphore(self.name, permits)),
+            LeaseKind::Leader => locks.election(self.name).request(&options.holder),
+            LeaseKind::Read | LeaseKind::Write | LeaseKind::All(_) => {
                 Err(ConfigError::Unsupported { what: "this kind of lease", backend: locks.backend_name() })
             }
         };
-        Ok(on_terms!(request.map_err(|error| NotAcquired::Lock(error.into()))?, terms, wait))
+        Ok(with_options!(request.map_err(|error| NotAcquired::Lock(error.into()))?, options, wait))
     }
 
-    /// The terms with the TTL that the back end granted.
-    async fn granted(&self, mut terms: Terms, guard: &LockGuard) -> Terms {
+    /// The options with the TTL that the back end granted.
+    async fn with_granted_ttl(&self, mut options: LeaseOptions, guard: &LockGuard) -> LeaseOptions {
         if self.service.locks.capabilities().fixed_ttl
             && let Some(granted) = fixed_ttl(guard).await
         {
-            terms.ttl = terms.ttl.min(granted);
+            options.ttl = options.ttl.min(granted);
         }
-        terms
+        options
     }
 
-    /// One share of the limit for each lease.
-    fn places(&self, holder: &str) -> Result<Vec<OwnedSemaphorePermit>, NotAcquired> {
-        let (agent, note) = Label::split(holder);
-        if note.len().max(agent.map_or(0, str::len)) > MAX_NOTE_BYTES {
-            return Err(NotAcquired::LongNote);
+    /// Checks the length of the label, and takes one `--max-leases` permit for each lease.
+    fn take_permits(&self, holder: &str) -> Result<Vec<OwnedSemaphorePermit>, NotAcquired> {
+        let (agent, purpose) = Label::split(holder);
+        if purpose.len().max(agent.map_or(0, str::len)) > MAX_LABEL_BYTES {
+            return Err(NotAcquired::LabelTooLong);
         }
-        let count = if let Kind::All(names) = &self.kind { names.len() } else { 1 };
-        let place = |_| Arc::clone(&self.service.places).try_acquire_owned().map_err(|_| NotAcquired::Full);
-        (0..count).map(place).collect()
+        let count = if let LeaseKind::All(names) = &self.kind { names.len() } else { 1 };
+        let permit = |_| {
+            Arc::clone(&self.service.lease_permits)
+                .try_acquire_owned()
+                .map_err(|_| NotAcquired::TooManyLeases)
+        };
+        (0..count).map(permit).collect()
     }
 
     async fn unless_stopping<T>(
@@ -221,13 +233,13 @@ impl Resource<'_> {
 
     /// The state of the lock, overall and on each node.
     pub(crate) async fn inspect(&self) -> Result<(Overview, NodeViews), ConfigError> {
-        let seen = self.service.locks.inspect(self.name).await?;
-        Ok((Overview::of(&seen, self.service.locks.quorum()), seen.into_iter().collect()))
+        let nodes = self.service.locks.inspect(self.name).await?;
+        Ok((Overview::of(&nodes, self.service.locks.quorum()), nodes.into_iter().collect()))
     }
 
     /// The holder's label. The nodes are asked unless this process holds the lock.
     pub(crate) async fn holder(&self) -> Option<String> {
-        if matches!(self.kind, Kind::Permit(_)) {
+        if matches!(self.kind, LeaseKind::Permit(_)) {
             return None;
         }
         if let Some(holder) = self.service.leases.holder(self.name) {

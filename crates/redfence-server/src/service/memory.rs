@@ -14,9 +14,9 @@ use redfence::{FencingToken, Owner};
 use super::Service;
 use super::client::{Client, Forbidden, Right};
 use super::embeddings::demote_outdated;
-use super::keys::public;
-use super::leases::Held;
-use super::search::{LOOKED_AT, PAGE_BYTES, Search};
+use super::keys::checked_client_key;
+use super::leases::LocalLease;
+use super::search::{MAX_SCANNED_KEYS, PAGE_BYTES, Search};
 use super::write::Writer;
 
 /// A key that a client may read, along with all keys that begin with it.
@@ -28,28 +28,28 @@ pub(crate) struct Reader<'a> {
 
 impl Service {
     pub(crate) fn reader<'a>(&'a self, client: &Client, key: &'a str) -> Result<Reader<'a>, Forbidden> {
-        client.may(Right::Read, key)?;
+        client.require(Right::Read, key)?;
         Ok(Reader { store: &**self.memory.store(), key, may_write: client.can(Right::Write, key) })
     }
 
     pub(crate) fn writer<'a>(&'a self, client: &Client, key: &'a str) -> Result<Writer<'a>, Forbidden> {
-        client.may(Right::Write, key)?;
+        client.require(Right::Write, key)?;
         Ok(Writer { service: self, memory: &self.memory, key, may_read: client.can(Right::Read, key) })
     }
 
     pub(crate) fn budget(&self, client: &Client, right: Right, name: &str) -> Result<Budget, Forbidden> {
-        client.may(right, name)?;
+        client.require(right, name)?;
         Ok(Budget::new(self.memory.clone(), name))
     }
 
     pub(crate) fn queue(&self, client: &Client, right: Right, name: &str) -> Result<TaskQueue, Forbidden> {
-        // The keys of its tasks.
-        client.may(right, &format!("{name}/"))?;
+        // The right must cover the keys of the queue's tasks.
+        client.require(right, &format!("{name}/"))?;
         Ok(TaskQueue::new(self.memory.clone(), name))
     }
 
     /// The fence for reads and writes under this lease.
-    pub(crate) fn fence_of(&self, held: &Held) -> Option<Fence> {
+    pub(crate) fn fence_of(&self, held: &LocalLease) -> Option<Fence> {
         held.lease
             .token()
             .map(|token| Fence::new(self.locks.backend_id(), token).for_lock(held.lease.resource()))
@@ -72,12 +72,12 @@ impl Service {
 
 impl<'a> Reader<'a> {
     /// Reads through the memory of a claim, if there is one.
-    pub(crate) fn under(self, claimed: Option<&'a SharedMemory>) -> Self {
+    pub(crate) fn under_claim(self, claimed: Option<&'a SharedMemory>) -> Self {
         Self { store: claimed.map_or(self.store, |memory| &**memory.store()), ..self }
     }
 
     pub(crate) async fn read(&self, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
-        self.store.fetch(public(self.key)?, options).await
+        self.store.fetch(checked_client_key(self.key)?, options).await
     }
 
     /// Runs a [`Search`] with this key as the prefix.
@@ -87,7 +87,7 @@ impl<'a> Reader<'a> {
         after: Option<&str>,
         limit: usize,
     ) -> Result<(Vec<Entry>, Option<String>), StoreError> {
-        Search { prefix: public(self.key)?, text, after, limit }.run(self.store).await
+        Search { prefix: checked_client_key(self.key)?, text, after, limit }.run(self.store).await
     }
 
     /// Continues a phrase search over as many pages as needed, for a client without a cursor. Returns
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
     ) -> Result<(Vec<Entry>, bool), StoreError> {
         let (mut hits, mut bytes, mut after) = (Vec::new(), 0, None::<String>);
         loop {
-            let (page, next) = self.search(phrase, after.as_deref(), LOOKED_AT).await?;
+            let (page, next) = self.search(phrase, after.as_deref(), MAX_SCANNED_KEYS).await?;
             let skipped = offset.min(page.len());
             offset -= skipped;
             for entry in page.into_iter().skip(skipped) {
@@ -120,7 +120,7 @@ impl<'a> Reader<'a> {
 
     /// Runs a query in the store, with this key as the prefix.
     pub(crate) async fn query(&self, mut query: Query) -> Result<Page, StoreError> {
-        query.prefix = public(self.key)?.to_owned();
+        query.prefix = checked_client_key(self.key)?.to_owned();
         query.max_bytes = query.max_bytes.min(PAGE_BYTES);
         self.store.search(&query).await
     }
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) async fn keys(&self, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        self.store.keys(public(self.key)?, after, limit).await
+        self.store.keys(checked_client_key(self.key)?, after, limit).await
     }
 
     /// Restarts the TTL of entries that this reader returned, if the client may write them.
@@ -155,7 +155,7 @@ pub(crate) fn is_bad_input(error: &StoreError) -> bool {
 }
 
 /// Describes a store's error with its causes. Failures of the store are also logged, once a second.
-pub(crate) fn reported(error: &StoreError) -> String {
+pub(crate) fn describe_and_log(error: &StoreError) -> String {
     static CLOCK: LazyLock<SystemClock> = LazyLock::new(SystemClock::default);
     static LOGGED: AtomicU64 = AtomicU64::new(u64::MAX);
     let second = CLOCK.now().as_micros() / 1_000_000;

@@ -2,7 +2,7 @@
 //!
 //! A handler asks the [`Service`] for a lock, a key, a budget or a queue on behalf of a
 //! [`Client`](client::Client). The service checks the client's rights and returns a handle to work with.
-//! All leases share one limit. Those that depend on this process are in [`Leases`].
+//! All leases share one limit. Those that depend on this process are in [`LocalLeases`].
 
 pub(crate) mod client;
 pub(crate) mod embedder;
@@ -28,9 +28,9 @@ use redfence::memory::{SharedMemory, Store};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use leases::Leases;
+use leases::LocalLeases;
 use reservations::Reservations;
-use workers::Workers;
+use workers::StoreWorkers;
 
 /// How long cancelled tasks may keep the store open at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,10 +42,10 @@ pub(crate) struct Service {
     pub(crate) memory: SharedMemory,
     pub(crate) embeddings: embeddings::Embeddings,
     pub(crate) reservations: Arc<Reservations>,
-    pub(crate) leases: Arc<Leases>,
-    pub(crate) workers: Workers,
+    pub(crate) leases: Arc<LocalLeases>,
+    pub(crate) workers: StoreWorkers,
     /// One permit for each held or pending lease.
-    places: Arc<Semaphore>,
+    lease_permits: Arc<Semaphore>,
     /// Cancelled at shutdown: pending acquisitions fail, and held locks are left to expire.
     pub(crate) stop: CancellationToken,
 }
@@ -63,19 +63,19 @@ impl Service {
         let memory = SharedMemory::shared(store).with_locks(locks.clone());
         let reservations = Reservations::new(Arc::clone(memory.store()), Arc::clone(&clock), stop.clone());
         Self {
-            leases: Arc::new(Leases::new(Arc::clone(&clock), stop.clone())),
+            leases: Arc::new(LocalLeases::new(Arc::clone(&clock), stop.clone())),
             clock,
             memory,
             embeddings: embeddings::Embeddings::default(),
             reservations: Arc::new(reservations),
             locks,
-            workers: Workers::start(),
-            places: Arc::new(Semaphore::new(max_leases.min(Semaphore::MAX_PERMITS))),
+            workers: StoreWorkers::start(),
+            lease_permits: Arc::new(Semaphore::new(max_leases.min(Semaphore::MAX_PERMITS))),
             stop,
         }
     }
 
-    pub(crate) fn embedding(mut self, embedder: Option<embedder::Embedder>) -> Self {
+    pub(crate) fn with_embedder(mut self, embedder: Option<embedder::Embedder>) -> Self {
         self.embeddings = embeddings::Embeddings::new(embedder);
         self
     }
@@ -94,6 +94,6 @@ impl Service {
 
     /// Whether the limit of held and pending leases is reached.
     pub(crate) fn is_full(&self) -> bool {
-        self.places.available_permits() == 0
+        self.lease_permits.available_permits() == 0
     }
 }

@@ -6,7 +6,7 @@ use super::Service;
 use super::client::{Client, Forbidden, Right};
 
 impl Service {
-    pub(crate) fn budget_call(
+    pub(crate) fn budget_for_call(
         &self,
         client: &Client,
         right: Right,
@@ -17,7 +17,7 @@ impl Service {
         Ok(idempotency_key.map(|key| budget.idempotent(scoped(client, key))).unwrap_or(budget))
     }
 
-    pub(crate) fn queue_call(
+    pub(crate) fn queue_for_call(
         &self,
         client: &Client,
         name: &str,
@@ -28,14 +28,14 @@ impl Service {
     }
 
     /// A claim returns a payload, so it also needs `Read` or `Results`. A refusal names `Read`.
-    pub(crate) fn claim_call(
+    pub(crate) fn queue_for_claim(
         &self,
         client: &Client,
         name: &str,
         idempotency_key: Option<&[u8]>,
     ) -> Result<TaskQueue, Forbidden> {
         self.queue(client, Right::Results, name).or_else(|_| self.queue(client, Right::Read, name))?;
-        self.queue_call(client, name, idempotency_key)
+        self.queue_for_call(client, name, idempotency_key)
     }
 }
 

@@ -16,18 +16,18 @@ use tokio_util::task::TaskTracker;
 pub(super) const TTL: Duration = Duration::from_secs(10);
 
 /// How often a reservation is renewed.
-const INTERVAL: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a release or a shutdown waits for the store to clear reservations.
 const CLEAR_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Further reservations last for one [`TTL`].
+/// How many reservations are renewed. Further ones last for one [`TTL`].
 const MAX_RENEWED: usize = 1_000;
 
 /// The key, the fence and its lock. Two locks can issue equal tokens, and their fences are then equal too.
-type Id = (String, Fence, Option<String>);
+type ReservationId = (String, Fence, Option<String>);
 
-fn id(key: &str, fence: &Fence) -> Id {
+fn id(key: &str, fence: &Fence) -> ReservationId {
     (key.to_owned(), fence.clone(), fence.lock().map(str::to_owned))
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Reservations {
     store: Arc<dyn Store>,
     clock: Arc<dyn Clock>,
     shutdown: CancellationToken,
-    renewals: Mutex<HashMap<Id, Renewal>>,
+    renewals: Mutex<HashMap<ReservationId, Renewal>>,
     tasks: TaskTracker,
 }
 
@@ -63,12 +63,12 @@ impl Reservations {
         read: &Read<Entry>,
         lost: impl Future<Output = ()> + Send + 'static,
     ) {
-        let base = version(read);
+        let read_version = version(read);
         let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
         let clear = self.shutdown.child_token();
         let renewal =
             Renewal { _stop: stop.clone().drop_guard(), clear: clear.clone(), finished: finished.clone() };
-        if base.is_none() || !self.begin(&key, &fence, renewal) {
+        if read_version.is_none() || !self.register(&key, &fence, renewal) {
             return;
         }
         let reservations = Arc::clone(self);
@@ -83,10 +83,10 @@ impl Reservations {
                     () = stop.cancelled() => return,
                     () = clear.cancelled() => break,
                     () = &mut lost => break,
-                    () = clock.sleep(INTERVAL) => {}
+                    () = clock.sleep(RENEWAL_INTERVAL) => {}
                 }
                 // The holder may have written meanwhile, also through another server.
-                if reserve(TTL).await.is_ok_and(|read| version(&read) != base) {
+                if reserve(TTL).await.is_ok_and(|read| version(&read) != read_version) {
                     break;
                 }
             }
@@ -127,17 +127,17 @@ impl Reservations {
         let _ = tokio::time::timeout(CLEAR_TIMEOUT, self.tasks.wait()).await;
     }
 
-    /// Returns false if there are too many.
-    fn begin(&self, key: &str, fence: &Fence, renewal: Renewal) -> bool {
+    /// Registers a renewal. Returns false if [`MAX_RENEWED`] is reached.
+    fn register(&self, key: &str, fence: &Fence, renewal: Renewal) -> bool {
         let mut renewals = self.renewals();
-        let has_room = renewals.len() < MAX_RENEWED;
-        if has_room {
+        let has_capacity = renewals.len() < MAX_RENEWED;
+        if has_capacity {
             renewals.insert(id(key, fence), renewal);
         }
-        has_room
+        has_capacity
     }
 
-    fn renewals(&self) -> MutexGuard<'_, HashMap<Id, Renewal>> {
+    fn renewals(&self) -> MutexGuard<'_, HashMap<ReservationId, Renewal>> {
         self.renewals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

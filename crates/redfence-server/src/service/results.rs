@@ -7,10 +7,11 @@ use redfence::memory::{StoreError, UpdateError};
 
 use super::Service;
 use super::client::{Client, Forbidden, Right};
-use super::keys::public;
+use super::keys::checked_client_key;
 use super::write::{Condition, Content};
 
-/// The store applies them in one transaction, during which other writers may wait.
+/// A task's results are limited because the store writes them in one transaction, which can block other
+/// writers.
 const MAX_RESULTS: usize = 1000;
 
 /// The remaining results get no embeddings after this time. HTTP clients time out after 15 s.
@@ -30,7 +31,7 @@ impl TaskResult {
         value: Vec<u8>,
         expected: Option<u64>,
     ) -> Result<Self, Forbidden> {
-        client.may(Right::Write, &key).map(|()| Self { key, value, expected })
+        client.require(Right::Write, &key).map(|()| Self { key, value, expected })
     }
 }
 
@@ -47,15 +48,15 @@ impl Service {
             }
             .into());
         }
-        let (mut plain, mut computed, begun) = (Vec::new(), Vec::new(), self.clock.now());
+        let (mut plain, mut computed, started) = (Vec::new(), Vec::new(), self.clock.now());
         for TaskResult { key, value, expected } in results {
             let content = Content { value: Some(value), ..Content::default() };
             plain.push(content.put(
-                public(key)?,
+                checked_client_key(key)?,
                 expected.map_or(Condition::Always, Condition::Version),
                 None,
             ));
-            if self.clock.now().since(begun) < EMBEDDING_TIMEOUT {
+            if self.clock.now().since(started) < EMBEDDING_TIMEOUT {
                 computed.push(self.embeddings.optional(&**self.memory.store(), key, value, *expected).await?);
             }
         }

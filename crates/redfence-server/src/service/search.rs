@@ -2,8 +2,8 @@
 
 use redfence::memory::{Entry, Query, Store, StoreError, fold_text, searchable_text};
 
-/// How many keys one search looks at.
-pub(crate) const LOOKED_AT: usize = 1_000;
+/// How many keys one search examines.
+pub(crate) const MAX_SCANNED_KEYS: usize = 1_000;
 
 /// The size at which a page ends. Its first value is returned whatever its size.
 pub(super) const PAGE_BYTES: usize = 4 << 20;
@@ -13,28 +13,28 @@ pub(super) const PAGE_BYTES: usize = 4 << 20;
 pub(crate) struct Search<'a> {
     /// Only keys that begin with this.
     pub(crate) prefix: &'a str,
-    /// Only values that contain this text, or whose key does, in any case of letters.
+    /// Only values that contain this text, or whose key does, ignoring case.
     pub(crate) text: &'a str,
-    /// Only keys behind this one.
+    /// Only keys after this one.
     pub(crate) after: Option<&'a str>,
-    /// Most values to return, 1 to [`LOOKED_AT`].
+    /// The maximum number of values to return, 1 to [`MAX_SCANNED_KEYS`].
     pub(crate) limit: usize,
 }
 
 impl Search<'_> {
-    /// The first values in the order of their keys and, if there may be more, the key to go on behind.
+    /// Returns the first matches in key order and, if there may be more, the `after` of the next page.
     pub(crate) async fn run(self, store: &dyn Store) -> Result<(Vec<Entry>, Option<String>), StoreError> {
-        let wanted = fold_text(self.text);
-        let limit = if wanted.is_empty() { self.limit } else { LOOKED_AT };
+        let phrase = fold_text(self.text);
+        let limit = if phrase.is_empty() { self.limit } else { MAX_SCANNED_KEYS };
         let mut query = Query::prefix(self.prefix).limit(limit).max_bytes(PAGE_BYTES);
         query.after = self.after.map(str::to_owned);
         let page = store.search(&query).await?;
         let end = page.entries.last().filter(|_| page.more).map(|entry| entry.key.clone());
         // The phrase may be in the stored bytes, or only in their decoded JSON strings.
         let found = page.entries.into_iter().filter(|entry| {
-            wanted.is_empty()
-                || searchable_text(&entry.key, &entry.value).contains(&wanted)
-                || fold_text(&String::from_utf8_lossy(&entry.value)).contains(&wanted)
+            phrase.is_empty()
+                || searchable_text(&entry.key, &entry.value).contains(&phrase)
+                || fold_text(&String::from_utf8_lossy(&entry.value)).contains(&phrase)
         });
         let hits: Vec<_> = found.take(self.limit).collect();
         let next = hits.get(self.limit - 1).map(|entry| entry.key.clone()).or(end);

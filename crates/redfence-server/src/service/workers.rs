@@ -10,9 +10,9 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
 /// The runtime is `None` only while it is dropped.
-pub(crate) struct Workers(Option<Runtime>);
+pub(crate) struct StoreWorkers(Option<Runtime>);
 
-impl Workers {
+impl StoreWorkers {
     /// Starts as many threads as the current runtime has, and at least two.
     pub(crate) fn start() -> Self {
         let threads = Handle::current().metrics().num_workers().max(2);
@@ -26,12 +26,15 @@ impl Workers {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let work = Tethered { home: Handle::current(), work: Some(Box::pin(work.in_current_span())) };
+        let work = OnCallerRuntime {
+            caller_runtime: Handle::current(),
+            work: Some(Box::pin(work.in_current_span())),
+        };
         AbortOnDropHandle::new(self.0.as_ref()?.spawn(work)).await.ok()
     }
 }
 
-impl Drop for Workers {
+impl Drop for StoreWorkers {
     fn drop(&mut self) {
         // An ordinary drop blocks, which is not allowed within a runtime.
         if let Some(runtime) = self.0.take() {
@@ -40,26 +43,26 @@ impl Drop for Workers {
     }
 }
 
-/// A future whose tasks, timers and sockets belong to `home`, wherever it is polled or dropped. A fenced
-/// request may open a node connection, which heartbeats then share.
-struct Tethered<T> {
-    home: Handle,
+/// A future whose tasks, timers and sockets belong to the caller's runtime, wherever it is polled or dropped.
+/// A fenced request may open a node connection, which heartbeats then share.
+struct OnCallerRuntime<T> {
+    caller_runtime: Handle,
     work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
 }
 
-impl<T> Future for Tethered<T> {
+impl<T> Future for OnCallerRuntime<T> {
     type Output = T;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let Self { home, work } = self.get_mut();
-        let _entered = home.enter();
+        let Self { caller_runtime, work } = self.get_mut();
+        let _entered = caller_runtime.enter();
         work.as_mut().map_or(Poll::Pending, |work| work.as_mut().poll(context))
     }
 }
 
-impl<T> Drop for Tethered<T> {
+impl<T> Drop for OnCallerRuntime<T> {
     fn drop(&mut self) {
-        let _entered = self.home.enter();
+        let _entered = self.caller_runtime.enter();
         self.work = None;
     }
 }

@@ -1,8 +1,8 @@
 //! One write of one value, safe to resend.
 //!
 //! A refusal must hold for every copy of the request, including one still in flight through another
-//! server. A passed version and a superseded token are permanent. Any other refusal is made permanent
-//! by [`Idempotency::cancel`] before the client hears of it.
+//! server. An outdated version and a superseded token are permanent. Any other refusal is made permanent
+//! by [`Idempotency::cancel`] before the client receives it.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use redfence::memory::{
 };
 
 use super::embeddings::Computed;
-use super::keys::public;
+use super::keys::checked_client_key;
 use super::{Service, reservations};
 
 /// How long a conditional write waits for a reserved key. Clients time out after 15 s.
-const PATIENCE: Duration = Duration::from_secs(5);
+const MAX_RESERVATION_WAIT: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
@@ -59,7 +59,7 @@ pub(crate) struct Write<'a> {
 
 /// The result of a write, as far as the client may see it.
 #[derive(Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum WriteOutcome {
     Applied {
         version: u64,
     },
@@ -79,7 +79,12 @@ pub(crate) enum Outcome {
 
 impl<'a> Write<'a> {
     /// The same request may be resent under another `lease`.
-    pub(crate) fn new(name: &[u8], lease: Option<&[u8]>, condition: Condition, content: Content<'a>) -> Self {
+    pub(crate) fn new(
+        idempotency_key: &[u8],
+        lease: Option<&[u8]>,
+        condition: Condition,
+        content: Content<'a>,
+    ) -> Self {
         let Content { value, embeddings, ttl_ms } = content;
         // Stores keep a digest of this encoding, so servers of all versions must agree on it.
         let shape: Option<Vec<_>> = embeddings.map(|all| all.iter().map(Vec::len).collect());
@@ -90,7 +95,7 @@ impl<'a> Write<'a> {
         request.extend(embeddings.into_iter().flatten().flatten().flat_map(|number| number.to_le_bytes()));
         request.extend_from_slice(value.unwrap_or_default());
         Self {
-            idempotency: Idempotency::new(name, request).attempt(lease.unwrap_or_default()),
+            idempotency: Idempotency::new(idempotency_key, request).attempt(lease.unwrap_or_default()),
             condition,
             content,
             computed: None,
@@ -129,7 +134,7 @@ impl Condition {
 impl<'a> Writer<'a> {
     /// Writes through the memory of a claim, if there is one. [`StoreError::StaleClaim`] is then a
     /// permanent refusal.
-    pub(crate) fn under(self, claimed: Option<&'a SharedMemory>) -> Self {
+    pub(crate) fn under_claim(self, claimed: Option<&'a SharedMemory>) -> Self {
         Self { memory: claimed.unwrap_or(self.memory), ..self }
     }
 
@@ -142,8 +147,8 @@ impl<'a> Writer<'a> {
         &self,
         write: &Write<'_>,
         fence: Option<&Fence>,
-    ) -> Result<Outcome, StoreError> {
-        let mut put = write.content.put(public(self.key)?, write.condition, fence);
+    ) -> Result<WriteOutcome, StoreError> {
+        let mut put = write.content.put(checked_client_key(self.key)?, write.condition, fence);
         let mut optional = None;
         if let (Some(value), None, None) = (write.content.value, write.content.embeddings, &write.computed) {
             // Not under the claim, because a resent write must be confirmed after its end.
@@ -156,8 +161,8 @@ impl<'a> Writer<'a> {
             (put, metadata) = (put.embeddings(&computed.vectors), computed.metadata());
         }
         let clock = &self.service.clock;
-        let (begun, mut pause) = (clock.now(), FIRST_PAUSE);
-        let patience = write.wait.map_or(PATIENCE, |wait| wait.min(PATIENCE));
+        let (started, mut pause) = (clock.now(), FIRST_PAUSE);
+        let max_wait = write.wait.map_or(MAX_RESERVATION_WAIT, |wait| wait.min(MAX_RESERVATION_WAIT));
         let written = loop {
             let written = match write.idempotency.commit_with(self.store(), put, metadata).await {
                 Err(StoreError::Dimension { .. } | StoreError::Embedding { .. })
@@ -178,8 +183,8 @@ impl<'a> Writer<'a> {
                 {
                     break written;
                 }
-                (KeyedWrite::Reserved, _) if clock.now().since(begun) < patience => {
-                    clock.sleep(pause.min(patience.saturating_sub(clock.now().since(begun)))).await;
+                (KeyedWrite::Reserved, _) if clock.now().since(started) < max_wait => {
+                    clock.sleep(pause.min(max_wait.saturating_sub(clock.now().since(started)))).await;
                     pause = MAX_PAUSE.min(pause * 2);
                 }
                 (KeyedWrite::Conflict { .. } | KeyedWrite::Reserved, _) => {
@@ -201,7 +206,7 @@ impl<'a> Writer<'a> {
         options: Fetch<'_>,
         lost: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Read<Entry>, StoreError> {
-        let key = public(self.key)?.to_owned();
+        let key = checked_client_key(self.key)?.to_owned();
         // A classic lock has no token to reserve with.
         let Some(fence) = options.fence.cloned() else { return self.store().fetch(&key, options).await };
         let read = self.store().fetch(&key, options.reserving(reservations::TTL)).await?;
@@ -210,16 +215,18 @@ impl<'a> Writer<'a> {
     }
 
     /// The result of an earlier send, if one was applied.
-    pub(crate) async fn recall(&self, write: &Write<'_>) -> Result<Option<Outcome>, StoreError> {
-        let Some(earlier) = write.idempotency.recall(self.store(), public(self.key)?).await? else {
+    pub(crate) async fn recall(&self, write: &Write<'_>) -> Result<Option<WriteOutcome>, StoreError> {
+        let Some(earlier) = write.idempotency.recall(self.store(), checked_client_key(self.key)?).await?
+        else {
             return Ok(None);
         };
         self.outcome(earlier).await.map(Some)
     }
 
     /// Like [`recall`](Self::recall), but after `None` no send under this lease can be applied.
-    pub(crate) async fn cancel(&self, write: &Write<'_>) -> Result<Option<Outcome>, StoreError> {
-        let Some(earlier) = write.idempotency.cancel(self.store(), public(self.key)?).await? else {
+    pub(crate) async fn cancel(&self, write: &Write<'_>) -> Result<Option<WriteOutcome>, StoreError> {
+        let Some(earlier) = write.idempotency.cancel(self.store(), checked_client_key(self.key)?).await?
+        else {
             return Ok(None);
         };
         self.outcome(earlier).await.map(Some)
@@ -229,19 +236,19 @@ impl<'a> Writer<'a> {
         &**self.memory.store()
     }
 
-    async fn outcome(&self, written: KeyedWrite) -> Result<Outcome, StoreError> {
+    async fn outcome(&self, written: KeyedWrite) -> Result<WriteOutcome, StoreError> {
         let reserved = written == KeyedWrite::Reserved;
         let (version, value) = match written {
-            KeyedWrite::Applied { version } => return Ok(Outcome::Applied { version }),
-            KeyedWrite::Fenced { seen } => return Ok(Outcome::Fenced { seen }),
-            KeyedWrite::Reused => return Ok(Outcome::Reused),
+            KeyedWrite::Applied { version } => return Ok(WriteOutcome::Applied { version }),
+            KeyedWrite::Fenced { seen } => return Ok(WriteOutcome::Fenced { seen }),
+            KeyedWrite::Reused => return Ok(WriteOutcome::Reused),
             KeyedWrite::Conflict { version, value } => (version, value),
             KeyedWrite::Reserved | KeyedWrite::Cancelled => match self.store().read(self.key, None).await? {
                 Read::Value { value, version } => (version, Some(value)),
                 Read::Missing { version } => (version, None),
-                Read::Fenced { seen } => return Ok(Outcome::Fenced { seen }),
+                Read::Fenced { seen } => return Ok(WriteOutcome::Fenced { seen }),
             },
         };
-        Ok(Outcome::Conflict { version, value: value.filter(|_| self.may_read), reserved })
+        Ok(WriteOutcome::Conflict { version, value: value.filter(|_| self.may_read), reserved })
     }
 }

@@ -1,4 +1,4 @@
-//! What all requests for leases share: their terms, their wait and their errors.
+//! The acquisition behind all lease routes: validation, waiting, and error responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,49 +8,49 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, Report};
 use redfence::primitives::MAX_READERS;
 
-use super::durations::{checked_wait, millis, within};
-use crate::serve::daemon::{Daemon, Limits};
+use super::durations::{checked_duration, checked_wait, millis};
 use crate::serve::lease::ClientLease;
-use crate::serve::parked::{MAX_WAITER_BYTES, WAITER};
+use crate::serve::parked::{MAX_WAITER_BYTES, WAITER_HEADER};
 use crate::serve::problem::{NodeSaid, Problem};
-use crate::service::leases::{Renewal, Terms};
-use crate::service::locks::{Kind, MAX_NOTE_BYTES, NotAcquired, Resource, agent_and_holder};
+use crate::serve::state::{Limits, ServerState};
+use crate::service::leases::{LeaseOptions, Renewal};
+use crate::service::locks::{LeaseKind, LockTarget, MAX_LABEL_BYTES, NotAcquired, agent_and_holder};
 
 /// Acquires at least one lease within `wait_ms`.
 pub(super) async fn acquire(
-    daemon: &Arc<Daemon>,
-    resource: &Resource<'_>,
-    terms: Terms,
+    server: &Arc<ServerState>,
+    target: &LockTarget<'_>,
+    options: LeaseOptions,
     wait_ms: u64,
     headers: &HeaderMap,
 ) -> Result<Vec<ClientLease>, Problem> {
     let wait = checked_wait(wait_ms)?;
-    // Without room to wait, a free lock is still granted.
-    let waiter = (!wait.is_zero()).then(|| daemon.capacity.waiter());
+    // At the limit of waiters, the request still gets one attempt.
+    let waiter = (!wait.is_zero()).then(|| server.capacity.waiter_permit());
     let wait = if let Some(Ok(_)) = waiter { wait } else { Duration::ZERO };
-    let acquired = match headers.get(WAITER).map(HeaderValue::as_bytes) {
+    let acquired = match headers.get(WAITER_HEADER).map(HeaderValue::as_bytes) {
         Some(name) if name.is_empty() || name.len() > MAX_WAITER_BYTES => {
             return Err(Problem::invalid(format_args!("Redfence-Waiter: 1 to {MAX_WAITER_BYTES} bytes")));
         }
         Some(name) => {
-            Box::pin(daemon.parked.acquire_as(name, resource, terms, wait)).await.ok_or_else(still_waiting)?
+            Box::pin(server.parked.acquire(name, target, options, wait)).await.ok_or_else(still_waiting)?
         }
-        None => daemon.client_leases.acquire(resource, terms, wait).await,
+        None => server.client_leases.acquire(target, options, wait).await,
     };
     match acquired {
         Ok(held) if held.is_empty() => Err(no_token()),
         Ok(held) => Ok(held),
-        Err(NotAcquired::LongNote) => {
-            Err(Problem::too_large(format_args!("holder or value: at most {MAX_NOTE_BYTES} bytes")))
+        Err(NotAcquired::LabelTooLong) => {
+            Err(Problem::too_large(format_args!("holder or value: at most {MAX_LABEL_BYTES} bytes")))
         }
-        Err(NotAcquired::Full) => {
+        Err(NotAcquired::TooManyLeases) => {
             let detail = "this server has reached its limit of leases (--max-leases); try again later";
             Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too_many_leases", detail))
         }
         Err(NotAcquired::Stopping) => Err(Problem::stopping()),
         Err(NotAcquired::Lock(error)) => match waiter {
-            Some(Err(no_room)) if error.is_retryable() => Err(no_room),
-            _ => Err(not_acquired(daemon, resource, error).await),
+            Some(Err(too_many_waiters)) if error.is_retryable() => Err(too_many_waiters),
+            _ => Err(acquire_problem(server, target, error).await),
         },
     }
 }
@@ -64,33 +64,37 @@ pub(super) fn no_token() -> Problem {
     Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "the lock has no token")
 }
 
-pub(super) fn terms(
+pub(super) fn checked_options(
     holder: String,
     ttl_ms: u64,
     max_hold_ms: Option<u64>,
     limits: Limits,
-) -> Result<Terms, Problem> {
-    let ttl = within("ttl_ms", ttl_ms, limits.ttl)?;
-    let max_hold = within("max_hold_ms", max_hold_ms.unwrap_or(millis(limits.hold)), limits.hold)?;
-    Ok(Terms { renewal: Renewal::Heartbeat, holder, ttl, max_hold })
+) -> Result<LeaseOptions, Problem> {
+    let ttl = checked_duration("ttl_ms", ttl_ms, limits.ttl)?;
+    let max_hold = checked_duration("max_hold_ms", max_hold_ms.unwrap_or(millis(limits.hold)), limits.hold)?;
+    Ok(LeaseOptions { renewal: Renewal::Heartbeat, holder, ttl, max_hold })
 }
 
-pub(super) async fn not_acquired(daemon: &Daemon, resource: &Resource<'_>, error: AcquireError) -> Problem {
+pub(super) async fn acquire_problem(
+    server: &ServerState,
+    target: &LockTarget<'_>,
+    error: AcquireError,
+) -> Problem {
     let nodes = error.report().map(NodeSaid::all).unwrap_or_default();
-    let is_batch = matches!(resource.kind, Kind::All(_));
+    let is_batch = matches!(target.kind, LeaseKind::All(_));
     let (status, code) = match &error {
         AcquireError::Contended { report, resource: name, .. } => {
-            let ms_left = free_after(daemon, report);
-            let holder = match daemon.resource(resource.client, name) {
-                Ok(obstacle) if is_batch => obstacle.holder().await,
-                _ => resource.holder().await,
+            let ms_left = free_after(server, report);
+            let holder = match server.lock_target(target.client, name) {
+                Ok(contended_lock) if is_batch => contended_lock.holder().await,
+                _ => target.holder().await,
             };
-            let readers = match resource.kind {
-                Kind::Read | Kind::Write => Box::pin(daemon.locks.readers(name)).await.ok(),
+            let readers = match target.kind {
+                LeaseKind::Read | LeaseKind::Write => Box::pin(server.locks.readers(name)).await.ok(),
                 _ => None,
             };
-            // Below their limit, only a writer refuses a reader.
-            let blocking = if resource.kind == Kind::Read { MAX_READERS as usize } else { 1 };
+            // Readers block another reader only when there are `MAX_READERS` of them.
+            let blocking = if target.kind == LeaseKind::Read { MAX_READERS as usize } else { 1 };
             let detail = match readers.filter(|readers| readers.locks().len() >= blocking) {
                 Some(readers) => format!(
                     "{error}; {readers}. Wait longer, or see a reader's holder with GET /v1/locks/LOCK or \
@@ -123,11 +127,12 @@ pub(super) async fn not_acquired(daemon: &Daemon, resource: &Resource<'_>, error
 }
 
 /// When a quorum of the nodes is free at the latest, in milliseconds.
-fn free_after(daemon: &Daemon, report: &Report) -> Option<u64> {
+fn free_after(server: &ServerState, report: &Report) -> Option<u64> {
     let left = report.iter().filter_map(|node| match node.answer {
         NodeAnswer::Taken { remaining } => remaining,
         _ => None,
     });
-    // Without an answer of its own a waiter knows it from another, who said it once for all nodes.
-    daemon.locks.quorum().free_after(&mut left.collect::<Vec<_>>()).map(millis)
+    // A waiter that made no attempt of its own reports another waiter's result, with one remaining TTL for
+    // all nodes.
+    server.locks.quorum().free_after(&mut left.collect::<Vec<_>>()).map(millis)
 }

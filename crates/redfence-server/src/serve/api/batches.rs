@@ -8,10 +8,10 @@ use axum::http::{HeaderMap, StatusCode};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::acquisition::{acquire, terms};
+use super::acquisition::{acquire, checked_options};
 use super::leases::{Holder, Lease, default_ttl};
-use crate::serve::daemon::Shared;
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::StateExtractor;
 use crate::service::client::Client;
 
 const MAX_NAMES: usize = 100;
@@ -60,19 +60,19 @@ pub(super) struct Leases {
     (status = 503, description = "`no_quorum`: too few nodes voted", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn create(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     headers: HeaderMap,
-    Json(asked): Json<NewLeases>,
+    Json(request): Json<NewLeases>,
 ) -> Result<(StatusCode, Json<Leases>), Problem> {
-    let begun = daemon.clock.now();
-    if asked.resources.len() > MAX_NAMES {
+    let started = server.clock.now();
+    if request.resources.len() > MAX_NAMES {
         return Err(Problem::invalid(format_args!("resources: at most {MAX_NAMES} names")));
     }
-    let resource = daemon.resources(&client, &asked.resources)?;
-    let holder = Holder::in_words(asked.holder, &client);
-    let terms = terms(holder, asked.ttl_ms, asked.max_hold_ms, daemon.limits)?;
-    let held = acquire(&daemon, &resource, terms, asked.wait_ms, &headers).await?;
-    let leases = held.iter().map(|held| Lease::of(held, &resource, begun, &daemon));
+    let target = server.batch_target(&client, &request.resources)?;
+    let holder = Holder::label(request.holder, &client);
+    let options = checked_options(holder, request.ttl_ms, request.max_hold_ms, server.limits)?;
+    let held = acquire(&server, &target, options, request.wait_ms, &headers).await?;
+    let leases = held.iter().map(|held| Lease::of(held, &target, started, &server));
     Ok((StatusCode::CREATED, Json(Leases { leases: leases.collect::<Result<_, _>>()? })))
 }

@@ -1,4 +1,4 @@
-//! Budgets: what may be spent is reserved before.
+//! Budget routes. A client reserves an amount before it spends, and settles it afterwards.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::memory;
-use super::recipes::{Mutation, Unconditional, admitted_wait, key_reused};
-use crate::serve::daemon::Shared;
+use super::recipes::{MutationHeaders, Unconditional, admitted_wait, key_reused};
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::StateExtractor;
 use crate::service::client::{Client, Right};
 
 /// The spending limit.
@@ -71,7 +71,7 @@ pub(super) struct Abandoned {
     age_ms: u64,
 }
 
-fn refused(error: BudgetError) -> Problem {
+fn budget_problem(error: BudgetError) -> Problem {
     let (status, code) = match &error {
         BudgetError::Exceeded { available, .. } => {
             let available = *available;
@@ -82,26 +82,26 @@ fn refused(error: BudgetError) -> Problem {
         BudgetError::Settled => (StatusCode::CONFLICT, "settled"),
         BudgetError::NotOpen => (StatusCode::NOT_FOUND, "not_open"),
         BudgetError::KeyReused => return key_reused(error),
-        BudgetError::Memory(error) => return memory::not_updated(error),
+        BudgetError::Memory(error) => return memory::update_problem(error),
         _ => return Problem::invalid(error),
     };
     Problem::new(status, code, error)
 }
 
 /// Sets a budget's limit, creating the budget if necessary.
-#[utoipa::path(put, path = "/v1/budgets/{name}", tag = "budgets", operation_id = "open_budget", params(("name" = String, Path), Mutation),
+#[utoipa::path(put, path = "/v1/budgets/{name}", tag = "budgets", operation_id = "open_budget", params(("name" = String, Path), MutationHeaders),
     request_body = Limit, responses((status = 200, description = "The budget's totals", body = Account),
     (status = 204, description = "Applied; the client has neither the `read` nor the `results` right")))]
 pub(super) async fn open(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Limit { limit }): Json<Limit>,
 ) -> Result<Response, Problem> {
-    let budget = daemon.budget_call(&client, Right::Write, &name, call.key())?;
-    let totals = budget.adjust(Adjustment::Open(limit)).await.map_err(refused)?;
-    Ok(if_readable(totals, &client, &name))
+    let budget = server.budget_for_call(&client, Right::Write, &name, call.key())?;
+    let totals = budget.adjust(Adjustment::Open(limit)).await.map_err(budget_problem)?;
+    Ok(totals_if_readable(totals, &client, &name))
 }
 
 /// Returns a budget's totals.
@@ -110,13 +110,13 @@ pub(super) async fn open(
     (status = 404, description = "`not_open`: the budget does not exist", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn account(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
     _: Unconditional,
 ) -> Result<Json<Account>, Problem> {
-    let budget = daemon.budget(&client, Right::Read, &name)?;
-    Ok(Json(budget.account().await.map_err(refused)?.totals().into()))
+    let budget = server.budget(&client, Right::Read, &name)?;
+    Ok(Json(budget.account().await.map_err(budget_problem)?.totals().into()))
 }
 
 impl From<Totals> for Account {
@@ -125,7 +125,7 @@ impl From<Totals> for Account {
     }
 }
 
-fn if_readable(totals: Totals, client: &Client, name: &str) -> Response {
+fn totals_if_readable(totals: Totals, client: &Client, name: &str) -> Response {
     match client.can(Right::Results, name) {
         true => Json(Account::from(totals)).into_response(),
         false => StatusCode::NO_CONTENT.into_response(),
@@ -133,65 +133,65 @@ fn if_readable(totals: Totals, client: &Client, name: &str) -> Response {
 }
 
 /// Reserves the maximum cost of an operation before it runs.
-#[utoipa::path(post, path = "/v1/budgets/{name}/reserve", tag = "budgets", operation_id = "reserve_budget", params(("name" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/budgets/{name}/reserve", tag = "budgets", operation_id = "reserve_budget", params(("name" = String, Path), MutationHeaders),
     request_body = Amount, responses(
     (status = 200, description = "Reserved: settle it afterwards", body = Reserved),
     (status = 409, description = "`exceeded`: only `available` is left", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn reserve(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Amount { amount, wait_ms }): Json<Amount>,
 ) -> Result<Json<Reserved>, Problem> {
-    let budget = daemon.budget_call(&client, Right::Spend, &name, call.key())?;
-    let (wait, _permit) = admitted_wait(&daemon, wait_ms)?;
-    let reserved = budget.reserve_until(amount, wait, &daemon.stop).await.map_err(|error| match error {
+    let budget = server.budget_for_call(&client, Right::Spend, &name, call.key())?;
+    let (wait, _permit) = admitted_wait(&server, wait_ms)?;
+    let reserved = budget.reserve_until(amount, wait, &server.stop).await.map_err(|error| match error {
         BudgetError::Exceeded { .. } if !client.can(Right::Results, &name) => {
             Problem::new(StatusCode::CONFLICT, "exceeded", "this amount exceeds the budget")
         }
-        error => refused(error),
+        error => budget_problem(error),
     })?;
     Ok(Json(Reserved { id: reserved.id().to_owned(), amount }))
 }
 
 /// Settles a reservation with the amount actually spent.
-#[utoipa::path(post, path = "/v1/budgets/{name}/settle", tag = "budgets", operation_id = "settle_budget", params(("name" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/budgets/{name}/settle", tag = "budgets", operation_id = "settle_budget", params(("name" = String, Path), MutationHeaders),
     request_body = Spent, responses(
     (status = 200, description = "The budget's totals", body = Account),
     (status = 204, description = "Applied; the client has neither the `read` nor the `results` right"),
     (status = 409, description = "`settled`: already settled; `above_reservation`: only the reserved amount was counted", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn settle(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Spent { reservation, spent, in_full }): Json<Spent>,
 ) -> Result<Response, Problem> {
     let reservation = Reservation::known(reservation.id, reservation.amount);
-    let budget = daemon.budget_call(&client, Right::Spend, &name, call.key())?;
+    let budget = server.budget_for_call(&client, Right::Spend, &name, call.key())?;
     let settle = if in_full { Adjustment::SettleInFull } else { Adjustment::Settle };
-    let totals = budget.adjust(settle(reservation, spent)).await.map_err(refused)?;
-    Ok(if_readable(totals, &client, &name))
+    let totals = budget.adjust(settle(reservation, spent)).await.map_err(budget_problem)?;
+    Ok(totals_if_readable(totals, &client, &name))
 }
 
 /// Settles old reservations as fully spent.
 ///
 /// A client that crashed may have spent its reservation.
-#[utoipa::path(post, path = "/v1/budgets/{name}/settle-abandoned", tag = "budgets", operation_id = "settle_abandoned", params(("name" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/budgets/{name}/settle-abandoned", tag = "budgets", operation_id = "settle_abandoned", params(("name" = String, Path), MutationHeaders),
     request_body = Abandoned, responses((status = 200, description = "The budget's totals", body = Account),
     (status = 204, description = "Applied; the client has neither the `read` nor the `results` right")))]
 pub(super) async fn settle_abandoned(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Abandoned { age_ms }): Json<Abandoned>,
 ) -> Result<Response, Problem> {
     let age = Duration::from_millis(age_ms);
-    let budget = daemon.budget_call(&client, Right::Write, &name, call.key())?;
-    let totals = budget.adjust(Adjustment::SettleAbandoned(age)).await.map_err(refused)?;
-    Ok(if_readable(totals, &client, &name))
+    let budget = server.budget_for_call(&client, Right::Write, &name, call.key())?;
+    let totals = budget.adjust(Adjustment::SettleAbandoned(age)).await.map_err(budget_problem)?;
+    Ok(totals_if_readable(totals, &client, &name))
 }

@@ -11,7 +11,7 @@ const IF_NONE_MATCH: &str = "If-None-Match";
 
 pub(super) fn of_write(headers: &HeaderMap) -> Result<Condition, Problem> {
     refuse_dates(headers)?;
-    match (single(headers, IF_MATCH)?, single(headers, IF_NONE_MATCH)?) {
+    match (single_header(headers, IF_MATCH)?, single_header(headers, IF_NONE_MATCH)?) {
         (None, None) => Ok(Condition::Always),
         (None, Some(b"*")) => Ok(Condition::Absent),
         (_, Some(_)) => Err(Problem::invalid("If-None-Match: a write accepts only *, and not with If-Match")),
@@ -45,7 +45,7 @@ pub(super) fn respond(
     })
 }
 
-/// For a route whose response has no version.
+/// Refuses all conditional headers, for a route whose response has no version.
 pub(super) fn refuse_all(headers: &HeaderMap) -> Result<(), Problem> {
     refuse(headers, &[IF_MATCH, IF_NONE_MATCH])?;
     refuse_dates(headers)
@@ -56,7 +56,7 @@ pub(super) fn refuse_dates(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 /// The value of a header that must not be repeated.
-pub(super) fn single<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a [u8]>, Problem> {
+pub(super) fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a [u8]>, Problem> {
     let mut values = headers.get_all(name).into_iter();
     match (values.next(), values.next()) {
         (value, None) => Ok(value.map(|value| value.as_bytes())),

@@ -16,7 +16,7 @@ pub(super) fn checked_wait(wait_ms: u64) -> Result<Duration, Problem> {
     }
 }
 
-pub(super) fn within(field: &str, given_ms: u64, max: Duration) -> Result<Duration, Problem> {
+pub(super) fn checked_duration(field: &str, given_ms: u64, max: Duration) -> Result<Duration, Problem> {
     match (1..=millis(max)).contains(&given_ms) {
         true => Ok(Duration::from_millis(given_ms)),
         false => Err(Problem::invalid(format_args!("{field}: this server allows 1 to {}", millis(max)))),

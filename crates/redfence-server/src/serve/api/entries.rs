@@ -12,10 +12,10 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::conditions;
 use super::durations::millis;
-use super::memory::{Stored, change, failed, fetch};
+use super::memory::{Stored, fetch, store_problem, write_value};
 use crate::serve::blob::Blob;
-use crate::serve::daemon::Shared;
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::StateExtractor;
 use crate::service::client::Client;
 use crate::service::write::Content;
 
@@ -90,16 +90,16 @@ pub(super) struct ReadOptions {
     (status = 410, description = "`lost`: the lease has ended", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn read(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(key): Path<String>,
     Query(options): Query<ReadOptions>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let entry = fetch(&daemon, &client, &key, &headers, options.embeddings).await?;
+    let entry = fetch(&server, &client, &key, &headers, options.embeddings).await?;
     if options.refresh_ttl {
-        let reader = daemon.reader(&client, &key)?;
-        reader.refresh(std::slice::from_ref(&entry)).await.map_err(|error| failed(&error))?;
+        let reader = server.reader(&client, &key)?;
+        reader.refresh(std::slice::from_ref(&entry)).await.map_err(|error| store_problem(&error))?;
     }
     conditions::respond(&headers, entry.version, Json(Record::from(entry)))
 }
@@ -128,7 +128,7 @@ pub(super) struct NewEntry {
 pub(super) struct Vector(Vec<f64>);
 
 impl Vector {
-    pub(super) fn narrow(self) -> Vec<f32> {
+    pub(super) fn into_f32(self) -> Vec<f32> {
         self.0.into_iter().map(|number| number as f32).collect()
     }
 }
@@ -157,7 +157,7 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D
     (status = 503, description = "`unknown`: send it again with the same `Idempotency-Key`", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn write(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(key): Path<String>,
     headers: HeaderMap,
@@ -170,8 +170,8 @@ pub(super) async fn write(
         return Err(Problem::invalid("give embedding or embeddings, not both"));
     }
     let embeddings = entry.embeddings.or(entry.embedding.map(|one| vec![one]));
-    let embeddings: Option<Vec<_>> = embeddings.map(|all| all.into_iter().map(Vector::narrow).collect());
+    let embeddings: Option<Vec<_>> = embeddings.map(|all| all.into_iter().map(Vector::into_f32).collect());
     let value = Vec::try_from(entry.value)?;
     let content = Content { value: Some(&value), embeddings: embeddings.as_deref(), ttl_ms: entry.ttl_ms };
-    change(&daemon, &client, &key, &headers, content).await
+    write_value(&server, &client, &key, &headers, content).await
 }

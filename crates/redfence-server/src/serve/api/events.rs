@@ -1,4 +1,4 @@
-//! What happens to a lock, told as it happens.
+//! Streams the extensions and the end of a lease as server-sent events.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use redfence::LostReason;
 
 use super::durations::millis;
 use crate::serve::claim::ClaimId;
-use crate::serve::daemon::{Daemon, Shared};
 use crate::serve::lease::ClientLease;
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::{ServerState, StateExtractor};
 use crate::service::client::Client;
 
-/// How often a stream says that it still stands.
-const PING: Duration = Duration::from_secs(10);
+/// The interval between `ping` events on an idle stream.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Streams changes to a lease as server-sent events.
 ///
@@ -37,45 +37,45 @@ const PING: Duration = Duration::from_secs(10);
     (status = 503, description = "`no_quorum`", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn stream(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(id): Path<String>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
     if ClaimId::parse(&id).is_some() {
         return Err(Problem::invalid("a claim has no event stream; its heartbeats report its loss"));
     }
-    let lease = daemon.lease(&id, &client).await?;
-    let watch = Watch { known: lease.revision(), daemon, lease };
+    let lease = server.lease(&id, &client).await?;
+    let watch = LeaseWatch { sent_revision: lease.revision(), server, lease };
     let events = unfold(Some(watch), |watch| async { watch?.next().await });
     let ping = Event::default().event("ping").data("{}");
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(PING).event(ping)))
+    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(PING_INTERVAL).event(ping)))
 }
 
-/// Who listens to the events of a lease, and what he knows.
-struct Watch {
-    daemon: Arc<Daemon>,
+/// The state of one event stream.
+struct LeaseWatch {
+    server: Arc<ServerState>,
     lease: ClientLease,
-    known: u64,
+    sent_revision: u64,
 }
 
-impl Watch {
+impl LeaseWatch {
     async fn next(mut self) -> Option<(Result<Event, Infallible>, Option<Self>)> {
         let changed = tokio::select! {
             biased;
-            () = self.daemon.stop.cancelled() => return None,
-            changed = self.lease.changed(self.known) => changed,
+            () = self.server.stop.cancelled() => return None,
+            changed = self.lease.changed(self.sent_revision) => changed,
         };
         let Err(reason) = changed else {
-            self.known = self.lease.revision();
+            self.sent_revision = self.lease.revision();
             let data = serde_json::json!({ "validity_ms": millis(self.lease.validity()) });
             return Some((Ok(event("extended", &data)), Some(self)));
         };
         if reason == LostReason::Released {
             return Some((Ok(event("released", &serde_json::json!({}))), None));
         }
-        let nodes = self.daemon.locks.inspect(self.lease.resource()).await;
+        let nodes = self.server.locks.inspect(self.lease.lock_name()).await;
         let nodes = nodes.into_iter().flatten().map(|node| {
-            let held = node.answer.as_ref().map(|seen| seen.holder.is_some()).ok();
+            let held = node.answer.as_ref().map(|inspection| inspection.holder.is_some()).ok();
             serde_json::json!({ "node": node.address, "held": held })
         });
         let reason = reason.to_string().replace(' ', "_");

@@ -1,4 +1,4 @@
-//! For whoever starts and stops this server.
+//! The liveness and readiness probes, and the metrics route.
 
 use axum::Json;
 use axum::extract::State;
@@ -6,8 +6,8 @@ use axum::http::StatusCode;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::serve::daemon::Shared;
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::StateExtractor;
 
 /// Whether locks can be acquired and memory can be written.
 #[derive(Debug, Serialize, ToSchema)]
@@ -36,10 +36,10 @@ pub(super) async fn alive() -> &'static str {
     (status = 200, description = "Ready to serve clients", body = Ready),
     (status = 503, description = "Not ready", body = Ready),
 ))]
-pub(super) async fn ready(State(daemon): Shared) -> (StatusCode, Json<Ready>) {
-    let health = daemon.health.check().await;
-    let (nodes, needed, store) = (health.nodes, daemon.locks.quorum().needed(), health.store.is_ok());
-    let ready = health.is_ready() && !daemon.stop.is_cancelled();
+pub(super) async fn ready(State(server): StateExtractor) -> (StatusCode, Json<Ready>) {
+    let health = server.health.check().await;
+    let (nodes, needed, store) = (health.nodes, server.locks.quorum().needed(), health.store.is_ok());
+    let ready = health.is_ready() && !server.stop.is_cancelled();
     let unfinished_imports = Some(health.unfinished_imports).filter(|imports| *imports > 0);
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(Ready { ready, nodes, needed, store, unfinished_imports }))
@@ -52,12 +52,12 @@ pub(super) async fn ready(State(daemon): Shared) -> (StatusCode, Json<Ready>) {
     (status = 200, description = "All metrics", body = String, content_type = "text/plain"),
     (status = 404, description = "`no_such_call`: `--metrics` serves them at another address", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
-pub(super) async fn metrics(State(daemon): Shared) -> Result<String, Problem> {
+pub(super) async fn metrics(State(server): StateExtractor) -> Result<String, Problem> {
     let elsewhere = || {
         let detail = "the metrics are served at the address of --metrics";
         Problem::new(StatusCode::NOT_FOUND, "no_such_call", detail)
     };
-    let metrics = daemon.metrics.as_ref().ok_or_else(elsewhere)?;
-    daemon.health.refresh_metrics().await;
+    let metrics = server.metrics.as_ref().ok_or_else(elsewhere)?;
+    server.health.refresh_metrics().await;
     Ok(metrics.render())
 }

@@ -10,19 +10,19 @@ use redfence::primitives::{self, LeaderWatch};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::acquisition::not_acquired;
+use super::acquisition::acquire_problem;
 use super::durations::{checked_wait, millis};
-use crate::serve::daemon::{Daemon, Shared};
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::{ServerState, StateExtractor};
 use crate::service::client::Client;
 
-/// After this long without a usable reading, an observer is told that no leader is known.
-const FIRST_READING: Duration = Duration::from_secs(5);
+/// If the election cannot be read within this time, the response has no leader.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Seen {
+pub(super) struct LeaderQuery {
     /// The token in the previous response, or 0 if it had no leader.
     known: Option<u64>,
     /// The largest token that the client has seen. Older terms are not reported. Default: `known`.
@@ -55,35 +55,35 @@ struct Leader {
 ///
 /// With `known` or `not_before`, nodes that cannot be read give `null` instead of an error.
 #[utoipa::path(get, path = "/v1/leaders/{election}", tag = "locks", operation_id = "read_leader",
-    params(("election" = String, Path, description = "Name of the election"), Seen), responses(
+    params(("election" = String, Path, description = "Name of the election"), LeaderQuery), responses(
     (status = 200, description = "The new state, or the unchanged one after `wait_ms`", body = Election),
     (status = 429, description = "`too_many_leases`: too many clients are waiting", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 503, description = "`no_quorum`: too few nodes answered", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn read(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    Query(seen): Query<Seen>,
+    Query(query): Query<LeaderQuery>,
 ) -> Result<Json<Election>, Problem> {
-    let resource = daemon.resource(&client, &name)?;
-    let (election, wait) = (daemon.locks.election(&name), checked_wait(seen.wait_ms)?);
-    if seen.known.is_none() && !wait.is_zero() {
+    let target = server.lock_target(&client, &name)?;
+    let (election, wait) = (server.locks.election(&name), checked_wait(query.wait_ms)?);
+    if query.known.is_none() && !wait.is_zero() {
         return Err(Problem::invalid("wait_ms: needs known, the token in the previous response or 0"));
     }
-    let found = match seen.not_before.max(seen.known) {
+    let found = match query.not_before.max(query.known) {
         None => election.leader().await,
         Some(newest) => {
-            let _waiter = daemon.capacity.waiter()?;
-            let shared = daemon.observers.join(&daemon.locks, &name);
+            let _waiter = server.capacity.waiter_permit()?;
+            let shared = server.observers.join(&server.locks, &name);
             let watch = LeaderWatch::clone(&shared).not_before(FencingToken::from_wire(newest));
-            let changed = daemon.stop.run_until_cancelled(changed(&daemon, watch, seen.known, wait));
+            let changed = server.stop.run_until_cancelled(changed(&server, watch, query.known, wait));
             changed.await.ok_or_else(Problem::stopping)?
         }
     };
     let leader = match found {
         Ok(leader) => leader,
-        Err(error) => return Err(not_acquired(&daemon, &resource, error).await),
+        Err(error) => return Err(acquire_problem(&server, &target, error).await),
     };
     let leader = leader.map(|leader| Leader {
         token: leader.token.get(),
@@ -95,20 +95,20 @@ pub(super) async fn read(
 
 /// The first state that differs from `known`, or the latest one after `wait`.
 async fn changed(
-    daemon: &Daemon,
+    server: &ServerState,
     mut watch: LeaderWatch,
     known: Option<u64>,
     wait: Duration,
 ) -> Result<Option<primitives::Leader>, AcquireError> {
-    let end = daemon.clock.now() + wait;
+    let end = server.clock.now() + wait;
     let mut leader = tokio::select! {
         first = watch.changed() => first?,
-        () = daemon.clock.sleep(FIRST_READING) => None,
+        () = server.clock.sleep(FIRST_READ_TIMEOUT) => None,
     };
     while known == Some(leader.as_ref().map_or(0, |leader| leader.token.get())) {
         tokio::select! {
             next = watch.changed() => leader = next?,
-            () = daemon.clock.sleep(end.since(daemon.clock.now())) => break,
+            () = server.clock.sleep(end.since(server.clock.now())) => break,
         }
     }
     Ok(leader)

@@ -14,15 +14,15 @@ use serde::{Deserialize, Serialize};
 use tracing::Instrument;
 use utoipa::ToSchema;
 
-use super::acquisition::{acquire, no_token, terms};
+use super::acquisition::{acquire, checked_options, no_token};
 use super::claims;
-use super::durations::{millis, within};
+use super::durations::{checked_duration, millis};
 use crate::serve::claim::ClaimId;
-use crate::serve::daemon::{Daemon, Limits, Shared};
 use crate::serve::lease::{ClientLease, Lookup};
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::{Limits, ServerState, StateExtractor};
 use crate::service::client::Client;
-use crate::service::locks::{Kind, Resource};
+use crate::service::locks::{LeaseKind, LockTarget};
 
 /// Identifies the holder of a lock to other clients. The combined text is limited to 4,096 bytes, of which
 /// the first 200 are shown.
@@ -35,8 +35,8 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    /// The description of the holder that a request names, by default its client.
-    pub(super) fn in_words(holder: Option<Self>, client: &Client) -> String {
+    /// The holder's label, which defaults to the client's name.
+    pub(super) fn label(holder: Option<Self>, client: &Client) -> String {
         match holder {
             Some(Self { name, note: Some(note) }) => format!("{name}: {note}"),
             Some(Self { name, note: None }) => name,
@@ -116,22 +116,23 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Describes a lease for the response to a request that began at `begun`.
+    /// Describes a lease for the response to a request that began at `started`.
     pub(super) fn of(
         held: &ClientLease,
-        asked: &Resource<'_>,
-        begun: Timestamp,
-        daemon: &Daemon,
+        target: &LockTarget<'_>,
+        started: Timestamp,
+        server: &ServerState,
     ) -> Result<Self, Problem> {
-        let permit = parse_permit(held.resource()).filter(|_| matches!(asked.kind, Kind::Permit(_)));
+        let permit = parse_permit(held.lock_name()).filter(|_| matches!(target.kind, LeaseKind::Permit(_)));
         Ok(Self {
             lease_id: held.id(),
-            resource: matches!(asked.kind, Kind::Read | Kind::All(_)).then(|| held.resource().to_owned()),
+            resource: matches!(target.kind, LeaseKind::Read | LeaseKind::All(_))
+                .then(|| held.lock_name().to_owned()),
             permit: permit.map(|(_, index)| index),
             token: held.fence().ok_or_else(no_token)?.token.get(),
-            backend_id: daemon.locks.backend_id().to_string(),
+            backend_id: server.locks.backend_id().to_string(),
             ttl_ms: millis(held.ttl()),
-            deadline: Deadline::since(begun, daemon, held, held.ttl()),
+            deadline: Deadline::since(started, server, held, held.ttl()),
         })
     }
 }
@@ -151,9 +152,9 @@ pub(super) struct Deadline {
 
 impl Deadline {
     /// The deadline of a lease that was just granted or extended for `ttl`.
-    fn since(begun: Timestamp, daemon: &Daemon, lease: &ClientLease, ttl: Duration) -> Self {
+    fn since(started: Timestamp, server: &ServerState, lease: &ClientLease, ttl: Duration) -> Self {
         // In this order, a pause between the two readings shortens the client's deadline.
-        let elapsed_ms = millis(daemon.clock.now().since(begun));
+        let elapsed_ms = millis(server.clock.now().since(started));
         let ends_at_max_hold = (lease.hold_left() <= ttl).then_some(true);
         Self { elapsed_ms, validity_ms: millis(lease.validity()), ends_at_max_hold }
     }
@@ -189,36 +190,37 @@ pub(super) struct Released {
     (status = 503, description = "`no_quorum`: too few nodes voted", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn create(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     headers: HeaderMap,
-    Json(asked): Json<NewLease>,
+    Json(request): Json<NewLease>,
 ) -> Result<(StatusCode, Json<Lease>), Problem> {
-    let begun = daemon.clock.now();
-    let mut resource = daemon.resource(&client, &asked.resource)?;
-    resource.kind = kind(&asked)?;
-    let is_leader = resource.kind == Kind::Leader;
+    let started = server.clock.now();
+    let mut target = server.lock_target(&client, &request.resource)?;
+    target.kind = kind(&request)?;
+    let is_leader = target.kind == LeaseKind::Leader;
     let holder =
-        if is_leader { asked.value.unwrap_or_default() } else { Holder::in_words(asked.holder, &client) };
-    let limits = if is_leader { Limits { hold: daemon.limits.term, ..daemon.limits } } else { daemon.limits };
-    let terms = terms(holder, asked.ttl_ms, asked.max_hold_ms, limits)?;
-    let held = acquire(&daemon, &resource, terms, asked.wait_ms, &headers).await?;
-    // From here to the answer nothing waits: a client that has gone away leaves a lock for one TTL at most.
-    let lease = Lease::of(held.first().ok_or_else(no_token)?, &resource, begun, &daemon)?;
+        if is_leader { request.value.unwrap_or_default() } else { Holder::label(request.holder, &client) };
+    let limits = if is_leader { Limits { hold: server.limits.term, ..server.limits } } else { server.limits };
+    let options = checked_options(holder, request.ttl_ms, request.max_hold_ms, limits)?;
+    let held = acquire(&server, &target, options, request.wait_ms, &headers).await?;
+    // Nothing is awaited before the response. If the client has disconnected, its lock expires within one
+    // TTL.
+    let lease = Lease::of(held.first().ok_or_else(no_token)?, &target, started, &server)?;
     Ok((StatusCode::CREATED, Json(lease)))
 }
 
-fn kind(asked: &NewLease) -> Result<Kind, Problem> {
-    match (asked.mode, asked.permits) {
+fn kind(request: &NewLease) -> Result<LeaseKind, Problem> {
+    match (request.mode, request.permits) {
         (Some(_), Some(_)) => Err(Problem::invalid("give either mode or permits")),
-        (Some(LeaseMode::Leader), _) if asked.holder.is_some() => {
+        (Some(LeaseMode::Leader), _) if request.holder.is_some() => {
             Err(Problem::invalid("holder: a leader is described by its value"))
         }
-        (Some(LeaseMode::Leader), _) => Ok(Kind::Leader),
-        _ if asked.value.is_some() => Err(Problem::invalid("value: needs the mode leader")),
-        (Some(LeaseMode::Read), _) => Ok(Kind::Read),
-        (Some(LeaseMode::Write), _) => Ok(Kind::Write),
-        (None, permits) => Ok(permits.map_or(Kind::Lock, Kind::Permit)),
+        (Some(LeaseMode::Leader), _) => Ok(LeaseKind::Leader),
+        _ if request.value.is_some() => Err(Problem::invalid("value: needs the mode leader")),
+        (Some(LeaseMode::Read), _) => Ok(LeaseKind::Read),
+        (Some(LeaseMode::Write), _) => Ok(LeaseKind::Write),
+        (None, permits) => Ok(permits.map_or(LeaseKind::Lock, LeaseKind::Permit)),
     }
 }
 
@@ -232,25 +234,25 @@ fn kind(asked: &NewLease) -> Result<Kind, Problem> {
     (status = 503, description = "`no_quorum`: the deadline is unchanged. If this server knows the lease, `ms_left` is its remaining validity. `unavailable`: only another server knows the lease. For a claim, `unavailable` or `unknown`", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn heartbeat(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<Deadline>, Problem> {
-    let begun = daemon.clock.now();
-    let ttl = requested_ttl(&headers, &body, daemon.limits)?;
+    let started = server.clock.now();
+    let ttl = requested_ttl(&headers, &body, server.limits)?;
     if let Some(claim) = ClaimId::parse(&id) {
         let ttl = ttl.unwrap_or(claim.ttl);
-        claims::extend(&daemon, &client, claim, ttl).await?;
-        let elapsed_ms = millis(daemon.clock.now().since(begun));
+        claims::extend(&server, &client, claim, ttl).await?;
+        let elapsed_ms = millis(server.clock.now().since(started));
         let validity_ms = millis(ttl).saturating_sub(elapsed_ms);
         return Ok(Json(Deadline { elapsed_ms, validity_ms, ends_at_max_hold: None }));
     }
-    let lease = daemon.client_leases.find(&id, &client, Lookup::Unverified).await?;
+    let lease = server.client_leases.find(&id, &client, Lookup::Unverified).await?;
     let ttl = ttl.unwrap_or(lease.ttl());
     match lease.extend(ttl).await {
-        Ok(()) => Ok(Json(Deadline::since(begun, &daemon, &lease, ttl))),
+        Ok(()) => Ok(Json(Deadline::since(started, &server, &lease, ttl))),
         Err(error @ ExtendError::NoQuorum { .. }) => {
             Err(Problem::from(error).with(|document| document.ms_left = Some(millis(lease.validity()))))
         }
@@ -266,25 +268,32 @@ fn requested_ttl(headers: &HeaderMap, body: &[u8], limits: Limits) -> Result<Opt
     if body.is_empty() || !(is_json || body.starts_with(b"{")) {
         return Ok(None);
     }
-    let asked: Option<Heartbeat> = serde_json::from_slice(body).map_err(Problem::invalid)?;
-    asked.and_then(|asked| asked.ttl_ms).map(|ttl_ms| within("ttl_ms", ttl_ms, limits.ttl)).transpose()
+    let request: Option<Heartbeat> = serde_json::from_slice(body).map_err(Problem::invalid)?;
+    request
+        .and_then(|request| request.ttl_ms)
+        .map(|ttl_ms| checked_duration("ttl_ms", ttl_ms, limits.ttl))
+        .transpose()
 }
 
 /// Releases a lock, or gives a claimed task back.
 #[utoipa::path(delete, path = "/v1/leases/{lease_id}", tag = "leases", operation_id = "release_lease",
     params(("lease_id" = String, Path, description = "From `POST /v1/leases`, or from a claim")),
     responses((status = 200, description = "The client must no longer rely on the lock; see `outcome`", body = Released)))]
-pub(super) async fn release(State(daemon): Shared, client: Client, Path(id): Path<String>) -> Json<Released> {
+pub(super) async fn release(
+    State(server): StateExtractor,
+    client: Client,
+    Path(id): Path<String>,
+) -> Json<Released> {
     use redfence::ReleaseOutcome;
-    // In a task of its own: a client that goes away meanwhile wants its lock released all the same.
+    // The release runs in its own task, so that it completes even if the client disconnects.
     let releasing = async move {
         if let Some(claim) = ClaimId::parse(&id) {
-            return claims::release(&daemon, &client, claim).await;
+            return claims::release(&server, &client, claim).await;
         }
-        match daemon.client_leases.find(&id, &client, Lookup::Unverified).await {
+        match server.client_leases.find(&id, &client, Lookup::Unverified).await {
             Ok(lease) => {
                 let outcome = lease.release().await;
-                daemon.reservations.release(lease.fence()).await;
+                server.reservations.release(lease.fence()).await;
                 outcome
             }
             Err(problem) if problem.is_lost() => ReleaseOutcome::NotHeld,

@@ -1,5 +1,5 @@
-//! Locks of anybody: who holds them, and how to free one whose holder is stuck. The owner value is never
-//! told: it can release the lock.
+//! Routes that list, inspect and break the locks of all clients. No response contains the owner value,
+//! because it can release the lock.
 
 use std::time::UNIX_EPOCH;
 
@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::durations::millis;
-use crate::serve::daemon::Shared;
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::StateExtractor;
 use crate::service::client::{Client, Right};
-use crate::service::locks::{MAX_NOTE_BYTES, agent_and_holder};
+use crate::service::locks::{MAX_LABEL_BYTES, agent_and_holder};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Wanted {
+pub(super) struct ListQuery {
     /// Only locks whose names begin with this.
     #[serde(default)]
     prefix: String,
@@ -104,20 +104,20 @@ struct NodeKnows {
 }
 
 impl Lock {
-    fn of(resource: &str, seen: &Overview, nodes: Vec<NodeKnows>) -> Self {
-        let since = seen.label.as_ref().and_then(|label| label.since.duration_since(UNIX_EPOCH).ok());
-        let (agent, holder) = agent_and_holder(seen.label.as_ref().map(|label| &*label.text));
+    fn of(resource: &str, overview: &Overview, nodes: Vec<NodeKnows>) -> Self {
+        let since = overview.label.as_ref().and_then(|label| label.since.duration_since(UNIX_EPOCH).ok());
+        let (agent, holder) = agent_and_holder(overview.label.as_ref().map(|label| &*label.text));
         Self {
             resource: resource.to_owned(),
-            state: seen.state.to_string(),
+            state: overview.state.to_string(),
             holder,
             agent,
             since_unix_ms: since.map(millis),
-            ms_left: seen.remaining.map(millis),
-            held_on: seen.held_on,
+            ms_left: overview.remaining.map(millis),
+            held_on: overview.held_on,
             readers: Vec::new(),
             reader_of: parse_reader(resource).map(|(lock, _)| lock.to_owned()),
-            waiters: (!nodes.is_empty()).then(|| seen.waiters.iter().map(Waiter::from).collect()),
+            waiters: (!nodes.is_empty()).then(|| overview.waiters.iter().map(Waiter::from).collect()),
             nodes,
         }
     }
@@ -127,9 +127,9 @@ impl From<NodeReport<Result<Inspection, NodeError>>> for NodeKnows {
     fn from(report: NodeReport<Result<Inspection, NodeError>>) -> Self {
         let node = report.address;
         match report.answer {
-            Ok(seen) => {
-                let held = Some(seen.holder.is_some());
-                Self { node, held, ms_left: seen.remaining.map(millis), error: None }
+            Ok(inspection) => {
+                let held = Some(inspection.holder.is_some());
+                Self { node, held, ms_left: inspection.remaining.map(millis), error: None }
             }
             Err(error) => Self { node, held: None, ms_left: None, error: Some(error.to_string()) },
         }
@@ -139,17 +139,17 @@ impl From<NodeReport<Result<Inspection, NodeError>>> for NodeKnows {
 /// Lists held locks, including those of other servers' clients.
 ///
 /// This is slow on nodes that store many other keys.
-#[utoipa::path(get, path = "/v1/locks", tag = "locks", operation_id = "list_locks", params(Wanted),
+#[utoipa::path(get, path = "/v1/locks", tag = "locks", operation_id = "list_locks", params(ListQuery),
     responses((status = 200, description = "The locks", body = Locks)))]
 pub(super) async fn list(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
-    Query(Wanted { prefix }): Query<Wanted>,
+    Query(ListQuery { prefix }): Query<ListQuery>,
 ) -> Result<Json<Locks>, Problem> {
-    client.may(Right::Lock, &prefix)?;
-    let listing = daemon.locks.list().await;
-    let wanted = listing.locks.iter().filter(|(resource, _)| resource.starts_with(&prefix));
-    let locks = wanted.map(|(resource, seen)| Lock::of(resource, seen, Vec::new())).collect();
+    client.require(Right::Lock, &prefix)?;
+    let listing = server.locks.list().await;
+    let matching = listing.locks.iter().filter(|(resource, _)| resource.starts_with(&prefix));
+    let locks = matching.map(|(resource, overview)| Lock::of(resource, overview, Vec::new())).collect();
     Ok(Json(Locks { locks, silent_nodes: listing.failed.len() }))
 }
 
@@ -157,15 +157,16 @@ pub(super) async fn list(
 #[utoipa::path(get, path = "/v1/locks/{resource}", tag = "locks", operation_id = "read_lock",
     params(("resource" = String, Path, description = "Name of the lock")),
     responses((status = 200, description = "The lock", body = Lock)))]
-pub(super) async fn look(
-    State(daemon): Shared,
+pub(super) async fn read(
+    State(server): StateExtractor,
     client: Client,
     Path(resource): Path<String>,
 ) -> Result<Json<Lock>, Problem> {
-    let (overview, nodes) = daemon.resource(&client, &resource)?.inspect().await.map_err(Problem::invalid)?;
+    let (overview, nodes) =
+        server.lock_target(&client, &resource)?.inspect().await.map_err(Problem::invalid)?;
     let lock = Lock::of(&resource, &overview, nodes.into_iter().map(NodeKnows::from).collect());
-    let (agent, holder) = agent_and_holder(daemon.leases.label(&resource, &overview).as_deref());
-    Ok(Json(Lock { holder, agent, readers: daemon.readers(&resource, &overview).await, ..lock }))
+    let (agent, holder) = agent_and_holder(server.leases.label(&resource, &overview).as_deref());
+    Ok(Json(Lock { holder, agent, readers: server.readers(&resource, &overview).await, ..lock }))
 }
 
 /// The reason for breaking a lock.
@@ -200,22 +201,22 @@ pub(super) struct Broken {
     (status = 403, description = "`forbidden`", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn break_lock(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(resource): Path<String>,
     Json(Reason { reason }): Json<Reason>,
 ) -> Result<Json<Broken>, Problem> {
-    client.may_use_lock(Right::Admin, &resource)?;
+    client.require_for_lock(Right::Admin, &resource)?;
     if reason.trim().is_empty() {
         return Err(Problem::invalid("reason: must not be empty; it is recorded for later diagnosis"));
     }
-    if reason.len() > MAX_NOTE_BYTES {
-        return Err(Problem::too_large(format_args!("reason: at most {MAX_NOTE_BYTES} bytes")));
+    if reason.len() > MAX_LABEL_BYTES {
+        return Err(Problem::too_large(format_args!("reason: at most {MAX_LABEL_BYTES} bytes")));
     }
     let reason = format!("{}: {reason}", client.name);
-    let broken = daemon.locks.break_lock(&resource, &reason).await.map_err(Problem::invalid)?;
+    let broken = server.locks.break_lock(&resource, &reason).await.map_err(Problem::invalid)?;
     Ok(Json(Broken {
-        readers: daemon.readers(&resource, &broken.former).await,
+        readers: server.readers(&resource, &broken.former).await,
         broken: broken.token.is_some() || broken.next.is_some(),
         holder: agent_and_holder(broken.former.label.as_ref().map(|label| &*label.text)).1,
         token: broken.token.map(FencingToken::get),

@@ -13,37 +13,37 @@ use redfence::memory::{Entry, Fetch, Idempotency, Read, StoreError, UpdateError}
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::conditions::{self, etag, single};
+use super::conditions::{self, etag, single_header};
 use super::durations::millis;
 use super::schemas::RawValue;
 use crate::serve::blob::Blob;
-use crate::serve::daemon::{Daemon, LEASE, Leases, Shared};
 use crate::serve::lease::{ClientLease, Lookup};
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::{LEASE_HEADER, LeaseHeader, ServerState, StateExtractor};
 use crate::service::client::Client;
-use crate::service::keys::{checked_name, new_name};
-use crate::service::memory::{is_bad_input, reported};
-use crate::service::write::{Content, Outcome, Write};
+use crate::service::keys::{checked_idempotency_key, new_idempotency_key};
+use crate::service::memory::{describe_and_log, is_bad_input};
+use crate::service::write::{Content, Write, WriteOutcome};
 
-/// Names a write, so that the same one sent again is done once.
+/// The header that identifies a write, so that a resent one is applied once.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// Tells a client for how long the answer to a resent write is conclusive.
-const RETENTION: &str = "redfence-idempotency-ms";
+const RETENTION_HEADER: &str = "redfence-idempotency-ms";
 
 /// On a read under a lease, makes optimistic writers wait.
-const RESERVE: &str = "redfence-reserve";
+const RESERVE_HEADER: &str = "redfence-reserve";
 
 /// On a conditional write, shortens the wait for a reserved key.
-const WAIT: &str = "redfence-wait-ms";
+const WAIT_HEADER: &str = "redfence-wait-ms";
 
 /// How often the lease behind a reservation is checked.
-const LEASE_POLL: Duration = Duration::from_secs(1);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The `reason` of `lost` for a claim that is no longer the latest of its task.
-pub(super) const STALE: &str = "stale";
+pub(super) const STALE_REASON: &str = "stale";
 
-const UNPROTECTED: &str = "another holder has written this key since this reader read it: a read lease does not \
+const READ_LEASE_DETAIL: &str = "another holder has written this key since this reader read it: a read lease does not \
                            protect writes. Release it, then read and write the key under the write lock";
 
 /// The result of a successful write.
@@ -75,12 +75,12 @@ pub(super) struct Stored {
     (status = 410, description = "`lost`: the lease has ended", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn read(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let entry = fetch(&daemon, &client, &key, &headers, false).await?;
+    let entry = fetch(&server, &client, &key, &headers, false).await?;
     conditions::respond(&headers, entry.version, entry.value)
 }
 
@@ -107,13 +107,13 @@ pub(super) async fn read(
     (status = 503, description = "`unknown`: send it again with the same `Idempotency-Key`", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn write(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(key): Path<String>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    change(&daemon, &client, &key, &headers, Content { value: Some(&body), ..Content::default() }).await
+    write_value(&server, &client, &key, &headers, Content { value: Some(&body), ..Content::default() }).await
 }
 
 /// Deletes a value. The key's version is incremented, not reset.
@@ -132,123 +132,130 @@ pub(super) async fn write(
     (status = 503, description = "`unknown`: send it again with the same `Idempotency-Key`", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn remove(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    change(&daemon, &client, &key, &headers, Content::default()).await
+    write_value(&server, &client, &key, &headers, Content::default()).await
 }
 
 pub(super) async fn fetch(
-    daemon: &Arc<Daemon>,
+    server: &Arc<ServerState>,
     client: &Client,
     key: &str,
     headers: &HeaderMap,
     embeddings: bool,
 ) -> Result<Entry, Problem> {
-    let reader = daemon.reader(client, key)?;
-    let claimed = daemon.claimed(client, headers)?;
+    let reader = server.reader(client, key)?;
+    let claimed = server.claim_memory(client, headers)?;
     conditions::refuse_dates(headers)?;
-    let reader = reader.under(claimed.as_ref());
-    let lease = daemon.named_lease(client, headers).await?;
+    let reader = reader.under_claim(claimed.as_ref());
+    let lease = server.named_lease(client, headers).await?;
     if let Some(barrier) = lease.as_ref().and_then(ClientLease::barrier) {
         // If this read is fenced, a later token has already had the same effect.
-        let _ = reader.read(Fetch::default().under(barrier)).await.map_err(|error| failed(&error))?;
+        let _ = reader.read(Fetch::default().under(barrier)).await.map_err(|error| store_problem(&error))?;
     }
     let fence = lease.and_then(|lease| lease.fence());
     let mut options = Fetch::default();
     (options.fence, options.embeddings) = (fence.as_ref(), embeddings);
-    let read = match single(headers, RESERVE)? {
+    let read = match single_header(headers, RESERVE_HEADER)? {
         None | Some(b"false") => reader.read(options).await,
-        Some(b"true") if headers.contains_key(LEASE) => {
-            let lost = Box::pin(lease_lost(Arc::clone(daemon), client.clone(), headers.clone()));
-            daemon.writer(client, key)?.under(claimed.as_ref()).reserve(options, lost).await
+        Some(b"true") if headers.contains_key(LEASE_HEADER) => {
+            let lost = Box::pin(lease_lost(Arc::clone(server), client.clone(), headers.clone()));
+            server.writer(client, key)?.under_claim(claimed.as_ref()).reserve(options, lost).await
         }
         Some(_) => return Err(Problem::invalid("Redfence-Reserve: use true, together with Redfence-Lease")),
     };
-    match read.map_err(|error| failed(&error))? {
+    match read.map_err(|error| store_problem(&error))? {
         Read::Value { value, .. } => Ok(value),
         Read::Missing { version } => {
             let missing = Problem::new(StatusCode::NOT_FOUND, "missing", "there is no value at this key");
             Err(missing.with(|document| document.version = Some(version)))
         }
-        Read::Fenced { seen } => Err(Box::pin(diagnosed(daemon, client, headers, seen)).await),
+        Read::Fenced { seen } => Err(Box::pin(fenced_with_cause(server, client, headers, seen)).await),
     }
 }
 
 /// Completes when the request's lease has expired, or was released through any server.
-async fn lease_lost(daemon: Arc<Daemon>, client: Client, headers: HeaderMap) {
+async fn lease_lost(server: Arc<ServerState>, client: Client, headers: HeaderMap) {
     loop {
-        daemon.clock.sleep(LEASE_POLL).await;
-        let fence = daemon.fence(&client, &headers).await;
-        if fence.is_err_and(|why| why.is_lost()) {
+        server.clock.sleep(LEASE_POLL_INTERVAL).await;
+        let fence = server.fence(&client, &headers).await;
+        if fence.is_err_and(|problem| problem.is_lost()) {
             return;
         }
     }
 }
 
 fn requested_wait(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
-    let Some(text) = single(headers, WAIT)? else { return Ok(None) };
+    let Some(text) = single_header(headers, WAIT_HEADER)? else { return Ok(None) };
     match String::from_utf8_lossy(text).parse() {
         Ok(wait_ms) => Ok(Some(Duration::from_millis(wait_ms))),
         Err(_) => Err(Problem::invalid("Redfence-Wait-Ms: use a whole number of milliseconds")),
     }
 }
 
-pub(super) async fn change(
-    daemon: &Daemon,
+pub(super) async fn write_value(
+    server: &ServerState,
     client: &Client,
     key: &str,
     headers: &HeaderMap,
     content: Content<'_>,
 ) -> Result<Response, Problem> {
-    let claimed = daemon.claimed(client, headers)?;
-    let writer = daemon.writer(client, key)?.under(claimed.as_ref());
-    let name = idempotency_key(headers)?.map_or_else(|| new_name().into_bytes(), <[u8]>::to_vec);
-    let mut write = Write::new(&name, single(headers, LEASE)?, conditions::of_write(headers)?, content);
+    let claimed = server.claim_memory(client, headers)?;
+    let writer = server.writer(client, key)?.under_claim(claimed.as_ref());
+    let operation_id =
+        idempotency_key(headers)?.map_or_else(|| new_idempotency_key().into_bytes(), <[u8]>::to_vec);
+    let mut write = Write::new(
+        &operation_id,
+        single_header(headers, LEASE_HEADER)?,
+        conditions::of_write(headers)?,
+        content,
+    );
     write.wait = requested_wait(headers)?;
-    let answered = match daemon.fence(client, headers).await {
+    let result = match server.fence(client, headers).await {
         Ok(fence) => match writer.write(&write, fence.as_ref()).await {
-            Ok(Outcome::Fenced { seen }) => {
-                Ok(Box::pin(diagnosed(daemon, client, headers, seen)).await.into_response())
+            Ok(WriteOutcome::Fenced { seen }) => {
+                Ok(Box::pin(fenced_with_cause(server, client, headers, seen)).await.into_response())
             }
-            outcome => outcome.map(answer),
+            outcome => outcome.map(outcome_response),
         },
         // An earlier send may have been applied while the lease was held, or may still be in flight.
-        Err(lost) if lost.is_lost() && headers.contains_key(IDEMPOTENCY_KEY) => {
-            writer.cancel(&write).await.map(|earlier| earlier.map_or_else(|| lost.into_response(), answer))
-        }
+        Err(lost) if lost.is_lost() && headers.contains_key(IDEMPOTENCY_KEY) => writer
+            .cancel(&write)
+            .await
+            .map(|earlier| earlier.map_or_else(|| lost.into_response(), outcome_response)),
         // The lease may still be held, so an earlier send is only looked up, and not cancelled.
         Err(refusal) if refusal.is_other_server() && headers.contains_key(IDEMPOTENCY_KEY) => {
             match writer.recall(&write).await {
-                Ok(Some(earlier)) => Ok(answer(earlier)),
+                Ok(Some(earlier)) => Ok(outcome_response(earlier)),
                 _ => return Err(refusal),
             }
         }
         Err(refusal) => return Err(refusal),
     };
-    let mut response = answered.or_else(|error| match error {
+    let mut response = result.or_else(|error| match error {
         // This refusal holds for every send of the request.
-        StoreError::StaleClaim { .. } => Ok(failed(&error).into_response()),
+        StoreError::StaleClaim { .. } => Ok(store_problem(&error).into_response()),
         StoreError::Unknown { .. } => {
-            let name = String::from_utf8_lossy(&name).into_owned();
-            Err(failed(&error).with(|document| document.idempotency_key = Some(name)))
+            let operation_id = String::from_utf8_lossy(&operation_id).into_owned();
+            Err(store_problem(&error).with(|document| document.idempotency_key = Some(operation_id)))
         }
-        _ => Err(failed(&error)),
+        _ => Err(store_problem(&error)),
     })?;
-    if daemon.memory.store().capabilities().transactions {
-        response.headers_mut().insert(RETENTION, HeaderValue::from(millis(Idempotency::RETENTION)));
+    if server.memory.store().capabilities().transactions {
+        response.headers_mut().insert(RETENTION_HEADER, HeaderValue::from(millis(Idempotency::RETENTION)));
     }
     Ok(response)
 }
 
-fn answer(outcome: Outcome) -> Response {
+fn outcome_response(outcome: WriteOutcome) -> Response {
     let problem = match outcome {
-        Outcome::Applied { version } => {
+        WriteOutcome::Applied { version } => {
             return ([(header::ETAG, etag(version))], Json(Stored { version })).into_response();
         }
-        Outcome::Conflict { value, version, reserved } => {
+        WriteOutcome::Conflict { value, version, reserved } => {
             let detail = match reserved {
                 true => {
                     "a lock holder is updating this value: read it again, and write with a new Idempotency-Key"
@@ -260,14 +267,17 @@ fn answer(outcome: Outcome) -> Response {
                 document.reason = reserved.then(|| "reserved".to_owned());
             })
         }
-        Outcome::Fenced { seen } => fenced(seen),
-        Outcome::Reused => not_updated(&UpdateError::KeyReused),
+        WriteOutcome::Fenced { seen } => fenced(seen),
+        WriteOutcome::Reused => update_problem(&UpdateError::KeyReused),
     };
     problem.into_response()
 }
 
 pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
-    single(headers, IDEMPOTENCY_KEY)?.map(checked_name).transpose().map_err(Problem::invalid)
+    single_header(headers, IDEMPOTENCY_KEY)?
+        .map(checked_idempotency_key)
+        .transpose()
+        .map_err(Problem::invalid)
 }
 
 fn fenced(seen: FencingToken) -> Problem {
@@ -276,18 +286,23 @@ fn fenced(seen: FencingToken) -> Problem {
 }
 
 /// Like [`fenced`], and names the cause if the request's lease is still held.
-async fn diagnosed(daemon: &Daemon, client: &Client, headers: &HeaderMap, seen: FencingToken) -> Problem {
+async fn fenced_with_cause(
+    server: &ServerState,
+    client: &Client,
+    headers: &HeaderMap,
+    seen: FencingToken,
+) -> Problem {
     let behind = async {
-        let lease = daemon
+        let lease = server
             .client_leases
-            .find(Leases::named(headers).ok()?.lock?, client, Lookup::Unverified)
+            .find(LeaseHeader::parse(headers).ok()?.lock?, client, Lookup::Unverified)
             .await
             .ok()?;
         let fence = lease.fence()?;
-        let behind = daemon.tokens_behind(&fence, lease.owner(), seen).await?;
+        let behind = server.tokens_behind(&fence, lease.owner(), seen).await?;
         // The store reports the next token if the holder of another lock has written since this lease's read.
         Some(match lease.barrier().is_some() && seen.get() == fence.token.get().saturating_add(1) {
-            true => ("read_lease", UNPROTECTED.to_owned()),
+            true => ("read_lease", READ_LEASE_DETAIL.to_owned()),
             false => ("tokens_behind", behind.to_string()),
         })
     };
@@ -296,27 +311,27 @@ async fn diagnosed(daemon: &Daemon, client: &Client, headers: &HeaderMap, seen: 
         .with(|document| (document.seen, document.reason) = (Some(seen.get()), Some(reason.to_owned())))
 }
 
-/// What a store could not do.
-pub(super) fn failed(error: &StoreError) -> Problem {
+/// Maps a store's error to a response.
+pub(super) fn store_problem(error: &StoreError) -> Problem {
     let (status, code) = match error {
         StoreError::Unknown { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unknown"),
         StoreError::Unavailable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
         StoreError::Unsupported { .. } => (StatusCode::NOT_IMPLEMENTED, "unsupported"),
-        StoreError::StaleClaim { .. } => return Problem::lost(STALE),
+        StoreError::StaleClaim { .. } => return Problem::lost(STALE_REASON),
         _ if is_bad_input(error) => return Problem::invalid(error),
         _ => (StatusCode::BAD_GATEWAY, "store"),
     };
-    Problem::new(status, code, reported(error))
+    Problem::new(status, code, describe_and_log(error))
 }
 
-/// What an update of a recipe could not do.
-pub(super) fn not_updated(error: &UpdateError) -> Problem {
+/// Maps the error of a budget or task update to a response.
+pub(super) fn update_problem(error: &UpdateError) -> Problem {
     match error {
-        UpdateError::Store(error) => failed(error),
+        UpdateError::Store(error) => store_problem(error),
         UpdateError::Unknown { source, .. } => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unknown",
-            format_args!("{error}; last error: {}", reported(source)),
+            format_args!("{error}; last error: {}", describe_and_log(source)),
         ),
         UpdateError::KeyReused => {
             Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused", error)

@@ -1,4 +1,4 @@
-//! The calls, and the document that describes them: `docs/openapi.json`.
+//! The HTTP routes, and the OpenAPI document that describes them (`docs/openapi.json`).
 
 mod acquisition;
 mod batches;
@@ -41,11 +41,11 @@ use utoipa_axum::routes;
 use super::access::{authenticate, check_host};
 use super::admission::admit;
 use super::buffers::close_if_unread;
-use super::daemon::{Daemon, Shared};
 use super::observe::observe;
-use super::problem::{Problem, described};
+use super::problem::{Problem, rejections_as_problems};
+use super::state::{ServerState, StateExtractor};
 
-/// How long a whole request may take: the longest wait, and time for the nodes. Slow bodies end with it.
+/// The time limit of a request, including its upload. It covers the maximum wait and the nodes' replies.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(OpenApi)]
@@ -79,10 +79,10 @@ impl Modify for Bearer {
     }
 }
 
-/// All calls with everything in front of them.
-pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
-    let state = || Arc::clone(daemon);
-    let (calls, mut document) = OpenApiRouter::with_openapi(Document::openapi())
+/// Builds the router with all routes and middleware.
+pub(super) fn app(server: &Arc<ServerState>) -> Router {
+    let state = || Arc::clone(server);
+    let (api, mut document) = OpenApiRouter::with_openapi(Document::openapi())
         .routes(routes!(leases::create))
         .routes(routes!(batches::create))
         .routes(routes!(leases::heartbeat))
@@ -90,7 +90,7 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
         .routes(routes!(events::stream))
         .routes(routes!(leaders::read))
         .routes(routes!(locks::list))
-        .routes(routes!(locks::look))
+        .routes(routes!(locks::read))
         .routes(routes!(locks::break_lock))
         .routes(routes!(search::list))
         .routes(routes!(search::keys))
@@ -114,11 +114,11 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
         .routes(routes!(overview::read))
         .split_for_parts();
     #[cfg(feature = "mcp")]
-    let calls = calls.route("/mcp", tools::route(daemon));
+    let api = api.route("/mcp", tools::route(server));
     // Only authenticated clients can use up capacity.
-    let calls = calls
+    let api = api
         .route_layer(from_fn_with_state(state(), admit))
-        .route_layer(from_fn_with_state(daemon.access.clone(), authenticate));
+        .route_layer(from_fn_with_state(server.access.clone(), authenticate));
     let (probes, probes_document) = OpenApiRouter::new()
         .routes(routes!(health::alive))
         .routes(routes!(health::ready))
@@ -128,36 +128,35 @@ pub(super) fn app(daemon: &Arc<Daemon>) -> Router {
     statuses::add_common(&mut document);
     schemas::adjust(&mut document);
     let document = Bytes::from(document.to_pretty_json().unwrap_or_default() + "\n");
-    let described_by = get(|| async move { ([(header::CONTENT_TYPE, "application/json")], document) });
-    calls
-        .route("/openapi.json", described_by)
+    let openapi_route = get(|| async move { ([(header::CONTENT_TYPE, "application/json")], document) });
+    api.route("/openapi.json", openapi_route)
         .merge(overview::page())
-        .layer(from_fn_with_state(Arc::clone(&daemon.hosts), check_host))
-        // Probes come under whatever name an orchestrator uses.
+        .layer(from_fn_with_state(Arc::clone(&server.hosts), check_host))
+        // Probes skip the host check, because an orchestrator may use any host name.
         .merge(probes.route_layer(from_fn_with_state(state(), admit)))
         // `admit` limits bodies.
         .layer(DefaultBodyLimit::disable())
-        .layer(from_fn(in_time))
-        .layer(from_fn(described))
+        .layer(from_fn(enforce_timeout))
+        .layer(from_fn(rejections_as_problems))
         .layer(from_fn(close_if_unread))
-        .layer(from_fn_with_state(state(), identify))
-        .layer(from_fn_with_state(daemon.telemetry.clone(), observe))
+        .layer(from_fn_with_state(state(), add_server_header))
+        .layer(from_fn_with_state(server.telemetry.clone(), observe))
         .with_state(state())
 }
 
 /// Tells a load balancer which leases to route to this server.
-async fn identify(State(daemon): Shared, request: Request, next: Next) -> Response {
+async fn add_server_header(State(server): StateExtractor, request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
-    if let Ok(server) = HeaderValue::from_str(&daemon.leases.server) {
-        response.headers_mut().insert("redfence-server", server);
+    if let Ok(server_id) = HeaderValue::from_str(&server.leases.server_id) {
+        response.headers_mut().insert("redfence-server", server_id);
     }
     response
 }
 
 /// Enforces [`REQUEST_TIMEOUT`].
-async fn in_time(request: Request, next: Next) -> Result<Response, Problem> {
-    let answered = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
-    answered.map_err(|_| {
+async fn enforce_timeout(request: Request, next: Next) -> Result<Response, Problem> {
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
+    response.map_err(|_| {
         Problem::new(
             StatusCode::REQUEST_TIMEOUT,
             "too_slow",

@@ -9,17 +9,17 @@ use utoipa::IntoParams;
 
 use super::tasks::page_size;
 use crate::overview::{Overview, Selection};
-use crate::serve::daemon::Shared;
 use crate::serve::problem::Problem;
+use crate::serve::state::StateExtractor;
 use crate::service::client::{Client, Right};
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Wanted {
+pub(super) struct OverviewQuery {
     /// Text that a name or a holder's label must contain.
     #[serde(default)]
     filter: String,
@@ -28,19 +28,19 @@ pub(super) struct Wanted {
 }
 
 /// Returns the locks, leaders, queues and budgets that the client may see, and the health of the nodes and the store.
-#[utoipa::path(get, path = "/v1/overview", tag = "server", operation_id = "read_overview", params(Wanted),
+#[utoipa::path(get, path = "/v1/overview", tag = "server", operation_id = "read_overview", params(OverviewQuery),
     responses((status = 200, description = "The overview", body = Overview)))]
 pub(super) async fn read(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
-    Query(Wanted { filter, limit }): Query<Wanted>,
+    Query(OverviewQuery { filter, limit }): Query<OverviewQuery>,
 ) -> Result<Json<Overview>, Problem> {
     let [locks, memory] = [Right::Lock, Right::Read]
         .map(|right| client.prefix_for(right).or(client.prefix_for(Right::Overview)));
     if locks.is_none() && memory.is_none() {
         return Err(Problem::forbidden("the overview needs one of the rights overview, lock and read"));
     }
-    Ok(Json(daemon.overview.collect(&Selection { filter, limit: page_size(limit)?, locks, memory }).await))
+    Ok(Json(server.overview.collect(&Selection { filter, limit: page_size(limit)?, locks, memory }).await))
 }
 
 /// These files contain no data, so they need no token.
@@ -48,7 +48,7 @@ pub(super) fn page<S: Clone + Send + Sync + 'static>() -> Router<S> {
     let file = |kind: &'static str, text: &'static str| {
         let headers = [
             (CONTENT_TYPE, kind),
-            (CONTENT_SECURITY_POLICY, POLICY),
+            (CONTENT_SECURITY_POLICY, PAGE_POLICY),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (CACHE_CONTROL, "no-cache"),
         ];

@@ -10,8 +10,8 @@ use utoipa::IntoParams;
 
 use super::durations::checked_wait;
 use super::memory;
-use crate::serve::daemon::Daemon;
 use crate::serve::problem::Problem;
+use crate::serve::state::ServerState;
 
 const CONDITIONS: [&str; 6] =
     ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range", "redfence-lease"];
@@ -35,20 +35,20 @@ impl<S: Sync> FromRequestParts<S> for Unconditional {
 /// The headers of a mutating call.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header, rename_all = "kebab-case")]
-pub(super) struct Mutation {
+pub(super) struct MutationHeaders {
     /// 1 to 255 bytes, new for each call. For 10 minutes, repeating the request returns its first
     /// result, and a different request fails with `idempotency_key_reused`.
     #[param(value_type = Option<String>)]
     idempotency_key: Option<Vec<u8>>,
 }
 
-impl Mutation {
+impl MutationHeaders {
     pub(super) fn key(&self) -> Option<&[u8]> {
         self.idempotency_key.as_deref()
     }
 }
 
-impl<S: Sync> FromRequestParts<S> for Mutation {
+impl<S: Sync> FromRequestParts<S> for MutationHeaders {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
@@ -63,10 +63,10 @@ pub(super) fn key_reused(detail: impl std::fmt::Display) -> Problem {
 
 /// How long a call may wait while it keeps the permit. If too many clients are waiting, it does not wait.
 pub(super) fn admitted_wait(
-    daemon: &Daemon,
+    server: &ServerState,
     wait_ms: u64,
 ) -> Result<(Duration, Option<OwnedSemaphorePermit>), Problem> {
     let wait = checked_wait(wait_ms)?;
-    let permit = daemon.capacity.waiter().ok().filter(|_| !wait.is_zero());
+    let permit = server.capacity.waiter_permit().ok().filter(|_| !wait.is_zero());
     Ok((if permit.is_some() { wait } else { Duration::ZERO }, permit))
 }

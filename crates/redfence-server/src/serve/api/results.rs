@@ -7,11 +7,11 @@ use redfence::memory::recipes::TaskError;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::recipes::Mutation;
-use super::tasks::{claim_of, refused};
+use super::recipes::MutationHeaders;
+use super::tasks::{claim_of, task_problem};
 use crate::serve::blob::Blob;
-use crate::serve::daemon::Shared;
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::StateExtractor;
 use crate::service::client::Client;
 use crate::service::results::TaskResult;
 
@@ -36,30 +36,30 @@ struct NewResult {
 
 /// Writes the results of a task and completes it, in one transaction.
 #[utoipa::path(post, path = "/v1/tasks/{queue}/results", tag = "tasks", operation_id = "complete_task_with_results",
-    params(("queue" = String, Path), Mutation), request_body = Completion, responses(
+    params(("queue" = String, Path), MutationHeaders), request_body = Completion, responses(
     (status = 204, description = "The results are written, and the task is completed"),
     (status = 409, description = "`stale`: the claim is no longer current. Nothing was written", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 412, description = "`conflict`: `key` has changed or is reserved. Nothing was written, and the claim continues", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn complete(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Completion { task, number, results }): Json<Completion>,
 ) -> Result<StatusCode, Problem> {
-    let queue = daemon.queue_call(&client, &name, call.key())?;
+    let queue = server.queue_for_call(&client, &name, call.key())?;
     let mut allowed = Vec::new();
     for NewResult { key, value, expected_version } in results {
         allowed.push(TaskResult::new(&client, key, value.try_into()?, expected_version)?);
     }
-    let Err(error) = daemon.complete(&queue, &claim_of(task, number), &allowed).await else {
+    let Err(error) = server.complete(&queue, &claim_of(task, number), &allowed).await else {
         return Ok(StatusCode::NO_CONTENT);
     };
     let details = match &error {
         TaskError::Conflict { key, version } => (Some(key.clone()), Some(*version), None),
         TaskError::Reserved { key } => (Some(key.clone()), None, Some("reserved".to_owned())),
-        _ => return Err(refused(error)),
+        _ => return Err(task_problem(error)),
     };
     Err(Problem::new(StatusCode::PRECONDITION_FAILED, "conflict", error)
         .with(|document| (document.key, document.version, document.reason) = details))

@@ -9,12 +9,12 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::conditions;
 use super::entries::{Record, Vector};
-use super::memory::failed;
+use super::memory::store_problem;
 use crate::serve::blob::Blob;
-use crate::serve::daemon::Shared;
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::StateExtractor;
 use crate::service::client::Client;
-use crate::service::search::LOOKED_AT;
+use crate::service::search::MAX_SCANNED_KEYS;
 
 const MAX_KEYS: usize = 10_000;
 
@@ -61,17 +61,17 @@ struct Item {
 #[utoipa::path(get, path = "/v1/memory", tag = "memory", operation_id = "search_memory", params(Search),
     responses((status = 200, description = "One page", body = Found)))]
 pub(super) async fn list(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Query(search): Query<Search>,
     headers: HeaderMap,
 ) -> Result<Json<Found>, Problem> {
-    let reader = daemon.reader(&client, &search.prefix)?;
-    check(&headers, search.limit, LOOKED_AT)?;
+    let reader = server.reader(&client, &search.prefix)?;
+    check_request(&headers, search.limit, MAX_SCANNED_KEYS)?;
     let (hits, next) = reader
         .search(&search.text, search.after.as_deref(), search.limit)
         .await
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| store_problem(&error))?;
     let item = |Entry { key, version, value, .. }| Item { key, version, value: value.into() };
     let items = hits.into_iter().map(item).collect();
     Ok(Json(Found { items, next }))
@@ -104,14 +104,15 @@ pub(super) struct Keys {
 #[utoipa::path(get, path = "/v1/keys", tag = "memory", operation_id = "list_keys", params(KeyRange),
     responses((status = 200, description = "One page", body = Keys)))]
 pub(super) async fn keys(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Query(range): Query<KeyRange>,
     headers: HeaderMap,
 ) -> Result<Json<Keys>, Problem> {
-    let reader = daemon.reader(&client, &range.prefix)?;
-    check(&headers, range.limit, MAX_KEYS)?;
-    let keys = reader.keys(range.after.as_deref(), range.limit).await.map_err(|error| failed(&error))?;
+    let reader = server.reader(&client, &range.prefix)?;
+    check_request(&headers, range.limit, MAX_KEYS)?;
+    let keys =
+        reader.keys(range.after.as_deref(), range.limit).await.map_err(|error| store_problem(&error))?;
     Ok(Json(Keys { next: keys.get(range.limit - 1).cloned(), keys }))
 }
 
@@ -171,22 +172,22 @@ pub(super) struct Matches {
     (status = 501, description = "`unsupported`: no vector search, or no embeddings service", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn search(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     headers: HeaderMap,
-    Json(wanted): Json<Criteria>,
+    Json(criteria): Json<Criteria>,
 ) -> Result<Json<Matches>, Problem> {
-    let reader = daemon.reader(&client, &wanted.prefix)?;
-    let mut query = memory::Query::prefix("").limit(wanted.limit.unwrap_or_else(default_limit));
-    check(&headers, query.limit, LOOKED_AT)?;
-    if let Some(filter) = &wanted.filter {
-        query.filter = Filter::parse(filter).map_err(|error| failed(&error))?;
+    let reader = server.reader(&client, &criteria.prefix)?;
+    let mut query = memory::Query::prefix("").limit(criteria.limit.unwrap_or_else(default_limit));
+    check_request(&headers, query.limit, MAX_SCANNED_KEYS)?;
+    if let Some(filter) = &criteria.filter {
+        query.filter = Filter::parse(filter).map_err(|error| store_problem(&error))?;
     }
     let query_bytes;
-    (query.near, query_bytes) = match (wanted.vector, &wanted.query) {
-        (vector, None) => (vector.map(Vector::narrow), None),
+    (query.near, query_bytes) = match (criteria.vector, &criteria.query) {
+        (vector, None) => (vector.map(Vector::into_f32), None),
         (Some(_), Some(_)) => return Err(Problem::invalid("give vector or query, not both")),
-        (None, Some(text)) => match daemon.embeddings.of_query(text).await {
+        (None, Some(text)) => match server.embeddings.of_query(text).await {
             Ok(Some((vector, bytes))) => (Some(vector), bytes),
             Ok(None) => {
                 let detail = "this server has no --embeddings-url: send a vector instead of a query";
@@ -195,20 +196,20 @@ pub(super) async fn search(
             Err(error) => return Err(Problem::new(StatusCode::BAD_GATEWAY, "embeddings", error)),
         },
     };
-    query.text = wanted.text;
-    query.after = wanted.after;
-    query.offset = wanted.offset as usize;
-    query.unembedded = wanted.include_unembedded;
-    query.newest_first = wanted.newest_first;
-    query.embeddings = wanted.embeddings;
+    query.text = criteria.text;
+    query.after = criteria.after;
+    query.offset = criteria.offset as usize;
+    query.unembedded = criteria.include_unembedded;
+    query.newest_first = criteria.newest_first;
+    query.embeddings = criteria.embeddings;
     let by_key = query.near.is_none() && !query.newest_first;
-    let found = match wanted.query {
+    let found = match criteria.query {
         Some(_) => reader.query_by_meaning(query).await,
         None => reader.query(query).await.map(|page| (page, 0)),
     };
-    let (page, unembedded) = found.map_err(|error| failed(&error))?;
-    if wanted.refresh_ttl {
-        reader.refresh(&page.entries).await.map_err(|error| failed(&error))?;
+    let (page, unembedded) = found.map_err(|error| store_problem(&error))?;
+    if criteria.refresh_ttl {
+        reader.refresh(&page.entries).await.map_err(|error| store_problem(&error))?;
     }
     let next = page.entries.last().filter(|_| page.more && by_key).map(|entry| entry.key.clone());
     Ok(Json(Matches {
@@ -220,7 +221,7 @@ pub(super) async fn search(
     }))
 }
 
-fn check(headers: &HeaderMap, limit: usize, max: usize) -> Result<(), Problem> {
+fn check_request(headers: &HeaderMap, limit: usize, max: usize) -> Result<(), Problem> {
     if !(1..=max).contains(&limit) {
         return Err(Problem::invalid(format_args!("limit: use 1 to {max}")));
     }

@@ -7,32 +7,32 @@ use crate::serve::problem::MEDIA_TYPE;
 
 pub(super) fn add_common(document: &mut OpenApi) {
     for (path, item) in &mut document.paths.paths {
-        let api = path.starts_with("/v1/");
-        let store =
-            api && !["/v1/leases", "/v1/locks", "/v1/leaders"].iter().any(|start| path.starts_with(start));
-        let continues = path.contains("{lease_id}/");
-        let sheddable = api && (!path.contains("{lease_id}") || path.ends_with("/events"));
+        let is_api = path.starts_with("/v1/");
+        let uses_store =
+            is_api && !["/v1/leases", "/v1/locks", "/v1/leaders"].iter().any(|start| path.starts_with(start));
+        let continues_lease = path.contains("{lease_id}/");
+        let can_be_overloaded = is_api && (!path.contains("{lease_id}") || path.ends_with("/events"));
         for operation in
             [&mut item.get, &mut item.put, &mut item.post, &mut item.delete].into_iter().flatten()
         {
-            let body = operation.request_body.is_some();
+            let has_body = operation.request_body.is_some();
             let fenced = path.ends_with("{key}");
             for (applies, status, code, meaning) in [
                 (true, 400, "invalid", "the request is malformed"),
-                (api, 401, "unauthorized", "the bearer token is missing or unknown"),
-                (api, 403, "forbidden", "the right, prefix, `Host` or `Origin` is not allowed"),
+                (is_api, 401, "unauthorized", "the bearer token is missing or unknown"),
+                (is_api, 403, "forbidden", "the right, prefix, `Host` or `Origin` is not allowed"),
                 (path.contains('{'), 404, "no_such_call", "a name is empty or not percent-encoded"),
                 (true, 408, "too_slow", "the body stalled, or the request took more than 90 s"),
                 (true, 413, "too_large", "the body or a field exceeds its limit"),
-                (body, 415, "invalid", "the content type is not supported"),
-                (api, 422, "invalid", "an argument is not acceptable"),
-                (store, 501, "unsupported", "the store lacks this feature"),
-                (store, 502, "store", "the store refused permanently"),
-                (store, 503, "unavailable", "the store is unreachable"),
-                (store, 503, "unknown", "the store did not answer"),
-                (continues, 503, "unavailable", "only another server knows the lease"),
+                (has_body, 415, "invalid", "the content type is not supported"),
+                (is_api, 422, "invalid", "an argument is not acceptable"),
+                (uses_store, 501, "unsupported", "the store lacks this feature"),
+                (uses_store, 502, "store", "the store refused permanently"),
+                (uses_store, 503, "unavailable", "the store is unreachable"),
+                (uses_store, 503, "unknown", "the store did not answer"),
+                (continues_lease, 503, "unavailable", "only another server knows the lease"),
                 (fenced, 503, "no_quorum", "the lease could not be verified"),
-                (sheddable, 503, "overloaded", "nothing was changed; retry later"),
+                (can_be_overloaded, 503, "overloaded", "nothing was changed; retry later"),
             ] {
                 if applies {
                     add(operation, status, code, meaning);

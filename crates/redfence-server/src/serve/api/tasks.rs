@@ -1,4 +1,4 @@
-//! Tasks that are each done once: claimed for a time, completed under the number of the claim.
+//! Task queue routes. A worker claims a task for a limited time, and completes it with the claim number.
 
 use std::num::NonZeroU32;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,11 +13,11 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::durations::millis;
 use super::memory;
-use super::recipes::{Mutation, Unconditional, admitted_wait, key_reused};
+use super::recipes::{MutationHeaders, Unconditional, admitted_wait, key_reused};
 use crate::serve::blob::Blob;
 use crate::serve::claim::ClaimId;
-use crate::serve::daemon::Shared;
 use crate::serve::problem::{Problem, ProblemDocument};
+use crate::serve::state::StateExtractor;
 use crate::service::client::{Client, Right};
 
 /// A task to add.
@@ -220,31 +220,31 @@ pub(super) fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
     Ok(limit)
 }
 
-pub(super) fn refused(error: TaskError) -> Problem {
+pub(super) fn task_problem(error: TaskError) -> Problem {
     match &error {
         TaskError::Stale { .. } => Problem::new(StatusCode::CONFLICT, "stale", error),
         TaskError::KeyReused => key_reused(error),
-        TaskError::Memory(error) => memory::not_updated(error),
+        TaskError::Memory(error) => memory::update_problem(error),
         _ => Problem::invalid(error),
     }
 }
 
 /// Adds a task.
-#[utoipa::path(post, path = "/v1/tasks/{queue}", tag = "tasks", operation_id = "add_task", params(("queue" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/tasks/{queue}", tag = "tasks", operation_id = "add_task", params(("queue" = String, Path), MutationHeaders),
     request_body = NewTask, responses((status = 200, description = "The task is in the queue, or was added earlier", body = Added)))]
 pub(super) async fn add(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(NewTask { task, payload, max_attempts, delay_ms }): Json<NewTask>,
 ) -> Result<Json<Added>, Problem> {
-    let mut queue = daemon.queue_call(&client, &name, call.key())?;
+    let mut queue = server.queue_for_call(&client, &name, call.key())?;
     if let Some(limit) = max_attempts {
         queue = queue.max_attempts(limit.get());
     }
     let delay = Duration::from_millis(delay_ms);
-    let added = queue.add_after(&task, &Vec::try_from(payload)?, delay).await.map_err(refused)?;
+    let added = queue.add_after(&task, &Vec::try_from(payload)?, delay).await.map_err(task_problem)?;
     Ok(Json(Added { added }))
 }
 
@@ -252,41 +252,41 @@ pub(super) async fn add(
 #[utoipa::path(get, path = "/v1/tasks/{queue}", tag = "tasks", operation_id = "count_tasks", params(("queue" = String, Path)),
     responses((status = 200, description = "The task counts", body = Count)))]
 pub(super) async fn count(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
     _: Unconditional,
 ) -> Result<Json<Count>, Problem> {
-    let queue = daemon.queue(&client, Right::Read, &name)?;
-    let recipes::TaskCounts { open, dead, .. } = queue.counts().await.map_err(refused)?;
+    let queue = server.queue(&client, Right::Read, &name)?;
+    let recipes::TaskCounts { open, dead, .. } = queue.counts().await.map_err(task_problem)?;
     Ok(Json(Count { open, dead }))
 }
 
 /// Claims a task, if one is available.
-#[utoipa::path(post, path = "/v1/tasks/{queue}/claim", tag = "tasks", operation_id = "claim_task", params(("queue" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/tasks/{queue}/claim", tag = "tasks", operation_id = "claim_task", params(("queue" = String, Path), MutationHeaders),
     request_body = Wanted, responses(
     (status = 200, description = "The claimed task", body = Claimed),
     (status = 204, description = "No task is available"),
 ))]
 pub(super) async fn claim(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Wanted { holder, claim_ms, lease, wait_ms, respect_backoff }): Json<Wanted>,
 ) -> Result<Response, Problem> {
-    let mut queue = daemon.claim_call(&client, &name, call.key())?;
-    let (wait, _permit) = admitted_wait(&daemon, wait_ms.unwrap_or(0))?;
+    let mut queue = server.queue_for_claim(&client, &name, call.key())?;
+    let (wait, _permit) = admitted_wait(&server, wait_ms.unwrap_or(0))?;
     if wait_ms.is_some() {
         queue = queue.wait(wait);
     }
     if !wait.is_zero() {
-        queue = queue.stop_waiting_on(daemon.stop.clone());
+        queue = queue.stop_waiting_on(server.stop.clone());
     }
     if respect_backoff || wait_ms > Some(0) {
         queue = queue.respect_backoff();
     }
-    let claimed = queue.claim_timed(&holder, Duration::from_millis(claim_ms)).await.map_err(refused)?;
+    let claimed = queue.claim_timed(&holder, Duration::from_millis(claim_ms)).await.map_err(task_problem)?;
     Ok(match claimed {
         Some((recipes::Claim { task, payload, number }, waited)) => {
             let elapsed_ms = wait_ms.map(|_| millis(waited));
@@ -298,65 +298,65 @@ pub(super) async fn claim(
 }
 
 /// Marks a claimed task as completed. To write its results too, use `/results` instead.
-#[utoipa::path(post, path = "/v1/tasks/{queue}/complete", tag = "tasks", operation_id = "complete_task", params(("queue" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/tasks/{queue}/complete", tag = "tasks", operation_id = "complete_task", params(("queue" = String, Path), MutationHeaders),
     request_body = Claim, responses(
     (status = 204, description = "The task is completed"),
     (status = 409, description = "`stale`: the claim is no longer current. Discard the result", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn complete(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Claim { task, number, results }): Json<Claim>,
 ) -> Result<StatusCode, Problem> {
     if results[0].get("key").is_some() {
         return Err(Problem::invalid("results: send them to /results instead of /complete"));
     }
-    let queue = daemon.queue_call(&client, &name, call.key())?;
-    queue.complete(&claim_of(task, number)).await.map_err(refused)?;
+    let queue = server.queue_for_call(&client, &name, call.key())?;
+    queue.complete(&claim_of(task, number)).await.map_err(task_problem)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Extends a claim.
-#[utoipa::path(post, path = "/v1/tasks/{queue}/extend", tag = "tasks", operation_id = "extend_claim", params(("queue" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/tasks/{queue}/extend", tag = "tasks", operation_id = "extend_claim", params(("queue" = String, Path), MutationHeaders),
     request_body = Extension, responses(
     (status = 204, description = "The claim was extended"),
     (status = 409, description = "`stale`: the claim is no longer current", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn extend(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Extension { task, number, claim_ms }): Json<Extension>,
 ) -> Result<StatusCode, Problem> {
-    let queue = daemon.queue_call(&client, &name, call.key())?;
+    let queue = server.queue_for_call(&client, &name, call.key())?;
     let lease = Duration::from_millis(claim_ms);
-    queue.extend(&claim_of(task, number), lease).await.map_err(refused)?;
+    queue.extend(&claim_of(task, number), lease).await.map_err(task_problem)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Releases a claim. The task moves to the end of the queue, or becomes dead if it has no attempts left.
-#[utoipa::path(post, path = "/v1/tasks/{queue}/give-back", tag = "tasks", operation_id = "give_task_back", params(("queue" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/tasks/{queue}/give-back", tag = "tasks", operation_id = "give_task_back", params(("queue" = String, Path), MutationHeaders),
     request_body = GiveBack, responses(
     (status = 204, description = "The claim was released"),
     (status = 409, description = "`stale`: the claim is no longer current", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn give_back(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(GiveBack { task, number, delay_ms, back_off }): Json<GiveBack>,
 ) -> Result<StatusCode, Problem> {
-    let queue = daemon.queue_call(&client, &name, call.key())?;
+    let queue = server.queue_for_call(&client, &name, call.key())?;
     let claim = claim_of(task, number);
     let given = match delay_ms {
         0 if back_off => queue.back_off(&claim).await,
         _ => queue.give_back_after(&claim, Duration::from_millis(delay_ms)).await,
     };
-    given.map_err(refused)?;
+    given.map_err(task_problem)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -367,14 +367,14 @@ pub(super) async fn give_back(
 #[utoipa::path(get, path = "/v1/tasks/{queue}/open", tag = "tasks", operation_id = "list_open_tasks", params(("queue" = String, Path), Paging),
     responses((status = 200, description = "One page", body = OpenTasks)))]
 pub(super) async fn open(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
     _: Unconditional,
     Query(Paging { after, limit }): Query<Paging>,
 ) -> Result<Json<OpenTasks>, Problem> {
-    let queue = daemon.queue(&client, Right::Read, &name)?;
-    let page = queue.list_open(after.as_deref(), page_size(limit)?).await.map_err(refused)?;
+    let queue = server.queue(&client, Right::Read, &name)?;
+    let page = queue.list_open(after.as_deref(), page_size(limit)?).await.map_err(task_problem)?;
     let unix = |time: SystemTime| millis(time.duration_since(UNIX_EPOCH).unwrap_or_default());
     let item = |open: recipes::OpenTask| OpenTask {
         task: open.task,
@@ -392,14 +392,14 @@ pub(super) async fn open(
 #[utoipa::path(get, path = "/v1/tasks/{queue}/dead", tag = "tasks", operation_id = "list_dead_tasks", params(("queue" = String, Path), Paging),
     responses((status = 200, description = "One page", body = DeadTasks)))]
 pub(super) async fn dead(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
     _: Unconditional,
     Query(Paging { after, limit }): Query<Paging>,
 ) -> Result<Json<DeadTasks>, Problem> {
-    let queue = daemon.queue(&client, Right::Read, &name)?;
-    let page = queue.dead_tasks(after.as_deref(), page_size(limit)?).await.map_err(refused)?;
+    let queue = server.queue(&client, Right::Read, &name)?;
+    let page = queue.dead_tasks(after.as_deref(), page_size(limit)?).await.map_err(task_problem)?;
     let item = |dead: recipes::DeadTask| DeadTask {
         task: dead.task,
         payload: dead.payload.into(),
@@ -409,32 +409,32 @@ pub(super) async fn dead(
 }
 
 /// Requeues a dead task with its original number of attempts.
-#[utoipa::path(post, path = "/v1/tasks/{queue}/retry", tag = "tasks", operation_id = "retry_task", params(("queue" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/tasks/{queue}/retry", tag = "tasks", operation_id = "retry_task", params(("queue" = String, Path), MutationHeaders),
     request_body = Retry, responses((status = 200, description = "Whether the task was requeued", body = Retried)))]
 pub(super) async fn retry(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Retry { task }): Json<Retry>,
 ) -> Result<Json<Retried>, Problem> {
-    let queue = daemon.queue_call(&client, &name, call.key())?;
-    Ok(Json(Retried { retried: queue.retry(&task).await.map_err(refused)? }))
+    let queue = server.queue_for_call(&client, &name, call.key())?;
+    Ok(Json(Retried { retried: queue.retry(&task).await.map_err(task_problem)? }))
 }
 
 /// Deletes up to 100 completed or dead tasks. Their names can then be added again.
-#[utoipa::path(post, path = "/v1/tasks/{queue}/purge", tag = "tasks", operation_id = "purge_tasks", params(("queue" = String, Path), Mutation),
+#[utoipa::path(post, path = "/v1/tasks/{queue}/purge", tag = "tasks", operation_id = "purge_tasks", params(("queue" = String, Path), MutationHeaders),
     request_body = Purge, responses((status = 200, description = "Repeat with a new idempotency key while `more` is true", body = Purged)))]
 pub(super) async fn purge(
-    State(daemon): Shared,
+    State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: Mutation,
+    call: MutationHeaders,
     Json(Purge { age_ms, dead }): Json<Purge>,
 ) -> Result<Json<Purged>, Problem> {
-    let queue = daemon.queue_call(&client, &name, call.key())?;
+    let queue = server.queue_for_call(&client, &name, call.key())?;
     let age = Duration::from_millis(age_ms);
     let result = if dead { queue.purge_dead(age).await } else { queue.purge(age).await };
-    let recipes::Purged { purged, more, .. } = result.map_err(refused)?;
+    let recipes::Purged { purged, more, .. } = result.map_err(task_problem)?;
     Ok(Json(Purged { purged, more }))
 }

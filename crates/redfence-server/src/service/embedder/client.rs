@@ -17,10 +17,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// How long one text may wait for an overloaded service in total. HTTP clients time out after 15 s.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_BUDGET: Duration = Duration::from_secs(10);
 
 /// The pauses before the repetitions of one request, unless `Retry-After` asks for longer ones.
-const PAUSES: [Duration; 3] =
+const RETRY_PAUSES: [Duration; 3] =
     [Duration::from_millis(100), Duration::from_millis(300), Duration::from_millis(900)];
 
 /// The size of a piece until the service rejects one.
@@ -99,14 +99,14 @@ impl Endpoint {
         let builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none());
         // Plain HTTP must work on a system without certificates.
         let builder = if url.scheme() == "https" { builder } else { builder.tls_certs_only([]) };
-        let client = builder.build().map_err(causes)?;
+        let client = builder.build().map_err(transport_error)?;
         Ok(Self { client, url, model: model.to_owned(), api_key: api_key.map(str::to_owned) })
     }
 
     pub(super) async fn embed_pieces(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
-        let embedded = tokio::time::timeout(TOTAL_TIMEOUT, self.split(text, pieces)).await;
-        let late = |_| Err(EmbedderError::new(format!("not finished within {TOTAL_TIMEOUT:?}")));
-        embedded.unwrap_or_else(late).map_err(|mut error| {
+        let embedded = tokio::time::timeout(TOTAL_TIMEOUT, self.split_and_embed(text, pieces)).await;
+        let timed_out = |_| Err(EmbedderError::new(format!("not finished within {TOTAL_TIMEOUT:?}")));
+        embedded.unwrap_or_else(timed_out).map_err(|mut error| {
             // A service may quote the key that it rejects.
             let problem = self.api_key.iter().fold(error.problem, |problem, key| problem.replace(key, "***"));
             error.problem = problem.chars().take(400).collect();
@@ -116,14 +116,14 @@ impl Endpoint {
     }
 
     /// The model's limit is unknown and counts tokens, so the size of a piece is halved until it fits.
-    async fn split(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
-        let (mut embedded, mut size, mut patience) = (Embedded::default(), MAX_PIECE_BYTES, PATIENCE);
+    async fn split_and_embed(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
+        let (mut embedded, mut size, mut retry_budget) = (Embedded::default(), MAX_PIECE_BYTES, RETRY_BUDGET);
         let mut refused_sizes = Vec::new();
         while embedded.bytes < text.len() && embedded.vectors.len() < pieces {
             let rest = &text[embedded.bytes..];
             let piece = first_piece(rest, size);
             if !piece.trim().is_empty() {
-                let mut vector = match self.request_patiently(piece, &mut patience).await {
+                let mut vector = match self.request_with_retries(piece, &mut retry_budget).await {
                     Err(error) if error.may_be_too_long(piece) => {
                         refused_sizes.push(size);
                         // Slightly more than half, so that a cut between words leaves no tiny rest.
@@ -146,22 +146,22 @@ impl Endpoint {
         Ok(embedded)
     }
 
-    /// Repeats a request after transient errors, and subtracts the pauses from `patience`.
-    async fn request_patiently(
+    /// Repeats a request after transient errors, and subtracts the pauses from `retry_budget`.
+    async fn request_with_retries(
         &self,
         text: &str,
-        patience: &mut Duration,
+        retry_budget: &mut Duration,
     ) -> Result<Vec<f32>, EmbedderError> {
-        for least in PAUSES {
+        for min_pause in RETRY_PAUSES {
             let error = match self.request(text).await {
                 Err(error) if error.is_transient => error,
                 result => return result,
             };
-            let pause = error.retry_after.unwrap_or_default().max(least);
-            if pause > *patience || (least > PAUSES[0] && error.may_be_too_long(text)) {
+            let pause = error.retry_after.unwrap_or_default().max(min_pause);
+            if pause > *retry_budget || (min_pause > RETRY_PAUSES[0] && error.may_be_too_long(text)) {
                 return Err(error);
             }
-            *patience -= pause;
+            *retry_budget -= pause;
             tokio::time::sleep(pause).await;
         }
         self.request(text).await
@@ -174,9 +174,9 @@ impl Endpoint {
         if let Some(key) = &self.api_key {
             request = request.bearer_auth(key);
         }
-        let mut response = request.send().await.map_err(causes)?;
+        let mut response = request.send().await.map_err(transport_error)?;
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(causes)? {
+        while let Some(chunk) = response.chunk().await.map_err(transport_error)? {
             body.extend_from_slice(&chunk);
             if body.len() > MAX_RESPONSE_BYTES {
                 return Err(EmbedderError::new(format!(
@@ -188,12 +188,15 @@ impl Endpoint {
         if !status.is_success() {
             let overloaded =
                 matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-            let asked = response.headers().get(RETRY_AFTER).and_then(|header| pause(header.to_str().ok()?));
+            let retry_after = response
+                .headers()
+                .get(RETRY_AFTER)
+                .and_then(|header| parse_retry_after(header.to_str().ok()?));
             return Err(EmbedderError {
                 problem: format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
                 status: Some(status),
                 is_transient: status.is_server_error() || matches!(status.as_u16(), 408 | 429),
-                retry_after: overloaded.then(|| asked.unwrap_or_default()),
+                retry_after: overloaded.then(|| retry_after.unwrap_or_default()),
             });
         }
         let document: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -212,7 +215,7 @@ fn first_piece(text: &str, size: usize) -> &str {
 }
 
 /// Parses `Retry-After`, which is a number of seconds or a date.
-fn pause(header: &str) -> Option<Duration> {
+fn parse_retry_after(header: &str) -> Option<Duration> {
     let now = UNIX_EPOCH + Duration::from_micros(SystemClock::default().unix_micros());
     match header.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
@@ -220,7 +223,7 @@ fn pause(header: &str) -> Option<Duration> {
     }
 }
 
-fn causes(error: reqwest::Error) -> EmbedderError {
+fn transport_error(error: reqwest::Error) -> EmbedderError {
     let error = error.without_url();
     let chain = iter::successors(Some(&error as &dyn Error), |&error| error.source());
     let problem = chain.map(ToString::to_string).collect::<Vec<_>>().join(": ");

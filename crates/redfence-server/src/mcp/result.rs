@@ -1,4 +1,4 @@
-//! What a tool tells the model.
+//! The results and errors that tools return to the model.
 
 use redfence::memory::{StoreError, UpdateError};
 use rmcp::model::CallToolResult;
@@ -7,24 +7,24 @@ use serde_json::{Value, json};
 
 use crate::service::client::Forbidden;
 
-/// Why a tool did not do what was asked, and what to do next.
+/// A tool's error, with advice for the model.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(super) struct Refusal {
-    /// The same for all refusals of one kind.
+    /// A stable, machine-readable error code.
     code: &'static str,
     /// What the model should do now.
     hint: String,
-    /// When trying again makes sense.
+    /// The seconds after which a retry may succeed.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_s: Option<u64>,
-    /// What is there instead, if the model needs it.
+    /// Further fields, such as the current value after a conflict.
     #[serde(flatten)]
-    more: Value,
+    details: Value,
 }
 
 impl Refusal {
     pub(super) fn new(code: &'static str, hint: impl Into<String>) -> Self {
-        Self { code, hint: hint.into(), retry_after_s: None, more: json!({}) }
+        Self { code, hint: hint.into(), retry_after_s: None, details: json!({}) }
     }
 
     pub(super) fn cancelled() -> Self {
@@ -44,7 +44,7 @@ impl Refusal {
     }
 
     pub(super) fn details(&self) -> &Value {
-        &self.more
+        &self.details
     }
 
     pub(super) fn retry_after(mut self, seconds: u64) -> Self {
@@ -52,15 +52,15 @@ impl Refusal {
         self
     }
 
-    pub(super) fn with(mut self, more: Value) -> Self {
-        self.more = more;
+    pub(super) fn with(mut self, details: Value) -> Self {
+        self.details = details;
         self
     }
 }
 
 impl From<Forbidden> for Refusal {
-    fn from(why: Forbidden) -> Self {
-        Self::new("forbidden", format!("{why}. Trying again does not help."))
+    fn from(error: Forbidden) -> Self {
+        Self::new("forbidden", format!("{error}. Trying again does not help."))
     }
 }
 
@@ -92,14 +92,14 @@ impl From<UpdateError> for Refusal {
     }
 }
 
-/// What was done, or why not, with the locks that the model holds: it forgets them otherwise.
-pub(super) fn told(
-    done: Result<Value, Refusal>,
+/// Builds a tool's result. It always lists the caller's locks, because a model otherwise forgets them.
+pub(super) fn tool_result(
+    result: Result<Value, Refusal>,
     locks: Value,
     lost_claims: Vec<Value>,
     ignored: &[String],
 ) -> CallToolResult {
-    let (mut document, failed) = match done {
+    let (mut document, failed) = match result {
         Ok(document) => (document, false),
         Err(refusal) => (serde_json::to_value(refusal).unwrap_or_default(), true),
     };

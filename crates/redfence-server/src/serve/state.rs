@@ -1,4 +1,4 @@
-//! What every call works with.
+//! The state that all handlers share, and the lookup of the leases that a request names.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use super::capacity::Capacity;
 use super::claim::ClaimId;
 use super::lease::{ClientLease, ClientLeases, Lookup};
 use super::observe::Telemetry;
-use super::observers::Observers;
-use super::parked::Parked;
+use super::observers::ElectionObservers;
+use super::parked::ParkedAcquisitions;
 use super::problem::Problem;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
 
 /// The header that names the lease under which a client reads or writes.
-pub(super) const LEASE: &str = "redfence-lease";
+pub(super) const LEASE_HEADER: &str = "redfence-lease";
 
 /// Bounds on what a client may ask for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,13 +35,13 @@ pub(super) struct Limits {
 }
 
 /// The [`Service`], with the settings that only HTTP needs.
-pub(super) struct Daemon {
+pub(super) struct ServerState {
     pub(super) service: Arc<Service>,
     pub(super) client_leases: ClientLeases,
-    pub(super) observers: Observers,
+    pub(super) observers: ElectionObservers,
     pub(super) overview: crate::overview::Collector,
     pub(super) health: HealthCheck,
-    pub(super) parked: Arc<Parked>,
+    pub(super) parked: Arc<ParkedAcquisitions>,
     pub(super) limits: Limits,
     pub(super) capacity: Capacity,
     #[cfg(feature = "mcp")]
@@ -51,23 +51,23 @@ pub(super) struct Daemon {
     pub(super) telemetry: Telemetry,
     pub(super) access: Access,
     pub(super) hosts: Arc<[String]>,
-    /// What a model finds under `/mcp` beside locks and memory.
+    /// The optional tools at `/mcp`.
     #[cfg(feature = "mcp")]
     pub(super) tools: Vec<crate::mcp::Tools>,
     /// `None` if `--metrics` serves them at another address.
     pub(super) metrics: Option<PrometheusHandle>,
 }
 
-/// The extractor through which a handler receives the [`Daemon`].
-pub(super) type Shared = State<Arc<Daemon>>;
+/// The extractor through which a handler receives the [`ServerState`].
+pub(super) type StateExtractor = State<Arc<ServerState>>;
 
-impl Daemon {
-    /// The lease of this number, if it is this client's and still held.
+impl ServerState {
+    /// The lease with this ID, if it is this client's and still held.
     pub(super) async fn lease(&self, id: &str, client: &Client) -> Result<ClientLease, Problem> {
         self.client_leases.find(id, client, Lookup::Verified).await
     }
 
-    /// What a store compares, if the client names the lease under which it works.
+    /// The fence for store requests, if the request names the lease of a lock.
     pub(super) async fn fence(&self, client: &Client, headers: &HeaderMap) -> Result<Option<Fence>, Problem> {
         Ok(self.named_lease(client, headers).await?.and_then(|lease| lease.fence()))
     }
@@ -78,34 +78,34 @@ impl Daemon {
         client: &Client,
         headers: &HeaderMap,
     ) -> Result<Option<ClientLease>, Problem> {
-        let Some(id) = Leases::named(headers)?.lock else { return Ok(None) };
+        let Some(id) = LeaseHeader::parse(headers)?.lock else { return Ok(None) };
         self.lease(id, client).await.map(Some)
     }
 
     /// The memory that checks a claim, if the client names one.
-    pub(super) fn claimed(
+    pub(super) fn claim_memory(
         &self,
         client: &Client,
         headers: &HeaderMap,
     ) -> Result<Option<SharedMemory>, Problem> {
-        let Some(ClaimId { queue, claim, .. }) = Leases::named(headers)?.claim else { return Ok(None) };
+        let Some(ClaimId { queue, claim, .. }) = LeaseHeader::parse(headers)?.claim else { return Ok(None) };
         Ok(Some(self.queue(client, Right::Write, &queue)?.fenced(&claim)))
     }
 }
 
-/// The leases in [`LEASE`]: that of a lock, that of a claim, or both with a comma between them.
+/// The leases in [`LEASE_HEADER`]: that of a lock, that of a claim, or both with a comma between them.
 ///
 /// They share a header so that a server that knows no claims refuses the request instead of ignoring one.
 #[derive(Default)]
-pub(super) struct Leases<'a> {
+pub(super) struct LeaseHeader<'a> {
     pub(super) lock: Option<&'a str>,
     claim: Option<ClaimId>,
 }
 
-impl<'a> Leases<'a> {
-    pub(super) fn named(headers: &'a HeaderMap) -> Result<Self, Problem> {
+impl<'a> LeaseHeader<'a> {
+    pub(super) fn parse(headers: &'a HeaderMap) -> Result<Self, Problem> {
         let mut leases = Self::default();
-        let Some(list) = headers.get(LEASE) else { return Ok(leases) };
+        let Some(list) = headers.get(LEASE_HEADER) else { return Ok(leases) };
         for id in list.to_str().unwrap_or_default().split(',').map(str::trim) {
             let repeated = match ClaimId::parse(id) {
                 Some(claim) => leases.claim.replace(claim).is_some(),
@@ -121,7 +121,7 @@ impl<'a> Leases<'a> {
     }
 }
 
-impl Deref for Daemon {
+impl Deref for ServerState {
     type Target = Service;
 
     fn deref(&self) -> &Service {
