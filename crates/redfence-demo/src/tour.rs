@@ -117,7 +117,14 @@ impl StopReport {
             0 => "-".to_owned(),
             micros => format!("{:.1} ms", micros as f64 / 1e3),
         };
-        [self.title.to_owned(), self.result(), self.lost().to_string(), self.time(), acquire, self.meaning()]
+        [
+            self.title.to_owned(),
+            self.result(),
+            self.lost().to_string(),
+            self.time(),
+            acquire,
+            self.explanation(),
+        ]
     }
 
     fn result(&self) -> String {
@@ -149,7 +156,7 @@ impl StopReport {
     }
 
     /// What happened, in a sentence for a newcomer.
-    fn meaning(&self) -> String {
+    fn explanation(&self) -> String {
         let unprotected = self.summary.strategy == Strategy::None.name();
         let rejected = self.total(|run| run.fenced_rejections);
         let sentence = match self.lost() {
@@ -158,7 +165,7 @@ impl StopReport {
                 "Whenever two workers read the same number and both write the next one, an update is lost."
             }
             0 if self.fault.is_none() => "One worker at a time: no update is lost.",
-            0 if !self.pauses() => return self.survived(),
+            0 if !self.pauses() => return self.describe_faults(),
             0 if rejected > 0 => {
                 return format!(
                     "The same pause. The counter had recorded a newer holder's token and rejected the late \
@@ -175,7 +182,7 @@ impl StopReport {
     }
 
     /// Reports the faults that occurred: a short run can end before all of them are injected.
-    fn survived(&self) -> String {
+    fn describe_faults(&self) -> String {
         let partitions = self.injected(Fault::PartitionMajority);
         let restarts = match self.injected(Fault::NodeRestart) {
             0 => String::new(),

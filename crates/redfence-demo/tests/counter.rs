@@ -2,13 +2,10 @@
 //! five real Redis nodes.
 
 use std::process::Command;
-use std::time::Duration;
 
 use redfence_demo::tour;
 use redfence_demo::workload::{Experiment, Fault, Strategy, Watch};
-use redfence_testing::{Cluster, Live, Options, Restart, run_live, wait_until};
-
-const LIMIT: Duration = Duration::from_secs(120);
+use redfence_testing::{Cluster, DEADLINE, Live, Options, Restart, run_live, wait_until};
 
 fn main() {
     run_live(vec![
@@ -57,11 +54,11 @@ fn restart_in_turn(nodes: &Cluster, watch: &Watch) -> usize {
     let finished = || watch.done() == 3000;
     let mut restarts = 0;
     for (node, after) in nodes.iter().zip((100..).step_by(500)) {
-        wait_until(LIMIT, || watch.done() >= after);
+        wait_until(DEADLINE * 2, || watch.done() >= after);
         node.kill();
         restarts += usize::from(!finished());
         node.restart(Restart::Empty);
-        wait_until(LIMIT, || node.votes() || finished());
+        wait_until(DEADLINE * 2, || node.votes() || finished());
     }
     restarts
 }

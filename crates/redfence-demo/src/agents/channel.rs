@@ -1,9 +1,8 @@
 //! The control channel between an agent and its supervisor.
 //!
-//! The agent writes one `Message` a line to its stdout. The supervisor writes one line to the
-//! agent's stdin for each write that it permits. It permits every write at once but two: so it can
-//! kill or freeze an agent exactly between the last check of the lease and the write. It does not
-//! coordinate the agents; only the lock does.
+//! The agent writes one `Message` per line to its stdout. The supervisor writes one line to the agent's stdin
+//! for each write that it permits. It withholds two permissions, to kill or freeze an agent exactly between
+//! the last check of the lease and the write. It does not coordinate the agents; only the lock does.
 
 use std::io::{BufRead, Write, stdin, stdout};
 
@@ -43,7 +42,7 @@ impl ControlChannel {
         Self { tally: Tally::default(), permits: Some(permits) }
     }
 
-    /// The messages sent so far, counted.
+    /// The counts of the messages sent so far.
     pub(super) fn tally(&self) -> Tally {
         self.tally
     }
@@ -63,7 +62,7 @@ impl ControlChannel {
     }
 
     /// Reports that the write comes next, and waits for the permission.
-    pub(super) async fn ask_to_write(&mut self, document: &str, token: u64) -> Result<(), AgentsError> {
+    pub(super) async fn request_write(&mut self, document: &str, token: u64) -> Result<(), AgentsError> {
         self.send(Message::WriteRequest { document: document.to_owned(), token });
         match &mut self.permits {
             None => Ok(()),

@@ -84,14 +84,14 @@ impl Corpus {
         let mut documents = Vec::new();
         let (mut keys, mut dimension) = (BTreeSet::new(), None);
         for (number, record) in records(lines)? {
-            let wrong = |problem: String| AgentsError::Vectors { line: number, problem };
-            let given: VectorLine = serde_json::from_str(record).map_err(|error| wrong(message(&error)))?;
-            check(&given, *dimension.get_or_insert(given.embedding.len())).map_err(wrong)?;
+            let invalid = |problem: String| AgentsError::Vectors { line: number, problem };
+            let given: VectorLine = serde_json::from_str(record).map_err(|error| invalid(message(&error)))?;
+            check(&given, *dimension.get_or_insert(given.embedding.len())).map_err(invalid)?;
             if documents.len() == MAX_DOCUMENTS as usize {
-                return Err(wrong(format!("a run adds at most {MAX_DOCUMENTS} documents")));
+                return Err(invalid(format!("a run adds at most {MAX_DOCUMENTS} documents")));
             }
             if !keys.insert(given.key.clone()) {
-                return Err(wrong(format!("key {:?} occurs twice", given.key)));
+                return Err(invalid(format!("key {:?} occurs twice", given.key)));
             }
             let topic = TOPICS[documents.len() % TOPICS.len()].0.to_owned();
             let embedding = Some(given.embedding);
@@ -125,13 +125,13 @@ fn records(file: &str) -> Result<Vec<(usize, &str)>, AgentsError> {
         counted = start;
         line
     };
-    let wrong = |line, error| AgentsError::Vectors { line, problem: message(&error) };
+    let invalid = |line, error| AgentsError::Vectors { line, problem: message(&error) };
     let values: Vec<&RawValue> = if file.trim_start().starts_with('[') {
-        serde_json::from_str(file).map_err(|error| wrong(error.line(), error))?
+        serde_json::from_str(file).map_err(|error| invalid(error.line(), error))?
     } else {
         let mut stream = serde_json::Deserializer::from_str(file).into_iter();
         let values: Result<_, _> = stream.by_ref().collect();
-        values.map_err(|error| wrong(line_of(file[stream.byte_offset()..].trim_start()), error))?
+        values.map_err(|error| invalid(line_of(file[stream.byte_offset()..].trim_start()), error))?
     };
     Ok(values.into_iter().map(|value| (line_of(value.get()), value.get())).collect())
 }
@@ -160,16 +160,16 @@ fn check(given: &VectorLine, dimension: usize) -> Result<(), String> {
     }
 }
 
-/// Generates the document of this number, which is always the same.
+/// Generates a document deterministically from its number.
 fn document(number: u32) -> Document {
-    let place = number as usize;
-    let (topic, words) = TOPICS[place % TOPICS.len()];
-    let word = |step: usize| words[(place / TOPICS.len() + step) % words.len()];
+    let index = number as usize;
+    let (topic, words) = TOPICS[index % TOPICS.len()];
+    let word = |step: usize| words[(index / TOPICS.len() + step) % words.len()];
     let text = format!(
         "Note {number} about {topic}. What an agent learnt of {} and {}: {} comes before {}.",
         word(0),
         word(1),
-        word([2, 4, 5][place / 30 % 3]),
+        word([2, 4, 5][index / 30 % 3]),
         word(3),
     );
     Document { key: format!("{number:05}"), topic: topic.to_owned(), text, embedding: None }
@@ -179,19 +179,19 @@ fn document(number: u32) -> Document {
 mod tests {
     use super::*;
 
-    fn refused(lines: &str) -> String {
+    fn error_of(lines: &str) -> String {
         Corpus::from_lines(lines).unwrap_err().to_string()
     }
 
     #[test]
-    fn our_own_documents_differ_and_stay_the_same() {
+    fn generated_documents_are_distinct_and_deterministic() {
         let corpus = Corpus::generated(300, DEFAULT_QUERY).unwrap();
         let keys: BTreeSet<_> = corpus.documents().iter().map(|document| &document.key).collect();
         let texts: BTreeSet<_> = corpus.documents().iter().map(|document| &document.text).collect();
         assert_eq!((keys.len(), texts.len()), (300, 300));
         assert_eq!(corpus, Corpus::generated(300, DEFAULT_QUERY).unwrap());
-        for wrong in [0, MAX_DOCUMENTS + 1] {
-            assert!(matches!(Corpus::generated(wrong, ""), Err(AgentsError::OutOfRange(_))));
+        for invalid in [0, MAX_DOCUMENTS + 1] {
+            assert!(matches!(Corpus::generated(invalid, ""), Err(AgentsError::OutOfRange(_))));
         }
     }
 
@@ -204,21 +204,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_vector_is_reported_with_its_line() {
-        assert_eq!(refused(""), "--vectors, line 1: no documents");
+    fn an_invalid_vector_is_reported_with_its_line() {
+        assert_eq!(error_of(""), "--vectors, line 1: no documents");
         let good = r#"{"key":"a","text":"x","embedding":[1,0]}"#;
-        assert!(refused(&format!("{good}\nx")).starts_with("--vectors, line 2: expected"));
-        assert!(refused(&format!("{good}\n{good}")).contains(r#"line 2: key "a" occurs twice"#));
-        assert!(refused(r#"{"key":"","text":"","embedding":[1]}"#).contains("key of 0 bytes"));
-        assert!(refused(r#"{"key":"a","text":"","embedding":[]}"#).contains("embedding of 0 numbers"));
-        assert!(refused(r#"{"key":"a","text":"","embedding":[1e39]}"#).contains("line 1:"));
+        assert!(error_of(&format!("{good}\nx")).starts_with("--vectors, line 2: expected"));
+        assert!(error_of(&format!("{good}\n{good}")).contains(r#"line 2: key "a" occurs twice"#));
+        assert!(error_of(r#"{"key":"","text":"","embedding":[1]}"#).contains("key of 0 bytes"));
+        assert!(error_of(r#"{"key":"a","text":"","embedding":[]}"#).contains("embedding of 0 numbers"));
+        assert!(error_of(r#"{"key":"a","text":"","embedding":[1e39]}"#).contains("line 1:"));
         assert!(
-            refused(&format!("{good}\n{}", r#"{"key":"b","text":"","embedding":[1]}"#))
+            error_of(&format!("{good}\n{}", r#"{"key":"b","text":"","embedding":[1]}"#))
                 .contains("line 2: embedding of 1 numbers, but the first line has 2")
         );
-        assert!(refused(r#"{"key":"a","text":"","vector":[1]}"#).contains("missing field `embedding`"));
-        assert!(refused(&format!("[\n{good},\n{{}}]")).ends_with("line 3: missing field `key`"));
-        assert!(refused(&format!("{good}\n{{\"key\":\"b\"\n{good}")).contains("line 2:"));
+        assert!(error_of(r#"{"key":"a","text":"","vector":[1]}"#).contains("missing field `embedding`"));
+        assert!(error_of(&format!("[\n{good},\n{{}}]")).ends_with("line 3: missing field `key`"));
+        assert!(error_of(&format!("{good}\n{{\"key\":\"b\"\n{good}")).contains("line 2:"));
     }
 
     #[test]

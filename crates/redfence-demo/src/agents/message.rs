@@ -1,4 +1,4 @@
-//! What an agent reports to its supervisor, and what these reports add up to.
+//! The messages from an agent to its supervisor, and their counts.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,9 +12,9 @@ pub(super) enum Message {
     WriteRequest { document: String, token: u64 },
     /// The document is in the store.
     Written { document: String },
-    /// Other agents wrote in between, this many times.
+    /// An update met this many version conflicts.
     Conflicts { times: u32 },
-    /// The agent began again, this many times.
+    /// The agent retried this many times.
     Retries { times: u32 },
     /// The store has recorded a larger token and rejected the read.
     ReadRejected { document: String },
@@ -22,14 +22,14 @@ pub(super) enum Message {
     WriteRejected { document: String, token: u64 },
 }
 
-/// The messages of one agent, counted.
+/// The counts of one agent's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Tally {
     /// Documents that the agent wrote.
     pub documents: u64,
-    /// How often another agent wrote in between.
+    /// The number of version conflicts.
     pub conflicts: u64,
-    /// How often the agent began again, after a conflict or a lost lease.
+    /// How often the agent retried, after a conflict or a lost lease.
     pub retries: u64,
     /// How often the store rejected its token, on reads and writes.
     pub fenced_rejections: u64,

@@ -1,11 +1,10 @@
 //! `redfence agents`: several processes fill one document store; one is killed, one is frozen, and
 //! no update is lost.
 //!
-//! Each agent claims a task from the queue (a lease in the store), acquires the lock of its
-//! document, reads from the store with the lock's token, thinks, and writes text and embedding
-//! under that token **and** the version that it has read. Then it adds the document to the list of
-//! its topic: by version only, and again if another agent was faster. So the demonstration uses
-//! both ways: the lock where the work is expensive, the version where it is short.
+//! Each agent claims a task from the queue, acquires the lock of its document, and reads the document with
+//! the lock's token. After simulated work, it writes the text and the embedding under that token **and** the
+//! version that it read. It then adds the document to its topic's list with an optimistic update. The demo
+//! thus uses a lock where the work is expensive, and a version check where it is short.
 //!
 //! ```text
 //! supervisor -> process     starts agents, kills one, freezes one, adds up what they report
@@ -13,8 +12,7 @@
 //!        -> store           where tasks, documents and topics are
 //! ```
 //!
-//! Below these stand plain values: corpus, embedding, message, pace, report, error. Arrows only
-//! point down.
+//! The other modules contain plain values, and import none of these.
 
 pub mod channel;
 pub mod corpus;

@@ -20,10 +20,10 @@ pub(super) enum ProcessEvent {
     Closed,
 }
 
-/// Events go to the supervisor with the place of their process in its list.
+/// Sends events to the supervisor, each with the index of its process.
 pub(super) type EventSender = mpsc::UnboundedSender<(usize, ProcessEvent)>;
 
-/// A child process that ends with this value, and (when its stdin closes) with its supervisor.
+/// A child process. It is killed on drop, and exits when its stdin closes because the supervisor has ended.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) name: String,
@@ -37,11 +37,11 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Starts the process. Its events carry `place`.
+    /// Starts the process. Its events carry `index`.
     pub(super) fn start(
         mut command: Command,
         name: &str,
-        place: usize,
+        index: usize,
         sender: EventSender,
     ) -> Result<Self, AgentsError> {
         // Ctrl-C in a terminal must reach the supervisor only, which then ends its agents. If a
@@ -58,12 +58,12 @@ impl Process {
             let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 match serde_json::from_str(&line) {
-                    Ok(message) => drop(sender.send((place, ProcessEvent::Message(message)))),
+                    Ok(message) => drop(sender.send((index, ProcessEvent::Message(message)))),
                     // A killed process may leave half a line.
                     Err(error) => tracing::debug!(%error, line, "not a message"),
                 }
             }
-            let _ = sender.send((place, ProcessEvent::Closed));
+            let _ = sender.send((index, ProcessEvent::Closed));
         });
         let name = name.to_owned();
         Ok(Self { name, tally: Tally::default(), killed: false, frozen: false, ended: false, child, stdin })
@@ -98,7 +98,7 @@ impl Process {
 
     /// Sends SIGCONT.
     pub(super) fn thaw(&self) -> Result<(), AgentsError> {
-        let thawed = self.id().and_then(signal::go_on);
+        let thawed = self.id().and_then(signal::resume);
         thawed.map_err(|source| failure(&self.name, "thawed", source))
     }
 
@@ -121,8 +121,7 @@ impl Process {
         AgentReport { name: self.name.clone(), tally: self.tally, killed: self.killed, frozen: self.frozen }
     }
 
-    /// The process number. It is known until `wait` returns; before that the system gives it to no
-    /// other process.
+    /// The process ID. It is available until `wait` returns, and cannot be reused before then.
     fn id(&self) -> io::Result<u32> {
         self.child.id().ok_or_else(|| io::Error::other("the process has ended"))
     }
@@ -142,11 +141,11 @@ mod signal {
         Ok(kill_process(pid(id)?, Signal::STOP)?)
     }
 
-    pub(super) fn go_on(id: u32) -> io::Result<()> {
+    pub(super) fn resume(id: u32) -> io::Result<()> {
         Ok(kill_process(pid(id)?, Signal::CONT)?)
     }
 
-    /// Looks at the status without consuming it, so that `wait` still sees it.
+    /// Reads the status without consuming it, so that `wait` still sees it.
     pub(super) fn is_stopped(id: u32) -> io::Result<bool> {
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         Ok(waitid(WaitId::Pid(pid(id)?), options)?.is_some_and(|status| status.stopped()))
@@ -166,7 +165,7 @@ mod signal {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub(super) fn go_on(_: u32) -> io::Result<()> {
+    pub(super) fn resume(_: u32) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

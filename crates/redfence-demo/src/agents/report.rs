@@ -9,7 +9,7 @@ use super::message::Tally;
 pub struct AgentReport {
     /// The name of the agent.
     pub name: String,
-    /// Its messages, counted.
+    /// The counts of its messages.
     #[serde(flatten)]
     pub tally: Tally,
     /// Whether the supervisor killed it while it held a lock.
@@ -18,7 +18,7 @@ pub struct AgentReport {
     pub frozen: bool,
 }
 
-/// The documents in the store, counted.
+/// The counts of the documents in the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct Documents {
     /// Documents that must be in the store.
@@ -55,7 +55,7 @@ pub struct Hit {
 /// The content of the store.
 #[derive(Clone, PartialEq, Debug)]
 pub struct StoreSummary {
-    /// The documents, counted.
+    /// The document counts.
     pub documents: Documents,
     /// Tasks that are not completed.
     pub open_tasks: u64,
@@ -70,7 +70,7 @@ pub struct Report {
     pub schema: &'static str,
     /// All agents, those that replaced killed ones included.
     pub agents: Vec<AgentReport>,
-    /// The documents, counted.
+    /// The document counts.
     pub documents: Documents,
     /// Writes that the store rejected because it had recorded a larger token.
     pub rejected_late_writes: u64,

@@ -18,10 +18,10 @@ const TOPICS: &str = "topics/";
 const MANIFEST: &str = "manifest";
 
 /// How many keys one request returns.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 /// How many documents the search returns.
-const HITS: usize = 5;
+const MAX_HITS: usize = 5;
 
 /// The store of one run. Clones share its data.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ impl DocumentStore {
         let value = serde_json::to_vec(&manifest)?;
         let fresh = match self.store.write(MANIFEST, Change::set(&value).expecting(0)).await? {
             Written::Applied { .. } => true,
-            Written::Conflict { value: there, .. } if there == value => false,
+            Written::Conflict { value: existing, .. } if existing == value => false,
             _ => return Err(AgentsError::AlreadyThere),
         };
         for document in corpus.documents() {
@@ -92,7 +92,7 @@ impl DocumentStore {
     /// [`AgentsError::NotFilled`].
     pub async fn check(&self) -> Result<StoreSummary, AgentsError> {
         let manifest = self.manifest().await?;
-        let (versions, listed) = (self.versions().await?, self.listed().await?);
+        let (versions, listed) = (self.versions().await?, self.topics_by_document().await?);
         let mut documents = Documents {
             expected: manifest.documents.len() as u64,
             present: 0,
@@ -132,33 +132,33 @@ impl DocumentStore {
     ) -> Result<Written<Vec<u8>>, AgentsError> {
         let value = serde_json::to_vec(&StoredDocument { text: document.text.clone(), by: by.to_owned() })?;
         let (key, vector) = (document_key(&document.key), document.vector());
-        // One operation for all attempts: a write whose answer was lost takes effect once.
+        // All attempts share one operation ID, so a write whose reply was lost takes effect once.
         let change = Change::set(&value).under(fence).expecting(version);
         let mut attempts_left = 8;
         loop {
             match self.store.write_document(&key, change, Some(&vector)).await {
                 Err(error) if error.is_retryable() && attempts_left > 0 => attempts_left -= 1,
-                ended => return Ok(ended?),
+                result => return Ok(result?),
             }
         }
     }
 
-    /// Adds a document to the list of its topic, by version. `think` runs between reading and
-    /// writing. Returns how often another agent wrote in between.
+    /// Adds a document to its topic's list with an optimistic update. `work` runs between the read and the
+    /// write. Returns the number of conflicts.
     pub(super) async fn add_to_topic<F: Future<Output = ()>>(
         &self,
         document: &Document,
-        mut think: impl FnMut() -> F,
+        mut work: impl FnMut() -> F,
     ) -> Result<u32, AgentsError> {
         let topic = topic_key(&document.topic);
         let updated = self.memory.update(&topic, Strategy::Optimistic, |value| {
-            let (thinking, key) = (think(), document.key.clone());
+            let (working, key) = (work(), document.key.clone());
             async move {
                 let mut keys = parsed_list(value)?;
                 if keys.contains(&key) {
                     return Ok(Edit::Keep);
                 }
-                thinking.await;
+                working.await;
                 keys.push(key);
                 Ok(Edit::Set(serde_json::to_vec(&keys)?))
             }
@@ -178,18 +178,18 @@ impl DocumentStore {
         let mut versions = BTreeMap::new();
         for key in self.keys(DOCUMENTS).await? {
             if let Read::Value { version, .. } = self.store.read(&key, None).await? {
-                versions.insert(bare(&key, DOCUMENTS), version);
+                versions.insert(without_prefix(&key, DOCUMENTS), version);
             }
         }
         Ok(versions)
     }
 
     /// For each document the topics that list it, with repetitions.
-    async fn listed(&self) -> Result<BTreeMap<String, Vec<String>>, AgentsError> {
+    async fn topics_by_document(&self) -> Result<BTreeMap<String, Vec<String>>, AgentsError> {
         let mut listed = BTreeMap::<_, Vec<_>>::new();
         for topic in self.keys(TOPICS).await? {
             for key in parsed_list(self.memory.get(&topic).await?)? {
-                listed.entry(key).or_default().push(bare(&topic, TOPICS));
+                listed.entry(key).or_default().push(without_prefix(&topic, TOPICS));
             }
         }
         Ok(listed)
@@ -198,7 +198,7 @@ impl DocumentStore {
     async fn keys(&self, prefix: &str) -> Result<Vec<String>, AgentsError> {
         let mut all = Vec::new();
         loop {
-            let page = self.store.keys(prefix, all.last().map(String::as_str), PAGE).await?;
+            let page = self.store.keys(prefix, all.last().map(String::as_str), PAGE_SIZE).await?;
             if page.is_empty() {
                 return Ok(all);
             }
@@ -207,10 +207,10 @@ impl DocumentStore {
     }
 
     async fn search(&self, query: &[f32]) -> Result<Vec<Hit>, AgentsError> {
-        let near = self.store.nearest(query, HITS).await?;
+        let near = self.store.nearest(query, MAX_HITS).await?;
         let hit = |neighbour: redfence::memory::Neighbour| {
             let stored: StoredDocument = serde_json::from_slice(&neighbour.value)?;
-            let key = bare(&neighbour.key, DOCUMENTS);
+            let key = without_prefix(&neighbour.key, DOCUMENTS);
             Ok(Hit { key, distance: neighbour.distance, text: stored.text })
         };
         near.into_iter().map(hit).collect()
@@ -225,7 +225,7 @@ fn topic_key(topic: &str) -> String {
     format!("{TOPICS}{topic}")
 }
 
-fn bare(key: &str, prefix: &str) -> String {
+fn without_prefix(key: &str, prefix: &str) -> String {
     key.strip_prefix(prefix).unwrap_or(key).to_owned()
 }
 

@@ -22,12 +22,12 @@ use super::report::AgentReport;
 pub const MAX_AGENTS: u32 = 64;
 
 /// How long agents have to release what they hold after the run was stopped.
-const GRACE: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Supervisor {
-    /// How many work at the same time.
+    /// The number of concurrent agents.
     pub agents: u32,
     /// Documents to add: the kill comes after a quarter of them, the freeze after a half.
     pub documents: u64,
@@ -37,7 +37,7 @@ pub struct Supervisor {
     pub freeze: bool,
     /// TTL of the locks.
     pub ttl: Duration,
-    /// How fast they work.
+    /// How fast the agents work.
     pub pace: Pace,
     /// Measures how long an agent is frozen.
     pub clock: Arc<dyn Clock>,
@@ -106,15 +106,15 @@ impl Supervisor {
         self.check()?;
         let (sender, mut events) = mpsc::unbounded_channel();
         let mut run = Run::new(self, start, on_event, sender);
-        let worked = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = stop.cancelled() => Err(AgentsError::Stopped),
-            worked = run.work(&mut events) => worked,
+            result = run.work(&mut events) => result,
         };
-        if worked.is_err() {
+        if result.is_err() {
             run.terminate_all().await;
         }
-        worked.map(|()| run.agents.iter().map(Process::report).collect())
+        result.map(|()| run.agents.iter().map(Process::report).collect())
     }
 
     /// Rejects settings that cannot work, before any process is started.
@@ -129,8 +129,8 @@ impl Supervisor {
         }
     }
 
-    /// Longer than a run without a fault is silent: one agent thinks while all others wait for its
-    /// document.
+    /// How long all agents may be silent before the run fails. It exceeds the time for which one agent works
+    /// while all others wait for its document.
     fn max_silence(&self) -> Duration {
         Duration::from_secs(30) + 2 * (self.ttl + self.pace.claim)
     }
@@ -139,7 +139,7 @@ impl Supervisor {
 /// The frozen agent, and what it waits for.
 #[derive(Debug)]
 struct FrozenAgent {
-    place: usize,
+    index: usize,
     document: String,
     /// When it was frozen: a TTL later its lock has certainly ended.
     since: Stopwatch,
@@ -154,7 +154,7 @@ impl FrozenAgent {
     }
 }
 
-/// One run.
+/// The supervisor's state during a run.
 struct Run<'a, S, N> {
     supervisor: &'a Supervisor,
     start: S,
@@ -162,14 +162,14 @@ struct Run<'a, S, N> {
     sender: EventSender,
     agents: Vec<Process>,
     written: u64,
-    to_kill: bool,
-    to_freeze: bool,
+    kill_pending: bool,
+    freeze_pending: bool,
     frozen: Option<FrozenAgent>,
 }
 
 impl<'a, S: Fn(&str) -> Command, N: FnMut(Event)> Run<'a, S, N> {
     fn new(supervisor: &'a Supervisor, start: S, on_event: N, sender: EventSender) -> Self {
-        let (to_kill, to_freeze) = (supervisor.kill, supervisor.freeze);
+        let (kill_pending, freeze_pending) = (supervisor.kill, supervisor.freeze);
         Self {
             supervisor,
             start,
@@ -177,8 +177,8 @@ impl<'a, S: Fn(&str) -> Command, N: FnMut(Event)> Run<'a, S, N> {
             sender,
             agents: Vec::new(),
             written: 0,
-            to_kill,
-            to_freeze,
+            kill_pending,
+            freeze_pending,
             frozen: None,
         }
     }
@@ -195,7 +195,7 @@ impl<'a, S: Fn(&str) -> Command, N: FnMut(Event)> Run<'a, S, N> {
             let max_silence = self.supervisor.max_silence();
             tokio::select! {
                 biased;
-                Some((place, event)) = events.recv() => self.handle(place, event).await?,
+                Some((index, event)) = events.recv() => self.handle(index, event).await?,
                 () = tokio::time::sleep(thaw.unwrap_or_default()), if thaw.is_some() => self.thaw().await?,
                 () = tokio::time::sleep(max_silence) => return Err(AgentsError::Silent(max_silence)),
             }
@@ -205,28 +205,28 @@ impl<'a, S: Fn(&str) -> Command, N: FnMut(Event)> Run<'a, S, N> {
 
     /// Starts one more agent; returns its name.
     fn spawn(&mut self) -> Result<String, AgentsError> {
-        let place = self.agents.len();
-        let name = format!("agent-{}", place + 1);
+        let index = self.agents.len();
+        let name = format!("agent-{}", index + 1);
         let command = (self.start)(&name);
-        self.agents.push(Process::start(command, &name, place, self.sender.clone())?);
+        self.agents.push(Process::start(command, &name, index, self.sender.clone())?);
         Ok(name)
     }
 
-    async fn handle(&mut self, place: usize, event: ProcessEvent) -> Result<(), AgentsError> {
+    async fn handle(&mut self, index: usize, event: ProcessEvent) -> Result<(), AgentsError> {
         let message = match event {
-            ProcessEvent::Closed => return self.agents[place].wait().await,
+            ProcessEvent::Closed => return self.agents[index].wait().await,
             ProcessEvent::Message(message) => message,
         };
-        self.agents[place].tally.count(&message);
+        self.agents[index].tally.count(&message);
         match message {
-            Message::WriteRequest { document, token } => self.write_requested(place, document, token).await?,
-            Message::Acquired { document, token } => self.acquired(place, &document, token),
+            Message::WriteRequest { document, token } => self.write_requested(index, document, token).await?,
+            Message::Acquired { document, token } => self.acquired(index, &document, token),
             Message::Written { .. } => {
                 self.written += 1;
                 (self.on_event)(Event::Written(self.written));
             }
             Message::WriteRejected { document, token } => {
-                let name = self.agents[place].name.clone();
+                let name = self.agents[index].name.clone();
                 (self.on_event)(Event::Rejected { name, document, token });
             }
             Message::Conflicts { .. } | Message::Retries { .. } | Message::ReadRejected { .. } => {}
@@ -237,24 +237,24 @@ impl<'a, S: Fn(&str) -> Command, N: FnMut(Event)> Run<'a, S, N> {
     /// The worst moment for a fault: the agent has checked its lease and has not written yet.
     async fn write_requested(
         &mut self,
-        place: usize,
+        index: usize,
         document: String,
         token: u64,
     ) -> Result<(), AgentsError> {
         let share = |of: u64| self.supervisor.documents / of;
-        if self.to_kill && self.written >= share(4) {
-            return self.kill(place, document, token);
+        if self.kill_pending && self.written >= share(4) {
+            return self.kill(index, document, token);
         }
-        if self.to_freeze && !self.to_kill && self.written >= share(2) {
-            return self.freeze(place, document, token).await;
+        if self.freeze_pending && !self.kill_pending && self.written >= share(2) {
+            return self.freeze(index, document, token).await;
         }
-        self.agents[place].allow_write().await;
+        self.agents[index].allow_write().await;
         Ok(())
     }
 
-    fn kill(&mut self, place: usize, document: String, token: u64) -> Result<(), AgentsError> {
-        self.to_kill = false;
-        let agent = &mut self.agents[place];
+    fn kill(&mut self, index: usize, document: String, token: u64) -> Result<(), AgentsError> {
+        self.kill_pending = false;
+        let agent = &mut self.agents[index];
         agent.kill()?;
         agent.killed = true;
         let name = agent.name.clone();
@@ -263,23 +263,23 @@ impl<'a, S: Fn(&str) -> Command, N: FnMut(Event)> Run<'a, S, N> {
         Ok(())
     }
 
-    async fn freeze(&mut self, place: usize, document: String, token: u64) -> Result<(), AgentsError> {
-        self.to_freeze = false;
-        let agent = &mut self.agents[place];
+    async fn freeze(&mut self, index: usize, document: String, token: u64) -> Result<(), AgentsError> {
+        self.freeze_pending = false;
+        let agent = &mut self.agents[index];
         agent.freeze().await?;
         agent.frozen = true;
         let name = agent.name.clone();
         let since = Stopwatch::start(&self.supervisor.clock);
-        self.frozen = Some(FrozenAgent { place, document: document.clone(), since, successor: None });
+        self.frozen = Some(FrozenAgent { index, document: document.clone(), since, successor: None });
         (self.on_event)(Event::Frozen { name, document, token });
         Ok(())
     }
 
     /// Remembers the new holder of the frozen agent's document.
-    fn acquired(&mut self, place: usize, document: &str, token: u64) {
-        let by = self.agents[place].name.clone();
+    fn acquired(&mut self, index: usize, document: &str, token: u64) {
+        let by = self.agents[index].name.clone();
         if let Some(frozen) = &mut self.frozen
-            && frozen.place != place
+            && frozen.index != index
             && frozen.document == document
         {
             frozen.successor = Some((by, token));
@@ -288,25 +288,25 @@ impl<'a, S: Fn(&str) -> Command, N: FnMut(Event)> Run<'a, S, N> {
 
     /// Lets the frozen agent write, which is too late now.
     async fn thaw(&mut self) -> Result<(), AgentsError> {
-        let Some(FrozenAgent { place, successor: Some((by, token)), .. }) = self.frozen.take() else {
+        let Some(FrozenAgent { index, successor: Some((by, token)), .. }) = self.frozen.take() else {
             return Ok(());
         };
-        let agent = &mut self.agents[place];
+        let agent = &mut self.agents[index];
         agent.allow_write().await;
         agent.thaw()?;
         (self.on_event)(Event::Thawed { name: agent.name.clone(), by, token });
         Ok(())
     }
 
-    /// Ends all agents. It asks first, so that they release their locks; after [`GRACE`] it kills.
+    /// Asks all agents to release their locks and exit, and kills those that remain after [`GRACE_PERIOD`].
     async fn terminate_all(&mut self) {
         if let Some(frozen) = self.frozen.take() {
-            let _ = self.agents[frozen.place].thaw();
+            let _ = self.agents[frozen.index].thaw();
         }
         self.agents.iter_mut().for_each(Process::terminate);
-        let asked = Stopwatch::start(&self.supervisor.clock);
+        let stopwatch = Stopwatch::start(&self.supervisor.clock);
         for agent in self.agents.iter_mut().filter(|agent| !agent.ended) {
-            let left = GRACE.saturating_sub(asked.elapsed());
+            let left = GRACE_PERIOD.saturating_sub(stopwatch.elapsed());
             if tokio::time::timeout(left, agent.wait()).await.is_err() {
                 let _ = agent.kill();
                 let _ = agent.wait().await;

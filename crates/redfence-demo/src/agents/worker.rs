@@ -62,21 +62,21 @@ impl Worker {
     /// # Errors
     /// [`AgentsError::Stopped`]; errors of the lock and of the store.
     pub async fn run(mut self, stop: &CancellationToken) -> Result<Tally, AgentsError> {
-        let worked = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = stop.cancelled() => Err(AgentsError::Stopped),
-            worked = self.work() => worked,
+            result = self.work() => result,
         };
-        // The end of the process would cut off releases that are under way.
+        // Wait for pending releases, which would be lost when the process exits.
         self.locks.drain(Duration::from_secs(2)).await;
-        worked.map(|()| self.channel.tally())
+        result.map(|()| self.channel.tally())
     }
 
     async fn work(&mut self) -> Result<(), AgentsError> {
         self.store.require_filled().await?;
         loop {
             if let Some(claim) = self.store.queue().claim(&self.name, self.pace.claim).await? {
-                self.serve(&claim).await?;
+                self.run_task(&claim).await?;
             } else if self.store.queue().open_tasks().await? == 0 {
                 return Ok(());
             } else {
@@ -85,7 +85,7 @@ impl Worker {
         }
     }
 
-    async fn serve(&mut self, claim: &Claim) -> Result<(), AgentsError> {
+    async fn run_task(&mut self, claim: &Claim) -> Result<(), AgentsError> {
         let document: Document = serde_json::from_slice(&claim.payload)?;
         loop {
             match self.add(claim, &document).await? {
@@ -95,7 +95,7 @@ impl Worker {
             }
         }
         let (pace, entropy) = (self.pace, Arc::clone(&self.entropy));
-        // Updating the list of a topic takes an agent some time too, only less.
+        // Updating a topic's list takes a tenth of the time of the work on a document.
         let conflicts =
             self.store.add_to_topic(&document, || tokio::time::sleep(pace.draw(&*entropy) / 10)).await?;
         if conflicts > 0 {
@@ -111,7 +111,7 @@ impl Worker {
 
     async fn add(&mut self, claim: &Claim, document: &Document) -> Result<AddOutcome, AgentsError> {
         let guard = self.acquire(&document.key).await?;
-        let added = self.add_under(&guard, claim, document).await;
+        let added = self.add_under_lock(&guard, claim, document).await;
         guard.release().await;
         added
     }
@@ -128,7 +128,7 @@ impl Worker {
     }
 
     /// The critical section.
-    async fn add_under(
+    async fn add_under_lock(
         &mut self,
         guard: &LockGuard,
         claim: &Claim,
@@ -161,7 +161,7 @@ impl Worker {
         if !guard.is_held() {
             return Ok(AddOutcome::Retry);
         }
-        self.channel.ask_to_write(&document.key, token.get()).await?;
+        self.channel.request_write(&document.key, token.get()).await?;
         let written = self.store.write(document, &self.name, &fence, version).await?;
         Ok(self.outcome(written, document, token.get()))
     }

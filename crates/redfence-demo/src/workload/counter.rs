@@ -1,8 +1,8 @@
 //! The shared counter: a number in a store.
 //!
-//! Without a token it is a plain number, and the store accepts every write. With a token, or with
-//! the version that a value was computed from, the store rejects late writes. It also recognises
-//! operations: a write that is sent again because its answer was lost is no second increment.
+//! The store accepts every write without a token. With a token, or with the version that the value was
+//! computed from, it rejects late writes. It also recognizes operation IDs, so a write that is resent after a
+//! lost reply does not increment twice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use redfence_proto::FencingToken;
 const MAX_ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// All keys of all experiments in a Redis server.
+/// The prefix of all experiments' keys in a Redis store.
 const PREFIX: &str = "redfence-simulation:";
 
 /// What a read or a write of the counter returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Access {
+pub(super) enum CounterReply {
     Value(u64),
     /// The counter has recorded a larger token.
     Fenced,
@@ -77,7 +77,6 @@ impl Counter {
         Ok(CounterHandle { store, ..self.handle.clone() })
     }
 
-    /// Its key.
     pub(super) fn key(&self) -> &str {
         &self.handle.key
     }
@@ -92,8 +91,8 @@ impl Counter {
         let last = self.handle.read(None).await?;
         retrying(|| self.handle.store.forget(&self.handle.key)).await?;
         match last {
-            Access::Value(value) => Ok(value),
-            Access::Fenced => {
+            CounterReply::Value(value) => Ok(value),
+            CounterReply::Fenced => {
                 Err(ExperimentError::Internal("the store rejected a read without a token".to_owned()))
             }
         }
@@ -112,28 +111,32 @@ impl CounterHandle {
     }
 
     /// Reads the counter. The store records the token.
-    pub(super) async fn read(&self, token: Option<FencingToken>) -> Result<Access, ExperimentError> {
+    pub(super) async fn read(&self, token: Option<FencingToken>) -> Result<CounterReply, ExperimentError> {
         let fence = self.fence(token);
         match retrying(|| self.store.read(&self.key, fence.as_ref())).await? {
-            Read::Value { value, .. } => number(&value).map(Access::Value),
-            Read::Missing { .. } => Ok(Access::Value(0)),
-            Read::Fenced { .. } => Ok(Access::Fenced),
+            Read::Value { value, .. } => parse_counter(&value).map(CounterReply::Value),
+            Read::Missing { .. } => Ok(CounterReply::Value(0)),
+            Read::Fenced { .. } => Ok(CounterReply::Fenced),
         }
     }
 
-    /// Writes the counter. An operation that is already done has no second effect.
+    /// Writes the counter. A repeated operation ID has no effect.
     pub(super) async fn write(
         &self,
         value: u64,
         token: Option<FencingToken>,
-        operation: Operation,
-    ) -> Result<Access, ExperimentError> {
+        operation_id: Operation,
+    ) -> Result<CounterReply, ExperimentError> {
         let (fence, text) = (self.fence(token), value.to_string());
-        let change =
-            Change { value: Some(text.as_bytes()), fence: fence.as_ref(), expected: None, operation };
+        let change = Change {
+            value: Some(text.as_bytes()),
+            fence: fence.as_ref(),
+            expected: None,
+            operation: operation_id,
+        };
         match retrying(|| self.store.write(&self.key, change)).await? {
-            Written::Fenced { .. } => Ok(Access::Fenced),
-            _ => Ok(Access::Value(value)),
+            Written::Fenced { .. } => Ok(CounterReply::Fenced),
+            _ => Ok(CounterReply::Value(value)),
         }
     }
 
@@ -143,21 +146,21 @@ impl CounterHandle {
 }
 
 /// Parses the value of a counter.
-pub(super) fn number(value: &[u8]) -> Result<u64, ExperimentError> {
+pub(super) fn parse_counter(value: &[u8]) -> Result<u64, ExperimentError> {
     let text = String::from_utf8_lossy(value);
     text.parse().map_err(|_| ExperimentError::NotANumber { found: text.chars().take(40).collect() })
 }
 
 /// Repeats a request while the store does not answer. Every request here may be sent twice.
-async fn retrying<T, F>(mut ask: impl FnMut() -> F) -> Result<T, ExperimentError>
+async fn retrying<T, F>(mut request: impl FnMut() -> F) -> Result<T, ExperimentError>
 where
     F: Future<Output = Result<T, StoreError>>,
 {
     let mut attempt = 1;
     loop {
-        match ask().await {
+        match request().await {
             Err(error) if error.is_retryable() && attempt < MAX_ATTEMPTS => attempt += 1,
-            ended => return Ok(ended?),
+            result => return Ok(result?),
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -172,30 +175,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_raises_the_mark_and_a_write_sent_again_is_no_second_increment() {
+    async fn a_read_fences_older_tokens_and_a_resent_write_is_applied_once() {
         let counter = Counter::create(&StoreUrl::InProcess).await.unwrap();
         let handle = counter.open().await.unwrap();
-        assert_eq!(handle.read(token(1)).await.unwrap(), Access::Value(0));
-        assert_eq!(handle.read(token(2)).await.unwrap(), Access::Value(0));
-        assert_eq!(handle.write(1, token(1), Operation(1)).await.unwrap(), Access::Fenced);
+        assert_eq!(handle.read(token(1)).await.unwrap(), CounterReply::Value(0));
+        assert_eq!(handle.read(token(2)).await.unwrap(), CounterReply::Value(0));
+        assert_eq!(handle.write(1, token(1), Operation(1)).await.unwrap(), CounterReply::Fenced);
         for _ in 0..2 {
-            assert_eq!(handle.write(1, token(2), Operation(1)).await.unwrap(), Access::Value(1));
+            assert_eq!(handle.write(1, token(2), Operation(1)).await.unwrap(), CounterReply::Value(1));
         }
         handle.write(2, token(3), Operation(2)).await.unwrap();
-        // Under a later token, with a value computed afresh, and also after the token has been
-        // fenced off.
+        // A repeated operation ID has no effect under a later token with a new value, nor under a superseded
+        // token.
         handle.write(3, token(3), Operation(1)).await.unwrap();
         handle.write(1, token(2), Operation(1)).await.unwrap();
         assert_eq!(counter.finish().await.unwrap(), 2);
     }
 
     #[tokio::test]
-    async fn without_a_token_who_writes_writes() {
+    async fn without_tokens_the_last_write_wins() {
         let counter = Counter::create(&StoreUrl::InProcess).await.unwrap();
         let (one, two) = (counter.open().await.unwrap(), counter.open().await.unwrap());
         assert_eq!(
             (one.read(None).await.unwrap(), two.read(None).await.unwrap()),
-            (Access::Value(0), Access::Value(0))
+            (CounterReply::Value(0), CounterReply::Value(0))
         );
         one.write(1, None, Operation(1)).await.unwrap();
         two.write(1, None, Operation(2)).await.unwrap();

@@ -32,7 +32,7 @@ pub enum ExperimentError {
     NotTcp {
         /// The fault.
         fault: Fault,
-        /// The node's place in the list, from 1.
+        /// The node's position in the list, from 1.
         node: usize,
     },
     /// A fault needs a minority of the nodes, and there is none.
@@ -67,7 +67,7 @@ pub enum ExperimentError {
     /// The counter is not a number.
     #[error("the counter holds {found:?}, which is not a number: another program writes to its key")]
     NotANumber {
-        /// The value, cut.
+        /// The beginning of the value.
         found: String,
     },
     /// An embedded node could not be started again.

@@ -22,10 +22,10 @@ use super::error::ExperimentError;
 use super::fault::Fault;
 use super::inject::{FaultTargets, Injector};
 use super::links::Links;
-use super::report::{RunReport, Setting, Summary, Tally};
+use super::report::{RunReport, Settings, Summary, Tally};
 use super::strategy::Strategy;
 use super::watch::Watch;
-use super::worker::{RESOURCE, Worker};
+use super::worker::{LOCK_NAME, Worker};
 
 /// The node timeout while no fault is injected. Workers can saturate the CPU that embedded nodes need, and
 /// attempts that time out only add to the load.
@@ -45,7 +45,7 @@ pub struct Experiment {
     pub ops: u64,
     /// Number of runs, each with a new counter.
     pub runs: u32,
-    /// Where the counter is.
+    /// The store that holds the counter.
     pub memory: StoreUrl,
     /// The faults to inject.
     pub faults: Vec<Fault>,
@@ -55,7 +55,7 @@ pub struct Experiment {
     pub prefix: String,
     /// Allow one node, or an even number.
     pub allow_weak_quorum: bool,
-    /// Seeds the random choices made here: how long a worker thinks, and jitter. Owner values stay
+    /// Seeds the random choices made here: how often a worker yields, and jitter. Owner values stay
     /// random, and threads and networks are not controlled: the same seed does not give the same
     /// history.
     pub seed: u64,
@@ -96,7 +96,7 @@ impl Experiment {
         self.run_with(None, watch).await
     }
 
-    /// The same on an embedded cluster, which also allows faults of nodes.
+    /// Like [`run`](Self::run), on an embedded cluster, which also allows node faults.
     ///
     /// # Errors
     /// As [`run`](Self::run).
@@ -123,8 +123,8 @@ impl Experiment {
     }
 
     /// The settings as reports contain them.
-    fn setting(&self) -> Setting {
-        Setting {
+    fn setting(&self) -> Settings {
+        Settings {
             strategy: self.strategy,
             workers: self.workers,
             ops: self.ops,
@@ -133,7 +133,7 @@ impl Experiment {
         }
     }
 
-    fn check(&self, ours: bool) -> Result<(), ExperimentError> {
+    fn check(&self, is_embedded: bool) -> Result<(), ExperimentError> {
         let limits = [
             ("workers", u64::from(self.workers), 256),
             ("ops", self.ops, 1_000_000_000),
@@ -142,21 +142,21 @@ impl Experiment {
         for (option, given, max) in limits {
             OutOfRange::check(option, given, max)?;
         }
-        self.faults.iter().try_for_each(|&fault| self.check_fault(fault, ours))
+        self.faults.iter().try_for_each(|&fault| self.check_fault(fault, is_embedded))
     }
 
-    fn check_fault(&self, fault: Fault, ours: bool) -> Result<(), ExperimentError> {
+    fn check_fault(&self, fault: Fault, is_embedded: bool) -> Result<(), ExperimentError> {
         let (given, min) = (self.nodes.len(), fault.min_nodes());
         // A pause only needs a worker; all other faults need nodes or connections of our own.
         if !self.strategy.always_locks() || !(self.strategy.is_on_nodes() || fault == Fault::Pause) {
             return Err(ExperimentError::NoEffect { fault, strategy: self.strategy.name() });
         }
-        if fault.needs_embedded_nodes() && !ours {
+        if fault.needs_embedded_nodes() && !is_embedded {
             return Err(ExperimentError::NeedsEmbeddedNodes(fault));
         }
         let not_tcp = self.nodes.iter().position(|url| !url.trim().starts_with("redis://"));
-        if let Some(place) = not_tcp.filter(|_| fault.needs_tcp()) {
-            return Err(ExperimentError::NotTcp { fault, node: place + 1 });
+        if let Some(index) = not_tcp.filter(|_| fault.needs_tcp()) {
+            return Err(ExperimentError::NotTcp { fault, node: index + 1 });
         }
         if given < min {
             return Err(ExperimentError::TooFewNodes { fault, given, min });
@@ -167,13 +167,13 @@ impl Experiment {
     /// Acquires once before the measurement: initialises fresh nodes, and fails early on errors
     /// that waiting cannot cure.
     pub(super) async fn probe(&self) -> Result<(), ExperimentError> {
-        let Some(locks) = self.lock_by(0, |builder| builder.node_timeout(NODE_TIMEOUT))? else {
+        let Some(locks) = self.lock_with(0, |builder| builder.node_timeout(NODE_TIMEOUT))? else {
             return Ok(());
         };
-        let acquired = match locks.try_acquire(RESOURCE).await {
+        let acquired = match locks.try_acquire(LOCK_NAME).await {
             // The first attempt also pays for the connections.
             Err(AcquireError::ValidityExhausted { .. }) => {
-                locks.acquire_timeout(RESOURCE, NODE_TIMEOUT).await
+                locks.acquire_timeout(LOCK_NAME, NODE_TIMEOUT).await
             }
             acquired => acquired,
         };
@@ -188,11 +188,11 @@ impl Experiment {
 
     /// A lock with its own connections, for one worker.
     fn lock(&self, seed: u64) -> Result<Option<DistributedLock>, ConfigError> {
-        self.lock_by(seed, |builder| builder)
+        self.lock_with(seed, |builder| builder)
     }
 
     /// A builder for the service that keeps the lock.
-    fn service(&self) -> Option<LockBuilder> {
+    fn backend_builder(&self) -> Option<LockBuilder> {
         let (builder, nodes) = (DistributedLock::builder(), self.nodes.clone());
         match self.strategy {
             Strategy::None | Strategy::Optimistic => None,
@@ -203,12 +203,12 @@ impl Experiment {
         }
     }
 
-    fn lock_by(
+    fn lock_with(
         &self,
         seed: u64,
         settings: impl FnOnce(LockBuilder) -> LockBuilder,
     ) -> Result<Option<DistributedLock>, ConfigError> {
-        let Some(builder) = self.service() else { return Ok(None) };
+        let Some(builder) = self.backend_builder() else { return Ok(None) };
         let builder = builder
             .ttl(self.ttl)
             .prefix(self.prefix.clone())
@@ -253,11 +253,11 @@ impl Experiment {
         counter: &Counter,
         injector: Option<&Arc<Injector>>,
     ) -> Result<Option<DistributedLock>, ConfigError> {
-        let linked = self.faults.iter().any(|fault| fault.needs_tcp());
-        self.lock_by(seed, |builder| {
+        let uses_links = self.faults.iter().any(|fault| fault.needs_tcp());
+        self.lock_with(seed, |builder| {
             let builder = builder.backend_id(counter.backend().clone());
             match injector {
-                Some(injector) if linked => builder.connector(injector.targets.links.clone()),
+                Some(injector) if uses_links => builder.connector(injector.targets.links.clone()),
                 Some(_) => builder,
                 None => builder.node_timeout(NODE_TIMEOUT),
             }
@@ -282,7 +282,7 @@ impl Experiment {
                 ops: self.ops,
                 locks: self.worker_lock(rng.u64(..), &counter, injector.as_ref())?,
                 fenced: self.strategy.is_fenced(),
-                by_version: self.strategy.by_version(),
+                update_strategy: self.strategy.update_strategy(),
                 counter: counter.open().await?,
                 injector: injector.clone(),
                 rng: fastrand::Rng::with_seed(rng.u64(..)),
@@ -300,20 +300,20 @@ impl Experiment {
         }
         start.wait().await;
         let stopwatch = Stopwatch::start(&self.clock);
-        let worked = match &injector {
-            None => gather(&mut workers, watch).await,
-            Some(injector) => injector.run_beside(gather(&mut workers, watch), watch).await,
+        let result = match &injector {
+            None => join_workers(&mut workers, watch).await,
+            Some(injector) => injector.run_beside(join_workers(&mut workers, watch), watch).await,
         };
         let wall = stopwatch.elapsed();
         let final_value = counter.finish().await;
-        let (total, final_value) = (worked?, final_value?);
+        let (total, final_value) = (result?, final_value?);
         let injected = injector.map(|injector| injector.counts()).unwrap_or_default();
         Ok((total.report(self.expected(), final_value, wall, injected), total.acquire_micros))
     }
 }
 
 /// Waits for all workers, and adds up their counts.
-async fn gather(
+async fn join_workers(
     workers: &mut JoinSet<Result<Tally, ExperimentError>>,
     watch: &Watch,
 ) -> Result<Tally, ExperimentError> {

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-/// With a fault all workers wait for the TTL, so it is short; but long enough that a slow machine
-/// adds no faults of its own.
+/// After a fault all workers wait for the TTL, so it is short, but long enough that leases do not expire
+/// merely because the machine is slow.
 const SHORT_TTL: Duration = Duration::from_millis(300);
 
 /// Long enough for another worker to acquire the lock while the lease of the first still runs.
@@ -14,7 +14,7 @@ const LONG_TTL: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum Fault {
-    /// After a third of the work, the worker that holds the lock stands still for two TTLs, between
+    /// After a third of the work, the worker that holds the lock is paused for two TTLs, between
     /// its last check of the lease and its write, as in a long garbage collection or on a suspended
     /// machine. Then it continues as if nothing had happened.
     Pause,
@@ -32,14 +32,14 @@ pub enum Fault {
     /// A majority of the nodes is unreachable: all workers wait until it is back.
     PartitionMajority,
     /// While a worker holds the lock, the clocks of a majority of the nodes jump past its TTL. Its
-    /// keys end, it still considers itself the holder, and other workers acquire the lock.
+    /// keys expire, it still considers itself the holder, and other workers acquire the lock.
     ClockJump,
     /// Every request and every answer takes up to 20 ms longer.
     Delay,
 }
 
 impl Fault {
-    /// All of them.
+    /// All faults.
     pub const ALL: [Self; 8] = [
         Self::Pause,
         Self::NodeRestart,
@@ -65,7 +65,7 @@ impl Fault {
         }
     }
 
-    /// What happens, and what to expect.
+    /// A description of the fault and its expected effect, for `--help`.
     pub const fn help(self) -> &'static str {
         match self {
             Self::Pause => {

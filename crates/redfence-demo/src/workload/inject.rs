@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::error::ExperimentError;
 use super::fault::Fault;
-use super::links::{Flow, Links};
+use super::links::{LinkMode, Links};
 use super::watch::Watch;
 use crate::clock::Stopwatch;
 use redfence::lock::DistributedLock;
@@ -22,22 +22,22 @@ use redfence_proto::Quorum;
 /// How often a fault is injected in a run.
 const INJECTIONS: u64 = 3;
 
-/// How long a fault lasts that has an end.
+/// How long a node or connection fault lasts before it is healed.
 const FAULT_DURATION: Duration = Duration::from_millis(400);
 
 /// The longest delay of one message.
 const MAX_DELAY: Duration = Duration::from_millis(20);
 
-/// A holder whose keys have ended waits for this many updates of other workers.
-const UPDATES: u64 = 3;
+/// A holder whose keys have expired waits for this many updates by other workers.
+const OVERTAKING_UPDATES: u64 = 3;
 
 /// How much longer a pause may last while the other workers have not made those updates.
-const MAX_OVERSLEEP: Duration = Duration::from_secs(10);
+const MAX_EXTRA_PAUSE: Duration = Duration::from_secs(10);
 
 /// A fault in the critical section of the worker that has the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum HolderFault {
-    /// The worker stands still just before it writes.
+    /// The worker pauses just before it writes.
     Pause(Duration),
     /// The clocks of nodes jump between the read and the last check of the lease.
     ClockJump,
@@ -48,9 +48,9 @@ pub(super) enum HolderFault {
 pub(super) struct Injector {
     ttl: Duration,
     clock: Arc<dyn Clock>,
-    /// By the number of the critical section.
+    /// The holder faults, by the sequence number of their critical section.
     holder_faults: BTreeMap<u64, HolderFault>,
-    /// By the number of updates after which they come, in this order.
+    /// The node and connection faults in order, each with the number of updates after which it is injected.
     scheduled: Vec<(u64, Fault)>,
     sections: AtomicU64,
     /// Updates done in this run.
@@ -66,9 +66,9 @@ pub(super) struct Injector {
 pub(super) struct FaultTargets {
     pub(super) cluster: Option<EmbeddedCluster>,
     pub(super) links: Arc<Links>,
-    /// The addresses of all nodes, as the lock names them.
+    /// The addresses of all nodes, as `DistributedLock::addresses` returns them.
     pub(super) addresses: Vec<String>,
-    /// Tells when all nodes vote again.
+    /// The client that waits for all nodes to vote again.
     pub(super) locks: Option<DistributedLock>,
     pub(super) fenced: bool,
     pub(super) rng: Mutex<fastrand::Rng>,
@@ -84,15 +84,15 @@ impl Injector {
         targets: FaultTargets,
     ) -> Self {
         let (mut holder_faults, mut scheduled) = (BTreeMap::new(), Vec::new());
-        for (place, &fault) in faults.iter().enumerate() {
+        for (offset, &fault) in faults.iter().enumerate() {
             // The offset keeps two faults out of one critical section.
-            let place = place as u64;
+            let offset = offset as u64;
             match fault {
                 Fault::Pause => {
-                    holder_faults.insert(expected / 3 + 1 + place, HolderFault::Pause(ttl * 2));
+                    holder_faults.insert(expected / 3 + 1 + offset, HolderFault::Pause(ttl * 2));
                 }
                 Fault::ClockJump => {
-                    let share = |nth| expected * nth / (INJECTIONS + 1) + 1 + place;
+                    let share = |nth| expected * nth / (INJECTIONS + 1) + 1 + offset;
                     holder_faults.extend((1..=INJECTIONS).map(|nth| (share(nth), HolderFault::ClockJump)));
                 }
                 _ => {
@@ -117,14 +117,14 @@ impl Injector {
         tokio::pin!(work);
         let injected = tokio::select! {
             biased;
-            worked = &mut work => return self.targets.heal().await.and(worked),
+            result = &mut work => return self.targets.heal().await.and(result),
             injected = self.inject_all() => injected,
         };
         if injected.is_err() {
             watch.stop();
         }
-        let worked = work.await;
-        self.targets.heal().await.and(injected).and(worked)
+        let result = work.await;
+        self.targets.heal().await.and(injected).and(result)
     }
 
     /// Counts one critical section; returns the fault that belongs in it.
@@ -142,7 +142,7 @@ impl Injector {
     }
 
     /// Notes that a worker has finished.
-    pub(super) fn leave(&self) {
+    pub(super) fn worker_finished(&self) {
         self.working.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -160,26 +160,26 @@ impl Injector {
         let before = self.done.load(Ordering::Relaxed);
         self.count(Fault::Pause);
         tokio::time::sleep(length).await;
-        self.overtaken(before, MAX_OVERSLEEP).await;
+        self.wait_until_overtaken(before, MAX_EXTRA_PAUSE).await;
     }
 
-    /// Ends the keys of the holder before their time. Waits until others have made updates, at most
-    /// for half a TTL.
+    /// Expires the holder's keys early. Then waits until other workers have made updates, for at most half a
+    /// TTL.
     pub(super) async fn jump_clocks(&self) {
         let Some(cluster) = &self.targets.cluster else { return };
         let before = self.done.load(Ordering::Relaxed);
-        let past = i64::try_from(self.ttl.as_millis()).unwrap_or(i64::MAX / 2) + 1_000;
-        for node in self.targets.some(self.targets.majority()) {
-            cluster.jump(node, past);
+        let jump_ms = i64::try_from(self.ttl.as_millis()).unwrap_or(i64::MAX / 2) + 1_000;
+        for node in self.targets.random_nodes(self.targets.majority()) {
+            cluster.jump(node, jump_ms);
         }
         self.count(Fault::ClockJump);
-        self.overtaken(before, self.ttl / 2).await;
+        self.wait_until_overtaken(before, self.ttl / 2).await;
     }
 
-    /// Waits until the other workers have made [`UPDATES`] updates beyond `before`, or have finished.
-    async fn overtaken(&self, before: u64, limit: Duration) {
+    /// Waits until the other workers have made [`OVERTAKING_UPDATES`] beyond `before`, or have finished.
+    async fn wait_until_overtaken(&self, before: u64, limit: Duration) {
         let stopwatch = Stopwatch::start(&self.clock);
-        while self.done.load(Ordering::Relaxed) < before + UPDATES
+        while self.done.load(Ordering::Relaxed) < before + OVERTAKING_UPDATES
             && self.working.load(Ordering::Relaxed) > 1
             && stopwatch.elapsed() < limit
         {
@@ -202,18 +202,20 @@ impl Injector {
     }
 
     async fn inject(&self, fault: Fault) -> Result<(), ExperimentError> {
-        let which = self.targets.some(match fault {
+        let nodes = self.targets.random_nodes(match fault {
             Fault::PartitionMajority => self.targets.majority(),
             Fault::Delay => self.targets.addresses.len(),
             _ => self.targets.minority(),
         });
         match fault {
-            Fault::NodeRestart => self.targets.restart(&which).await?,
-            Fault::NodeEmpty => self.targets.wipe(&which)?,
-            Fault::NodeHang => self.targets.set(&which, |_| Flow::Hang),
-            Fault::PartitionMinority | Fault::PartitionMajority => self.targets.set(&which, |_| Flow::Cut),
-            Fault::Delay => self.targets.set(&which, |rng| Flow::Delay(MAX_DELAY.mul_f64(rng.f64()))),
-            // These come in critical sections.
+            Fault::NodeRestart => self.targets.restart(&nodes).await?,
+            Fault::NodeEmpty => self.targets.wipe(&nodes)?,
+            Fault::NodeHang => self.targets.set(&nodes, |_| LinkMode::Hang),
+            Fault::PartitionMinority | Fault::PartitionMajority => {
+                self.targets.set(&nodes, |_| LinkMode::Cut)
+            }
+            Fault::Delay => self.targets.set(&nodes, |rng| LinkMode::Delay(MAX_DELAY.mul_f64(rng.f64()))),
+            // These are injected in critical sections.
             Fault::Pause | Fault::ClockJump => {}
         }
         tokio::time::sleep(FAULT_DURATION).await;
@@ -230,7 +232,7 @@ impl FaultTargets {
         Quorum::of(self.addresses.len()).spare()
     }
 
-    fn some(&self, number: usize) -> Vec<usize> {
+    fn random_nodes(&self, number: usize) -> Vec<usize> {
         self.rng().choose_multiple(0..self.addresses.len(), number)
     }
 
@@ -238,25 +240,25 @@ impl FaultTargets {
         self.rng.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set(&self, which: &[usize], flow: impl Fn(&mut fastrand::Rng) -> Flow) {
-        for &node in which {
+    fn set(&self, nodes: &[usize], flow: impl Fn(&mut fastrand::Rng) -> LinkMode) {
+        for &node in nodes {
             self.links.set(&self.addresses[node], flow(&mut self.rng()));
         }
     }
 
-    /// Ends these servers. They come back with their data, in another life.
-    async fn restart(&self, which: &[usize]) -> Result<(), ExperimentError> {
+    /// Stops these servers. They return with their data, as new incarnations.
+    async fn restart(&self, nodes: &[usize]) -> Result<(), ExperimentError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
-        for &node in which {
+        for &node in nodes {
             cluster.take_away(node).await;
             cluster.restart(node)?;
         }
         Ok(())
     }
 
-    fn wipe(&self, which: &[usize]) -> Result<(), ExperimentError> {
+    fn wipe(&self, nodes: &[usize]) -> Result<(), ExperimentError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
-        which.iter().try_for_each(|&node| cluster.wipe(node))?;
+        nodes.iter().try_for_each(|&node| cluster.wipe(node))?;
         Ok(())
     }
 
@@ -267,8 +269,8 @@ impl FaultTargets {
         for node in 0..self.addresses.len() {
             cluster.bring_back(node).await?;
         }
-        // The workers' locks see to it as well. This waits until it is done, so that the next fault
-        // does not meet too few nodes.
+        // The workers' clients also rejoin nodes. Wait until that is complete, so that the next fault starts
+        // with all nodes voting.
         if let Some(locks) = self.locks.as_ref().filter(|_| self.fenced) {
             while !locks.join(|_| {}).await.is_ok_and(|joined| joined.outcome.is_settled()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;

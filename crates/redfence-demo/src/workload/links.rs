@@ -11,13 +11,13 @@ use tokio::sync::watch;
 
 use redfence::lock::{ByteStream, ConnectFuture, Connector};
 
-/// What becomes of the bytes between the workers and one node.
+/// How a link treats the traffic between the workers and one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Flow {
+pub(super) enum LinkMode {
     Pass,
-    /// Each piece is this much later.
+    /// Each chunk is delayed by this time.
     Delay(Duration),
-    /// Kept until the flow changes.
+    /// Data is held back until the mode changes.
     Hang,
     /// Connections end, and new ones are refused.
     Cut,
@@ -26,41 +26,41 @@ pub(super) enum Flow {
 /// The links of all workers, by the address of the node.
 #[derive(Debug)]
 pub(super) struct Links {
-    flows: HashMap<String, watch::Sender<Flow>>,
+    modes: HashMap<String, watch::Sender<LinkMode>>,
 }
 
 /// As large as a pipe of the kernel.
-const BUFFER: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 
 impl Links {
     pub(super) fn to(addresses: &[String]) -> Self {
-        let flow = |address: &String| (address.clone(), watch::channel(Flow::Pass).0);
-        Self { flows: addresses.iter().map(flow).collect() }
+        let mode = |address: &String| (address.clone(), watch::channel(LinkMode::Pass).0);
+        Self { modes: addresses.iter().map(mode).collect() }
     }
 
-    pub(super) fn set(&self, address: &str, flow: Flow) {
-        if let Some(link) = self.flows.get(address) {
-            link.send_replace(flow);
+    pub(super) fn set(&self, address: &str, mode: LinkMode) {
+        if let Some(link) = self.modes.get(address) {
+            link.send_replace(mode);
         }
     }
 
     pub(super) fn pass_all(&self) {
-        for link in self.flows.values() {
-            link.send_replace(Flow::Pass);
+        for link in self.modes.values() {
+            link.send_replace(LinkMode::Pass);
         }
     }
 
     async fn open(&self, address: &str) -> io::Result<Box<dyn ByteStream>> {
-        let Some(link) = self.flows.get(address) else {
+        let Some(link) = self.modes.get(address) else {
             return Ok(Box::new(TcpStream::connect(address).await?));
         };
-        if *link.borrow() == Flow::Cut {
+        if *link.borrow() == LinkMode::Cut {
             return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "cut off by the experiment"));
         }
         let node = TcpStream::connect(address).await?;
         node.set_nodelay(true)?;
-        let (worker, end) = tokio::io::duplex(BUFFER);
-        tokio::spawn(join(end, node, link.subscribe()));
+        let (worker, end) = tokio::io::duplex(BUFFER_BYTES);
+        tokio::spawn(relay(end, node, link.subscribe()));
         Ok(Box::new(worker))
     }
 }
@@ -72,31 +72,31 @@ impl Connector for Links {
 }
 
 /// Carries bytes in both directions until one side ends or the link is cut.
-async fn join(worker: impl AsyncRead + AsyncWrite, node: TcpStream, mut flow: watch::Receiver<Flow>) {
+async fn relay(worker: impl AsyncRead + AsyncWrite, node: TcpStream, mut mode: watch::Receiver<LinkMode>) {
     let (from_worker, to_worker) = tokio::io::split(worker);
     let (from_node, to_node) = node.into_split();
-    let (there, back) = (flow.clone(), flow.clone());
+    let (request_mode, reply_mode) = (mode.clone(), mode.clone());
     tokio::select! {
-        _ = carry(from_worker, to_node, there) => {}
-        _ = carry(from_node, to_worker, back) => {}
-        _ = flow.wait_for(|flow| *flow == Flow::Cut) => {}
+        _ = forward(from_worker, to_node, request_mode) => {}
+        _ = forward(from_node, to_worker, reply_mode) => {}
+        _ = mode.wait_for(|mode| *mode == LinkMode::Cut) => {}
     }
 }
 
-async fn carry(
+async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    mut flow: watch::Receiver<Flow>,
+    mut mode: watch::Receiver<LinkMode>,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; BUFFER];
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let read = from.read(&mut buffer).await?;
         if read == 0 {
             return Ok(());
         }
-        // The links outlive their connections, or all is over.
-        let now = flow.wait_for(|flow| *flow != Flow::Hang).await.map(|flow| *flow);
-        if let Ok(Flow::Delay(by)) = now {
+        // This fails only if the links were dropped, at the end of the run.
+        let current = mode.wait_for(|mode| *mode != LinkMode::Hang).await.map(|mode| *mode);
+        if let Ok(LinkMode::Delay(by)) = current {
             tokio::time::sleep(by).await;
         }
         to.write_all(&buffer[..read]).await?;
@@ -130,11 +130,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_link_ends_and_refuses_until_it_passes_again() {
+    async fn a_cut_link_closes_and_refuses_connections_until_healed() {
         let (address, links) = echo().await;
         let mut stream = links.open(&address).await.unwrap();
         assert_eq!(echoed(&mut stream).await.unwrap(), b'x');
-        links.set(&address, Flow::Cut);
+        links.set(&address, LinkMode::Cut);
         assert!(echoed(&mut stream).await.is_err());
         assert!(links.open(&address).await.is_err());
         links.pass_all();
@@ -142,10 +142,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_link_that_hangs_keeps_what_was_said_and_delivers_it_late() {
+    async fn a_hanging_link_delivers_its_data_late() {
         let (address, links) = echo().await;
         let mut stream = links.open(&address).await.unwrap();
-        links.set(&address, Flow::Hang);
+        links.set(&address, LinkMode::Hang);
         let silence = tokio::time::timeout(Duration::from_millis(50), echoed(&mut stream)).await;
         assert!(silence.is_err(), "{silence:?}");
         links.pass_all();

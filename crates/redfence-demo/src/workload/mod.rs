@@ -1,10 +1,9 @@
 //! The workload: workers that each add 1 to a shared counter, many times, under a strategy that
 //! protects the counter or not.
 //!
-//! After a run the counter must be at `workers` x `ops`. Every worker has its own lock and its own
-//! connections, so that the workers meet at the nodes and nowhere else. No operation is skipped: a
-//! worker that has to wait waits, and a worker that loses its lease begins the operation again. The
-//! result is what the counter holds at the end, whatever that is.
+//! After a run the counter must equal `workers` x `ops`. Every worker has its own lock client and
+//! connections, so only the nodes coordinate them. No increment is skipped: a worker waits as long as
+//! necessary, and retries if it loses its lease. The result is the counter's final value.
 //!
 //! ```text
 //! experiment   all runs of one setting; with faults an injector runs beside the workers
@@ -14,7 +13,7 @@
 //! sweep        the same update locked, optimistic and adaptive: a benchmark
 //! ```
 //!
-//! Below these: strategy, fault, report, watch, error. Arrows only point down.
+//! The other modules contain plain values, and import none of these.
 
 mod counter;
 mod entropy;

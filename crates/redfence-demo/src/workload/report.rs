@@ -22,7 +22,7 @@ pub struct Summary {
     pub schema: &'static str,
     /// The strategy's name.
     pub strategy: &'static str,
-    /// Workers at the same time.
+    /// The number of concurrent workers.
     pub workers: u32,
     /// Operations of each worker.
     pub ops_per_worker: u64,
@@ -36,7 +36,7 @@ pub struct Summary {
     pub mean_final: f64,
     /// Mean of `lost`.
     pub mean_lost: f64,
-    /// The same in percent of `expected`.
+    /// `mean_lost` as a percentage of `expected`.
     pub mean_lost_pct: f64,
     /// How far `final` varies between runs: the standard deviation, estimated from these runs.
     pub stddev_final: f64,
@@ -56,9 +56,9 @@ pub struct Summary {
     pub ops_per_s: f64,
 }
 
-/// What was set for all runs.
+/// The settings that all runs share.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Setting {
+pub(super) struct Settings {
     pub(super) strategy: Strategy,
     pub(super) workers: u32,
     /// Operations of each worker.
@@ -95,13 +95,13 @@ pub struct RunReport {
 pub struct AcquireMicros {
     /// The median.
     pub p50: u64,
-    /// One in a hundred took longer.
+    /// The 99th percentile.
     pub p99: u64,
 }
 
 impl Summary {
-    pub(super) fn new(setting: Setting, runs: Vec<RunReport>, latencies: &Histogram<u64>) -> Self {
-        let Setting { strategy, workers, ops, expected, faults } = setting;
+    pub(super) fn new(setting: Settings, runs: Vec<RunReport>, latencies: &Histogram<u64>) -> Self {
+        let Settings { strategy, workers, ops, expected, faults } = setting;
         let mean = |of: fn(&RunReport) -> f64| runs.iter().map(of).sum::<f64>() / runs.len().max(1) as f64;
         let (mean_final, mean_lost) = (mean(|run| run.final_value as f64), mean(|run| run.lost as f64));
         let deviation = |of: fn(&RunReport) -> f64| rounded(stddev(runs.iter().map(of)));
@@ -140,7 +140,7 @@ impl Summary {
         self.runs.iter().all(|run| run.lost == 0)
     }
 
-    /// Whether the strategy kept its promise. True for a strategy that promises nothing.
+    /// Whether the counter is exact, or the strategy does not protect it.
     pub fn kept_its_promise(&self) -> bool {
         let protected = Strategy::ALL.iter().any(|s| s.name() == self.strategy && s.is_protected());
         !protected || self.is_exact()
@@ -152,7 +152,7 @@ pub(super) fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }
 
-/// The standard deviation of what these values are a sample of; 0 for a single one.
+/// The sample standard deviation, or 0 for fewer than two values.
 fn stddev(values: impl Iterator<Item = f64> + Clone) -> f64 {
     let count = values.clone().count() as f64;
     if count < 2.0 {
@@ -162,7 +162,7 @@ fn stddev(values: impl Iterator<Item = f64> + Clone) -> f64 {
     (values.map(|value| (value - mean).powi(2)).sum::<f64>() / (count - 1.0)).sqrt()
 }
 
-/// What one worker counts, and what all count together.
+/// The statistics of one worker, or their sum over all workers.
 #[derive(Debug)]
 pub(super) struct Tally {
     pub(super) acquisitions: u64,

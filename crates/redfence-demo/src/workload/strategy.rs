@@ -8,9 +8,9 @@ use redfence::memory;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Strategy {
-    /// Not at all: the baseline.
+    /// No protection: the baseline.
     None,
-    /// By Redlock as the Redis page has it.
+    /// By classic Redlock, without fencing tokens.
     Classic,
     /// By Redlock with fencing tokens, which the counter checks on every read and every write.
     Fenced,
@@ -25,7 +25,7 @@ pub enum Strategy {
 }
 
 impl Strategy {
-    /// All of them.
+    /// All strategies.
     pub const ALL: [Self; 7] = [
         Self::None,
         Self::Classic,
@@ -69,8 +69,8 @@ impl Strategy {
         self.always_locks() && !matches!(self, Self::Classic)
     }
 
-    /// How to update without the lock, or with it only when needed.
-    pub(super) const fn by_version(self) -> Option<memory::Strategy> {
+    /// The strategy for `SharedMemory::update`, if the workers use that instead of locking explicitly.
+    pub(super) const fn update_strategy(self) -> Option<memory::Strategy> {
         match self {
             Self::Optimistic => Some(memory::Strategy::Optimistic),
             Self::Adaptive => Some(memory::Strategy::Adaptive),

@@ -13,13 +13,13 @@ use serde::Serialize;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-use super::counter::{Counter, number};
+use super::counter::{Counter, parse_counter};
 use super::error::ExperimentError;
 use super::experiment::Experiment;
 use super::report::rounded;
 use super::strategy::Strategy;
 use super::watch::Watch;
-use super::worker::{DRAIN_TIMEOUT, RESOURCE};
+use super::worker::{DRAIN_TIMEOUT, LOCK_NAME};
 use crate::clock::Stopwatch;
 use redfence::lock::clock::Clock;
 use redfence::memory::{self, SharedMemory};
@@ -55,7 +55,7 @@ pub struct SweepReport {
 pub struct Cell {
     /// `locked`, `optimistic` or `adaptive`.
     pub strategy: &'static str,
-    /// Writers at the same time.
+    /// The number of concurrent writers.
     pub workers: u32,
     /// Keys that they share.
     pub keys: u32,
@@ -80,7 +80,7 @@ pub struct Cell {
 }
 
 impl Sweep {
-    /// The usual one: writers from 1 to 32, keys from 1 to 64, work of 0, 1 and 10 milliseconds.
+    /// The default sweep: 1 to 32 writers, 1 to 64 keys, and work of 0, 1 and 10 milliseconds.
     pub fn new(experiment: Experiment) -> Self {
         use memory::Strategy::{Adaptive, Locked, Optimistic};
         Self {
@@ -98,7 +98,7 @@ impl Sweep {
         self.strategies.len() * self.workers.len() * self.keys.len() * self.works.len()
     }
 
-    /// Measures all, one after the other. The watch counts cells.
+    /// Measures each combination in sequence. `watch` counts the finished cells.
     ///
     /// # Errors
     /// An [`ExperimentError`] if the sweep could not be done.
@@ -132,19 +132,20 @@ impl Sweep {
         for _ in 1..keys {
             counters.push(counters[0].another().await?);
         }
-        let keys_of: Arc<[String]> = counters.iter().map(|counter| counter.key().to_owned()).collect();
-        let (over, start) = (Arc::new(AtomicBool::new(false)), Arc::new(Barrier::new(workers as usize + 1)));
+        let key_names: Arc<[String]> = counters.iter().map(|counter| counter.key().to_owned()).collect();
+        let (is_over, start) =
+            (Arc::new(AtomicBool::new(false)), Arc::new(Barrier::new(workers as usize + 1)));
         let mut rng = fastrand::Rng::with_seed(self.experiment.seed);
         let mut tasks = JoinSet::new();
         for _ in 0..workers {
             let writer = Writer {
                 memory: self.memory(&counters[0], rng.u64(..)).await?,
-                keys: Arc::clone(&keys_of),
+                keys: Arc::clone(&key_names),
                 strategy,
                 work,
                 rng: rng.fork(),
                 clock: Arc::clone(&self.experiment.clock),
-                over: Arc::clone(&over),
+                is_over: Arc::clone(&is_over),
             };
             let start = Arc::clone(&start);
             tasks.spawn(async move {
@@ -155,18 +156,18 @@ impl Sweep {
         start.wait().await;
         let stopwatch = Stopwatch::start(&self.experiment.clock);
         tokio::time::sleep(self.cell_duration).await;
-        over.store(true, Ordering::Relaxed);
+        is_over.store(true, Ordering::Relaxed);
         let mut total = Counts::new()?;
         while let Some(ended) = tasks.join_next().await {
             let counts = ended.map_err(|error| ExperimentError::Internal(error.to_string()))??;
             total.add(&counts)?;
         }
         let wall = stopwatch.elapsed();
-        let mut shown = 0;
+        let mut final_sum = 0;
         for counter in counters {
-            shown += counter.finish().await?;
+            final_sum += counter.finish().await?;
         }
-        Ok(total.cell(strategy, workers, keys, work, wall, shown))
+        Ok(total.cell(strategy, workers, keys, work, wall, final_sum))
     }
 
     /// A writer's own store and locks.
@@ -184,7 +185,7 @@ struct Writer {
     work: Duration,
     rng: fastrand::Rng,
     clock: Arc<dyn Clock>,
-    over: Arc<AtomicBool>,
+    is_over: Arc<AtomicBool>,
 }
 
 impl Writer {
@@ -192,14 +193,13 @@ impl Writer {
         let mut counts = Counts::new()?;
         let work = self.work;
         // A writer may first be scheduled after the end of a short cell.
-        while counts.updates == 0 || !self.over.load(Ordering::Relaxed) {
-            let place = self.rng.usize(..self.keys.len());
-            // Nodes keep the number of a resource for ever, so every sweep uses the same few
-            // resources.
-            let memory = self.memory.clone().one_lock(&format!("{RESOURCE}/{place}"));
+        while counts.updates == 0 || !self.is_over.load(Ordering::Relaxed) {
+            let index = self.rng.usize(..self.keys.len());
+            // Nodes never delete a token counter, so every sweep reuses the same few lock names.
+            let memory = self.memory.clone().one_lock(&format!("{LOCK_NAME}/{index}"));
             let stopwatch = Stopwatch::start(&self.clock);
-            let update = memory.update(&self.keys[place], self.strategy, |value| async move {
-                let value = number(&value.unwrap_or_default())?;
+            let update = memory.update(&self.keys[index], self.strategy, |value| async move {
+                let value = parse_counter(&value.unwrap_or_default())?;
                 match work.is_zero() {
                     true => tokio::task::yield_now().await,
                     false => tokio::time::sleep(work).await,
@@ -207,7 +207,7 @@ impl Writer {
                 Ok((value + 1).to_string().into_bytes())
             });
             let updated = update.await.map_err(ExperimentError::from)?;
-            counts.made(&updated, stopwatch.elapsed());
+            counts.record(&updated, stopwatch.elapsed());
         }
         if let Some(locks) = self.memory.locks() {
             locks.drain(DRAIN_TIMEOUT).await;
@@ -230,7 +230,7 @@ impl Counts {
         Ok(Self { updates: 0, conflicts: 0, locked: 0, micros })
     }
 
-    fn made(&mut self, updated: &memory::Updated, took: Duration) {
+    fn record(&mut self, updated: &memory::Updated, took: Duration) {
         self.updates += 1;
         self.conflicts += u64::from(updated.conflicts);
         self.locked += u64::from(updated.locked);
@@ -251,7 +251,7 @@ impl Counts {
         keys: u32,
         work: Duration,
         wall: Duration,
-        shown: u64,
+        final_sum: u64,
     ) -> Cell {
         let per_update = |count: u64| rounded(count as f64 / self.updates.max(1) as f64);
         let millis = |quantile| rounded(self.micros.value_at_quantile(quantile) as f64 / 1e3);
@@ -268,7 +268,7 @@ impl Counts {
             locked: per_update(self.locked),
             p50_ms: millis(0.5),
             p99_ms: millis(0.99),
-            lost: i64::try_from(i128::from(self.updates) - i128::from(shown)).unwrap_or(i64::MAX),
+            lost: i64::try_from(i128::from(self.updates) - i128::from(final_sum)).unwrap_or(i64::MAX),
         }
     }
 }

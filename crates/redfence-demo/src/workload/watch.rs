@@ -1,4 +1,4 @@
-//! How far an experiment is, and how to stop it.
+//! The progress and the cancellation of an experiment.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

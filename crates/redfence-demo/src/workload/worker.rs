@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::counter::{Access, CounterHandle, number};
+use super::counter::{CounterHandle, CounterReply, parse_counter};
 use super::error::ExperimentError;
 use super::inject::{HolderFault, Injector};
 use super::report::Tally;
@@ -14,9 +14,8 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::{DistributedLock, LockGuard};
 use redfence::memory::{self, Operation, SharedMemory};
 
-/// What all simulations on the same nodes compete for. One name for all, because a number at a node
-/// is kept for ever.
-pub(super) const RESOURCE: &str = "simulation/counter";
+/// The lock of all experiments. They share one name, because nodes never delete a token counter.
+pub(super) const LOCK_NAME: &str = "simulation/counter";
 
 /// How long one acquisition waits. After that the worker decides whether to go on waiting.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,7 +24,7 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// busy machine is slow.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a worker accepts that there is no quorum, if faults take it away for a while.
+/// How many `NoQuorum` errors one acquisition tolerates while faults are injected.
 const MAX_NO_QUORUM: u32 = 3;
 
 pub(super) struct Worker {
@@ -35,9 +34,9 @@ pub(super) struct Worker {
     /// Whether reads and writes carry the token.
     pub(super) fenced: bool,
     /// How to update the counter, if not always under the lock.
-    pub(super) by_version: Option<memory::Strategy>,
+    pub(super) update_strategy: Option<memory::Strategy>,
     pub(super) counter: CounterHandle,
-    /// `None`: nothing goes wrong on purpose.
+    /// `None` if no faults are injected.
     pub(super) injector: Option<Arc<Injector>>,
     pub(super) rng: fastrand::Rng,
     pub(super) clock: Arc<dyn Clock>,
@@ -54,48 +53,48 @@ enum AttemptOutcome {
 
 impl Worker {
     pub(super) async fn run(mut self) -> Result<Tally, ExperimentError> {
-        let worked = self.work().await;
-        self.injector.iter().for_each(|injector| injector.leave());
-        // The end of the process would cut off releases that are under way, also after a failure.
+        let result = self.work().await;
+        self.injector.iter().for_each(|injector| injector.worker_finished());
+        // Wait for pending releases even after a failure, because they would be lost when the process exits.
         if let Some(locks) = &self.locks {
             locks.drain(DRAIN_TIMEOUT).await;
         }
-        worked.map(|()| self.tally)
+        result.map(|()| self.tally)
     }
 
     async fn work(&mut self) -> Result<(), ExperimentError> {
-        if let Some(strategy) = self.by_version {
-            return self.work_by_version(strategy).await;
+        if let Some(strategy) = self.update_strategy {
+            return self.work_with_updates(strategy).await;
         }
         for _ in 0..self.ops {
-            let operation = redfence::memory::new_operation();
-            while let AttemptOutcome::Retry = self.attempt(operation).await? {
+            let operation_id = redfence::memory::new_operation();
+            while let AttemptOutcome::Retry = self.attempt(operation_id).await? {
                 self.tally.retries += 1;
             }
             self.watch.tick();
             self.injector.iter().for_each(|injector| injector.tick());
-            // A worker that went on at once would only ever read its own last write.
-            self.think().await;
+            // Without yielding here, a worker would only ever read its own last write.
+            self.simulate_work().await;
         }
         Ok(())
     }
 
-    async fn work_by_version(&mut self, strategy: memory::Strategy) -> Result<(), ExperimentError> {
+    async fn work_with_updates(&mut self, strategy: memory::Strategy) -> Result<(), ExperimentError> {
         let memory = SharedMemory::shared(Arc::clone(self.counter.store()))
             .max_attempts(u32::MAX)
             .lock_timeout(ACQUIRE_TIMEOUT);
         let memory = match self.locks.clone() {
-            Some(locks) => memory.with_locks(locks).one_lock(RESOURCE),
+            Some(locks) => memory.with_locks(locks).one_lock(LOCK_NAME),
             None => memory,
         };
         for _ in 0..self.ops {
             let stopwatch = Stopwatch::start(&self.clock);
             let rng = &mut self.rng;
             let update = memory.update(self.counter.key(), strategy, |value| {
-                let turns = rng.u32(1..=4);
+                let yields = rng.u32(1..=4);
                 async move {
-                    let value = number(&value.unwrap_or_default())?;
-                    give_turns(turns).await;
+                    let value = parse_counter(&value.unwrap_or_default())?;
+                    yield_times(yields).await;
                     Ok((value + 1).to_string().into_bytes())
                 }
             });
@@ -110,31 +109,31 @@ impl Worker {
                 self.tally.acquired(stopwatch.elapsed());
             }
             self.watch.tick();
-            self.think().await;
+            self.simulate_work().await;
         }
         Ok(())
     }
 
-    async fn attempt(&mut self, operation: Operation) -> Result<AttemptOutcome, ExperimentError> {
+    async fn attempt(&mut self, operation_id: Operation) -> Result<AttemptOutcome, ExperimentError> {
         if self.watch.stop.is_cancelled() {
             return Err(ExperimentError::Stopped);
         }
         if self.locks.is_none() {
-            return self.add_one(operation, None, None).await;
+            return self.add_one(operation_id, None, None).await;
         }
         let guard = self.acquire().await?;
         let lease = guard.lease().clone();
-        let tried = match self.injector.as_ref().and_then(|injector| injector.enter_section()) {
-            // A worker that stands still does not notice the end of its lease.
-            fault @ Some(HolderFault::Pause(_)) => self.add_one(operation, Some(&guard), fault).await,
+        let outcome = match self.injector.as_ref().and_then(|injector| injector.enter_section()) {
+            // A paused worker does not notice the end of its lease.
+            fault @ Some(HolderFault::Pause(_)) => self.add_one(operation_id, Some(&guard), fault).await,
             fault => tokio::select! {
                 biased;
                 _ = lease.lost() => Ok(AttemptOutcome::Retry),
-                tried = self.add_one(operation, Some(&guard), fault) => tried,
+                outcome = self.add_one(operation_id, Some(&guard), fault) => outcome,
             },
         };
         guard.release().await;
-        tried
+        outcome
     }
 
     /// Waits for as long as others hold the lock. Fails if there is no quorum and no injected fault
@@ -147,7 +146,7 @@ impl Worker {
             let acquired = tokio::select! {
                 biased;
                 () = self.watch.stop.cancelled() => return Err(ExperimentError::Stopped),
-                acquired = locks.acquire_timeout(RESOURCE, ACQUIRE_TIMEOUT) => acquired,
+                acquired = locks.acquire_timeout(LOCK_NAME, ACQUIRE_TIMEOUT) => acquired,
             };
             match acquired {
                 Ok(guard) => {
@@ -164,13 +163,15 @@ impl Worker {
     /// The critical section.
     async fn add_one(
         &mut self,
-        operation: Operation,
+        operation_id: Operation,
         guard: Option<&LockGuard>,
         fault: Option<HolderFault>,
     ) -> Result<AttemptOutcome, ExperimentError> {
         let token = guard.filter(|_| self.fenced).and_then(|guard| guard.token());
-        let Access::Value(value) = self.counter.read(token).await? else { return Ok(self.fenced_off()) };
-        self.think().await;
+        let CounterReply::Value(value) = self.counter.read(token).await? else {
+            return Ok(self.count_rejection());
+        };
+        self.simulate_work().await;
         if let (Some(HolderFault::ClockJump), Some(injector)) = (fault, &self.injector) {
             injector.jump_clocks().await;
         }
@@ -181,25 +182,25 @@ impl Worker {
             tracing::info!(?length, "pauses just before it writes");
             injector.pause(length).await;
         }
-        match self.counter.write(value + 1, token, operation).await? {
-            Access::Value(_) => Ok(AttemptOutcome::Done),
-            Access::Fenced => Ok(self.fenced_off()),
+        match self.counter.write(value + 1, token, operation_id).await? {
+            CounterReply::Value(_) => Ok(AttemptOutcome::Done),
+            CounterReply::Fenced => Ok(self.count_rejection()),
         }
     }
 
-    fn fenced_off(&mut self) -> AttemptOutcome {
+    fn count_rejection(&mut self) -> AttemptOutcome {
         self.tally.fenced_rejections += 1;
         AttemptOutcome::Retry
     }
 
-    /// The work between two accesses: other workers run.
-    async fn think(&mut self) {
-        give_turns(self.rng.u32(1..=4)).await;
+    /// Simulates work by yielding to the other workers a few times.
+    async fn simulate_work(&mut self) {
+        yield_times(self.rng.u32(1..=4)).await;
     }
 }
 
-async fn give_turns(turns: u32) {
-    for _ in 0..turns {
+async fn yield_times(yields: u32) {
+    for _ in 0..yields {
         tokio::task::yield_now().await;
     }
 }
