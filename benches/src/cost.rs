@@ -1,11 +1,14 @@
-//! What pairs of acquire and release cost: time, and the processor time of both sides.
+//! Measures the cost of acquire-release pairs: elapsed time, and the CPU time of the client and the nodes.
 
 use std::time::{Duration, Instant};
 
-use crate::ALLOCATOR;
 use crate::support::Cluster;
 
-/// What some pairs have cost, for each of them.
+/// Counts allocations, which unlike times do not depend on the machine.
+#[global_allocator]
+pub(crate) static ALLOCATOR: &stats_alloc::StatsAlloc<std::alloc::System> = &stats_alloc::INSTRUMENTED_SYSTEM;
+
+/// The average cost of one acquire-release pair.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cost {
     pub(crate) time: Duration,
@@ -20,7 +23,7 @@ pub(crate) struct Cost {
 }
 
 /// Processor time of this process so far.
-pub(crate) fn own_time() -> Duration {
+pub(crate) fn process_cpu_time() -> Duration {
     let tasks = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let nanos = tasks.filter_map(|task| {
         let stat = std::fs::read_to_string(task.path().join("schedstat")).ok()?;
@@ -30,7 +33,7 @@ pub(crate) fn own_time() -> Duration {
 }
 
 /// Processor time of all nodes so far.
-fn nodes_time(nodes: &Cluster) -> Duration {
+fn nodes_cpu_time(nodes: &Cluster) -> Duration {
     let times = nodes.iter().map(|node| {
         let info: String = node.ask(&["INFO", "cpu"]);
         let field = |name: &str| {
@@ -48,31 +51,32 @@ fn script_calls(nodes: &Cluster) -> u64 {
     info.lines().filter_map(calls).sum()
 }
 
-/// Runs work that makes so many pairs.
+/// Runs `work`, which performs `pairs` acquire-release pairs, and returns the cost of one.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 pub(crate) async fn cost(nodes: &Cluster, pairs: u32, work: impl Future<Output = ()>) -> Cost {
-    let (calls, client, servers) = (script_calls(nodes), own_time(), nodes_time(nodes));
+    let (calls, client, servers) = (script_calls(nodes), process_cpu_time(), nodes_cpu_time(nodes));
     let (allocated, start) = (ALLOCATOR.stats().allocations, Instant::now());
     work.await;
     let (time, allocated) = (start.elapsed(), ALLOCATOR.stats().allocations - allocated);
-    let node = (nodes_time(nodes) - servers) / u32::try_from(nodes.len()).expect("few");
+    let node = (nodes_cpu_time(nodes) - servers) / u32::try_from(nodes.len()).expect("few");
     let allocations = u32::try_from(allocated).expect("few") / pairs;
-    let (client, scripts) = (own_time() - client, (script_calls(nodes) - calls) * 1_000 / u64::from(pairs));
+    let (client, scripts) =
+        (process_cpu_time() - client, (script_calls(nodes) - calls) * 1_000 / u64::from(pairs));
     Cost { time: time / pairs, client: client / pairs, node: node / pairs, allocations, scripts }
 }
 
 /// The median of each figure.
-pub(crate) fn median(costs: &[Cost]) -> Cost {
+pub(crate) fn median_cost(costs: &[Cost]) -> Cost {
     Cost {
-        time: middle(costs.iter().map(|cost| cost.time)),
-        client: middle(costs.iter().map(|cost| cost.client)),
-        node: middle(costs.iter().map(|cost| cost.node)),
-        allocations: middle(costs.iter().map(|cost| cost.allocations)),
-        scripts: middle(costs.iter().map(|cost| cost.scripts)),
+        time: median_of(costs.iter().map(|cost| cost.time)),
+        client: median_of(costs.iter().map(|cost| cost.client)),
+        node: median_of(costs.iter().map(|cost| cost.node)),
+        allocations: median_of(costs.iter().map(|cost| cost.allocations)),
+        scripts: median_of(costs.iter().map(|cost| cost.scripts)),
     }
 }
 
-pub(crate) fn middle<T: Ord + Copy>(all: impl Iterator<Item = T>) -> T {
+pub(crate) fn median_of<T: Ord + Copy>(all: impl Iterator<Item = T>) -> T {
     let mut all: Vec<_> = all.collect();
     all.sort_unstable();
     all[all.len() / 2]

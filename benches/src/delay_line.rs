@@ -8,7 +8,7 @@ use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 /// Returns an address that reaches `server` with `added` more for each round trip, until the process ends.
-pub(crate) fn before(server: SocketAddr, added: Duration) -> SocketAddr {
+pub(crate) fn start(server: SocketAddr, added: Duration) -> SocketAddr {
     if added.is_zero() {
         return server;
     }

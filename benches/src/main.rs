@@ -1,9 +1,9 @@
-//! What a lock costs, beside minimal loops and other locks.
+//! Benchmarks that compare redfence with minimal baselines and other lock libraries.
 //!
-//! `cargo run --release -p redfence-bench` makes all tables of `docs/performance.md`; with names it
-//! makes those tables only. Every table starts its own `redis-server` processes. The candidates of a
-//! table take turns, so that a disturbance affects all of them, and a figure is the median of several
-//! rounds. Compare ratios of one run only: nothing is asserted.
+//! `cargo run --release -p redfence-bench` prints all tables of `docs/performance.md`, or those named as
+//! arguments. Every table starts its own `redis-server` processes. The candidates of a table run alternately,
+//! so that a disturbance affects all of them, and a figure is the median of several rounds. Compare only the
+//! ratios within one run. Nothing is asserted.
 
 mod candidates;
 mod cost;
@@ -14,10 +14,6 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 use redfence_testing as support;
-
-/// Counts what is allocated: unlike times, that does not depend on the machine.
-#[global_allocator]
-static ALLOCATOR: &stats_alloc::StatsAlloc<std::alloc::System> = &stats_alloc::INSTRUMENTED_SYSTEM;
 
 #[derive(Parser)]
 #[command(about = "What a lock costs, beside minimal loops and other locks")]
@@ -38,7 +34,7 @@ struct Args {
     plot: Option<PathBuf>,
     /// For `recipes`: the stores to measure.
     #[arg(long, value_delimiter = ',', default_value = "sqlite,redis,postgres")]
-    stores: Vec<tables::recipes::Kind>,
+    stores: Vec<tables::recipes::StoreKind>,
     /// For `recipes`: the number of other keys, and of completed tasks.
     #[arg(long, default_value_t = 200_000)]
     keys: usize,
@@ -99,66 +95,66 @@ fn main() {
         println!("no benchmark: {reason}");
         return;
     }
-    let wanted = |table| args.tables.is_empty() || args.tables.contains(&table);
-    if wanted(Table::Pairs) {
-        tables::pairs::make(
+    let is_selected = |table| args.tables.is_empty() || args.tables.contains(&table);
+    if is_selected(Table::Pairs) {
+        tables::pairs::report(
             args.rounds,
             args.only.as_deref(),
             args.tasks.and_then(|tasks| tasks.parse().ok()),
         );
     }
-    if wanted(Table::Rounds) {
-        tables::rounds::make();
+    if is_selected(Table::Rounds) {
+        tables::rounds::report();
     }
-    if wanted(Table::Counter) {
-        tables::counter::make(args.rounds);
+    if is_selected(Table::Counter) {
+        tables::counter::report(args.rounds);
     }
-    if wanted(Table::Updates) {
-        tables::updates::make(args.rounds);
+    if is_selected(Table::Updates) {
+        tables::updates::report(args.rounds);
     }
-    if wanted(Table::Waiters) {
-        tables::waiters::make(args.rounds);
+    if is_selected(Table::Waiters) {
+        tables::waiters::report(args.rounds);
     }
-    if wanted(Table::Latency) {
-        tables::latency::make(args.rounds);
+    if is_selected(Table::Latency) {
+        tables::latency::report(args.rounds);
     }
-    if wanted(Table::Releases) {
-        tables::releases::make(args.rounds);
+    if is_selected(Table::Releases) {
+        tables::releases::report(args.rounds);
     }
-    if wanted(Table::Instructions) {
-        tables::instructions::make();
+    if is_selected(Table::Instructions) {
+        tables::instructions::report();
     }
-    let mut growing = Vec::new();
-    if wanted(Table::Held) {
-        growing.push(tables::held::make());
+    let mut series = Vec::new();
+    if is_selected(Table::Held) {
+        series.push(tables::held::report());
     }
-    if wanted(Table::Growth) {
-        growing.extend(tables::growth::make(args.rounds));
+    if is_selected(Table::Growth) {
+        series.extend(tables::growth::report(args.rounds));
     }
     if let Some(file) = args.plot {
-        tables::plot::write(&file, &growing).expect("a picture");
+        tables::plot::write(&file, &series).expect("a picture");
         println!("\n{} shows what grows", file.display());
     }
-    if wanted(Table::Disk) {
-        tables::disk::make(args.rounds);
+    if is_selected(Table::Disk) {
+        tables::disk::report(args.rounds);
     }
-    if wanted(Table::Recipes) {
-        tables::recipes::make(args.rounds, &args.stores, args.keys);
+    if is_selected(Table::Recipes) {
+        tables::recipes::report(args.rounds, &args.stores, args.keys);
     }
-    if wanted(Table::Search) {
+    if is_selected(Table::Search) {
         if !args.approximate_only {
-            tables::search::make(args.rounds, args.items);
+            tables::search::report(args.rounds, args.items);
         }
-        tables::approximate::make(args.rounds, args.items);
+        tables::approximate::report(args.rounds, args.items);
     }
-    if wanted(Table::Peers) {
-        tables::peers::make(args.rounds);
+    if is_selected(Table::Peers) {
+        tables::peers::report(args.rounds);
     }
-    if wanted(Table::Postgres) {
-        tables::postgres::make(args.rounds);
+    if is_selected(Table::Postgres) {
+        tables::postgres::report(args.rounds);
     }
     #[cfg(feature = "services")]
-    if wanted(Table::Backends) {
-        tables::backends::make(args.rounds);
+    if is_selected(Table::Backends) {
+        tables::backends::report(args.rounds);
     }
 }

@@ -1,4 +1,5 @@
-//! A loop without a library: no drift, no confirmation, no clean-up, no errors.
+//! The baseline: Redlock directly on the `redis` crate, without drift allowance, confirm round or error
+//! handling.
 
 use std::time::Duration;
 
@@ -6,13 +7,11 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use redfence::lock::clock::{Entropy, SystemEntropy};
 use redis::aio::MultiplexedConnection;
 
-use super::quorum;
-
 pub(super) const RELEASE: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) else return 0 end";
 
 /// The longest pause between two tries.
-const PAUSE: Duration = Duration::from_millis(2);
+const MAX_RETRY_PAUSE: Duration = Duration::from_millis(2);
 
 /// SET NX PX on all nodes, and a release that compares the owner.
 pub(crate) struct Minimal {
@@ -40,7 +39,7 @@ impl Minimal {
         assert!(self.delete(key, &owner, quorum(self.connections.len())).await, "it was ours");
     }
 
-    /// Waits by trying again.
+    /// Retries until the lock is acquired, and returns the owner value.
     pub(super) async fn acquire(&self, key: &str) -> String {
         let entropy = SystemEntropy::default();
         loop {
@@ -49,11 +48,12 @@ impl Minimal {
                 return owner;
             }
             self.release(key, &owner).await;
-            tokio::time::sleep(PAUSE.mul_f64(entropy.chance())).await;
+            tokio::time::sleep(MAX_RETRY_PAUSE.mul_f64(entropy.chance())).await;
         }
     }
 
-    /// Waits for all nodes: a request that nobody waits for is not always sent, and others want the lock.
+    /// Waits for all nodes, because a dropped request may never be sent, and its key would block other
+    /// clients.
     pub(super) async fn release(&self, key: &str, owner: &str) {
         self.delete(key, owner, self.connections.len()).await;
     }
@@ -66,7 +66,7 @@ impl Minimal {
                 command.query_async::<Option<String>>(&mut connection).await.is_ok_and(|set| set.is_some())
             }
         });
-        agree(set.collect(), quorum(self.connections.len())).await
+        enough_succeed(set.collect(), quorum(self.connections.len())).await
     }
 
     async fn delete(&self, key: &str, owner: &str, needed: usize) -> bool {
@@ -75,16 +75,21 @@ impl Minimal {
             call.key(key).arg(owner);
             async move { call.invoke_async::<i64>(&mut connection).await == Ok(1) }
         });
-        agree(release.collect(), needed).await
+        enough_succeed(release.collect(), needed).await
     }
 }
 
+/// The size of a majority.
+pub(super) const fn quorum(nodes: usize) -> usize {
+    nodes / 2 + 1
+}
+
 /// Whether enough nodes agree. Returns as soon as they do.
-async fn agree(mut open: FuturesUnordered<impl Future<Output = bool>>, needed: usize) -> bool {
-    let mut yes = 0;
-    while let Some(answer) = open.next().await {
-        yes += usize::from(answer);
-        if yes == needed {
+async fn enough_succeed(mut pending: FuturesUnordered<impl Future<Output = bool>>, needed: usize) -> bool {
+    let mut successes = 0;
+    while let Some(succeeded) = pending.next().await {
+        successes += usize::from(succeeded);
+        if successes == needed {
             return true;
         }
     }

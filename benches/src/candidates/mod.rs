@@ -1,7 +1,7 @@
-//! Who makes the pairs of acquire and release.
+//! The lock implementations that are compared. A *pair* is one acquire followed by its release.
 
+mod bare_sockets;
 mod minimal;
-mod wire;
 
 use std::time::Duration;
 
@@ -9,20 +9,20 @@ use redfence::lock::Mode;
 use redfence::{DistributedLock, LockGuard};
 use tokio::sync::Mutex;
 
+use bare_sockets::BareSockets;
 use minimal::Minimal;
-use wire::Wire;
 
-/// Nodes of a candidate, if a table does not say otherwise.
+/// The default number of nodes.
 pub(crate) const NODES: usize = 5;
 
 /// The TTL of every lock.
 pub(crate) const TTL: Duration = Duration::from_secs(60);
 
 pub(crate) enum Candidate {
-    /// The least that the Redis client can do.
+    /// The minimal commands, sent through the `redis` crate.
     Minimal(Minimal),
-    /// The least that sockets can do. One pair at a time.
-    Wire(Mutex<Wire>),
+    /// The same commands on bare sockets. It cannot run pairs concurrently.
+    BareSockets(Mutex<BareSockets>),
     Rslock(rslock::LockManager),
     Redfence(DistributedLock),
 }
@@ -32,8 +32,8 @@ impl Candidate {
         Self::Minimal(Minimal::connect(urls).await)
     }
 
-    pub(crate) async fn wire(urls: &[String]) -> Self {
-        Self::Wire(Mutex::new(Wire::connect(urls).await))
+    pub(crate) async fn bare_sockets(urls: &[String]) -> Self {
+        Self::BareSockets(Mutex::new(BareSockets::connect(urls).await))
     }
 
     pub(crate) fn rslock(urls: &[String]) -> Self {
@@ -48,55 +48,52 @@ impl Candidate {
     }
 
     /// Acquires and releases once. Nobody else wants the lock.
-    pub(crate) async fn pair(&self, resource: &str) {
+    pub(crate) async fn pair(&self, lock_name: &str) {
         match self {
-            Self::Minimal(minimal) => minimal.pair(resource).await,
-            Self::Wire(wire) => wire.lock().await.pair(resource).await,
+            Self::Minimal(minimal) => minimal.pair(lock_name).await,
+            Self::BareSockets(bare_sockets) => bare_sockets.lock().await.pair(lock_name).await,
             Self::Rslock(locks) => {
-                let lock = locks.lock(resource, TTL).await.expect("nobody else is here");
+                let lock = locks.lock(lock_name, TTL).await.expect("nobody else is here");
                 locks.unlock(&lock).await;
             }
             Self::Redfence(locks) => {
-                let guard = locks.try_acquire(resource).await.expect("nobody else is here");
+                let guard = locks.try_acquire(lock_name).await.expect("nobody else is here");
                 guard.release().await;
             }
         }
     }
 }
 
-/// What a candidate holds that has waited for the lock.
-pub(crate) enum Held {
+/// The handle with which a candidate releases its lock.
+pub(crate) enum HeldLock {
     Owner(String),
     Rslock(rslock::Lock),
     Guard(LockGuard),
 }
 
 impl Candidate {
-    /// Waits for the lock. Not every candidate can.
-    pub(crate) async fn acquire(&self, resource: &str) -> Held {
+    /// Waits for the lock. `BareSockets` does not support this.
+    pub(crate) async fn acquire(&self, lock_name: &str) -> HeldLock {
         match self {
-            Self::Minimal(minimal) => Held::Owner(minimal.acquire(resource).await),
-            Self::Redfence(locks) => Held::Guard(locks.acquire(resource).await.expect("all nodes are there")),
-            Self::Rslock(locks) => {
-                Held::Rslock(locks.acquire_no_guard(resource, TTL).await.expect("all nodes are there"))
+            Self::Minimal(minimal) => HeldLock::Owner(minimal.acquire(lock_name).await),
+            Self::Redfence(locks) => {
+                HeldLock::Guard(locks.acquire(lock_name).await.expect("all nodes are there"))
             }
-            Self::Wire(_) => unreachable!("it makes pairs only"),
+            Self::Rslock(locks) => {
+                HeldLock::Rslock(locks.acquire_no_guard(lock_name, TTL).await.expect("all nodes are there"))
+            }
+            Self::BareSockets(_) => unreachable!("it makes pairs only"),
         }
     }
 
-    pub(crate) async fn release(&self, resource: &str, held: Held) {
+    pub(crate) async fn release(&self, lock_name: &str, held: HeldLock) {
         match (self, held) {
-            (Self::Minimal(minimal), Held::Owner(owner)) => minimal.release(resource, &owner).await,
-            (Self::Rslock(locks), Held::Rslock(lock)) => locks.unlock(&lock).await,
-            (_, Held::Guard(guard)) => {
+            (Self::Minimal(minimal), HeldLock::Owner(owner)) => minimal.release(lock_name, &owner).await,
+            (Self::Rslock(locks), HeldLock::Rslock(lock)) => locks.unlock(&lock).await,
+            (_, HeldLock::Guard(guard)) => {
                 guard.release().await;
             }
             _ => unreachable!("it is another's"),
         }
     }
-}
-
-/// How many of so many nodes are a quorum.
-pub(crate) const fn quorum(nodes: usize) -> usize {
-    nodes / 2 + 1
 }

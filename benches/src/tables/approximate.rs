@@ -10,18 +10,19 @@ use super::search::{Result, copy, vector_of};
 use crate::support::{PostgresServer, Stopwatch, require_pgvector};
 
 const DIMENSION: usize = 32;
-const M: u16 = 8;
+const HNSW_M: u16 = 8;
 const EF_CONSTRUCTION: u16 = 32;
 const QUERIES: u64 = 100;
 
-const DIRECT: &str = "SELECT key, document::text FROM embedded ORDER BY embedding <=> $1::vector LIMIT 10";
+const DIRECT_QUERY: &str =
+    "SELECT key, document::text FROM embedded ORDER BY embedding <=> $1::vector LIMIT 10";
 
-pub(crate) fn make(rounds: usize, items: u64) {
+pub(crate) fn report(rounds: usize, items: u64) {
     if let Err(reason) = require_pgvector() {
         return println!("{reason}");
     }
     println!(
-        "\n{items} embeddings of {DIMENSION} dimensions; m = {M}, ef_construction = {EF_CONSTRUCTION}\n"
+        "\n{items} embeddings of {DIMENSION} dimensions; m = {HNSW_M}, ef_construction = {EF_CONSTRUCTION}\n"
     );
     println!("| ef_search | store, ms | direct, ms | ratio | store's recall | direct recall | exact, ms |");
     println!("|---|---|---|---|---|---|---|");
@@ -38,11 +39,11 @@ async fn measure(rounds: usize, items: u64) -> Result {
     let (direct, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
     tokio::spawn(connection);
     copy(&direct, 0, items, DIMENSION).await?;
-    store.set_vector_index(Some(VectorIndex::default().m(M).ef_construction(EF_CONSTRUCTION))).await?;
+    store.set_vector_index(Some(VectorIndex::default().m(HNSW_M).ef_construction(EF_CONSTRUCTION))).await?;
     let plain = format!(
         "CREATE UNLOGGED TABLE embedded AS
            SELECT key, document, embedding::vector({DIMENSION}) FROM redfence_value JOIN redfence_embedding USING (key);
-         CREATE INDEX ON embedded USING hnsw (embedding vector_cosine_ops) WITH (m = {M}, ef_construction = {EF_CONSTRUCTION})"
+         CREATE INDEX ON embedded USING hnsw (embedding vector_cosine_ops) WITH (m = {HNSW_M}, ef_construction = {EF_CONSTRUCTION})"
     );
     direct.batch_execute(&plain).await?;
     direct.batch_execute("VACUUM ANALYZE").await?;
@@ -51,10 +52,10 @@ async fn measure(rounds: usize, items: u64) -> Result {
     for number in 0..QUERIES {
         let near = vector_of(u64::MAX - number, DIMENSION);
         let query = Query::prefix("notes/").near(near.clone()).limit(10);
-        let watch = Stopwatch::start();
-        let truth = keys(&store, &query.clone().exact()).await?;
-        exact.push(watch.elapsed().as_secs_f64());
-        queries.push((near, query, truth));
+        let stopwatch = Stopwatch::start();
+        let exact_keys = keys(&store, &query.clone().exact()).await?;
+        exact.push(stopwatch.elapsed().as_secs_f64());
+        queries.push((near, query, exact_keys));
     }
     let exact = median_ms(exact);
     for candidates in [40, 200] {
@@ -62,16 +63,16 @@ async fn measure(rounds: usize, items: u64) -> Result {
         direct.batch_execute(&format!("{setting}; ALTER DATABASE postgres {setting}")).await?;
         let store = PostgresStore::open(&url).await?;
         let (mut times, mut hits) = ([Vec::new(), Vec::new()], [0, 0]);
-        for (near, query, truth) in queries.iter().cycle().take(rounds * queries.len()) {
-            let watch = Stopwatch::start();
+        for (near, query, exact_keys) in queries.iter().cycle().take(rounds * queries.len()) {
+            let stopwatch = Stopwatch::start();
             let ours = keys(&store, query).await?;
-            times[0].push(watch.elapsed().as_secs_f64());
-            let watch = Stopwatch::start();
-            let rows = direct.query_typed(DIRECT, &[(near, Type::FLOAT4_ARRAY)]).await?;
+            times[0].push(stopwatch.elapsed().as_secs_f64());
+            let stopwatch = Stopwatch::start();
+            let rows = direct.query_typed(DIRECT_QUERY, &[(near, Type::FLOAT4_ARRAY)]).await?;
             let theirs: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
-            times[1].push(watch.elapsed().as_secs_f64());
+            times[1].push(stopwatch.elapsed().as_secs_f64());
             for (hits, found) in hits.iter_mut().zip([ours, theirs]) {
-                *hits += found.iter().filter(|key| truth.contains(key)).count();
+                *hits += found.iter().filter(|key| exact_keys.contains(key)).count();
             }
         }
         let [ours, theirs] = times.map(median_ms);

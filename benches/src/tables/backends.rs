@@ -7,10 +7,10 @@ use redfence::DistributedLock;
 
 use crate::support::{self, Cluster, EtcdCluster, Options, ZooKeeperEnsemble};
 
-/// Pairs of each back end in one round.
+/// The number of acquire-release pairs per candidate and round.
 const PAIRS: usize = 20;
 
-pub(crate) fn make(rounds: usize) {
+pub(crate) fn report(rounds: usize) {
     for possible in [support::require_etcd(), support::require_zookeeper()] {
         if let Err(reason) = possible {
             println!("no table of back ends: {reason}");
@@ -50,9 +50,9 @@ async fn compare(rounds: usize) {
         (all[all.len() / 2], all[all.len() * 99 / 100])
     });
     let base = figures[0].0.as_secs_f64();
-    for ((name, _), (median, most)) in candidates.iter().zip(figures) {
+    for ((name, _), (median, p99)) in candidates.iter().zip(figures) {
         let ratio = median.as_secs_f64() / base;
-        println!("| {name} | {} us | {ratio:.2} | {} us |", median.as_micros(), most.as_micros());
+        println!("| {name} | {} us | {ratio:.2} | {} us |", median.as_micros(), p99.as_micros());
     }
 }
 

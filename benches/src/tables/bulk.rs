@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::support::{PostgresServer, RedisServer};
 
-/// The end of a key that is copied. Each copy has a number in its place.
+/// The suffix of the keys that are copied. Each copy replaces it with a number.
 pub(super) const TEMPLATE: &str = "template";
 
 /// Replaces the small cache and log of a test server with PostgreSQL's defaults.
@@ -16,7 +16,7 @@ pub(super) fn with_default_sizes(server: PostgresServer) -> PostgresServer {
     server
 }
 
-/// Makes `count` copies of each template, with one remembered operation each.
+/// Makes `count` copies of each template, with one remembered operation ID each.
 pub(super) fn sqlite(file: &Path, count: usize) {
     let statements = format!(
         "PRAGMA synchronous = OFF; PRAGMA cache_size = -500000;

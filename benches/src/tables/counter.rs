@@ -1,5 +1,4 @@
-//! Clients that count together: how long it takes, how long one waits, and how often the lock changes
-//! hands.
+//! Clients increment one counter under a lock: total time, waiting times, and changes of owner.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,23 +8,23 @@ use futures_util::future::join_all;
 use redfence::lock::Mode;
 
 use crate::candidates::{Candidate, NODES};
-use crate::cost::middle;
+use crate::cost::median_of;
 use crate::support::{Cluster, Options};
 
-/// What all clients count to.
+/// The number of increments over all clients.
 const TOTAL: u32 = 3_000;
 
-/// What a run has shown.
+/// The measurements of one run.
 #[derive(Clone, Copy)]
 struct Run {
     time: Duration,
-    /// The median, what 99 % stay below, and the worst.
+    /// The median, the 99th percentile and the maximum.
     waits: [Duration; 3],
-    /// How often another client was next.
+    /// How often the lock passed to a different client.
     changes: u32,
 }
 
-pub(crate) fn make(rounds: usize) {
+pub(crate) fn report(rounds: usize) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     for clients in [3, 16] {
         println!("\n{clients} clients count to {TOTAL} under one lock, {NODES} nodes:\n");
@@ -57,32 +56,30 @@ async fn compare(clients: u32, rounds: usize) {
             }
         }
     }
-    let base = middle(runs[0].iter().map(|run| run.time)).as_secs_f64();
+    let base = median_of(runs[0].iter().map(|run| run.time)).as_secs_f64();
     for ((name, _), runs) in candidates.iter().zip(&runs) {
-        let time = middle(runs.iter().map(|run| run.time));
-        let [median, most, worst] = [0, 1, 2].map(|which| middle(runs.iter().map(|run| run.waits[which])));
-        let (changes, ratio) = (middle(runs.iter().map(|run| run.changes)), time.as_secs_f64() / base);
-        println!(
-            "| {name} | {time:.2?} ({ratio:.2}) | {median:.2?} | {most:.1?} | {worst:.1?} | {changes} |"
-        );
+        let time = median_of(runs.iter().map(|run| run.time));
+        let [median, p99, worst] = [0, 1, 2].map(|which| median_of(runs.iter().map(|run| run.waits[which])));
+        let (changes, ratio) = (median_of(runs.iter().map(|run| run.changes)), time.as_secs_f64() / base);
+        println!("| {name} | {time:.2?} ({ratio:.2}) | {median:.2?} | {p99:.1?} | {worst:.1?} | {changes} |");
     }
 }
 
-/// Every client counts on whenever it has the lock.
+/// Has each client perform its share of the increments under the lock.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn count(name: &'static str, clients: &[Arc<Candidate>]) -> Run {
     let (counter, last, changes) = (AtomicU32::new(0), AtomicU32::new(u32::MAX), AtomicU32::new(0));
     let shared = Arc::new((counter, last, changes, Mutex::new(Vec::new())));
-    let each = TOTAL / u32::try_from(clients.len()).expect("few");
-    let began = Instant::now();
+    let per_client = TOTAL / u32::try_from(clients.len()).expect("few");
+    let started = Instant::now();
     let client = |(number, candidate): (u32, &Arc<Candidate>)| {
         let (candidate, shared) = (Arc::clone(candidate), Arc::clone(&shared));
         tokio::spawn(async move {
             let (counter, last, changes, waits) = &*shared;
-            for _ in 0..each {
-                let asked = Instant::now();
+            for _ in 0..per_client {
+                let requested = Instant::now();
                 let held = candidate.acquire(name).await;
-                let waited = asked.elapsed();
+                let waited = requested.elapsed();
                 waits.lock().unwrap_or_else(PoisonError::into_inner).push(waited);
                 // Not atomic, on purpose: only the lock keeps counts from getting lost.
                 let value = counter.load(Ordering::SeqCst);
@@ -94,11 +91,15 @@ async fn count(name: &'static str, clients: &[Arc<Candidate>]) -> Run {
         })
     };
     join_all((0..).zip(clients).map(client)).await.into_iter().for_each(|ended| ended.expect("no panic"));
-    let time = began.elapsed();
+    let time = started.elapsed();
     let (counter, _, changes, waits) = &*shared;
-    assert_eq!(counter.load(Ordering::SeqCst), each * u32::try_from(clients.len()).expect("few"), "{name}");
+    assert_eq!(
+        counter.load(Ordering::SeqCst),
+        per_client * u32::try_from(clients.len()).expect("few"),
+        "{name}"
+    );
     let mut waits = std::mem::take(&mut *waits.lock().unwrap_or_else(PoisonError::into_inner));
     waits.sort_unstable();
-    let waits = [waits.len() / 2, waits.len() * 99 / 100, waits.len() - 1].map(|place| waits[place]);
+    let waits = [waits.len() / 2, waits.len() * 99 / 100, waits.len() - 1].map(|index| waits[index]);
     Run { time, waits, changes: changes.load(Ordering::SeqCst) }
 }

@@ -1,4 +1,4 @@
-//! What it costs that nodes write to disk before they answer. Tokens do not need it.
+//! The cost of persistence on the nodes, which tokens do not need.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 use redfence::lock::Mode;
 
 use crate::candidates::{Candidate, NODES};
-use crate::cost::{cost, median};
+use crate::cost::{cost, median_cost};
 use crate::support::{Cluster, Options};
 
-pub(crate) fn make(rounds: usize) {
+pub(crate) fn report(rounds: usize) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(compare(rounds));
 }
@@ -46,7 +46,7 @@ async fn compare(rounds: usize) {
                 }
             }
         }
-        let times = costs.map(|costs| median(&costs).time);
+        let times = costs.map(|costs| median_cost(&costs).time);
         for ((name, ..), time) in kinds.iter().zip(times) {
             let ratio = time.as_secs_f64() / times[0].as_secs_f64();
             println!("| {tasks} | {name} | {time:.1?} | {ratio:.2} |");

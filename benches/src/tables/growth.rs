@@ -1,4 +1,4 @@
-//! How the cost of a fenced lock grows: with nodes, with those who wait, with the length of the links.
+//! How the cost of a fenced lock grows with the number of nodes, the number of waiters, and network delay.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,18 +9,19 @@ use redfence::lock::Mode;
 
 use super::plot::Series;
 use crate::candidates::{Candidate, NODES, TTL};
-use crate::cost::{Cost, cost, median, middle};
+use crate::cost::{Cost, cost, median_cost, median_of};
 use crate::support::{Cluster, Options, Proxy};
 
-/// Pairs of one turn, where a pair takes a fraction of a millisecond.
+/// The number of acquire-release pairs per round on loopback.
 const PAIRS: u32 = 500;
 
-pub(crate) fn make(rounds: usize) -> Vec<Series> {
-    let one = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let nodes = one.block_on(nodes(rounds));
-    let many = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-    let waiters = many.block_on(waiters(rounds));
-    let links = one.block_on(links());
+pub(crate) fn report(rounds: usize) -> Vec<Series> {
+    let single_threaded =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let nodes = single_threaded.block_on(nodes(rounds));
+    let multi_threaded = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
+    let waiters = multi_threaded.block_on(waiters(rounds));
+    let links = single_threaded.block_on(links());
     vec![nodes, waiters, links]
 }
 
@@ -46,14 +47,14 @@ async fn nodes(rounds: usize) -> Series {
     println!("| nodes | time | client CPU | CPU of one node | allocations |\n|---|---|---|---|---|");
     let mut series = Series::new("Pair of acquire and release", "nodes", "us");
     for (nodes, costs) in clusters.iter().zip(&costs) {
-        let Cost { time, client, node, allocations, .. } = median(costs);
+        let Cost { time, client, node, allocations, .. } = median_cost(costs);
         println!("| {} | {time:.1?} | {client:.1?} | {node:.1?} | {allocations} |", nodes.len());
         series.push(nodes.len(), time.as_secs_f64() * 1e6);
     }
     series
 }
 
-/// Everybody waits for one lock, has it once, and releases it at once.
+/// All tasks wait for one lock, and each releases it as soon as it has acquired it.
 async fn waiters(rounds: usize) -> Series {
     println!("\nOne lock passes through all who wait for it, {NODES} nodes; for each of them:\n");
     println!("| waiting tasks | clients | time | client CPU | CPU of one node |\n|---|---|---|---|---|");
@@ -64,9 +65,9 @@ async fn waiters(rounds: usize) -> Series {
         let clients: Vec<_> = (0..clients).map(|_| builder().build().expect("a lock")).collect();
         let mut costs = Vec::new();
         for round in 0..=rounds {
-            let (waiting, pass) = line_up(&clients, tasks).await;
+            let (waiting, guard) = start_waiters(&clients, tasks).await;
             let cost = cost(&nodes, tasks, async {
-                pass.release().await;
+                guard.release().await;
                 join_all(waiting).await.into_iter().for_each(|ended| ended.expect("no panic"));
             });
             let cost = cost.await;
@@ -74,7 +75,7 @@ async fn waiters(rounds: usize) -> Series {
                 costs.push(cost);
             }
         }
-        let Cost { time, client, node, .. } = median(&costs);
+        let Cost { time, client, node, .. } = median_cost(&costs);
         println!("| {tasks} | {} | {time:.1?} | {client:.1?} | {node:.1?} |", clients.len());
         if clients.len() == 1 {
             series.push(tasks as usize, time.as_secs_f64() * 1e6);
@@ -84,7 +85,7 @@ async fn waiters(rounds: usize) -> Series {
 }
 
 /// A lock that is held, and tasks that wait for it.
-async fn line_up(
+async fn start_waiters(
     clients: &[DistributedLock],
     tasks: u32,
 ) -> (Vec<tokio::task::JoinHandle<()>>, redfence::LockGuard) {
@@ -95,13 +96,13 @@ async fn line_up(
         })
     });
     let waiting = waiting.collect();
-    // Everybody has asked once by then, and waits.
+    // Give every task time to make its first attempt and start waiting.
     tokio::time::sleep(Duration::from_millis(500)).await;
     (waiting, held)
 }
 
-/// Pairs of a turn on long links.
-const FAR: u32 = 10;
+/// The number of acquire-release pairs for each network delay.
+const DELAYED_PAIRS: u32 = 10;
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn links() -> Series {
@@ -110,22 +111,22 @@ async fn links() -> Series {
     let builder = DistributedLock::builder().nodes(proxies.iter().map(Proxy::url)).ttl(TTL);
     let locks = Arc::new(builder.node_timeout(Duration::from_secs(5)).build().expect("a lock"));
     locks.acquire("growth").await.expect("all nodes are there").release().await;
-    println!("\nLinks with a delay, {NODES} nodes; medians of {FAR}:\n");
+    println!("\nLinks with a delay, {NODES} nodes; medians of {DELAYED_PAIRS}:\n");
     println!("| round trip | acquire | release |\n|---|---|---|");
     let mut series = Series::new("Acquire over long links", "round trip, ms", "ms");
     for millis in [0, 10, 20, 40, 80, 160] {
-        let way = Duration::from_millis(millis) / 2;
-        proxies.iter().for_each(|proxy| proxy.delay(way, way));
+        let one_way = Duration::from_millis(millis) / 2;
+        proxies.iter().for_each(|proxy| proxy.delay(one_way, one_way));
         let mut times = Vec::new();
-        for _ in 0..FAR {
-            let began = Instant::now();
+        for _ in 0..DELAYED_PAIRS {
+            let started = Instant::now();
             let guard = locks.acquire("growth").await.expect("all nodes are there");
-            let acquired = began.elapsed();
+            let acquired = started.elapsed();
             guard.release().await;
-            times.push((acquired, began.elapsed() - acquired));
+            times.push((acquired, started.elapsed() - acquired));
         }
-        let acquire = middle(times.iter().map(|time| time.0));
-        let release = middle(times.iter().map(|time| time.1));
+        let acquire = median_of(times.iter().map(|time| time.0));
+        let release = median_of(times.iter().map(|time| time.1));
         println!("| {millis} ms | {acquire:.1?} | {release:.1?} |");
         series.push(usize::try_from(millis).expect("few"), acquire.as_secs_f64() * 1e3);
     }

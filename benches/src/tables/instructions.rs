@@ -11,14 +11,14 @@ use redfence::DistributedLock;
 use redfence::memory::{Idempotency, KeyedWrite, Put, REMEMBERED, RedisStore, SharedMemory, Store, Strategy};
 use tempfile::TempDir;
 
-use crate::support::{KillOnDrop, Options, Port, redis_binary, wait_until};
+use crate::support::{DEADLINE, KillOnDrop, Options, Port, redis_binary, wait_until};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 const UPDATES: u64 = 250;
 /// Enough for several sweeps of the index.
 const PAIRS: u64 = 2_000;
 
-pub(crate) fn make() {
+pub(crate) fn report() {
     if Command::new("valgrind").arg("--version").output().is_err() {
         return println!("\nno instruction counts: install valgrind");
     }
@@ -30,7 +30,7 @@ pub(crate) fn make() {
 async fn updates() {
     println!("\nThousand instructions of the store per update:\n");
     println!("| update | first {UPDATES} | full history |\n|---|---|---|");
-    let (server, node) = (Counted::start(), Options::new().append_only(false).start());
+    let (server, node) = (ProfiledServer::start(), Options::new().append_only(false).start());
     let store = RedisStore::open_within(&server.url(), "memory:", TIMEOUT).await.expect("a store");
     let memory = SharedMemory::new(store.clone()).with_locks(locks(node.url()));
     let work = |_| async { Ok::<_, Infallible>(b"value".to_vec()) };
@@ -53,17 +53,17 @@ async fn updates() {
 }
 
 /// `update` receives the current version of its key.
-async fn update_row(server: &Counted, name: &str, update: impl AsyncFn(u64)) {
+async fn update_row(server: &ProfiledServer, name: &str, update: impl AsyncFn(u64)) {
     let full = REMEMBERED as u64;
-    let first = server.thousands(0, UPDATES, &update).await;
-    server.thousands(UPDATES, full, &update).await;
-    println!("| {name} | {first} | {} |", server.thousands(full, full + UPDATES, &update).await);
+    let first = server.kilo_instructions(0, UPDATES, &update).await;
+    server.kilo_instructions(UPDATES, full, &update).await;
+    println!("| {name} | {first} | {} |", server.kilo_instructions(full, full + UPDATES, &update).await);
 }
 
 async fn pairs() {
     println!("\nThousand instructions of a node per acquire and release:\n");
     println!("| other leases | instructions |\n|---|---|");
-    let server = Counted::start();
+    let server = ProfiledServer::start();
     let (locks, mut held) = (locks(server.url()), Vec::new());
     let pair = async |_| {
         locks.try_acquire("job").await.expect("a free lock").release().await;
@@ -72,25 +72,25 @@ async fn pairs() {
         while held.len() < others {
             held.push(locks.try_acquire(&format!("agent/{}", held.len())).await.expect("a free lock"));
         }
-        server.thousands(0, PAIRS, &pair).await;
-        println!("| {others} | {} |", server.thousands(0, PAIRS, &pair).await);
+        server.kilo_instructions(0, PAIRS, &pair).await;
+        println!("| {others} | {} |", server.kilo_instructions(0, PAIRS, &pair).await);
     }
 }
 
-/// Its leases need no extension during a measurement.
+/// A client whose leases need no extension during a measurement.
 fn locks(url: String) -> DistributedLock {
     let builder = DistributedLock::builder().nodes([url]).allow_weak_quorum(true);
     builder.ttl(TIMEOUT * 30).node_timeout(TIMEOUT).build().expect("a lock")
 }
 
 /// A server under Callgrind, which writes its count to a new file at every `ECHO`.
-struct Counted {
+struct ProfiledServer {
     _process: KillOnDrop,
     port: Port,
     folder: TempDir,
 }
 
-impl Counted {
+impl ProfiledServer {
     fn start() -> Self {
         let (port, folder) = (Port::reserve(), TempDir::new().expect("a folder"));
         let mut command = Command::new("valgrind");
@@ -108,7 +108,7 @@ impl Counted {
             "1",
         ]);
         let process = KillOnDrop::spawn(command.stdout(Stdio::null())).expect("valgrind");
-        wait_until(TIMEOUT, || TcpStream::connect(port.addr()).is_ok());
+        wait_until(DEADLINE, || TcpStream::connect(port.addr()).is_ok());
         Self { _process: process, port, folder }
     }
 
@@ -117,7 +117,7 @@ impl Counted {
     }
 
     /// Calls `operation` with each of `from..to`, and returns thousands of instructions per call.
-    async fn thousands(&self, from: u64, to: u64, operation: &impl AsyncFn(u64)) -> u64 {
+    async fn kilo_instructions(&self, from: u64, to: u64, operation: &impl AsyncFn(u64)) -> u64 {
         self.take_count();
         for number in from..to {
             operation(number).await;

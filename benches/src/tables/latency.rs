@@ -1,4 +1,4 @@
-//! How late hand-overs, timeouts and extensions come on real servers. Each is measured beside a reference
+//! How late hand-overs, timeouts and extensions come on real servers. Each is measured beside a baseline
 //! on the same servers. The tests assert the corresponding deadlines in virtual time.
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
@@ -12,7 +12,7 @@ use redfence::{DistributedLock, LockBuilder, LockGuard};
 use tokio::time::sleep;
 
 use crate::candidates::TTL;
-use crate::cost::middle;
+use crate::cost::median_of;
 use crate::support::{self, Cluster, Options, PostgresServer, Proxy};
 
 const fn ms(millis: u64) -> Duration {
@@ -20,45 +20,47 @@ const fn ms(millis: u64) -> Duration {
 }
 
 /// A back end behind proxies.
-struct Site {
+struct ProxiedBackend {
     name: &'static str,
     proxies: Vec<Proxy>,
     builder: LockBuilder,
     rounds: usize,
 }
 
-pub(crate) fn make(rounds: usize) {
+pub(crate) fn report(rounds: usize) {
     println!("\nLatencies on loopback, through a proxy; medians:\n");
     println!("| back end | what | time | reference | its time | ratio |\n|---|---|---|---|---|---|");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     let measure = |name, servers: &[SocketAddr], connect: fn(LockBuilder, &[Proxy]) -> LockBuilder| {
         let proxies: Vec<_> = servers.iter().copied().map(Proxy::to).collect();
         let builder = connect(DistributedLock::builder(), &proxies).ttl(TTL).node_timeout(ms(20_000));
-        runtime.block_on(Site { name, proxies, builder, rounds }.measure());
+        runtime.block_on(ProxiedBackend { name, proxies, builder, rounds }.measure());
     };
     let installed =
         |found: Result<(), String>| found.map_err(|reason| eprintln!("skipped: {reason}")).is_ok();
 
     let nodes = Cluster::with(3, &Options::new().append_only(false));
     let addresses: Vec<_> = nodes.iter().map(|node| node.addr()).collect();
-    measure("Redlock", &addresses, |builder, at| builder.nodes(at.iter().map(Proxy::url)));
+    measure("Redlock", &addresses, |builder, proxies| builder.nodes(proxies.iter().map(Proxy::url)));
     if installed(support::require_postgres()) {
         let server = PostgresServer::start();
-        measure("PostgreSQL", &[server.addr()], |builder, at| {
-            builder.postgres(PostgresServer::url_at(at[0].addr(), "postgres"))
+        measure("PostgreSQL", &[server.addr()], |builder, proxies| {
+            builder.postgres(PostgresServer::url_at(proxies[0].addr(), "postgres"))
         });
     }
     #[cfg(feature = "services")]
     if installed(support::require_etcd()) {
         let etcd = support::EtcdCluster::start(1);
         let address = etcd.urls()[0].trim_start_matches("http://").parse().expect("an address");
-        measure("etcd", &[address], |builder, at| builder.etcd([format!("http://{}", at[0].addr())]));
+        measure("etcd", &[address], |builder, proxies| {
+            builder.etcd([format!("http://{}", proxies[0].addr())])
+        });
     }
     #[cfg(feature = "services")]
     if installed(support::require_zookeeper()) {
         let server = support::ZooKeeperEnsemble::start(1);
         let address = server.connect_string().parse().expect("an address");
-        measure("ZooKeeper", &[address], |builder, at| builder.zookeeper(at[0].addr().to_string()));
+        measure("ZooKeeper", &[address], |builder, proxies| builder.zookeeper(proxies[0].addr().to_string()));
     }
 }
 
@@ -82,7 +84,7 @@ async fn connected(builder: LockBuilder) -> DistributedLock {
     locks
 }
 
-impl Site {
+impl ProxiedBackend {
     async fn measure(&self) {
         self.hand_over().await;
         self.long_queue().await;
@@ -95,19 +97,19 @@ impl Site {
         self.silent_servers().await;
     }
 
-    /// Prints the medians of `sample`, which measures the subject and its reference in turn.
-    async fn row(&self, what: &str, reference: &str, rounds: usize, sample: impl AsyncFn() -> [Duration; 2]) {
+    /// Prints the medians of `sample`, which measures the subject and its baseline in turn.
+    async fn row(&self, what: &str, baseline: &str, rounds: usize, sample: impl AsyncFn() -> [Duration; 2]) {
         let mut samples = Vec::new();
         for _ in 0..rounds.max(1) {
             samples.push(sample().await);
         }
-        let [time, base] = [0, 1].map(|column| middle(samples.iter().map(|sample| sample[column])));
+        let [time, base] = [0, 1].map(|column| median_of(samples.iter().map(|sample| sample[column])));
         let ratio = time.div_duration_f64(base);
-        println!("| {} | {what} | {time:.1?} | {reference} | {base:.1?} | {ratio:.2} |", self.name);
+        println!("| {} | {what} | {time:.1?} | {baseline} | {base:.1?} | {ratio:.2} |", self.name);
     }
 
     /// Rounds of a row that takes seconds.
-    fn few(&self) -> usize {
+    fn slow_rounds(&self) -> usize {
         self.rounds.min(3)
     }
 
@@ -120,7 +122,8 @@ impl Site {
         let sample = async || {
             let guard = acquire(&holder, "hand-over").await;
             let waiting = tokio::spawn(waiter.lock("hand-over").acquire());
-            // Pauses between polls are longer than a hand-over by then.
+            // After this time the waiter's polling interval is longer than a hand-over, so polls do not
+            // affect the result.
             sleep(ms(120)).await;
             let start = Instant::now();
             drop(guard);
@@ -135,7 +138,7 @@ impl Site {
     async fn long_queue(&self) {
         const HAND_OVERS: u32 = 8;
         let (holder, waiter) = (self.client().await, self.client().await);
-        let behind = async |waiters: u32| {
+        let with_waiters = async |waiters: u32| {
             let mut guard = acquire(&holder, "queue").await;
             let mut tasks = tokio::task::JoinSet::new();
             for _ in 0..waiters {
@@ -154,8 +157,8 @@ impl Site {
             waiter.drain(TTL).await;
             time
         };
-        let sample = async || [behind(1_000).await, behind(10).await];
-        self.row("hand-over, 1,000 waiters", "10 waiters", self.few(), sample).await;
+        let sample = async || [with_waiters(1_000).await, with_waiters(10).await];
+        self.row("hand-over, 1,000 waiters", "10 waiters", self.slow_rounds(), sample).await;
     }
 
     async fn one_silent_node(&self) {
@@ -178,7 +181,7 @@ impl Site {
             let next = async { drop(acquire(&waiter, "expiry").await) };
             tokio::join!(timed(next), timed(sleep(ttl))).into()
         };
-        self.row("next holder after a TTL of 4 s", "timer", self.few(), sample).await;
+        self.row("next holder after a TTL of 4 s", "timer", self.slow_rounds(), sample).await;
     }
 
     async fn extension_under_load(&self) {
@@ -206,7 +209,13 @@ impl Site {
             BUSY.store(false, Ordering::Relaxed);
             [loaded, longest_gap().await]
         };
-        self.row("longest gap between extensions, 4 busy threads per core", "idle", self.few(), sample).await;
+        self.row(
+            "longest gap between extensions, 4 busy threads per core",
+            "idle",
+            self.slow_rounds(),
+            sample,
+        )
+        .await;
     }
 
     async fn release_after_outage(&self) {
@@ -220,22 +229,24 @@ impl Site {
             timed(locks.drain(TTL)).await
         };
         let sample = async || [after(ms(6_600)).await, after(ms(1_000)).await];
-        self.row("pending release after an outage of 6.6 s", "of 1 s", self.few(), sample).await;
+        self.row("pending release after an outage of 6.6 s", "of 1 s", self.slow_rounds(), sample).await;
     }
 
-    /// It leaves entries behind, so it comes last.
+    /// This leaves queue entries behind, so it runs last.
     async fn silent_servers(&self) {
         let (wait, node_timeout) = (ms(50), ms(1_000));
-        let patient = self.client().await;
-        let impatient = connected(self.builder.clone().node_timeout(node_timeout)).await;
+        let long_timeout = self.client().await;
+        let short_timeout = connected(self.builder.clone().node_timeout(node_timeout)).await;
         self.proxies.iter().for_each(Proxy::black_hole);
         let sample =
-            async || [timed(patient.acquire_timeout("silent", wait)).await, timed(sleep(wait)).await];
+            async || [timed(long_timeout.acquire_timeout("silent", wait)).await, timed(sleep(wait)).await];
         self.row("wait of 50 ms at silent servers", "timer", self.rounds, sample).await;
         let sample = async || {
-            let attempts = (0..100).map(|number| impatient.lock(&format!("silent{number}")).try_acquire());
+            let attempts =
+                (0..100).map(|number| short_timeout.lock(&format!("silent{number}")).try_acquire());
             [timed(join_all(attempts)).await, timed(sleep(node_timeout)).await]
         };
-        self.row("100 attempts at silent servers, node timeout 1 s", "timer", self.few(), sample).await;
+        self.row("100 attempts at silent servers, node timeout 1 s", "timer", self.slow_rounds(), sample)
+            .await;
     }
 }

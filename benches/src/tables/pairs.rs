@@ -7,16 +7,17 @@ use futures_util::future::join_all;
 use redfence::lock::Mode;
 
 use crate::candidates::{Candidate, NODES};
-use crate::cost::{Cost, cost, median};
+use crate::cost::{Cost, cost, median_cost};
 use crate::support::{Cluster, Options};
 
-pub(crate) fn make(rounds: usize, only: Option<&str>, only_tasks: Option<u32>) {
-    let one = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+pub(crate) fn report(rounds: usize, only: Option<&str>, only_tasks: Option<u32>) {
+    let single_threaded =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     for nodes in [NODES, 3, 1] {
-        one.block_on(compare("one thread", nodes, rounds, only, only_tasks));
+        single_threaded.block_on(compare("one thread", nodes, rounds, only, only_tasks));
     }
-    let many = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-    many.block_on(compare("several threads", NODES, rounds, only, only_tasks));
+    let multi_threaded = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
+    multi_threaded.block_on(compare("several threads", NODES, rounds, only, only_tasks));
 }
 
 async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>, only_tasks: Option<u32>) {
@@ -24,7 +25,7 @@ async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>,
     let urls = nodes.urls();
     let candidates = [
         ("minimal loop", Candidate::minimal(&urls).await),
-        ("bare sockets", Candidate::wire(&urls).await),
+        ("bare sockets", Candidate::bare_sockets(&urls).await),
         ("redfence, classic", Candidate::redfence(&urls, Mode::Classic)),
         ("redfence, fenced", Candidate::redfence(&urls, Mode::Fenced)),
         ("rslock", Candidate::rslock(&urls)),
@@ -35,15 +36,15 @@ async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>,
             continue;
         }
         let takes_part = |(name, candidate): &&(&str, Arc<Candidate>)| {
-            let can = tasks == 1 || !matches!(**candidate, Candidate::Wire(_));
-            can && only.is_none_or(|only| only == *name)
+            let is_supported = tasks == 1 || !matches!(**candidate, Candidate::BareSockets(_));
+            is_supported && only.is_none_or(|only| only == *name)
         };
-        let present: Vec<_> = candidates.iter().filter(takes_part).collect();
-        let mut costs = vec![Vec::new(); present.len()];
+        let selected: Vec<_> = candidates.iter().filter(takes_part).collect();
+        let mut costs = vec![Vec::new(); selected.len()];
         // The first round connects and loads scripts.
         for round in 0..=rounds {
-            for ((name, candidate), costs) in present.iter().zip(&mut costs) {
-                let work = pairs_of(name, candidate, (tasks, pairs), fresh.then_some(round));
+            for ((name, candidate), costs) in selected.iter().zip(&mut costs) {
+                let work = run_pairs(name, candidate, (tasks, pairs), fresh.then_some(round));
                 let cost = cost(&nodes, tasks * pairs, work).await;
                 if round > 0 {
                     costs.push(cost);
@@ -53,16 +54,16 @@ async fn compare(runtime: &str, count: usize, rounds: usize, only: Option<&str>,
         let names = if fresh { "a new lock for every pair" } else { "a lock of their own each" };
         println!("\n{tasks} task(s) with {names}, {runtime}, {count} node(s); for each pair:\n");
         println!("| | time | client CPU | node CPU | allocations | scripts |\n|---|---|---|---|---|---|");
-        let costs: Vec<_> = costs.iter().map(|costs| median(costs)).collect();
-        for ((name, _), cost) in present.iter().zip(&costs) {
+        let costs: Vec<_> = costs.iter().map(|costs| median_cost(costs)).collect();
+        for ((name, _), cost) in selected.iter().zip(&costs) {
             print(name, cost, &costs[0]);
         }
     }
 }
 
-/// Each task makes pairs on a resource of its own, which no other candidate uses: the minimal loop
-/// leaves keys behind. With the number of the `round`, every pair has a new resource.
-async fn pairs_of(name: &str, candidate: &Arc<Candidate>, (tasks, pairs): (u32, u32), round: Option<usize>) {
+/// Each task acquires and releases its own lock. Candidates share no names, because the minimal loop leaves
+/// keys behind. With a `round`, every pair uses a new name.
+async fn run_pairs(name: &str, candidate: &Arc<Candidate>, (tasks, pairs): (u32, u32), round: Option<usize>) {
     let task = |number| {
         let (candidate, name) = (Arc::clone(candidate), format!("{name}/{number}"));
         tokio::spawn(async move {

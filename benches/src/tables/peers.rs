@@ -8,13 +8,13 @@ use redfence::lock::Mode;
 use serde_json::Value;
 
 use crate::candidates::{Candidate, NODES};
-use crate::cost::middle;
+use crate::cost::median_of;
 use crate::support::{Cluster, Options};
 
-/// Pairs of one turn.
+/// The number of acquire-release pairs per candidate and round.
 const PAIRS: u32 = 300;
 
-pub(crate) fn make(rounds: usize) {
+pub(crate) fn report(rounds: usize) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(compare(rounds));
 }
@@ -29,7 +29,7 @@ fn source(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/interop").join(path)
 }
 
-/// A script that makes pairs, and what must be there for it.
+/// The command that runs a script's acquire-release pairs, if the package at `needs` is installed.
 fn script(program: PathBuf, script: &str, version: &[&str], needs: &str) -> Result<Command, String> {
     if !installed(needs).exists() {
         return Err("`scripts/test` installs it".into());
@@ -92,8 +92,8 @@ async fn compare(rounds: usize) {
         for ((name, command), times) in others.iter_mut().zip(theirs) {
             let Some(command) = command else { continue };
             let output = command.output().expect("it is installed");
-            let said: Value = serde_json::from_slice(&output.stdout).expect("a line of JSON");
-            let micros = said["micros"].as_f64().unwrap_or_else(|| panic!("{name} says {said}"));
+            let report: Value = serde_json::from_slice(&output.stdout).expect("a line of JSON");
+            let micros = report["micros"].as_f64().unwrap_or_else(|| panic!("{name} says {report}"));
             if round > 0 {
                 times.push(Duration::from_secs_f64(micros / 1e6));
             }
@@ -101,19 +101,19 @@ async fn compare(rounds: usize) {
     }
     println!("\nA pair of one task, {NODES} nodes, each program in its own process:\n");
     println!("| | time | ratio |\n|---|---|---|");
-    let base = middle(times[0].iter().copied()).as_secs_f64();
+    let base = median_of(times[0].iter().copied()).as_secs_f64();
     let names = own.iter().map(|own| own.0).chain(others.iter().map(|other| other.0));
     for (name, times) in names.zip(&times).filter(|(_, times)| !times.is_empty()) {
-        let time = middle(times.iter().copied());
+        let time = median_of(times.iter().copied());
         println!("| {name} | {time:.1?} | {:.2} |", time.as_secs_f64() / base);
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn pairs(name: &str, candidate: &Candidate) -> Duration {
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..PAIRS {
         candidate.pair(name).await;
     }
-    began.elapsed() / PAIRS
+    started.elapsed() / PAIRS
 }

@@ -9,7 +9,7 @@ use tokio_postgres::{Client, NoTls, Statement};
 
 use crate::support::{self, PostgresServer};
 
-/// Pairs of each candidate in one round.
+/// The number of acquire-release pairs per candidate and round.
 const PAIRS: usize = 200;
 
 const TABLE: &str =
@@ -26,7 +26,7 @@ enum Candidate<'a> {
     Lock(DistributedLock),
 }
 
-pub(crate) fn make(rounds: usize) {
+pub(crate) fn report(rounds: usize) {
     if let Err(reason) = support::require_postgres() {
         println!("no table of PostgreSQL: {reason}");
         return;
@@ -70,12 +70,12 @@ async fn compare(setting: &str, server: PostgresServer, rounds: usize) {
         all.sort_unstable();
         (all[all.len() / 2], all[all.len() * 99 / 100])
     });
-    for ((name, _), (median, most)) in candidates.iter().zip(figures) {
+    for ((name, _), (median, p99)) in candidates.iter().zip(figures) {
         let [plain, prepared] = [0, 1].map(|base| median.div_duration_f64(figures[base].0));
         println!(
             "| {name} | {} us | {plain:.2} | {prepared:.2} | {} us |",
             median.as_micros(),
-            most.as_micros()
+            p99.as_micros()
         );
     }
 }

@@ -9,24 +9,24 @@ use redfence::memory::{Put, Query, RESERVED, SharedMemory, StoreUrl, new_operati
 use super::bulk::{self, TEMPLATE};
 use crate::support::{Options, PostgresServer, Proxy, Stopwatch};
 
-const LEASE: Duration = Duration::from_secs(3600);
+const CLAIM_TTL: Duration = Duration::from_secs(3600);
 const RESERVATIONS: usize = 400;
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-pub(crate) enum Kind {
+pub(crate) enum StoreKind {
     Sqlite,
     Redis,
     Postgres,
 }
 
-pub(crate) fn make(rounds: usize, kinds: &[Kind], size: usize) {
+pub(crate) fn report(rounds: usize, kinds: &[StoreKind], size: usize) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         requests().await;
         println!("\n{RESERVATIONS} reservations:\n");
         println!("| store | idempotency keys | 1 caller | 200 callers | ratio |\n|---|---|---|---|---|");
         for &kind in kinds {
-            crowd(kind, rounds).await;
+            concurrent_reservations(kind, rounds).await;
         }
         println!("\nBeside {size} other keys and {size} completed tasks:\n");
         println!("| store | call | empty | full | ratio |\n|---|---|---|---|---|");
@@ -36,23 +36,23 @@ pub(crate) fn make(rounds: usize, kinds: &[Kind], size: usize) {
     });
 }
 
-/// Keeps a store alive, and makes a number of copies of its templates.
+/// Fills a store with this many copies of its template keys. It also owns the store's server or folder.
 type Loader = Box<dyn Fn(usize)>;
 
-async fn start(kind: Kind) -> (SharedMemory, Loader) {
-    let (url, owner): (_, Loader) = match kind {
-        Kind::Sqlite => {
+async fn start(kind: StoreKind) -> (SharedMemory, Loader) {
+    let (url, loader): (_, Loader) = match kind {
+        StoreKind::Sqlite => {
             let folder = tempfile::tempdir().expect("a folder");
             (
                 format!("sqlite:{}", folder.path().join("m").display()),
                 Box::new(move |count| bulk::sqlite(&folder.path().join("m"), count)),
             )
         }
-        Kind::Redis => {
+        StoreKind::Redis => {
             let server = Options::new().append_only(false).start();
             (server.url(), Box::new(move |count| bulk::redis(&server, count)))
         }
-        Kind::Postgres => {
+        StoreKind::Postgres => {
             let server = bulk::with_default_sizes(PostgresServer::start());
             (
                 PostgresServer::url_at(server.addr(), "postgres"),
@@ -60,7 +60,7 @@ async fn start(kind: Kind) -> (SharedMemory, Loader) {
             )
         }
     };
-    (open(&url).await, owner)
+    (open(&url).await, loader)
 }
 
 async fn open(url: &str) -> SharedMemory {
@@ -72,19 +72,19 @@ async fn requests() {
     let proxy = Proxy::before(&server);
     let queue = TaskQueue::new(open(&proxy.url()).await, "jobs");
     for task in 0..=500 {
-        queue.claim("w", LEASE).await.expect("an answer");
+        queue.claim("w", CLAIM_TTL).await.expect("an answer");
         queue.add(&task.to_string(), b"work").await.expect("a task");
     }
     println!("\nRedis requests of a claim with an idempotency key, beside 500 tasks in progress:\n");
     for case in ["a task is free", "no task is free"] {
         proxy.forget();
-        queue.idempotent(case).claim("w", LEASE).await.expect("an answer");
+        queue.idempotent(case).claim("w", CLAIM_TTL).await.expect("an answer");
         println!("- {case}: {}", proxy.requests());
     }
 }
 
-async fn crowd(kind: Kind, rounds: usize) {
-    let (memory, _owner) = start(kind).await;
+async fn concurrent_reservations(kind: StoreKind, rounds: usize) {
+    let (memory, _loader) = start(kind).await;
     for keyed in [false, true] {
         let mut times = [Vec::new(), Vec::new()];
         for round in 0..rounds {
@@ -105,7 +105,7 @@ async fn crowd(kind: Kind, rounds: usize) {
     }
 }
 
-async fn growth(kind: Kind, rounds: usize, size: usize) {
+async fn growth(kind: StoreKind, rounds: usize, size: usize) {
     let stores = [start(kind).await, start(kind).await];
     // The empty store has just enough for a page.
     fill(&stores[0], 10).await;
@@ -118,9 +118,9 @@ async fn growth(kind: Kind, rounds: usize, size: usize) {
         for (side, (memory, _)) in stores.iter().enumerate() {
             let queue = TaskQueue::new(memory.clone(), "jobs");
             queue.add(&format!("new/{round}"), b"work").await.expect("a task");
-            let claim = timed(&mut claims[side], queue.claim("w", LEASE)).await.expect("an answer");
+            let claim = timed(&mut claims[side], queue.claim("w", CLAIM_TTL)).await.expect("an answer");
             queue.complete(&claim.expect("a task")).await.expect("a current claim");
-            timed(&mut idle[side], queue.claim("w", LEASE)).await.expect("an answer");
+            timed(&mut idle[side], queue.claim("w", CLAIM_TTL)).await.expect("an answer");
             timed(&mut pages[side], memory.store().search(&page)).await.expect("a page");
         }
     }
@@ -133,7 +133,7 @@ async fn growth(kind: Kind, rounds: usize, size: usize) {
 async fn fill((memory, load): &(SharedMemory, Loader), size: usize) {
     let queue = TaskQueue::new(memory.clone(), "jobs");
     queue.add(TEMPLATE, b"work").await.expect("a task");
-    let claim = queue.claim("w", LEASE).await.expect("an answer").expect("a task");
+    let claim = queue.claim("w", CLAIM_TTL).await.expect("an answer").expect("a task");
     queue.complete(&claim).await.expect("a current claim");
     let store = memory.store();
     store.commit(&[Put::set(&format!("other/{TEMPLATE}"), b"x")], new_operation()).await.expect("a commit");
@@ -152,7 +152,7 @@ async fn timed<T>(times: &mut Vec<Duration>, work: impl Future<Output = T>) -> T
     result
 }
 
-fn row(kind: Kind, case: &str, times: [Vec<Duration>; 2]) {
+fn row(kind: StoreKind, case: &str, times: [Vec<Duration>; 2]) {
     let [base, other] = times.map(|mut times| {
         times.sort();
         times[times.len() / 2]

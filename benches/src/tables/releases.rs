@@ -2,12 +2,12 @@
 
 use redfence_proto::lua::Script;
 
-use crate::cost::middle;
+use crate::cost::median_of;
 use crate::support::{Options, RedisServer};
 
 const CALLS: usize = 5_000;
 
-pub(crate) fn make(rounds: usize) {
+pub(crate) fn report(rounds: usize) {
     let server = RedisServer::with(Options::new().append_only(false));
     let load = |text| server.ask::<String>(&["SCRIPT", "LOAD", text]);
     let plain = include_str!("../../../crates/redfence-proto/src/lua/release.lua");
@@ -29,9 +29,9 @@ pub(crate) fn make(rounds: usize) {
         }
     }
     println!("\nThe server's own time for one release:\n\n| | time |\n|---|---|");
-    let base = middle(measured[0].1.iter().copied()) as f64;
+    let base = median_of(measured[0].1.iter().copied()) as f64;
     for ((name, _), micros) in &measured {
-        let micros = middle(micros.iter().copied()) as f64;
+        let micros = median_of(micros.iter().copied()) as f64;
         println!("| {name} | {:.2} us ({:.2}) |", micros / CALLS as f64, micros / base);
     }
 }

@@ -1,4 +1,4 @@
-//! How many acquisitions one round trip decides. The others confirm their number in a second one.
+//! The share of acquisitions that take one round trip. The others need a confirm round.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,29 +12,29 @@ use redfence_proto::session::{Event, Output, Round};
 use crate::candidates::{NODES, TTL};
 use crate::support::{Cluster, Options};
 
-/// Pairs of all tasks together.
+/// The number of acquire-release pairs over all tasks.
 const PAIRS: u32 = 6_400;
 
-/// Sees which attempts needed a second round trip.
+/// Records which attempts needed a confirm round.
 #[derive(Debug, Default)]
-struct Rounds {
-    second: Mutex<HashSet<Owner>>,
-    won: AtomicU32,
-    in_one: AtomicU32,
+struct RoundCounter {
+    confirming: Mutex<HashSet<Owner>>,
+    acquired: AtomicU32,
+    in_one_round: AtomicU32,
 }
 
-impl Recorder for Rounds {
+impl Recorder for RoundCounter {
     fn record(&self, owner: Owner, step: Step<'_>) {
         let Step::Outputs(outputs) = step else { return };
         for output in outputs {
-            let mut second = self.second.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut confirming = self.confirming.lock().unwrap_or_else(PoisonError::into_inner);
             match output {
                 Output::Send { round: Round::Confirm, .. } => {
-                    second.insert(owner);
+                    confirming.insert(owner);
                 }
                 Output::Event(Event::Acquired { .. }) => {
-                    self.won.fetch_add(1, Ordering::Relaxed);
-                    self.in_one.fetch_add(u32::from(!second.remove(&owner)), Ordering::Relaxed);
+                    self.acquired.fetch_add(1, Ordering::Relaxed);
+                    self.in_one_round.fetch_add(u32::from(!confirming.remove(&owner)), Ordering::Relaxed);
                 }
                 _ => {}
             }
@@ -42,22 +42,22 @@ impl Recorder for Rounds {
     }
 }
 
-pub(crate) fn make() {
+pub(crate) fn report() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     println!(
         "\nAcquisitions decided by one round trip, {NODES} nodes:\n\n| tasks | clients | names | share |\n|---|---|---|---|"
     );
     let cases = [(1, 1, 1), (64, 1, 1_000), (64, 1, 64), (64, 1, 16), (3, 3, 1), (16, 16, 1)];
     for (tasks, clients, names) in cases {
-        let share = runtime.block_on(share(tasks, clients, names));
+        let share = runtime.block_on(single_round_share(tasks, clients, names));
         println!("| {tasks} | {clients} | {names} | {:.1} % |", 100.0 * share);
     }
 }
 
-/// Tasks of some clients take turns on some names.
-async fn share(tasks: u32, clients: usize, names: u32) -> f64 {
+/// The share of single-round acquisitions when `tasks` on `clients` compete for `names` locks.
+async fn single_round_share(tasks: u32, clients: usize, names: u32) -> f64 {
     let nodes = Cluster::with(NODES, &Options::new().append_only(false));
-    let rounds = Arc::new(Rounds::default());
+    let rounds = Arc::new(RoundCounter::default());
     let client = || {
         let builder = DistributedLock::builder().nodes(nodes.urls()).ttl(TTL);
         builder.recorder(Arc::clone(&rounds) as Arc<dyn Recorder>).build().expect("a lock")
@@ -66,7 +66,7 @@ async fn share(tasks: u32, clients: usize, names: u32) -> f64 {
     let task = |(task, locks): (u32, DistributedLock)| {
         tokio::spawn(async move {
             for pair in 0..PAIRS / tasks {
-                // A prime: tasks meet on every name.
+                // A prime stride makes the tasks contend on every name.
                 let name = format!("rounds/{}", (task + pair * 7_919) % names);
                 locks.acquire(&name).await.expect("all nodes are there").release().await;
             }
@@ -74,5 +74,6 @@ async fn share(tasks: u32, clients: usize, names: u32) -> f64 {
     };
     let all = (0..tasks).zip(clients.iter().cycle().cloned()).map(task);
     join_all(all).await.into_iter().for_each(|ended| ended.expect("no panic"));
-    f64::from(rounds.in_one.load(Ordering::Relaxed)) / f64::from(rounds.won.load(Ordering::Relaxed))
+    f64::from(rounds.in_one_round.load(Ordering::Relaxed))
+        / f64::from(rounds.acquired.load(Ordering::Relaxed))
 }

@@ -16,7 +16,7 @@ pub(super) type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
 const DIMENSION: usize = 384;
 
-pub(crate) fn make(rounds: usize, items: u64) {
+pub(crate) fn report(rounds: usize, items: u64) {
     println!("\n| store | items | query | store, ms | direct, ms | ratio |\n|---|---|---|---|---|---|");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(sqlite(rounds, items)).expect("SQLite");
@@ -55,13 +55,13 @@ async fn sqlite(rounds: usize, items: u64) -> Result {
             "INSERT INTO items SELECT id, key, CAST(value AS TEXT) FROM source.entry WHERE id > {from};
              INSERT INTO vectors (rowid, embedding) SELECT id / 256, embedding FROM source.vector WHERE id / 256 > {from}"
         ))?;
-        let ask = async |sql: &str| {
+        let run_direct = async |sql: &str| {
             Ok(direct
                 .prepare_cached(sql)?
                 .query_map([], |row| row.get(0))?
                 .collect::<rusqlite::Result<_>>()?)
         };
-        compare(&format!("SQLite | {size}"), &store, &statements, ask, rounds).await?;
+        compare(&format!("SQLite | {size}"), &store, &statements, run_direct, rounds).await?;
     }
     Ok(())
 }
@@ -99,7 +99,7 @@ async fn postgres(rounds: usize, items: u64) -> Result {
              CREATE UNLOGGED TABLE embedded AS SELECT key, document, embedding FROM items JOIN redfence_embedding USING (key)",
         );
         server.sql("VACUUM ANALYZE");
-        let ask = async |sql: &str| {
+        let run_direct = async |sql: &str| {
             Ok(direct
                 .query_typed(sql, &[(&near, Type::FLOAT4_ARRAY)])
                 .await?
@@ -107,7 +107,7 @@ async fn postgres(rounds: usize, items: u64) -> Result {
                 .map(|row| row.get(0))
                 .collect())
         };
-        compare(&format!("PostgreSQL | {size}"), &store, &statements, ask, rounds).await?;
+        compare(&format!("PostgreSQL | {size}"), &store, &statements, run_direct, rounds).await?;
     }
     Ok(())
 }
@@ -120,22 +120,22 @@ async fn compare(
     direct: impl AsyncFn(&str) -> Result<Vec<String>>,
     rounds: usize,
 ) -> Result {
-    let ten = || Query::prefix("notes/").limit(10);
+    let top_ten = || Query::prefix("notes/").limit(10);
     let queries = [
-        ("vector", ten().near(vector(u64::MAX))),
-        ("vector and filter", ten().near(vector(u64::MAX)).filter(Filter::parse(&json!({"topic": 3}))?)),
-        ("filter", ten().filter(Filter::parse(&json!({"number": 9999}))?)),
-        ("text", ten().text("#9999.")),
+        ("vector", top_ten().near(vector(u64::MAX))),
+        ("vector and filter", top_ten().near(vector(u64::MAX)).filter(Filter::parse(&json!({"topic": 3}))?)),
+        ("filter", top_ten().filter(Filter::parse(&json!({"number": 9999}))?)),
+        ("text", top_ten().text("#9999.")),
     ];
     for ((name, query), statement) in queries.iter().zip(statements) {
         let mut times = [Vec::new(), Vec::new()];
         for _ in 0..rounds.max(1) {
-            let watch = Stopwatch::start();
+            let stopwatch = Stopwatch::start();
             let page = store.search(query).await?;
-            times[0].push(watch.elapsed());
-            let watch = Stopwatch::start();
+            times[0].push(stopwatch.elapsed());
+            let stopwatch = Stopwatch::start();
             let keys = direct(statement).await?;
-            times[1].push(watch.elapsed());
+            times[1].push(stopwatch.elapsed());
             assert!(page.entries.iter().map(|entry| &entry.key).eq(&keys), "{name}: different results");
         }
         let [ours, theirs] = times.map(|mut times| {

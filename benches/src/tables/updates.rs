@@ -10,12 +10,12 @@ use redis::aio::MultiplexedConnection;
 use tokio::task::JoinSet;
 
 use crate::candidates::{Candidate, TTL};
-use crate::cost::middle;
+use crate::cost::median_of;
 use crate::delay_line;
 use crate::support::{Cluster, Options};
 
 const TASKS: usize = 3;
-const EACH: usize = 1_000;
+const INCREMENTS_PER_TASK: usize = 1_000;
 
 /// A client with its own connections, as a process has.
 enum Client {
@@ -61,9 +61,9 @@ impl Client {
     }
 }
 
-pub(crate) fn make(rounds: usize) {
+pub(crate) fn report(rounds: usize) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-    println!("\n{TASKS} x {EACH} increments in a Redis store, 3 nodes:\n");
+    println!("\n{TASKS} x {INCREMENTS_PER_TASK} increments in a Redis store, 3 nodes:\n");
     println!(
         "| clients | added | minimal loop | rslock | default update | locked update |\n|---|---|---|---|---|---|"
     );
@@ -78,10 +78,8 @@ pub(crate) fn make(rounds: usize) {
 
 async fn compare(clients: usize, added: Duration, rounds: usize) -> [Duration; 4] {
     let servers = Cluster::with(4, &Options::new().append_only(false));
-    let urls: Vec<_> = servers
-        .iter()
-        .map(|server| format!("redis://{}", delay_line::before(server.addr(), added)))
-        .collect();
+    let urls: Vec<_> =
+        servers.iter().map(|server| format!("redis://{}", delay_line::start(server.addr(), added))).collect();
     let mut all = Vec::new();
     for _ in 0..clients {
         let columns = Client::all(&urls[0], &urls[1..]).await;
@@ -97,21 +95,21 @@ async fn compare(clients: usize, added: Duration, rounds: usize) -> [Duration; 4
             times.push(count(tasks, &format!("counter-{round}-{column}")).await);
         }
     }
-    times.map(|times| middle(times.into_iter()))
+    times.map(|times| median_of(times.into_iter()))
 }
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn count(clients: impl Iterator<Item = Arc<Client>>, key: &str) -> Duration {
-    let (began, mut tasks) = (Instant::now(), JoinSet::new());
+    let (started, mut tasks) = (Instant::now(), JoinSet::new());
     for client in clients {
         let key = key.to_owned();
         tasks.spawn(async move {
-            for _ in 1..EACH {
+            for _ in 1..INCREMENTS_PER_TASK {
                 client.increment(&key).await;
             }
             client.increment(&key).await
         });
     }
-    assert_eq!(tasks.join_all().await.into_iter().max(), Some(TASKS * EACH), "{key}");
-    began.elapsed()
+    assert_eq!(tasks.join_all().await.into_iter().max(), Some(TASKS * INCREMENTS_PER_TASK), "{key}");
+    started.elapsed()
 }

@@ -10,10 +10,9 @@ use redfence::lock::clock::{Entropy, SystemEntropy};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::minimal::RELEASE;
-use super::quorum;
+use super::minimal::{RELEASE, quorum};
 
-pub(crate) struct Wire {
+pub(crate) struct BareSockets {
     nodes: Vec<Node>,
     /// The digest of the script that releases.
     release: String,
@@ -22,12 +21,12 @@ pub(crate) struct Wire {
 
 struct Node {
     stream: TcpStream,
-    /// Commands that were sent, and answers that came. Each answer is one line.
+    /// The numbers of commands sent and replies received. Each reply is one line.
     sent: u64,
-    answered: u64,
+    replied: u64,
 }
 
-impl Wire {
+impl BareSockets {
     pub(crate) async fn connect(urls: &[String]) -> Self {
         let release = redis::Script::new(RELEASE).get_hash().to_owned();
         let mut nodes = Vec::new();
@@ -37,22 +36,22 @@ impl Wire {
             stream.set_nodelay(true).expect("a TCP socket");
             stream.write_all(&command(&["SCRIPT", "LOAD", RELEASE])).await.expect("a node");
             // The digest comes back as two lines.
-            let mut answer = [0; 47];
-            stream.read_exact(&mut answer).await.expect("an answer");
-            nodes.push(Node { stream, sent: 0, answered: 0 });
+            let mut reply = [0; 47];
+            stream.read_exact(&mut reply).await.expect("an answer");
+            nodes.push(Node { stream, sent: 0, replied: 0 });
         }
         Self { nodes, release, entropy: SystemEntropy::default() }
     }
 
     pub(crate) async fn pair(&mut self, key: &str) {
         let owner = self.entropy.owner().to_string();
-        self.ask(&command(&["SET", key, &owner, "NX", "PX", "60000"])).await;
+        self.broadcast(&command(&["SET", key, &owner, "NX", "PX", "60000"])).await;
         let release = command(&["EVALSHA", &self.release, "1", key, &owner]);
-        self.ask(&release).await;
+        self.broadcast(&release).await;
     }
 
     /// Sends one command to all nodes, and waits for a quorum.
-    async fn ask(&mut self, command: &[u8]) {
+    async fn broadcast(&mut self, command: &[u8]) {
         for node in &mut self.nodes {
             node.stream.write_all(command).await.expect("a node");
             node.sent += 1;
@@ -60,8 +59,8 @@ impl Wire {
         let needed = quorum(self.nodes.len());
         poll_fn(|context| {
             self.nodes.iter_mut().for_each(|node| node.read(context));
-            let answered = self.nodes.iter().filter(|node| node.answered == node.sent).count();
-            if answered >= needed { Poll::Ready(()) } else { Poll::Pending }
+            let replied = self.nodes.iter().filter(|node| node.replied == node.sent).count();
+            if replied >= needed { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }
@@ -69,7 +68,7 @@ impl Wire {
 
 impl Node {
     fn read(&mut self, context: &mut Context<'_>) {
-        while self.answered < self.sent {
+        while self.replied < self.sent {
             let mut space = [0; 256];
             let mut buffer = ReadBuf::new(&mut space);
             if Pin::new(&mut self.stream).poll_read(context, &mut buffer).is_pending() {
@@ -77,10 +76,10 @@ impl Node {
             }
             let read = buffer.filled();
             assert!(!read.is_empty(), "the node has hung up");
-            // One that still has another candidate's key says `$-1`.
+            // A node that still has another candidate's key replies `$-1`, which is not an error.
             let mut lines = read.split_inclusive(|byte| *byte == b'\n');
             assert!(lines.all(|line| line[0] != b'-'), "the node refuses");
-            self.answered += read.iter().filter(|byte| **byte == b'\n').count() as u64;
+            self.replied += read.iter().filter(|byte| **byte == b'\n').count() as u64;
         }
     }
 }
