@@ -1,29 +1,28 @@
-//! Where classic Redlock must lose, beside fenced Redlock, which does not: the same faults, the
-//! same strikes.
+//! Faults under which classic Redlock must lose updates, and fenced Redlock must not.
 
 use crate::strategy::Strategy;
 use fastrand::Rng;
 
-use crate::faults::{Fault, Needs};
-use crate::run::{Finished, Persistence, Run, ms};
+use crate::faults::{Fault, Setup};
+use crate::run::{DEADLINE, Persistence, Run, RunResult, ms};
 use crate::support::{Live, require_own_clock, wait_until};
 use crate::workers;
 
-const PAUSE: Fault = Fault {
+const PAUSE_BEFORE_WRITE: Fault = Fault {
     name: "workers_paused_between_check_and_write",
-    strike: workers::paused_at_the_brink,
-    strikes: 4,
-    evidence: &[("pauses between check and write", 4)],
-    needs: Needs::Nothing,
+    inject: workers::paused_before_write,
+    injections: 4,
+    expected_events: &[("pauses between check and write", 4)],
+    setup: Setup::Nothing,
     persistence: Persistence::Always,
 };
 
-const JUMP: Fault = Fault {
+const CLOCK_JUMP: Fault = Fault {
     name: "clocks_of_a_majority_jump_under_a_holder",
-    strike: workers::clocks_jump_under_a_holder,
-    strikes: 4,
-    evidence: &[("holders whose keys ended early", 4), ("clock jumps", 12)],
-    needs: Needs::Clocks,
+    inject: workers::clocks_jump_under_a_holder,
+    injections: 4,
+    expected_events: &[("holders whose keys ended early", 4), ("clock jumps", 12)],
+    setup: Setup::Clocks,
     persistence: Persistence::Always,
 };
 
@@ -31,27 +30,27 @@ pub(crate) fn tests() -> Vec<Live> {
     vec![
         Live::sync("none::nothing_loses_updates", no_lock_loses_updates),
         Live::sync("classic::workers_paused_between_check_and_write_lose_updates", || {
-            let end = under(&PAUSE, Strategy::Classic);
-            assert_loses(&end, &PAUSE);
+            let result = run_with_fault(&PAUSE_BEFORE_WRITE, Strategy::Classic);
+            assert_loses(&result, &PAUSE_BEFORE_WRITE);
         }),
         Live::sync("fenced::workers_paused_between_check_and_write", || {
-            let end = under(&PAUSE, Strategy::Fenced);
-            end.assert_exact();
-            assert!(end.row.fence_rejections >= PAUSE.strikes, "{:?}", end.row);
-            end.assert_without("mutual-exclusion");
+            let result = run_with_fault(&PAUSE_BEFORE_WRITE, Strategy::Fenced);
+            result.assert_exact();
+            assert!(result.row.fence_rejections >= PAUSE_BEFORE_WRITE.injections, "{:?}", result.row);
+            result.assert_without("mutual-exclusion");
         }),
         Live::sync("classic::clocks_of_a_majority_jump_under_a_holder_lose_updates", || {
-            let end = under(&JUMP, Strategy::Classic);
-            assert_loses(&end, &JUMP);
-            assert!(end.row.two_believers >= JUMP.strikes, "{:?}", end.row);
+            let result = run_with_fault(&CLOCK_JUMP, Strategy::Classic);
+            assert_loses(&result, &CLOCK_JUMP);
+            assert!(result.row.two_believers >= CLOCK_JUMP.injections, "{:?}", result.row);
         })
         .needing(require_own_clock),
         Live::sync("fenced::clocks_of_a_majority_jump_under_a_holder", || {
-            let end = under(&JUMP, Strategy::Fenced);
-            end.assert_exact();
-            assert!(end.row.fence_rejections >= JUMP.strikes, "{:?}", end.row);
-            // The very same two holders: what saves the counter is the token, and not the lock.
-            assert!(end.row.two_believers >= JUMP.strikes, "{:?}", end.row);
+            let result = run_with_fault(&CLOCK_JUMP, Strategy::Fenced);
+            result.assert_exact();
+            assert!(result.row.fence_rejections >= CLOCK_JUMP.injections, "{:?}", result.row);
+            // Holders overlap here too: the token protects the counter, and the lock alone would not.
+            assert!(result.row.two_believers >= CLOCK_JUMP.injections, "{:?}", result.row);
         })
         .needing(require_own_clock),
     ]
@@ -61,32 +60,33 @@ fn no_lock_loses_updates() {
     let run = Run::prepare(crate::run::Plan::new("nothing", Strategy::None));
     // The workers must overlap, however slowly they start.
     run.worker(0).start_with(&["linger"]);
-    wait_until(ms(60_000), || run.told(0, |told| told.lingers) == 1);
+    wait_until(DEADLINE, || run.reported(0, |report| report.lingers) == 1);
     (1..run.plan.workers).for_each(|worker| run.worker(worker).start());
     run.expect_progress(1);
-    run.worker(0).order("go");
-    let end = run.finish();
-    assert!(end.row.lost_updates > 0, "{:?}", end.row);
+    run.worker(0).send("go");
+    let result = run.finish();
+    assert!(result.row.lost_updates > 0, "{:?}", result.row);
 }
 
-fn under(fault: &Fault, strategy: Strategy) -> Finished {
+fn run_with_fault(fault: &Fault, strategy: Strategy) -> RunResult {
     let mut plan = fault.plan(strategy);
-    if fault.needs == Needs::Clocks {
+    if fault.setup == Setup::Clocks {
         // Nothing but the jump may end a lease.
         plan.ttl = ms(20_000);
     }
     let run = Run::start(plan);
-    fault.strike_all(&run, &mut Rng::with_seed(7));
-    let end = run.finish();
-    for &(what, least) in fault.evidence {
-        end.assert_injected(what, least);
+    fault.inject_all(&run, &mut Rng::with_seed(7));
+    let result = run.finish();
+    for &(event, min_count) in fault.expected_events {
+        result.assert_injected(event, min_count);
     }
-    end
+    result
 }
 
-/// Each strike costs at least what the others had done meanwhile.
-fn assert_loses(end: &Finished, fault: &Fault) {
-    assert!(end.row.lost_updates >= fault.strikes as i64, "{:?}", end.row);
-    let lost = end.violations.iter().filter(|wrong| wrong.property() == "no-lost-update").count() as u64;
-    assert!(lost >= fault.strikes, "the judge sees {lost} of them; {:?}", end.row);
+/// Each injection must lose at least one of the updates that other workers made meanwhile.
+fn assert_loses(result: &RunResult, fault: &Fault) {
+    assert!(result.row.lost_updates >= fault.injections as i64, "{:?}", result.row);
+    let lost =
+        result.violations.iter().filter(|violation| violation.property() == "no-lost-update").count() as u64;
+    assert!(lost >= fault.injections, "the checker sees {lost} of them; {:?}", result.row);
 }

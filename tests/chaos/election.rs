@@ -13,25 +13,24 @@ use redfence::primitives::Term;
 use redfence::{DistributedLock, FencingToken, Lease, LockBuilder, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use crate::faults::{FAULTS, Fault, Needs};
+use crate::faults::{FAULTS, Fault, Setup};
 use crate::process::now;
-use crate::run::{Run, TTL, ms};
+use crate::run::{DEADLINE, Run, TTL, ms};
 use crate::strategy::Strategy;
 use crate::support::{Cluster, Live, Options, PostgresServer, Proxy, require_own_clock, require_postgres};
 use crate::support::{soak, wait_until};
 
-const NAME: &str = "chaos/leader";
+const ELECTION: &str = "chaos/leader";
 const CANDIDATES: usize = 5;
-const LIMIT: Duration = ms(60_000);
 
 /// The faults that run without `REDFENCE_SOAK`.
-const QUICK: [&str; 1] = ["a_majority_cut_off"];
+const QUICK_FAULTS: [&str; 1] = ["a_majority_cut_off"];
 
 pub(crate) fn tests() -> Vec<Live> {
-    let faults = FAULTS.iter().filter(|fault| soak(QUICK.contains(&fault.name), true));
+    let faults = FAULTS.iter().filter(|fault| soak(QUICK_FAULTS.contains(&fault.name), true));
     let on_redis = faults.map(|fault| {
-        let live = Live::sync(fault.name, move || under(fault));
-        if fault.needs == Needs::Clocks { live.needing(require_own_clock) } else { live }
+        let live = Live::sync(fault.name, move || run_with_fault(fault));
+        if fault.setup == Setup::Clocks { live.needing(require_own_clock) } else { live }
     });
     let others = [
         Live::sync("postgres_restarted", postgres_restarted).needing(require_postgres),
@@ -51,40 +50,40 @@ pub(crate) fn tests() -> Vec<Live> {
         .collect()
 }
 
-/// What the candidates share with the test.
+/// The state that the candidates share with the test.
 #[derive(Default)]
-struct Board {
+struct ElectionState {
     /// For each finished term: from when to when its candidate could act as the leader.
     terms: Mutex<Vec<(Timestamp, Timestamp, Option<FencingToken>)>>,
-    /// Orders for the next leader.
+    /// Commands for the next leader.
     pause: AtomicBool,
     crash: AtomicBool,
     stop: CancellationToken,
 }
 
 /// Records a term when its work ends or is dropped.
-struct Tenure<'a> {
-    board: &'a Board,
+struct TermRecorder<'a> {
+    state: &'a ElectionState,
     start: Timestamp,
-    /// `None` if the leader does not look at its lease.
+    /// `None` if the leader does not check its lease.
     lease: Option<Lease>,
 }
 
-impl Drop for Tenure<'_> {
+impl Drop for TermRecorder<'_> {
     fn drop(&mut self) {
         let end = self.lease.as_ref().map_or(now(), |lease| lease.valid_until().min(now()));
         let token = self.lease.as_ref().and_then(Lease::token);
-        self.board.terms.lock().expect("no panic").push((self.start, end, token));
+        self.state.terms.lock().expect("no panic").push((self.start, end, token));
     }
 }
 
-impl Board {
+impl ElectionState {
     /// The work of one term. Some terms last long enough for an extension.
     async fn work(&self, lease: Option<Lease>, crashed: &CancellationToken, length: Duration) {
-        let tenure = Tenure { board: self, start: now(), lease };
+        let recorder = TermRecorder { state: self, start: now(), lease };
         if self.pause.swap(false, Ordering::AcqRel) {
             // This blocks the candidate's only thread, until another has had a term.
-            wait_until(LIMIT, || self.has_led_since(tenure.start));
+            wait_until(DEADLINE, || self.has_led_since(recorder.start));
         } else if self.crash.swap(false, Ordering::AcqRel) {
             crashed.cancel();
             std::future::pending::<()>().await;
@@ -93,15 +92,15 @@ impl Board {
     }
 
     /// Runs a candidate. After a crash, which releases nothing, it starts again with a new client.
-    fn campaign(&self, builder: &LockBuilder, mut dice: Rng) {
+    fn run_candidate(&self, builder: &LockBuilder, mut rng: Rng) {
         while !self.stop.is_cancelled() {
             let (locks, ended) = (builder.clone().build().expect("a lock"), self.stop.child_token());
             let mut work = |term: Term| {
-                let length = if dice.u8(..8) == 0 { TTL / 2 } else { ms(dice.u64(..40)) };
+                let length = if rng.u8(..8) == 0 { TTL / 2 } else { ms(rng.u64(..40)) };
                 self.work(Some(term.lease().clone()), &ended, length)
             };
             block_on(ended.run_until_cancelled(async {
-                while locks.election(NAME).lead("", &mut work).await.is_ok() {}
+                while locks.election(ELECTION).lead("", &mut work).await.is_ok() {}
                 panic!("the campaign has ended");
             }));
         }
@@ -121,13 +120,13 @@ impl Board {
     #[track_caller]
     fn expect_leader(&self) {
         let since = now();
-        wait_until(LIMIT, || self.has_led_since(since));
+        wait_until(DEADLINE, || self.has_led_since(since));
     }
 
     fn pause_and_crash_leaders(&self) {
-        for order in [&self.pause, &self.crash] {
-            order.store(true, Ordering::Release);
-            wait_until(LIMIT, || !order.load(Ordering::Acquire));
+        for command in [&self.pause, &self.crash] {
+            command.store(true, Ordering::Release);
+            wait_until(DEADLINE, || !command.load(Ordering::Acquire));
             self.expect_leader();
         }
     }
@@ -139,29 +138,29 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 
 /// The running candidates. Dropping it stops them.
 struct Candidates {
-    board: Arc<Board>,
+    state: Arc<ElectionState>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Candidates {
     fn start(builder: impl Fn(usize) -> LockBuilder) -> Self {
-        let board = Arc::<Board>::default();
+        let state = Arc::<ElectionState>::default();
         let spawn = |index| {
-            let (board, builder) = (Arc::clone(&board), builder(index).ttl(TTL).node_timeout(ms(250)));
-            std::thread::spawn(move || board.campaign(&builder, Rng::with_seed(index as u64)))
+            let (state, builder) = (Arc::clone(&state), builder(index).ttl(TTL).node_timeout(ms(250)));
+            std::thread::spawn(move || state.run_candidate(&builder, Rng::with_seed(index as u64)))
         };
         let threads = (0..CANDIDATES).map(spawn).collect();
-        let candidates = Self { board, threads };
-        candidates.board.expect_leader();
+        let candidates = Self { state, threads };
+        candidates.state.expect_leader();
         candidates
     }
 
     /// Returns the number of terms that overlap the next one, or have a larger token.
     fn finish(mut self, name: &str) -> usize {
-        self.board.pause_and_crash_leaders();
-        self.board.stop.cancel();
+        self.state.pause_and_crash_leaders();
+        self.state.stop.cancel();
         self.threads.drain(..).for_each(|thread| thread.join().expect("no candidate fails"));
-        let (overlaps, terms) = (self.board.overlaps(), self.board.terms.lock().expect("no panic").len());
+        let (overlaps, terms) = (self.state.overlaps(), self.state.terms.lock().expect("no panic").len());
         eprintln!("election, {name}: {terms} terms, {overlaps} overlaps");
         overlaps
     }
@@ -169,27 +168,27 @@ impl Candidates {
 
 impl Drop for Candidates {
     fn drop(&mut self) {
-        self.board.stop.cancel();
+        self.state.stop.cancel();
     }
 }
 
-fn under(fault: &Fault) {
+fn run_with_fault(fault: &Fault) {
     let mut plan = fault.plan(Strategy::Fenced);
-    // The workers only time the strikes, and never run out of work.
+    // The workers' progress only paces the faults, so they must never run out of work.
     (plan.operations, plan.pace) = (u32::MAX.into(), ms(60));
-    let (run, mut dice) = (Run::start(plan), Rng::with_seed(7));
+    let (run, mut rng) = (Run::start(plan), Rng::with_seed(7));
     let candidates = Candidates::start(|index| {
         let links = run.links[index % plan.workers].iter().map(Proxy::url);
         let nodes = links.chain(run.nodes.urls().into_iter().skip(plan.links));
         DistributedLock::builder().nodes(nodes).restart_after_total_loss(true)
     });
-    for _ in 0..fault.strikes {
-        (fault.strike)(&run, &mut dice);
-        candidates.board.expect_leader();
+    for _ in 0..fault.injections {
+        (fault.inject)(&run, &mut rng);
+        candidates.state.expect_leader();
     }
     let overlaps = candidates.finish(fault.name);
-    // No lock excludes under those faults.
-    assert!(overlaps == 0 || matches!(fault.needs, Needs::Clocks | Needs::TotalLoss), "{overlaps} overlaps");
+    // Mutual exclusion is not guaranteed under clock faults or after a total loss of data.
+    assert!(overlaps == 0 || matches!(fault.setup, Setup::Clocks | Setup::TotalLoss), "{overlaps} overlaps");
 }
 
 fn postgres_restarted() {
@@ -200,25 +199,26 @@ fn postgres_restarted() {
         server.stop();
         std::thread::sleep(outage);
         server.crash_and_restart();
-        candidates.board.expect_leader();
+        candidates.state.expect_leader();
     }
     assert_eq!(candidates.finish("postgres_restarted"), 0);
 }
 
-/// Each candidate acquires an ordinary lock once, and then acts as the leader without looking at its lease.
+/// Each candidate acquires an ordinary lock once, and then acts as the leader without checking its lease.
 fn control(builder: LockBuilder) {
-    let (builder, board) = (builder.ttl(TTL), Board::default());
-    board.pause.store(true, Ordering::Release);
+    let (builder, state) = (builder.ttl(TTL), ElectionState::default());
+    state.pause.store(true, Ordering::Release);
     std::thread::scope(|scope| {
         for _ in 0..CANDIDATES {
             scope.spawn(|| {
                 block_on(async {
-                    let guard = builder.clone().build().expect("a lock").lock(NAME).await.expect("its turn");
-                    board.work(None, &board.stop, ms(10)).await;
+                    let guard =
+                        builder.clone().build().expect("a lock").lock(ELECTION).await.expect("its turn");
+                    state.work(None, &state.stop, ms(10)).await;
                     guard.release().await;
                 });
             });
         }
     });
-    assert!(board.overlaps() > 0);
+    assert!(state.overlaps() > 0);
 }

@@ -3,56 +3,55 @@
 use crate::strategy::Strategy;
 use fastrand::Rng;
 
-use crate::run::{OPERATIONS, Persistence, Plan, Run, ms};
+use crate::run::{DEADLINE, OPERATIONS, Persistence, Plan, Run};
 use crate::support::{Live, require_own_clock, soak, wait_until};
 use crate::{links, nodes, workers};
 
-/// What strikes, and how.
+/// A kind of fault, and the setup that it needs.
 #[derive(Clone, Copy)]
 pub(crate) struct Fault {
     pub(crate) name: &'static str,
-    pub(crate) strike: fn(&Run, &mut Rng),
-    /// How often, spread over the work.
-    pub(crate) strikes: u64,
-    /// What must have been counted, and how often at least.
-    pub(crate) evidence: &'static [(&'static str, u64)],
-    pub(crate) needs: Needs,
+    pub(crate) inject: fn(&Run, &mut Rng),
+    /// The number of injections, which are spread over the run.
+    pub(crate) injections: u64,
+    /// The events that prove that the fault occurred, each with its minimum count.
+    pub(crate) expected_events: &'static [(&'static str, u64)],
+    pub(crate) setup: Setup,
     pub(crate) persistence: Persistence,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Needs {
+pub(crate) enum Setup {
     Nothing,
-    /// Links to three nodes: enough for a majority.
+    /// Proxies in front of three nodes, which are a majority.
     Links,
     CounterLink,
-    /// And with it, exclusion is not promised: only tokens and updates are.
+    /// Adjustable node clocks. Token order and updates are then guaranteed, but mutual exclusion is not.
     Clocks,
-    /// Links that keep connections while nodes are restarted.
-    Keepers,
+    /// Proxies that keep the workers' connections open while nodes restart.
+    KeptConnections,
     /// All nodes forget that a lock is held, so that exclusion is not promised either.
     TotalLoss,
 }
 
 const fn fault(
     name: &'static str,
-    strikes: u64,
-    needs: Needs,
-    strike: fn(&Run, &mut Rng),
-    evidence: &'static [(&'static str, u64)],
+    injections: u64,
+    setup: Setup,
+    inject: fn(&Run, &mut Rng),
+    expected_events: &'static [(&'static str, u64)],
 ) -> Fault {
-    Fault { name, strike, strikes, evidence, needs, persistence: Persistence::Always }
+    Fault { name, inject, injections, expected_events, setup, persistence: Persistence::Always }
 }
 
 impl Fault {
-    /// On nodes that keep less on disk.
-    const fn on(mut self, persistence: Persistence) -> Self {
+    const fn with_persistence(mut self, persistence: Persistence) -> Self {
         self.persistence = persistence;
         self
     }
 }
 
-use Needs::{Clocks, CounterLink, Keepers, Links, Nothing, TotalLoss};
+use Setup::{Clocks, CounterLink, KeptConnections, Links, Nothing, TotalLoss};
 
 pub(crate) const FAULTS: [Fault; 34] = [
     fault("nothing", 0, Nothing, |_, _| {}, &[]),
@@ -65,7 +64,7 @@ pub(crate) const FAULTS: [Fault; 34] = [
         &[("kills of all nodes", 2)],
     ),
     fault("nodes_without_persistence_killed", 4, Nothing, nodes::killed, &[("node kills", 4)])
-        .on(Persistence::Nothing),
+        .with_persistence(Persistence::Nothing),
     fault(
         "all_nodes_without_persistence_killed",
         2,
@@ -73,13 +72,19 @@ pub(crate) const FAULTS: [Fault; 34] = [
         nodes::all_killed,
         &[("kills of all nodes", 2)],
     )
-    .on(Persistence::Nothing),
-    fault("nodes_back_from_old_snapshots", 4, Nothing, nodes::back_in_time, &[("old snapshots", 4)])
-        .on(Persistence::Snapshots),
-    fault("all_nodes_back_from_old_snapshots", 2, Nothing, nodes::all_back_in_time, &[("old snapshots", 10)])
-        .on(Persistence::Snapshots),
+    .with_persistence(Persistence::Nothing),
+    fault("nodes_back_from_old_snapshots", 4, Nothing, nodes::old_snapshot, &[("old snapshots", 4)])
+        .with_persistence(Persistence::Snapshots),
+    fault(
+        "all_nodes_back_from_old_snapshots",
+        2,
+        Nothing,
+        nodes::all_old_snapshots,
+        &[("old snapshots", 10)],
+    )
+    .with_persistence(Persistence::Snapshots),
     fault("last_writes_lost", 4, Nothing, nodes::last_writes_lost, &[("log tails cut", 4)])
-        .on(Persistence::EverySecond),
+        .with_persistence(Persistence::EverySecond),
     fault("replicas_promoted", 2, Links, nodes::replica_promoted, &[("replicas promoted", 2)]),
     fault(
         "masters_that_were_replicas",
@@ -91,11 +96,11 @@ pub(crate) const FAULTS: [Fault; 34] = [
     fault(
         "nodes_restarted_behind_kept_connections",
         4,
-        Keepers,
+        KeptConnections,
         nodes::restarted_behind_kept_connections,
         &[("restarts behind kept connections", 4)],
     )
-    .on(Persistence::Snapshots),
+    .with_persistence(Persistence::Snapshots),
     fault("nodes_restarted_empty", 3, Nothing, nodes::emptied, &[("nodes emptied", 3)]),
     fault(
         "a_node_emptied_beside_a_silent_one",
@@ -146,7 +151,7 @@ pub(crate) const FAULTS: [Fault; 34] = [
 ];
 
 /// Partitions, pauses and restarts always run, with 3 x 1000 increments. The other faults are long tests.
-const FULL_LENGTH: [&str; 5] = [
+const FULL_LENGTH_FAULTS: [&str; 5] = [
     "a_minority_cut_off",
     "a_majority_cut_off",
     "one_worker_cut_off",
@@ -154,11 +159,11 @@ const FULL_LENGTH: [&str; 5] = [
     "nodes_killed_and_restarted_with_data",
 ];
 
-/// Increments per worker under the other faults, which strike as often as in a full run.
+/// Increments per worker under the other faults, which are injected as often as in a full run.
 const SHORT_OPERATIONS: u64 = 300;
 
 pub(crate) fn tests() -> Vec<Live> {
-    assert!(FULL_LENGTH.iter().all(|name| FAULTS.iter().any(|fault| fault.name == *name)));
+    assert!(FULL_LENGTH_FAULTS.iter().all(|name| FAULTS.iter().any(|fault| fault.name == *name)));
     let mut tests: Vec<_> = FAULTS.iter().map(|fault| test(fault, Strategy::Fenced)).collect();
     if std::env::var_os("REDFENCE_CHAOS_CLASSIC").is_some_and(|value| value == "1") {
         tests.extend(FAULTS.iter().map(|fault| test(fault, Strategy::Classic)));
@@ -168,61 +173,63 @@ pub(crate) fn tests() -> Vec<Live> {
 
 fn test(fault: &'static Fault, strategy: Strategy) -> Live {
     let name = format!("{}::{}", strategy.name(), fault.name);
-    let live = Live::sync(&name, move || under(fault, strategy));
-    let live = if FULL_LENGTH.contains(&fault.name) { live } else { live.long() };
-    if fault.needs == Clocks { live.needing(require_own_clock) } else { live }
+    let live = Live::sync(&name, move || run_with_fault(fault, strategy));
+    let live = if FULL_LENGTH_FAULTS.contains(&fault.name) { live } else { live.long() };
+    if fault.setup == Clocks { live.needing(require_own_clock) } else { live }
 }
 
 impl Fault {
     pub(crate) fn plan(&self, strategy: Strategy) -> Plan {
         let mut plan = Plan::new(self.name, strategy);
-        plan.links = if matches!(self.needs, Links | Keepers) { 3 } else { 0 };
-        (plan.store_link, plan.clocks) = (self.needs == CounterLink, self.needs == Clocks);
-        (plan.keepers, plan.persistence) = (self.needs == Keepers, self.persistence);
-        if !FULL_LENGTH.contains(&self.name) {
+        plan.links = if matches!(self.setup, Links | KeptConnections) { 3 } else { 0 };
+        (plan.store_link, plan.clocks) = (self.setup == CounterLink, self.setup == Clocks);
+        (plan.keeps_connections, plan.persistence) = (self.setup == KeptConnections, self.persistence);
+        if !FULL_LENGTH_FAULTS.contains(&self.name) {
             plan.operations = soak(SHORT_OPERATIONS, OPERATIONS);
         }
         plan
     }
 
-    /// Strikes as often as it is to, spread over the work.
-    pub(crate) fn strike_all(&self, run: &Run, dice: &mut Rng) {
-        // Every strike must find all workers at work, however late it comes.
+    /// Performs all injections, spread over the run.
+    pub(crate) fn inject_all(&self, run: &Run, rng: &mut Rng) {
+        // Every injection must find all workers running, however late it comes.
         let workers = || 0..run.plan.workers;
         workers().for_each(|worker| run.worker(worker).reserve_work(true));
-        wait_until(ms(60_000), || workers().all(|worker| run.told(worker, |told| told.done > 0)));
-        for number in 0..self.strikes {
-            run.wait_for_share(number + 1, self.strikes + 2);
-            (self.strike)(run, dice);
+        wait_until(DEADLINE, || workers().all(|worker| run.reported(worker, |report| report.done > 0)));
+        for number in 0..self.injections {
+            run.wait_for_share(number + 1, self.injections + 2);
+            (self.inject)(run, rng);
         }
         workers().for_each(|worker| run.worker(worker).reserve_work(false));
     }
 }
 
-fn under(fault: &Fault, strategy: Strategy) {
-    let mut dice = Rng::with_seed(7);
+fn run_with_fault(fault: &Fault, strategy: Strategy) {
+    let mut rng = Rng::with_seed(7);
     let run = Run::start(fault.plan(strategy));
-    fault.strike_all(&run, &mut dice);
-    let end = run.finish();
-    for &(what, least) in fault.evidence {
-        end.assert_injected(what, least);
+    fault.inject_all(&run, &mut rng);
+    let result = run.finish();
+    for &(event, min_count) in fault.expected_events {
+        result.assert_injected(event, min_count);
     }
     if fault.name == "workers_frozen" {
-        assert!(end.row.lock_losses >= fault.strikes, "{:?}", end.row);
+        assert!(result.row.lock_losses >= fault.injections, "{:?}", result.row);
     }
     if fault.name == "workers_killed_and_replaced" {
-        end.assert_injected("worker kills", 1);
-        end.assert_injected("worker kills with the lock", 1);
-        // Whoever took over went on where the dead one had stopped.
-        let taken_over = end.told.iter().flat_map(|told| told.taken_over.iter().skip(1));
+        result.assert_injected("worker kills", 1);
+        result.assert_injected("worker kills with the lock", 1);
+        // Each replacement continued where the killed worker had stopped.
+        let first_operations =
+            result.reports.iter().flat_map(|report| report.first_operations.iter().skip(1));
         assert!(
-            taken_over.clone().count() as u64 >= fault.strikes && taken_over.clone().all(|&first| first > 1)
+            first_operations.clone().count() as u64 >= fault.injections
+                && first_operations.clone().all(|&first| first > 1)
         );
     }
     if strategy == Strategy::Fenced {
-        end.assert_exact();
-        if !matches!(fault.needs, Clocks | TotalLoss) {
-            end.assert_without("mutual-exclusion");
+        result.assert_exact();
+        if !matches!(fault.setup, Clocks | TotalLoss) {
+            result.assert_without("mutual-exclusion");
         }
     }
 }

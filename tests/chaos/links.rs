@@ -1,171 +1,169 @@
-//! Faults of links between workers and nodes, and before the counter: one strike each, from the
-//! blow to the healing.
+//! Network faults between the workers and the nodes or the store. Each function injects one fault and heals
+//! it.
 
 use fastrand::Rng;
 
-use crate::nodes::expect_standstill;
+use crate::nodes::expect_no_acquisitions;
 use crate::process::now;
-use crate::run::{Run, ms};
+use crate::run::{DEADLINE, Run, ms};
 use crate::support::{Proxy, Restart, Stopwatch, wait_until};
 
-/// Longer than a lock waits before it takes a silent connection for dead.
-const SILENCE: std::time::Duration = ms(1_300);
+/// Longer than a client waits before it considers a silent connection dead.
+const SILENCE_DURATION: std::time::Duration = ms(1_300);
 
-/// Some nodes whose links can fail, at random.
-fn some(run: &Run, dice: &mut Rng, number: usize) -> Vec<usize> {
-    dice.choose_multiple(0..run.plan.links, number)
+/// Chooses `count` of the nodes that are behind proxies.
+fn random_nodes(run: &Run, rng: &mut Rng, count: usize) -> Vec<usize> {
+    rng.choose_multiple(0..run.plan.links, count)
 }
 
-/// One of them or two: a minority of five.
-fn minority(run: &Run, dice: &mut Rng) -> Vec<usize> {
-    let number = dice.usize(1..=2);
-    some(run, dice, number)
+/// Chooses one or two nodes, a minority of five.
+fn minority(run: &Run, rng: &mut Rng) -> Vec<usize> {
+    let count = rng.usize(1..=2);
+    random_nodes(run, rng, count)
 }
 
-/// Does something to the links of all workers to these nodes.
-fn each(run: &Run, nodes: &[usize], order: impl Fn(&Proxy)) {
-    run.links.iter().for_each(|links| nodes.iter().for_each(|&node| order(&links[node])));
+/// Applies `action` to every worker's proxies for these nodes.
+fn for_each_proxy(run: &Run, nodes: &[usize], action: impl Fn(&Proxy)) {
+    run.links.iter().for_each(|links| nodes.iter().for_each(|&node| action(&links[node])));
 }
 
 fn heal(run: &Run, nodes: &[usize]) {
-    each(run, nodes, Proxy::pass);
+    for_each_proxy(run, nodes, Proxy::pass);
 }
 
-/// Nobody reaches one or two of five.
-pub(crate) fn minority_cut(run: &Run, dice: &mut Rng) {
-    let which = minority(run, dice);
-    each(run, &which, Proxy::cut);
+/// Partitions one or two nodes from all workers.
+pub(crate) fn minority_cut(run: &Run, rng: &mut Rng) {
+    let targets = minority(run, rng);
+    for_each_proxy(run, &targets, Proxy::cut);
     run.count("partitions of a minority", 1);
     run.expect_progress(20);
-    heal(run, &which);
+    heal(run, &targets);
 }
 
-/// Nobody reaches three of five: nothing moves until they are back.
-pub(crate) fn majority_cut(run: &Run, dice: &mut Rng) {
-    let which = some(run, dice, 3);
-    each(run, &which, Proxy::cut);
+/// Partitions three of five nodes from all workers. No lock is granted until they are back.
+pub(crate) fn majority_cut(run: &Run, rng: &mut Rng) {
+    let targets = random_nodes(run, rng, 3);
+    for_each_proxy(run, &targets, Proxy::cut);
     run.count("partitions of a majority", 1);
-    expect_standstill(run);
-    heal(run, &which);
+    expect_no_acquisitions(run);
+    heal(run, &targets);
     run.expect_progress(5);
 }
 
 /// One worker reaches three of five, then two; the others reach all.
-pub(crate) fn one_worker_cut(run: &Run, dice: &mut Rng) {
-    let worker = dice.usize(..run.plan.workers);
-    let which = some(run, dice, 3);
+pub(crate) fn one_worker_cut(run: &Run, rng: &mut Rng) {
+    let worker = rng.usize(..run.plan.workers);
+    let targets = random_nodes(run, rng, 3);
     let cut = |node: usize| run.links[worker][node].cut();
-    which[..2].iter().for_each(|&node| cut(node));
+    targets[..2].iter().for_each(|&node| cut(node));
     run.count("partitions of one worker", 1);
-    let before = run.told(worker, |told| told.done);
-    wait_until(ms(60_000), || run.told(worker, |told| told.done) > before + 2 || run.has_finished(worker));
-    cut(which[2]);
+    let before = run.reported(worker, |report| report.done);
+    wait_until(DEADLINE, || {
+        run.reported(worker, |report| report.done) > before + 2 || run.has_finished(worker)
+    });
+    cut(targets[2]);
     let since = now();
     std::thread::sleep(ms(250));
     let others = run.done_by_others(worker);
-    // One that was stopped beside this may be waiting for the very worker that is cut off, when the
-    // third has finished.
+    // A concurrent fault may have frozen a worker until the others progress. If the third has finished, that
+    // fault is waiting for the partitioned worker.
     let idle = |other: usize| run.has_finished(other) || run.worker(other).is_frozen();
-    wait_until(ms(60_000), || {
+    wait_until(DEADLINE, || {
         run.done_by_others(worker) >= others + 20
             || (0..run.plan.workers).all(|other| other == worker || idle(other))
     });
-    let acquired = run.told(worker, |told| told.acquired_after(since));
+    let acquired = run.reported(worker, |report| report.acquired_after(since));
     assert_eq!(acquired, 0, "the lock was acquired from two of five nodes");
-    which.iter().for_each(|&node| run.links[worker][node].pass());
+    targets.iter().for_each(|&node| run.links[worker][node].pass());
 }
 
-/// Requests to some nodes, answers from others are on their way for long: of a minority, then of a
-/// majority.
-pub(crate) fn one_way(run: &Run, dice: &mut Rng) {
-    let which = some(run, dice, 3);
-    each(run, &which[..1], Proxy::hold_requests);
-    each(run, &which[1..2], Proxy::hold_replies);
+/// Holds back traffic in one direction, first for a minority of the nodes and then for a majority.
+pub(crate) fn one_way(run: &Run, rng: &mut Rng) {
+    let targets = random_nodes(run, rng, 3);
+    for_each_proxy(run, &targets[..1], Proxy::hold_requests);
+    for_each_proxy(run, &targets[1..2], Proxy::hold_replies);
     run.count("one-way cuts", 2);
     run.expect_progress(20);
-    each(run, &which, if dice.bool() { Proxy::hold_replies } else { Proxy::hold_requests });
+    for_each_proxy(run, &targets, if rng.bool() { Proxy::hold_replies } else { Proxy::hold_requests });
     run.count("one-way cuts", 3);
-    expect_standstill(run);
-    heal(run, &which);
+    expect_no_acquisitions(run);
+    heal(run, &targets);
     run.expect_progress(5);
 }
 
-/// Nodes do what they are asked, and their answers are lost; the connections end with it.
-pub(crate) fn replies_dropped(run: &Run, dice: &mut Rng) {
-    for number in [2, 3] {
-        let which = some(run, dice, number);
-        each(run, &which, Proxy::drop_replies);
-        run.count("nodes whose answers were lost", number as u64);
-        if number == 2 {
+/// Nodes execute requests, but their replies are lost and the connections then close.
+pub(crate) fn replies_dropped(run: &Run, rng: &mut Rng) {
+    for count in [2, 3] {
+        let targets = random_nodes(run, rng, count);
+        for_each_proxy(run, &targets, Proxy::drop_replies);
+        run.count("nodes whose answers were lost", count as u64);
+        if count == 2 {
             run.expect_progress(20);
         } else {
-            expect_standstill(run);
+            expect_no_acquisitions(run);
         }
-        heal(run, &which);
+        heal(run, &targets);
     }
     run.expect_progress(5);
 }
 
-/// The counter does what it is asked, and its answers are lost: workers must not count twice.
+/// The store executes requests, but its replies are lost. Workers must not increment twice.
 pub(crate) fn counter_replies_dropped(run: &Run, _: &mut Rng) {
     let unanswered =
-        || (0..run.plan.workers).map(|worker| run.told(worker, |told| told.unanswered)).sum::<u64>();
+        || (0..run.plan.workers).map(|worker| run.reported(worker, |report| report.unanswered)).sum::<u64>();
     let before = unanswered();
     let link = run.store_link.as_ref().expect("a run with links");
     link.drop_replies();
-    // Not for a fixed time: whoever has the lock may stand still, and nobody asks the counter until
-    // the key has ended.
-    wait_until(ms(60_000), || unanswered() > before || run.all_finished());
+    // A fixed time would not suffice: if the holder is frozen, no request reaches the store until its lock
+    // expires.
+    wait_until(DEADLINE, || unanswered() > before || run.all_finished());
     link.pass();
     run.count("answers of the counter lost", unanswered() - before);
     run.expect_progress(5);
 }
 
-/// Connections are accepted, and nothing is ever heard.
-pub(crate) fn black_hole(run: &Run, dice: &mut Rng) {
-    let which = minority(run, dice);
-    let watch = Stopwatch::start();
-    each(run, &which, Proxy::black_hole);
-    run.count("black holes", which.len() as u64);
+/// Connections are accepted, but no reply ever arrives.
+pub(crate) fn black_hole(run: &Run, rng: &mut Rng) {
+    let targets = minority(run, rng);
+    let stopwatch = Stopwatch::start();
+    for_each_proxy(run, &targets, Proxy::black_hole);
+    run.count("black holes", targets.len() as u64);
     run.expect_progress(20);
-    while watch.elapsed() < SILENCE {
+    while stopwatch.elapsed() < SILENCE_DURATION {
         run.expect_progress(1);
         std::thread::sleep(ms(10));
     }
-    heal(run, &which);
+    heal(run, &targets);
 }
 
-/// A node is gone and comes back, and its clients' connections stay open all the time, with nobody
-/// at the other end.
-pub(crate) fn half_open(run: &Run, dice: &mut Rng) {
-    let node = dice.usize(..run.plan.links);
-    let watch = Stopwatch::start();
-    each(run, &[node], Proxy::black_hole);
+/// A node restarts while its clients' connections stay half-open.
+pub(crate) fn half_open(run: &Run, rng: &mut Rng) {
+    let node = rng.usize(..run.plan.links);
+    let stopwatch = Stopwatch::start();
+    for_each_proxy(run, &[node], Proxy::black_hole);
     run.nodes[node].restart(Restart::KeepData);
     run.count("half-open nodes", 1);
     run.expect_progress(20);
-    while watch.elapsed() < SILENCE {
+    while stopwatch.elapsed() < SILENCE_DURATION {
         run.expect_progress(1);
         std::thread::sleep(ms(10));
     }
     heal(run, &[node]);
-    // Until then it counts as one that is away, and more may not be.
-    run.expect_votes(watch, [&run.nodes[node]]);
+    // The node counts as failed until it votes, so the next fault must wait for that.
+    run.expect_votes(stopwatch, [&run.nodes[node]]);
 }
 
-/// Requests and answers take longer, each node by its own time, so that no quorum is quick.
-pub(crate) fn delayed(run: &Run, dice: &mut Rng) {
+/// Delays requests and replies by a random time for each node, so that no quorum is fast.
+pub(crate) fn delayed(run: &Run, rng: &mut Rng) {
     let all: Vec<_> = (0..run.plan.links).collect();
     let before = requests(run);
     for &node in &all {
-        let (there, back) = (ms(dice.u64(0..40)), ms(dice.u64(0..40)));
-        each(run, &[node], |link| link.delay(there, back));
+        let (request_delay, reply_delay) = (ms(rng.u64(0..40)), ms(rng.u64(0..40)));
+        for_each_proxy(run, &[node], |link| link.delay(request_delay, reply_delay));
     }
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     run.expect_progress(3);
-    while watch.elapsed() < ms(500) {
-        std::thread::sleep(ms(10));
-    }
+    std::thread::sleep(ms(500).saturating_sub(stopwatch.elapsed()));
     run.count("requests delayed", (requests(run) - before) as u64);
     heal(run, &all);
 }
@@ -174,10 +172,10 @@ fn requests(run: &Run) -> usize {
     run.links.iter().flatten().map(Proxy::carried).sum()
 }
 
-/// Every connection ends under what is on it.
-pub(crate) fn reset(run: &Run, dice: &mut Rng) {
-    let number = dice.usize(1..=run.plan.links);
-    each(run, &some(run, dice, number), Proxy::reset);
-    run.count("nodes whose connections were reset", number as u64);
+/// Resets all connections to some nodes, with any requests in flight.
+pub(crate) fn reset(run: &Run, rng: &mut Rng) {
+    let count = rng.usize(1..=run.plan.links);
+    for_each_proxy(run, &random_nodes(run, rng, count), Proxy::reset);
+    run.count("nodes whose connections were reset", count as u64);
     run.expect_progress(10);
 }

@@ -12,24 +12,24 @@ use crate::support::{Condition, Live, RedisServer, Stopwatch, require_own_clock}
 use crate::{links, nodes, workers};
 
 #[derive(Clone, Copy)]
-struct Strike {
+struct NamedFault {
     name: &'static str,
-    strike: fn(&Run, &mut Rng),
+    inject: fn(&Run, &mut Rng),
 }
 
-macro_rules! strikes {
-    ($($room:ident::$strike:ident),+ $(,)?) => {
-        &[$(Strike { name: concat!(stringify!($room), "::", stringify!($strike)), strike: $room::$strike }),+]
+macro_rules! named_faults {
+    ($($module:ident::$inject:ident),+ $(,)?) => {
+        &[$(NamedFault { name: concat!(stringify!($module), "::", stringify!($inject)), inject: $module::$inject }),+]
     };
 }
 
-/// What strikes nodes and links, one at a time.
-const OUTSIDE: &[Strike] = strikes![
+/// The faults of nodes and links, which are injected one at a time.
+const NODE_AND_LINK_FAULTS: &[NamedFault] = named_faults![
     nodes::killed,
     nodes::all_killed,
     nodes::emptied,
     nodes::flushed,
-    nodes::back_in_time,
+    nodes::old_snapshot,
     nodes::joiners_killed,
     nodes::paused,
     nodes::frozen,
@@ -50,14 +50,15 @@ const OUTSIDE: &[Strike] = strikes![
     links::reset,
 ];
 
-/// What strikes workers, at the same time.
-const WORKERS: &[Strike] =
-    strikes![workers::paused_at_the_brink, workers::frozen, workers::frozen_anywhere, workers::killed,];
+/// The faults of workers, which are injected concurrently with the others.
+const WORKER_FAULTS: &[NamedFault] =
+    named_faults![workers::paused_before_write, workers::frozen, workers::frozen_anywhere, workers::killed,];
 
-/// Every strike but those at clocks.
+/// All faults except those of clocks, which can break mutual exclusion.
 pub(crate) fn within_the_assumptions_of_exclusion() -> Vec<fn(&Run, &mut Rng)> {
-    let strikes = WORKERS.iter().chain(OUTSIDE).filter(|strike| !strike.name.contains("clock"));
-    strikes.map(|strike| strike.strike).collect()
+    let faults =
+        WORKER_FAULTS.iter().chain(NODE_AND_LINK_FAULTS).filter(|fault| !fault.name.contains("clock"));
+    faults.map(|fault| fault.inject).collect()
 }
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -65,45 +66,46 @@ pub(crate) fn tests() -> Vec<Live> {
     vec![Live::sync("fenced::a_random_mix", a_random_mix).needing(require_own_clock).within(limit)]
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text}: a whole number is expected")))
 }
 
 fn seconds() -> u64 {
-    number("REDFENCE_CHAOS_SECONDS").unwrap_or(15)
+    env_number("REDFENCE_CHAOS_SECONDS").unwrap_or(15)
 }
 
 fn a_random_mix() {
-    let seed = number("REDFENCE_CHAOS_SEED").unwrap_or(7);
+    let seed = env_number("REDFENCE_CHAOS_SEED").unwrap_or(7);
     let seconds = seconds();
     eprintln!("a random mix for {seconds} s: REDFENCE_CHAOS_SEED={seed} REDFENCE_CHAOS_SECONDS={seconds}");
-    let mut dice = Rng::with_seed(seed);
-    // All of them in turn, in an order of their own each time: so none is missing in a long mix.
-    let mut order = Vec::new();
-    let (watch, mut rounds, mut injected) = (Stopwatch::start(), 0, BTreeMap::new());
-    let in_time = || watch.elapsed() < Duration::from_secs(seconds);
-    while rounds == 0 || in_time() {
-        let end = round(&mut dice, &mut order, in_time);
-        for (what, times) in end.row.injected.clone() {
-            *injected.entry(what).or_insert(0) += times;
+    let mut rng = Rng::with_seed(seed);
+    // Each pass injects all faults in a new random order, so a long mix omits none.
+    let mut pending = Vec::new();
+    let (stopwatch, mut rounds, mut injected) = (Stopwatch::start(), 0, BTreeMap::new());
+    let has_time_left = || stopwatch.elapsed() < Duration::from_secs(seconds);
+    while rounds == 0 || has_time_left() {
+        let result = round(&mut rng, &mut pending, has_time_left);
+        for (event, times) in result.row.injected.clone() {
+            *injected.entry(event).or_insert(0) += times;
         }
-        end.assert_exact();
-        assert!(end.row.injected.len() >= 3, "hardly anything happened: {:?}", end.row);
+        result.assert_exact();
+        assert!(result.row.injected.len() >= 3, "hardly anything happened: {:?}", result.row);
         rounds += 1;
     }
-    eprintln!("a random mix: {rounds} rounds of 3 x 1000 in {:.1?}, {injected:?}", watch.elapsed());
+    eprintln!("a random mix: {rounds} rounds of 3 x 1000 in {:.1?}, {injected:?}", stopwatch.elapsed());
 }
 
-/// Who replays a mix wants to see it.
-fn tell(run: &Run, strike: Strike, nodes: &str) {
-    if number("REDFENCE_CHAOS_SEED").is_some() {
-        eprintln!("{:>8.3} s  {nodes:5}  {}", run.watch.elapsed().as_secs_f64(), strike.name);
+/// Logs the fault if a seed was given to replay a mix.
+fn log_fault(run: &Run, fault: NamedFault, nodes: &str) {
+    if env_number("REDFENCE_CHAOS_SEED").is_some() {
+        eprintln!("{:>8.3} s  {nodes:5}  {}", run.stopwatch.elapsed().as_secs_f64(), fault.name);
     }
 }
 
-/// A letter for each node: it votes, is empty, stands still, is down. To be asked between strikes.
-fn states(run: &Run) -> String {
+/// One letter for each node: voting (`v`), non-voting (`e`), frozen (`s`) or down (`-`). Call it between
+/// faults.
+fn node_states(run: &Run) -> String {
     let state = |node: &RedisServer| match node.condition() {
         Condition::Running if node.votes() => 'v',
         Condition::Running => 'e',
@@ -113,37 +115,41 @@ fn states(run: &Run) -> String {
     run.nodes.iter().map(state).collect()
 }
 
-/// Strikes until the work is done, or until the time is over and every kind of fault has had its turn.
-fn round(dice: &mut Rng, order: &mut Vec<Strike>, in_time: impl Fn() -> bool) -> crate::run::Finished {
+/// Injects faults until the work is done, or until the time is over and every kind has been injected.
+fn round(
+    rng: &mut Rng,
+    pending: &mut Vec<NamedFault>,
+    has_time_left: impl Fn() -> bool,
+) -> crate::run::RunResult {
     let mut plan = Plan::new("a_random_mix", Strategy::Fenced);
     (plan.links, plan.store_link, plan.clocks) = (NODES, true, true);
-    plan.persistence = Persistence::ALL[dice.usize(..4)];
+    plan.persistence = Persistence::ALL[rng.usize(..4)];
     let run = Run::start(plan);
-    let (over, mut own_dice) = (AtomicBool::new(false), dice.fork());
+    let (is_over, mut worker_rng) = (AtomicBool::new(false), rng.fork());
     std::thread::scope(|scope| {
-        let at_workers = scope.spawn(|| {
-            while !over.load(Ordering::Acquire) && !run.all_finished() {
-                std::thread::sleep(ms(own_dice.u64(50..400)));
-                let strike = WORKERS[own_dice.usize(..WORKERS.len())];
-                let _alone = run.worker_fault.lock().expect("no panic");
-                tell(&run, strike, "");
-                (strike.strike)(&run, &mut own_dice);
+        let worker_faults = scope.spawn(|| {
+            while !is_over.load(Ordering::Acquire) && !run.all_finished() {
+                std::thread::sleep(ms(worker_rng.u64(50..400)));
+                let fault = WORKER_FAULTS[worker_rng.usize(..WORKER_FAULTS.len())];
+                let _exclusive = run.worker_fault.lock().expect("no panic");
+                log_fault(&run, fault, "");
+                (fault.inject)(&run, &mut worker_rng);
             }
         });
-        let mut strikes = 0;
-        while !run.all_finished() && (strikes < OUTSIDE.len() || in_time()) {
-            strikes += 1;
-            if order.is_empty() {
-                order.extend_from_slice(OUTSIDE);
-                dice.shuffle(order);
+        let mut injections = 0;
+        while !run.all_finished() && (injections < NODE_AND_LINK_FAULTS.len() || has_time_left()) {
+            injections += 1;
+            if pending.is_empty() {
+                pending.extend_from_slice(NODE_AND_LINK_FAULTS);
+                rng.shuffle(pending);
             }
-            let strike = order.pop().expect("just filled");
-            tell(&run, strike, &states(&run));
-            (strike.strike)(&run, dice);
-            std::thread::sleep(ms(dice.u64(0..100)));
+            let fault = pending.pop().expect("just filled");
+            log_fault(&run, fault, &node_states(&run));
+            (fault.inject)(&run, rng);
+            std::thread::sleep(ms(rng.u64(0..100)));
         }
-        over.store(true, Ordering::Release);
-        at_workers.join().expect("the strikes at workers succeed");
+        is_over.store(true, Ordering::Release);
+        worker_faults.join().expect("the worker faults succeed");
     });
     run.finish()
 }

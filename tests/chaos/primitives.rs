@@ -1,26 +1,23 @@
 //! Several locks at once (`R23`) and the read-write lock (`R24`), under faults on Redis and through
 //! PostgreSQL crashes.
 
-use std::time::Duration;
-
 use fastrand::Rng;
 
-use crate::run::{NODES, OPERATIONS, Plan, Run, ms};
+use crate::run::{DEADLINE, NODES, OPERATIONS, Plan, Run, ms};
 use crate::store::{ACCOUNTS, balances};
 use crate::strategy::Strategy;
 use crate::support::{Live, PostgresServer, require_postgres, soak, wait_until};
 use crate::workload::Workload::{self, ReadWrite, Transfers, UnlockedReaders};
 use crate::{links, mix, nodes, workers};
 
-pub(crate) type Strike = fn(&Run, &mut Rng);
+pub(crate) type InjectFault = fn(&Run, &mut Rng);
 
 /// A paused client, lost replies, and a restart with a rejoin.
-const SHORT: [Strike; 3] = [workers::paused_at_the_brink, links::replies_dropped, nodes::emptied];
-
-const LIMIT: Duration = Duration::from_secs(900);
+const QUICK_FAULTS: [InjectFault; 3] = [workers::paused_before_write, links::replies_dropped, nodes::emptied];
 
 pub(crate) fn tests() -> Vec<Live> {
-    let test = |name: &str, test: fn()| Live::sync(&format!("primitives::{name}"), test).within(LIMIT);
+    let test =
+        |name: &str, test: fn()| Live::sync(&format!("primitives::{name}"), test).within(DEADLINE * 15);
     let mut tests = vec![
         test("transfers_keep_their_total_on_redis", || on_redis(Transfers)),
         test("readers_see_whole_writes_on_redis", || on_redis(ReadWrite)),
@@ -52,14 +49,14 @@ fn on_redis(workload: Workload) {
         pace: ms(soak(0, 40)),
         ..plan(name, workload, Strategy::Fenced, soak(40, OPERATIONS))
     };
-    let (strikes, mut dice) =
-        (soak(SHORT.to_vec(), mix::within_the_assumptions_of_exclusion()), Rng::with_seed(7));
-    rounds(
+    let (faults, mut rng) =
+        (soak(QUICK_FAULTS.to_vec(), mix::within_the_assumptions_of_exclusion()), Rng::with_seed(7));
+    run_until_all_injected(
         || Run::start(plan),
-        strikes.len(),
+        faults.len(),
         |run, index| {
             run.expect_progress(1);
-            strikes[index](run, &mut dice);
+            faults[index](run, &mut rng);
         },
     );
 }
@@ -74,8 +71,8 @@ fn on_postgres(workload: Workload) {
         node_timeout: ms(2_000),
         ..plan(name, workload, Strategy::Fenced, operations)
     };
-    rounds(
-        || Run::at(plan, vec![PostgresServer::url_at(server.addr(), "postgres")]),
+    run_until_all_injected(
+        || Run::start_on(plan, vec![PostgresServer::url_at(server.addr(), "postgres")]),
         crashes,
         |run, index| {
             run.wait_for_share(index as u64 + 1, crashes as u64 + 3);
@@ -85,15 +82,19 @@ fn on_postgres(workload: Workload) {
     );
 }
 
-/// Judges one run after another, until each strike has hit running workers and the readers have had their
-/// turn. One run suffices unless the work ends early, so the result does not depend on the machine's speed.
-pub(crate) fn rounds(start: impl Fn() -> Run, strikes: usize, mut strike: impl FnMut(&Run, usize)) {
+/// Checks one run after another, until each fault has hit running workers and any readers have read five
+/// times. One run suffices unless the work ends early, so the result does not depend on the machine's speed.
+pub(crate) fn run_until_all_injected(
+    start: impl Fn() -> Run,
+    faults: usize,
+    mut inject: impl FnMut(&Run, usize),
+) {
     let (mut next, mut reads) = (0, 0);
     loop {
         let run = start();
         reserve_work(&run, true);
-        while next < strikes {
-            strike(&run, next);
+        while next < faults {
+            inject(&run, next);
             if run.done() == run.plan.expected() || run.all_finished() {
                 break;
             }
@@ -101,19 +102,19 @@ pub(crate) fn rounds(start: impl Fn() -> Run, strikes: usize, mut strike: impl F
         }
         reserve_work(&run, false);
         let has_readers = run.plan.workload.has_readers();
-        reads += judge(run);
-        if next == strikes && (reads >= 5 || !has_readers) {
+        reads += check_run(run);
+        if next == faults && (reads >= 5 || !has_readers) {
             return;
         }
     }
 }
 
-/// Returns the number of reads with a valid lease.
-fn judge(run: Run) -> usize {
+/// Finishes and checks a run. Returns the number of reads with a valid lease.
+fn check_run(run: Run) -> usize {
     (1..=10).for_each(|tenths| run.wait_for_share(tenths, 10));
     let (workload, balances) = (run.plan.workload, balances(&run.store));
-    let end = run.finish();
-    end.assert_exact();
+    let result = run.finish();
+    result.assert_exact();
     if matches!(workload, Workload::Updates(_)) {
         return 0;
     }
@@ -121,14 +122,14 @@ fn judge(run: Run) -> usize {
         assert!(balances.len() == ACCOUNTS && balances.iter().sum::<i64>() == 0, "{balances:?}");
         return 0;
     }
-    end.assert_without("mutual-exclusion");
-    let reads: Vec<_> = end.told.iter().flat_map(|told| &told.reads).collect();
+    result.assert_without("mutual-exclusion");
+    let reads: Vec<_> = result.reports.iter().flat_map(|report| &report.reads).collect();
     for read in &reads {
-        let mut writers = end.told.iter().flat_map(|told| &told.holds);
-        let beside = writers.find(|writer| writer.won.max(read.from) < writer.until.min(read.until));
-        assert!(read.is_whole && beside.is_none(), "{read:?} beside {beside:?}");
+        let mut writers = result.reports.iter().flat_map(|report| &report.acquisitions);
+        let overlapping = writers.find(|writer| writer.won.max(read.from) < writer.until.min(read.until));
+        assert!(read.is_whole && overlapping.is_none(), "{read:?} beside {overlapping:?}");
     }
-    eprintln!("{}: {} reads with a valid lease", end.row.fault, reads.len());
+    eprintln!("{}: {} reads with a valid lease", result.row.fault, reads.len());
     reads.len()
 }
 
@@ -136,17 +137,17 @@ fn transfers_without_locks_change_the_total() {
     let run = Run::prepare(plan("transfers", Transfers, Strategy::None, 20));
     // One worker reads two balances, and writes them after all other transfers.
     run.worker(0).start_with(&["linger"]);
-    wait_until(LIMIT, || run.told(0, |told| told.lingers) > 0);
+    wait_until(DEADLINE * 15, || run.reported(0, |report| report.lingers) > 0);
     (1..run.plan.workers).for_each(|worker| run.worker(worker).start());
     run.wait_for_share(2, 3);
-    run.worker(0).order("go");
+    run.worker(0).send("go");
     run.wait_for_share(1, 1);
     assert_ne!(balances(&run.store).iter().sum::<i64>(), 0);
 }
 
 fn readers_without_a_lock_see_half_a_write(run: &Run) {
-    let is_torn = |worker| run.told(worker, |told| told.reads.iter().any(|read| !read.is_whole));
-    wait_until(LIMIT, || (0..run.plan.workers).any(is_torn));
+    let is_torn = |worker| run.reported(worker, |report| report.reads.iter().any(|read| !read.is_whole));
+    wait_until(DEADLINE * 15, || (0..run.plan.workers).any(is_torn));
 }
 
 /// The writers do not run out of work.
@@ -158,5 +159,5 @@ fn unlocked_readers_on_postgres() {
     let server = PostgresServer::start();
     let plan = Plan { ttl: ms(2_000), node_timeout: ms(2_000), ..unlocked_readers() };
     let urls = vec![PostgresServer::url_at(server.addr(), "postgres")];
-    readers_without_a_lock_see_half_a_write(&Run::at(plan, urls));
+    readers_without_a_lock_see_half_a_write(&Run::start_on(plan, urls));
 }

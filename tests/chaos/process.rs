@@ -1,90 +1,90 @@
-//! A worker process as the test sees it: what it has told, and the signals it gets.
+//! The test's handle to a worker process: it parses the worker's output, and sends commands and signals.
 
 use std::io::{BufRead, BufReader, Write as _};
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use redfence_proto::invariants::Acquisition;
 use redfence_proto::{FencingToken, Owner, Timestamp};
 
+use crate::run::DEADLINE;
 use crate::support::{KillOnDrop, wait_until};
-use crate::worker::{Job, WORKER};
+use crate::worker::{JOB_VAR, Job};
 
-/// What a worker and its successors have told so far.
+/// The events that a worker and its replacements have reported so far.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Told {
-    pub(crate) holds: Vec<Acquisition>,
-    pub(crate) reads: Vec<Reading>,
+pub(crate) struct WorkerReport {
+    pub(crate) acquisitions: Vec<Acquisition>,
+    pub(crate) reads: Vec<TwoPartRead>,
     pub(crate) done: u64,
-    /// The lease had ended when it looked.
+    /// How often the lease had ended at the check before the write.
     pub(crate) lost: u64,
-    /// The counter refused the token.
+    /// How often the store rejected the token.
     pub(crate) fenced: u64,
     /// Requests to the counter that had no answer.
     pub(crate) unanswered: u64,
-    /// Acquisitions given up for a while: no quorum, or held by another for long.
+    /// Acquisitions that failed with a retryable error, such as no quorum or contention.
     pub(crate) refused: u64,
     pub(crate) pauses: u64,
     pub(crate) lingers: u64,
-    /// Operations found done by those who took over.
-    pub(crate) taken_over: Vec<u64>,
+    /// The operation at which each successive process started.
+    pub(crate) first_operations: Vec<u64>,
     pub(crate) finished: bool,
 }
 
 /// A read in two halves, after which the reader's lease was still valid.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reading {
+pub(crate) struct TwoPartRead {
     pub(crate) from: Timestamp,
     pub(crate) until: Timestamp,
     pub(crate) is_whole: bool,
 }
 
-impl Told {
+impl WorkerReport {
     /// Acquisitions that began after `since`. Unlike the counters, this excludes older ones that are read late.
     pub(crate) fn acquired_after(&self, since: Timestamp) -> usize {
-        self.holds.iter().rev().take_while(|hold| hold.begun > since).count()
+        self.acquisitions.iter().rev().take_while(|hold| hold.begun > since).count()
     }
 }
 
-type Shared = Arc<Mutex<Told>>;
+type SharedReport = Arc<Mutex<WorkerReport>>;
 
-/// One worker: a process, and after a crash the next one in its place.
-pub(crate) struct Process {
+/// One worker, whose process is replaced after a kill.
+pub(crate) struct WorkerProcess {
     job: Job,
-    told: Shared,
-    running: Option<Running>,
+    report: SharedReport,
+    running: Option<RunningProcess>,
     reserve: bool,
 }
 
-struct Running {
+struct RunningProcess {
     process: KillOnDrop,
-    orders: ChildStdin,
+    commands: ChildStdin,
     reader: JoinHandle<()>,
 }
 
-impl Process {
+impl WorkerProcess {
     pub(crate) fn new(job: Job) -> Self {
-        Self { job, told: Shared::default(), running: None, reserve: false }
+        Self { job, report: SharedReport::default(), running: None, reserve: false }
     }
 
-    /// Starts the process, or one that takes the place of a dead one.
+    /// Starts the process, or the replacement for a killed one.
     pub(crate) fn start(&mut self) {
         self.start_with(&[]);
     }
 
-    /// The same, with orders that it knows before it begins to work.
-    pub(crate) fn start_with(&mut self, orders: &[&str]) {
+    /// Like [`start`](Self::start), with commands that take effect before the work begins.
+    pub(crate) fn start_with(&mut self, commands: &[&str]) {
         self.spawn();
         self.reserve_work(self.reserve);
-        orders.iter().chain(&["start"]).for_each(|order| self.order(order));
+        commands.iter().chain(&["start"]).for_each(|command| self.send(command));
     }
 
     /// Whether this process and its successors slow down before they run out of work.
     pub(crate) fn reserve_work(&mut self, on: bool) {
         self.reserve = on;
-        self.order(if on { "reserve" } else { "finish" });
+        self.send(if on { "reserve" } else { "finish" });
     }
 
     fn spawn(&mut self) {
@@ -92,28 +92,28 @@ impl Process {
         let program = other.unwrap_or_else(|| std::env::current_exe().expect("a path").into());
         let mut process = KillOnDrop::spawn(
             Command::new(program)
-                .env(WORKER, self.job.to_text())
+                .env(JOB_VAR, self.job.to_text())
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped()),
         )
         .expect("it starts");
-        let orders = process.child().stdin.take().expect("piped");
+        let commands = process.child().stdin.take().expect("piped");
         let lines = BufReader::new(process.child().stdout.take().expect("piped")).lines();
-        let told = Arc::clone(&self.told);
+        let report = Arc::clone(&self.report);
         let reader = std::thread::spawn(move || {
             // A process that is killed may leave half a line.
-            lines.map_while(Result::ok).for_each(|line| note(&mut lock(&told), &line));
+            lines.map_while(Result::ok).for_each(|line| record_line(&mut lock(&report), &line));
         });
-        self.running = Some(Running { process, orders, reader });
+        self.running = Some(RunningProcess { process, commands, reader });
     }
 
-    /// SIGKILL. What it had told before is known then.
+    /// Sends SIGKILL, and reads the rest of the output.
     pub(crate) fn kill(&mut self) {
-        let Some(Running { process, orders, reader }) = self.running.take() else { return };
-        drop((process, orders));
+        let Some(RunningProcess { process, commands, reader }) = self.running.take() else { return };
+        drop((process, commands));
         reader.join().expect("lines are understood");
-        // It believes nothing any more; when it stopped to is not known.
-        if let Some(last) = lock(&self.told).holds.last_mut() {
+        // The worker stopped relying on its lease at an unknown time, but no later than now.
+        if let Some(last) = lock(&self.report).acquisitions.last_mut() {
             last.until = last.until.min(now());
         }
     }
@@ -126,12 +126,11 @@ impl Process {
         self.process().thaw();
     }
 
-    /// Waits until the process stands still.
     pub(crate) fn wait_frozen(&self) {
-        wait_until(Duration::from_secs(60), || self.is_frozen());
+        wait_until(DEADLINE, || self.is_frozen());
     }
 
-    /// Whether the process stands still.
+    /// Whether SIGSTOP has stopped the process.
     pub(crate) fn is_frozen(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.process.is_frozen())
     }
@@ -139,20 +138,20 @@ impl Process {
     /// Whether the process has failed: ended without having finished.
     pub(crate) fn has_failed(&mut self) -> bool {
         let ended = self.running.as_mut().is_some_and(|running| running.process.has_ended());
-        // What it told last may still be on its way.
+        // Its last lines may be unread until the reader thread has finished.
         ended
             && self.running.as_ref().is_some_and(|running| running.reader.is_finished())
-            && !self.told().finished
+            && !self.reported().finished
     }
 
-    pub(crate) fn order(&mut self, order: &str) {
+    pub(crate) fn send(&mut self, command: &str) {
         let running = self.running.as_mut().expect("a worker");
-        // One that has failed hears nothing any more.
-        let _ = writeln!(running.orders, "{order}");
+        // The write fails if the worker has exited.
+        let _ = writeln!(running.commands, "{command}");
     }
 
-    pub(crate) fn told(&self) -> MutexGuard<'_, Told> {
-        lock(&self.told)
+    pub(crate) fn reported(&self) -> MutexGuard<'_, WorkerReport> {
+        lock(&self.report)
     }
 
     fn process(&self) -> &KillOnDrop {
@@ -160,22 +159,22 @@ impl Process {
     }
 }
 
-fn lock(told: &Shared) -> MutexGuard<'_, Told> {
-    told.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(report: &SharedReport) -> MutexGuard<'_, WorkerReport> {
+    report.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// On the clock on which workers tell their times: one for all processes of this machine.
+/// Reads the clock that the workers use, which all processes of this machine share.
 pub(crate) fn now() -> Timestamp {
     use redfence::lock::clock::{Clock, SystemClock};
     SystemClock::default().now()
 }
 
-fn note(told: &mut Told, line: &str) {
-    let (what, rest) = line.split_once(' ').unwrap_or((line, ""));
+fn record_line(report: &mut WorkerReport, line: &str) {
+    let (event, rest) = line.split_once(' ').unwrap_or((line, ""));
     let numbers: Vec<u128> = rest.split(' ').filter_map(|word| word.parse().ok()).collect();
-    let time = |place: usize| Timestamp::from_micros(numbers.get(place).map_or(0, |&micros| micros as u64));
-    match what {
-        "won" if numbers.len() == 5 => told.holds.push(Acquisition {
+    let time = |index: usize| Timestamp::from_micros(numbers.get(index).map_or(0, |&micros| micros as u64));
+    match event {
+        "won" if numbers.len() == 5 => report.acquisitions.push(Acquisition {
             owner: Owner::from_bits(numbers[0]),
             token: (numbers[1] > 0).then_some(FencingToken::from_wire(numbers[1] as u64)),
             begun: time(2),
@@ -183,22 +182,26 @@ fn note(told: &mut Told, line: &str) {
             until: time(4),
         }),
         "end" if numbers.len() == 1 => {
-            if let Some(hold) = told.holds.last_mut() {
+            if let Some(hold) = report.acquisitions.last_mut() {
                 hold.until = hold.until.min(time(0));
             }
         }
         "read" if rest.ends_with('.') => {
-            told.reads.push(Reading { from: time(0), until: time(1), is_whole: numbers[2] == numbers[3] });
+            report.reads.push(TwoPartRead {
+                from: time(0),
+                until: time(1),
+                is_whole: numbers[2] == numbers[3],
+            });
         }
-        "from" => told.taken_over.extend(numbers.first().map(|&first| first as u64)),
-        "did" => told.done += 1,
-        "lost" => told.lost += 1,
-        "fenced" => told.fenced += 1,
-        "unanswered" => told.unanswered += 1,
-        "refused" => told.refused += 1,
-        "pauses" => told.pauses += 1,
-        "lingers" => told.lingers += 1,
-        "finished" => told.finished = true,
+        "from" => report.first_operations.extend(numbers.first().map(|&first| first as u64)),
+        "did" => report.done += 1,
+        "lost" => report.lost += 1,
+        "fenced" => report.fenced += 1,
+        "unanswered" => report.unanswered += 1,
+        "refused" => report.refused += 1,
+        "pauses" => report.pauses += 1,
+        "lingers" => report.lingers += 1,
+        "finished" => report.finished = true,
         _ => {}
     }
 }

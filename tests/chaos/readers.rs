@@ -9,36 +9,37 @@ use redfence::lock::clock::{Clock, SystemClock};
 
 use crate::run::{WORKERS, ms};
 use crate::store::Store;
-use crate::worker::{Job, RESOURCE};
+use crate::worker::{Job, LOCK_NAME};
 use crate::workload::Workload;
 
-/// Of all processes together.
+/// The number of readers over all processes.
 const READERS: usize = 10;
 
-/// Never returns.
+/// Runs this process's readers, and never returns.
 pub(crate) async fn read(job: &Job, locks: Option<&DistributedLock>) {
     let locks = locks.filter(|_| job.workload == Workload::ReadWrite);
     join_all((job.worker..READERS).step_by(WORKERS).map(|reader| async move {
-        let (mut store, mut dice) = (Store::new(&job.store), fastrand::Rng::with_seed(reader as u64));
+        let (mut store, mut rng) = (Store::new(&job.store), fastrand::Rng::with_seed(reader as u64));
         loop {
-            once(&mut store, locks).await;
-            tokio::time::sleep(ms(dice.u64(..1_500))).await;
+            read_once(&mut store, locks).await;
+            tokio::time::sleep(ms(rng.u64(..1_500))).await;
         }
     }))
     .await;
 }
 
-async fn once(store: &mut Store, locks: Option<&DistributedLock>) {
+async fn read_once(store: &mut Store, locks: Option<&DistributedLock>) {
     let guard = match locks {
         None => None,
-        Some(locks) => match locks.read(RESOURCE).timeout(Duration::from_secs(5)).await {
+        Some(locks) => match locks.read(LOCK_NAME).timeout(Duration::from_secs(5)).await {
             Ok(guard) => Some(guard),
             Err(error) => return assert!(error.is_retryable(), "{error}"),
         },
     };
     let clock = SystemClock::default();
     let from = clock.now().as_micros();
-    // It is fenced if a later reader has passed its own barrier.
+    // Pass the barrier that rejects earlier writers. If this read is fenced, a later reader has already done
+    // so.
     let _ = store.read(guard.as_ref().and_then(|guard| Some(guard.barrier()?.token))).await;
     let value = store.read(None).await.expect("no token to refuse").value;
     tokio::time::sleep(ms(10)).await;

@@ -11,7 +11,7 @@ use crate::run::{NODES, OPERATIONS, Persistence, Plan, Run, ms};
 use crate::strategy::Strategy;
 use crate::support::{Live, Restart, Stopwatch, soak};
 
-const LEASE: Duration = Duration::from_secs(3600);
+const LONG_TTL: Duration = Duration::from_secs(3600);
 
 pub(crate) fn tests() -> Vec<Live> {
     vec![Live::sync("fenced::nodes_without_persistence_restarted_in_turn", restarted_in_turn)]
@@ -30,12 +30,12 @@ fn restarted_in_turn() {
             let restarts = scope.spawn(move || restart_in_turn(run, period));
             move || restarts.is_finished()
         };
-        run.on_nodes(|locks| hold_throughout(locks, begin));
+        run.with_lock_client(|locks| hold_throughout(locks, begin));
     });
-    let end = run.finish();
-    end.assert_injected("nodes emptied", NODES as u64);
-    end.assert_exact();
-    end.assert_without("mutual-exclusion");
+    let result = run.finish();
+    result.assert_injected("nodes emptied", NODES as u64);
+    result.assert_exact();
+    result.assert_without("mutual-exclusion");
 }
 
 fn restart_in_turn(run: &Run, period: Duration) {
@@ -48,14 +48,15 @@ fn restart_in_turn(run: &Run, period: Duration) {
         if run.all_finished() {
             return;
         }
-        let watch = Stopwatch::start();
+        let stopwatch = Stopwatch::start();
         node.restart(Restart::Empty);
         run.count("nodes emptied", 1);
-        // The short period can be less than a stall of the machine. The full one waits for nothing.
+        // A stall of the machine can exceed the short period, so wait for the vote. The full-length test does
+        // not wait.
         if soak(true, false) {
-            run.expect_votes(watch, [node]);
+            run.expect_votes(stopwatch, [node]);
         }
-        std::thread::sleep(period.saturating_sub(watch.elapsed()));
+        std::thread::sleep(period.saturating_sub(stopwatch.elapsed()));
         assert!(!run.nodes.exists_anywhere(QUARANTINE), "the nodes stopped granting locks");
     }
 }
@@ -63,11 +64,11 @@ fn restart_in_turn(run: &Run, period: Duration) {
 /// One lease is extended all the time, and the other survives only by being copied. `begin` starts the
 /// faults, and returns a check for their end.
 async fn hold_throughout<Over: Fn() -> bool>(locks: DistributedLock, begin: impl FnOnce() -> Over) {
-    let hold = async |name| locks.lock(name).ttl(LEASE).acquire().await.expect("free");
+    let hold = async |name| locks.lock(name).ttl(LONG_TTL).acquire().await.expect("free");
     let (idle, busy) = (hold("idle").await, hold("busy").await);
     let is_over = begin();
     while !is_over() {
-        let extended = busy.extend(LEASE).await;
+        let extended = busy.extend(LONG_TTL).await;
         assert!(matches!(extended, Ok(_) | Err(ExtendError::NoQuorum { .. })), "{extended:?}");
         for guard in [&idle, &busy] {
             let rival = locks.try_acquire(guard.resource()).await;
@@ -76,6 +77,6 @@ async fn hold_throughout<Over: Fn() -> bool>(locks: DistributedLock, begin: impl
         tokio::time::sleep(ms(100)).await;
     }
     for guard in [idle, busy] {
-        guard.extend(LEASE).await.expect("still held");
+        guard.extend(LONG_TTL).await.expect("still held");
     }
 }

@@ -1,4 +1,4 @@
-//! One run: nodes, links, the counter's server, worker processes; and at the end the judgement.
+//! One run: starts the nodes, proxies, store and worker processes, and checks the history at the end.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,11 +9,11 @@ use redfence::DistributedLock;
 use redfence::lock::{FirstStart, Mode};
 use redfence_proto::invariants::{History, Violation, judge};
 
-use crate::process::{Process, Told};
+use crate::process::{WorkerProcess, WorkerReport};
 use crate::store;
 use crate::support::{Cluster, Condition, Options, Proxy, RedisServer, Stopwatch, wait_until};
 use crate::table::{self, Row};
-use crate::worker::{Job, RESOURCE, builder};
+use crate::worker::{Job, LOCK_NAME, builder};
 use crate::workload::Workload;
 
 pub(crate) const NODES: usize = 5;
@@ -25,8 +25,9 @@ pub(crate) const OPERATIONS: u64 = 1_000;
 pub(crate) const TTL: Duration = Duration::from_millis(800);
 const NODE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The bound on everything that must happen in the end.
-const LIMIT: Duration = Duration::from_secs(120);
+/// How long a test waits for an event before it reports a hang. It repeats `redfence_testing::DEADLINE`,
+/// because `scripts/long-parts` also builds this program against a release that lacks that constant.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -44,27 +45,26 @@ pub(crate) struct Plan {
     pub(crate) node_timeout: Duration,
     /// A worker's pause before each operation.
     pub(crate) pace: Duration,
-    /// So many nodes have a proxy between them and every worker: those whose links can fail. Each
-    /// costs time.
+    /// How many nodes have a proxy for each worker, so that their links can fail. Proxies slow the run.
     pub(crate) links: usize,
-    /// A proxy before the counter.
+    /// Whether the store is behind a proxy.
     pub(crate) store_link: bool,
-    /// Those proxies keep the connections of the workers while nodes are restarted.
-    pub(crate) keepers: bool,
-    /// A wall clock of its own for every node.
+    /// Whether the nodes' proxies keep the workers' connections open while nodes restart.
+    pub(crate) keeps_connections: bool,
+    /// Whether each node has an adjustable wall clock.
     pub(crate) clocks: bool,
     pub(crate) persistence: Persistence,
-    /// An operator has vouched that restarts lose nothing.
-    pub(crate) trusted: bool,
+    /// Whether the cluster is bootstrapped with `trust_restarts`.
+    pub(crate) trusts_restarts: bool,
 }
 
 /// What nodes keep on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Persistence {
     Nothing,
-    /// As a `redis-server` without a configuration has it: nothing of the last minutes.
+    /// The default of `redis-server`, which can lose minutes of writes.
     Snapshots,
-    /// Not the last second, if the machine loses its power.
+    /// A power loss can lose the last second of writes.
     EverySecond,
     Always,
 }
@@ -96,10 +96,10 @@ impl Plan {
             pace: Duration::ZERO,
             links: 0,
             store_link: false,
-            keepers: false,
+            keeps_connections: false,
             clocks: false,
             persistence: Persistence::Always,
-            trusted: false,
+            trusts_restarts: false,
         }
     }
 
@@ -112,34 +112,34 @@ impl Plan {
 pub(crate) struct Run {
     pub(crate) plan: Plan,
     pub(crate) nodes: Cluster,
-    /// Of all nodes, without the links.
+    /// The direct URLs of all nodes, which bypass the proxies.
     urls: Vec<String>,
     pub(crate) store: RedisServer,
-    /// By worker and node: of the first nodes, as many as there are to be.
+    /// The proxies, indexed by worker and node. Only the first `plan.links` nodes have them.
     pub(crate) links: Vec<Vec<Proxy>>,
     pub(crate) store_link: Option<Proxy>,
-    workers: Vec<Mutex<Process>>,
-    /// Held by a fault that kills or orders workers: a killed worker forgets its orders.
+    workers: Vec<Mutex<WorkerProcess>>,
+    /// Held by a fault that kills workers or sends them commands, because a killed worker loses its commands.
     pub(crate) worker_fault: Mutex<()>,
-    /// Servers that have taken the place of nodes.
+    /// The replicas that have replaced nodes.
     pub(crate) promoted: Mutex<Vec<RedisServer>>,
     injected: Mutex<BTreeMap<String, u64>>,
     /// The longest time from a restart to a vote.
     until_vote: Mutex<Option<Duration>>,
     /// How far each node's clock is off, in ms.
-    pub(crate) offsets: Mutex<[i64; NODES]>,
-    pub(crate) watch: Stopwatch,
+    pub(crate) clock_offsets: Mutex<[i64; NODES]>,
+    pub(crate) stopwatch: Stopwatch,
 }
 
 impl Run {
-    /// Everything is up and at work.
+    /// Starts the servers and the workers.
     pub(crate) fn start(plan: Plan) -> Self {
         let run = Self::prepare(plan);
         (0..plan.workers).for_each(|worker| run.worker(worker).start());
         run
     }
 
-    /// Everything is up; no worker is started yet.
+    /// Starts the servers, but no workers.
     pub(crate) fn prepare(plan: Plan) -> Self {
         let options = plan.persistence.options();
         let nodes = Cluster::with(NODES, &if plan.clocks { options.own_clock() } else { options });
@@ -147,9 +147,8 @@ impl Run {
         Self::assemble(plan, nodes, urls)
     }
 
-    /// On nodes that somebody else keeps: they are known by their URLs only. Everything is up and
-    /// at work.
-    pub(crate) fn at(plan: Plan, urls: Vec<String>) -> Self {
+    /// Like [`start`](Self::start), on lock servers that the caller manages.
+    pub(crate) fn start_on(plan: Plan, urls: Vec<String>) -> Self {
         let run = Self::assemble(plan, Cluster::with(0, &Options::new()), urls);
         (0..plan.workers).for_each(|worker| run.worker(worker).start());
         run
@@ -157,7 +156,7 @@ impl Run {
 
     fn assemble(plan: Plan, nodes: Cluster, urls: Vec<String>) -> Self {
         let store = Options::new().in_memory().start();
-        let proxy = if plan.keepers { Proxy::keeper } else { Proxy::unwatched };
+        let proxy = if plan.keeps_connections { Proxy::keeper } else { Proxy::unwatched };
         let links: Vec<_> =
             (0..plan.workers).map(|_| nodes.iter().take(plan.links).map(proxy).collect::<Vec<_>>()).collect();
         let store_link = plan.store_link.then(|| Proxy::unwatched(&store));
@@ -172,8 +171,9 @@ impl Run {
             store: store_link.as_ref().map_or_else(|| store.url(), Proxy::url),
             nodes: links[worker].iter().map(Proxy::url).chain(urls[plan.links..].iter().cloned()).collect(),
         };
-        let workers: Vec<_> = (0..plan.workers).map(|worker| Mutex::new(Process::new(job(worker)))).collect();
-        let (injected, offsets) = (Mutex::default(), Mutex::default());
+        let workers: Vec<_> =
+            (0..plan.workers).map(|worker| Mutex::new(WorkerProcess::new(job(worker)))).collect();
+        let (injected, clock_offsets) = (Mutex::default(), Mutex::default());
         let mut run = Self {
             plan,
             nodes,
@@ -186,29 +186,32 @@ impl Run {
             promoted: Mutex::default(),
             injected,
             until_vote: Mutex::default(),
-            offsets,
-            watch: Stopwatch::start(),
+            clock_offsets,
+            stopwatch: Stopwatch::start(),
         };
         run.warm_up();
-        run.watch = Stopwatch::start();
+        run.stopwatch = Stopwatch::start();
         run
     }
 
-    /// All nodes have their epoch.
+    /// Bootstraps the nodes with a first acquisition.
     fn warm_up(&self) {
-        let first = FirstStart { floor: 0, trust_restarts: self.plan.trusted };
-        self.on_nodes(|locks| async move {
-            if first.trust_restarts {
-                locks.init(first).await.expect("Redis nodes");
+        let bootstrap = FirstStart { floor: 0, trust_restarts: self.plan.trusts_restarts };
+        self.with_lock_client(|locks| async move {
+            if bootstrap.trust_restarts {
+                locks.init(bootstrap).await.expect("Redis nodes");
             }
-            let guard = locks.acquire_timeout("warm-up", LIMIT).await.expect("all nodes are up");
+            let guard = locks.acquire_timeout("warm-up", DEADLINE * 2).await.expect("all nodes are up");
             guard.release().await;
             locks.drain(Duration::from_secs(10)).await;
         });
     }
 
-    /// Does something with a lock of the test's own, straight at the nodes.
-    pub(crate) fn on_nodes<T, F: Future<Output = T>>(&self, work: impl FnOnce(DistributedLock) -> F) -> T {
+    /// Runs `work` with a new lock client that bypasses the proxies.
+    pub(crate) fn with_lock_client<T, F: Future<Output = T>>(
+        &self,
+        work: impl FnOnce(DistributedLock) -> F,
+    ) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let builder = builder(&self.urls);
         runtime.block_on(async {
@@ -217,8 +220,8 @@ impl Run {
         })
     }
 
-    /// Waits until these nodes vote, which were started when the watch was: the workers see to it.
-    /// Workers that have finished ask the nodes for nothing.
+    /// Waits until the workers have rejoined these nodes, and records the time since their restart. Also
+    /// returns when all workers have finished, because no client is then left to rejoin them.
     #[track_caller]
     pub(crate) fn expect_votes<'a>(
         &self,
@@ -229,7 +232,7 @@ impl Run {
             return;
         }
         for node in nodes {
-            wait_until(LIMIT, || node.votes() || self.all_finished());
+            wait_until(DEADLINE * 2, || node.votes() || self.all_finished());
         }
         if !self.all_finished() {
             let mut longest = self.until_vote.lock().unwrap_or_else(PoisonError::into_inner);
@@ -237,19 +240,19 @@ impl Run {
         }
     }
 
-    pub(crate) fn worker(&self, worker: usize) -> MutexGuard<'_, Process> {
+    pub(crate) fn worker(&self, worker: usize) -> MutexGuard<'_, WorkerProcess> {
         self.workers[worker].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a worker has told so far.
-    pub(crate) fn told<T>(&self, worker: usize, look: impl FnOnce(&Told) -> T) -> T {
-        look(&self.worker(worker).told())
+    /// Reads from the events that a worker has reported so far.
+    pub(crate) fn reported<T>(&self, worker: usize, read: impl FnOnce(&WorkerReport) -> T) -> T {
+        read(&self.worker(worker).reported())
     }
 
     pub(crate) fn has_finished(&self, worker: usize) -> bool {
         let mut process = self.worker(worker);
         assert!(!process.has_failed(), "worker {worker} has failed: see above; {}", self.plan.fault);
-        process.told().finished
+        process.reported().finished
     }
 
     pub(crate) fn all_finished(&self) -> bool {
@@ -258,14 +261,14 @@ impl Run {
 
     /// Operations done, over all workers.
     pub(crate) fn done(&self) -> u64 {
-        (0..self.plan.workers).map(|worker| self.worker(worker).told().done).sum()
+        (0..self.plan.workers).map(|worker| self.worker(worker).reported().done).sum()
     }
 
     /// Operations done by others than this worker.
     pub(crate) fn done_by_others(&self, worker: usize) -> u64 {
         (0..self.plan.workers)
             .filter(|&other| other != worker)
-            .map(|other| self.worker(other).told().done)
+            .map(|other| self.worker(other).reported().done)
             .sum()
     }
 
@@ -273,40 +276,42 @@ impl Run {
     #[track_caller]
     pub(crate) fn expect_progress(&self, more: u64) {
         let goal = self.done() + more;
-        wait_until(LIMIT, || self.done() >= goal || self.all_finished());
+        wait_until(DEADLINE * 2, || self.done() >= goal || self.all_finished());
     }
 
     /// Waits until this share of all operations is done.
     #[track_caller]
     pub(crate) fn wait_for_share(&self, part: u64, of: u64) {
         let goal = self.plan.expected() * part / of;
-        wait_until(LIMIT, || self.done() >= goal || self.all_finished());
+        wait_until(DEADLINE * 2, || self.done() >= goal || self.all_finished());
     }
 
-    /// A fault happened, so often.
-    pub(crate) fn count(&self, what: &'static str, times: u64) {
+    /// Records that a fault occurred `times` more times.
+    pub(crate) fn count(&self, event: &'static str, times: u64) {
         let mut injected = self.injected.lock().unwrap_or_else(PoisonError::into_inner);
-        *injected.entry(what.to_owned()).or_default() += times;
+        *injected.entry(event.to_owned()).or_default() += times;
     }
 
-    /// Waits for the end, judges, and writes a row into the table.
-    pub(crate) fn finish(self) -> Finished {
-        wait_until(LIMIT, || self.all_finished());
-        let seconds = self.watch.elapsed().as_secs_f64();
-        let told: Vec<_> = (0..self.plan.workers).map(|worker| self.told(worker, Told::clone)).collect();
+    /// Waits for the workers, checks the history, and adds a row to the table.
+    pub(crate) fn finish(self) -> RunResult {
+        wait_until(DEADLINE * 2, || self.all_finished());
+        let seconds = self.stopwatch.elapsed().as_secs_f64();
+        let reports: Vec<_> =
+            (0..self.plan.workers).map(|worker| self.reported(worker, WorkerReport::clone)).collect();
         let outcome = match self.plan.workload {
             Workload::Updates(_) => {
-                self.on_nodes(|_| crate::updater::outcome(self.store.url(), self.plan.workers))
+                self.with_lock_client(|_| crate::updater::outcome(self.store.url(), self.plan.workers))
             }
             _ => store::outcome(&self.store, self.plan.workers),
         };
         let history = History {
-            acquisitions: told.iter().flat_map(|told| told.holds.iter().copied()).collect(),
+            acquisitions: reports.iter().flat_map(|report| report.acquisitions.iter().copied()).collect(),
             writes: outcome.writes.clone(),
         };
         let violations = judge(&history);
-        let sum = |of: fn(&Told) -> u64| told.iter().map(of).sum::<u64>();
-        let broken = |property: &str| violations.iter().filter(|v| v.property() == property).count() as u64;
+        let sum = |of: fn(&WorkerReport) -> u64| reports.iter().map(of).sum::<u64>();
+        let count_violations =
+            |property: &str| violations.iter().filter(|v| v.property() == property).count() as u64;
         let row = Row {
             fault: self.plan.fault.to_owned(),
             strategy: self.plan.strategy.name().to_owned(),
@@ -314,44 +319,43 @@ impl Run {
             last: outcome.value,
             lost_updates: self.plan.expected() as i64 - outcome.value as i64,
             acquisitions: history.acquisitions.len() as u64,
-            lock_losses: sum(|told| told.lost),
-            fence_rejections: sum(|told| told.fenced),
-            unanswered: sum(|told| told.unanswered),
-            refused: sum(|told| told.refused),
-            two_believers: broken("mutual-exclusion"),
-            tokens_out_of_order: broken("token-order"),
+            lock_losses: sum(|report| report.lost),
+            fence_rejections: sum(|report| report.fenced),
+            unanswered: sum(|report| report.unanswered),
+            refused: sum(|report| report.refused),
+            two_believers: count_violations("mutual-exclusion"),
+            tokens_out_of_order: count_violations("token-order"),
             injected: self.injected.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             until_vote: self
                 .until_vote
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .map(|longest| tenths(longest.as_secs_f64())),
-            seconds: tenths(seconds),
+                .map(|longest| round_to_tenths(longest.as_secs_f64())),
+            seconds: round_to_tenths(seconds),
         };
         table::add(row.clone());
         self.assert_no_orphans();
-        Finished { row, told, violations, operations: outcome.operations, plan: self.plan }
+        RunResult { row, reports, violations, operations: outcome.operations, plan: self.plan }
     }
 
-    /// Every key ends with its TTL: where clocks were let alone, nothing is left a TTL after the
-    /// end.
+    /// Asserts that no lock key outlives the run by more than its TTL, unless clocks were changed.
     fn assert_no_orphans(&self) {
         if self.plan.clocks {
             return;
         }
         for node in self.nodes.iter().filter(|node| node.condition() == Condition::Running) {
-            let left = node.pttl(RESOURCE);
+            let left = node.pttl(LOCK_NAME);
             assert!(left != -1 && left <= self.plan.ttl.as_millis() as i64, "a key lives for {left} ms");
         }
-        wait_until(self.plan.ttl + Duration::from_secs(10), || !self.nodes.exists_anywhere(RESOURCE));
+        wait_until(self.plan.ttl + Duration::from_secs(10), || !self.nodes.exists_anywhere(LOCK_NAME));
     }
 }
 
-fn tenths(seconds: f64) -> f64 {
+fn round_to_tenths(seconds: f64) -> f64 {
     (seconds * 10.0).round() / 10.0
 }
 
-/// What fails in the middle of a run is not understood without where everybody is.
+/// Prints the state of each worker if the test fails during the run.
 impl Drop for Run {
     fn drop(&mut self) {
         if !std::thread::panicking() {
@@ -359,29 +363,30 @@ impl Drop for Run {
         }
         for worker in 0..self.plan.workers {
             let process = self.worker(worker);
-            let (told, frozen) = (process.told(), process.is_frozen());
-            let Told { done, lost, fenced, unanswered, refused, pauses, lingers, finished, .. } = &*told;
+            let (report, frozen) = (process.reported(), process.is_frozen());
+            let WorkerReport { done, lost, fenced, unanswered, refused, pauses, lingers, finished, .. } =
+                &*report;
             eprintln!(
                 "worker {worker}: done {done}, lost {lost}, fenced {fenced}, unanswered {unanswered}, refused {refused}, \
                  pauses {pauses}, lingers {lingers}, finished {finished}, frozen {frozen}"
             );
         }
         let injected = self.injected.lock().unwrap_or_else(PoisonError::into_inner);
-        eprintln!("after {:.1?}: {injected:?}", self.watch.elapsed());
+        eprintln!("after {:.1?}: {injected:?}", self.stopwatch.elapsed());
     }
 }
 
-/// A run that is over.
-pub(crate) struct Finished {
+/// The results of a run.
+pub(crate) struct RunResult {
     pub(crate) row: Row,
-    pub(crate) told: Vec<Told>,
+    pub(crate) reports: Vec<WorkerReport>,
     pub(crate) violations: Vec<Violation>,
     operations: Vec<u64>,
     plan: Plan,
 }
 
-impl Finished {
-    /// Every update counts, once.
+impl RunResult {
+    /// Asserts that every update was applied exactly once.
     #[track_caller]
     pub(crate) fn assert_exact(&self) {
         assert_eq!(self.row.last, self.row.expected, "{:?}", self.row);
@@ -392,15 +397,16 @@ impl Finished {
 
     #[track_caller]
     pub(crate) fn assert_without(&self, property: &str) {
-        let found: Vec<_> = self.violations.iter().filter(|wrong| wrong.property() == property).collect();
+        let found: Vec<_> =
+            self.violations.iter().filter(|violation| violation.property() == property).collect();
         assert!(found.is_empty(), "{property}: {found:?}; {:?}", self.row);
     }
 
-    /// The fault did happen, so often at least.
+    /// Asserts that the fault occurred at least `min_count` times.
     #[track_caller]
-    pub(crate) fn assert_injected(&self, what: &str, least: u64) {
-        let times = self.row.injected.get(what).copied().unwrap_or(0);
-        assert!(times >= least, "{what}: {times}, should be {least} at least; {:?}", self.row);
+    pub(crate) fn assert_injected(&self, event: &str, min_count: u64) {
+        let times = self.row.injected.get(event).copied().unwrap_or(0);
+        assert!(times >= min_count, "{event}: {times}, should be {min_count} at least; {:?}", self.row);
     }
 }
 

@@ -1,9 +1,8 @@
-//! The counter: in a Redis server of its own, with the fence on reads and on writes, and each
-//! worker's last operation.
+//! The counter, in a separate Redis server. Its scripts fence reads and writes, and remember each worker's
+//! last operation.
 //!
-//! It keeps a log of the writes it accepted: from which version each was computed, and which it
-//! replaced. So the judge of the model says which updates were lost, and not only how many are
-//! missing.
+//! A log records, for each accepted write, the version that it was computed from and the version that it
+//! replaced. The invariant checker can thus identify the lost updates, and not only count them.
 
 use std::time::Duration;
 
@@ -17,8 +16,8 @@ use crate::support::RedisServer;
 const COUNTER: &str = "counter";
 const LOG: &str = "counter:writes";
 
-/// KEYS counter; ARGV token or nothing. Answers value and version, or nothing to a token smaller
-/// than one seen.
+/// KEYS: the counter. ARGV: a token or an empty string. Returns the value and the version, or an empty list
+/// if the token is superseded.
 const READ: &str = "\
 local counter = KEYS[1]
 if ARGV[1] ~= '' then
@@ -28,9 +27,9 @@ if ARGV[1] ~= '' then
 end
 return {redis.call('HGET', counter, 'value') or '0', redis.call('HGET', counter, 'version') or '0'}";
 
-/// KEYS counter, log; ARGV token or nothing, worker, operation, value, version it rests on. Answers
-/// whether the operation is done; not to a token smaller than one seen. With a token, an operation
-/// that is already done changes nothing.
+/// KEYS: the counter and the log. ARGV: a token or an empty string, the worker, the operation, the value, and
+/// the version that was read. Returns 1 if the operation is applied, and 0 if the token is superseded. With a
+/// token, a repeated operation changes nothing.
 const WRITE: &str = "\
 local counter = KEYS[1]
 if ARGV[1] ~= '' then
@@ -45,7 +44,7 @@ redis.call('HSET', counter, 'value', ARGV[4], 'version', version + 1, 'worker:' 
 redis.call('RPUSH', KEYS[2], ARGV[5] .. ' ' .. version)
 return 1";
 
-/// Their balances begin at 0, and may be negative.
+/// The number of accounts. Balances begin at 0, and may be negative.
 pub(crate) const ACCOUNTS: usize = 10;
 
 /// KEYS counter, two accounts; ARGV worker, operation, then a token or nothing and a balance for each account.
@@ -85,12 +84,11 @@ pub(crate) struct Read {
     pub(crate) version: u64,
 }
 
-/// It has seen a larger token.
+/// The store has seen a larger token.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fenced;
 
-/// A worker's way to the counter. Every request may be sent twice, so one without an answer is sent
-/// again.
+/// A worker's connection to the store. It resends every request that gets no reply.
 pub(crate) struct Store {
     client: redis::Client,
     connection: Option<MultiplexedConnection>,
@@ -107,14 +105,14 @@ impl Store {
     /// A worker's last operation that is done; 0 if none is.
     pub(crate) async fn last_operation(&mut self, worker: usize) -> u64 {
         loop {
-            let asked = async {
+            let request = async {
                 let mut connection = self.connection().await?;
                 let field = format!("worker:{worker}");
                 redis::cmd("HGET").arg(COUNTER).arg(field).query_async::<Option<u64>>(&mut connection).await
             };
-            match asked.await {
+            match request.await {
                 Ok(last) => return last.unwrap_or(0),
-                Err(error) => self.again(&error).await,
+                Err(error) => self.prepare_retry(&error).await,
             }
         }
     }
@@ -131,15 +129,15 @@ impl Store {
         token: Option<FencingToken>,
     ) -> Result<(i64, i64), Fenced> {
         loop {
-            let asked = async {
+            let request = async {
                 let mut connection = self.connection().await?;
                 let script = self.read.clone();
-                script.key(key).arg(word(token)).invoke_async::<Vec<i64>>(&mut connection).await
+                script.key(key).arg(token_argument(token)).invoke_async::<Vec<i64>>(&mut connection).await
             };
-            match asked.await.as_deref() {
+            match request.await.as_deref() {
                 Ok(&[value, version]) => return Ok((value, version)),
                 Ok(_) => return Err(Fenced),
-                Err(error) => self.again(error).await,
+                Err(error) => self.prepare_retry(error).await,
             }
         }
     }
@@ -151,17 +149,17 @@ impl Store {
         seen: Read,
     ) -> Result<(), Fenced> {
         loop {
-            let asked = async {
+            let request = async {
                 let mut connection = self.connection().await?;
                 let mut call = self.write.key(COUNTER);
-                call.key(LOG).arg(word(token)).arg(operation.worker).arg(operation.number);
+                call.key(LOG).arg(token_argument(token)).arg(operation.worker).arg(operation.number);
                 call.arg(seen.value + 1).arg(seen.version);
                 call.invoke_async::<bool>(&mut connection).await
             };
-            match asked.await {
+            match request.await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return Err(Fenced),
-                Err(error) => self.again(&error).await,
+                Err(error) => self.prepare_retry(&error).await,
             }
         }
     }
@@ -176,14 +174,14 @@ impl Store {
         let mut call = script.key(COUNTER);
         call.arg(operation.worker).arg(operation.number);
         for (key, token, balance) in accounts {
-            call.key(key.as_str()).arg(word(*token)).arg(*balance);
+            call.key(key.as_str()).arg(token_argument(*token)).arg(*balance);
         }
         loop {
-            let asked = async { call.invoke_async::<bool>(&mut self.connection().await?).await };
-            match asked.await {
+            let request = async { call.invoke_async::<bool>(&mut self.connection().await?).await };
+            match request.await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return Err(Fenced),
-                Err(error) => self.again(&error).await,
+                Err(error) => self.prepare_retry(&error).await,
             }
         }
     }
@@ -199,22 +197,22 @@ impl Store {
         Ok(self.connection.insert(connection).clone())
     }
 
-    /// Nobody knows whether it was done: on a new connection, the same again.
-    async fn again(&mut self, error: &RedisError) {
-        let away = error.is_io_error() || error.is_timeout() || error.is_connection_dropped();
-        assert!(away, "the counter refuses: {error}");
+    /// Prepares to resend a request with an unknown outcome on a new connection.
+    async fn prepare_retry(&mut self, error: &RedisError) {
+        let is_connection_error = error.is_io_error() || error.is_timeout() || error.is_connection_dropped();
+        assert!(is_connection_error, "the counter refuses: {error}");
         self.connection = None;
-        // Told at once: a worker may be killed before the next answer.
+        // Report it now, because the worker may be killed before the next reply.
         println!("unanswered");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-fn word(token: Option<FencingToken>) -> String {
+fn token_argument(token: Option<FencingToken>) -> String {
     token.map(|token| token.get().to_string()).unwrap_or_default()
 }
 
-/// What the counter shows in the end.
+/// The final state of the store.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) value: u64,
@@ -223,7 +221,7 @@ pub(crate) struct Outcome {
     pub(crate) writes: Vec<Write>,
 }
 
-/// Looks at the server itself.
+/// Reads the final state, bypassing any proxy.
 pub(crate) fn outcome(server: &RedisServer, workers: usize) -> Outcome {
     let field = |name: &str| server.ask::<Option<u64>>(&["HGET", COUNTER, name]).unwrap_or(0);
     let log: Vec<String> = server.ask(&["LRANGE", LOG, "0", "-1"]);

@@ -3,9 +3,9 @@
 /// A strategy of the workers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Strategy {
-    /// Not at all.
+    /// No lock.
     None,
-    /// By Redlock as the Redis page has it.
+    /// By classic Redlock, without fencing tokens.
     Classic,
     /// By Redlock with fencing tokens, which the counter checks.
     Fenced,

@@ -1,4 +1,4 @@
-//! What all runs of this process have shown, as a table for people and as JSON for tools.
+//! The results of all runs of this process, as a text table and as JSON.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -12,7 +12,7 @@ pub(crate) struct Row {
     pub(crate) fault: String,
     pub(crate) strategy: String,
     pub(crate) expected: u64,
-    /// What the counter showed in the end.
+    /// The final value of the counter.
     #[serde(rename = "final")]
     pub(crate) last: u64,
     pub(crate) lost_updates: i64,
@@ -35,7 +35,7 @@ pub(crate) fn add(row: Row) {
     ROWS.lock().unwrap_or_else(PoisonError::into_inner).push(row);
 }
 
-/// To stderr; and as JSON to the file named by `REDFENCE_CHAOS_JSON`.
+/// Prints the table to stderr, and writes it as JSON to the file named by `REDFENCE_CHAOS_JSON`.
 pub(crate) fn print() {
     let mut rows = ROWS.lock().unwrap_or_else(PoisonError::into_inner).clone();
     if rows.is_empty() {
@@ -64,7 +64,7 @@ fn text(rows: &[Row]) -> String {
         "seconds",
     ];
     let line = |row: &Row| {
-        let each = row.injected.iter().map(|(what, times)| format!("{times} {what}"));
+        let each = row.injected.iter().map(|(event, times)| format!("{times} {event}"));
         let injected = match row.injected.len() {
             ..=3 => each.collect::<Vec<_>>().join(", "),
             kinds => format!("{kinds} kinds"),

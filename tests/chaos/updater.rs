@@ -13,12 +13,12 @@ use crate::store::Outcome;
 const KEY: &str = "chaos/counter";
 const TASKS: u64 = 4;
 
-/// The increments of each task.
+/// Decodes the stored value, which maps each task to its number of increments.
 fn counts(value: Option<Vec<u8>>) -> BTreeMap<u64, u64> {
     value.map(|bytes| serde_json::from_slice(&bytes).expect("JSON")).unwrap_or_default()
 }
 
-async fn persist<T, E>(call: impl AsyncFn() -> Result<T, E>) -> T {
+async fn retry_until_ok<T, E>(call: impl AsyncFn() -> Result<T, E>) -> T {
     loop {
         match call().await {
             Ok(result) => return result,
@@ -30,21 +30,21 @@ async fn persist<T, E>(call: impl AsyncFn() -> Result<T, E>) -> T {
 pub(crate) async fn open(url: &str) -> SharedMemory {
     let url: StoreUrl = url.parse().expect("a URL");
     let options = StoreOptions::default().timeout(Duration::from_millis(500));
-    SharedMemory::shared(persist(async || url.open_with("memory:", &options).await).await)
+    SharedMemory::shared(retry_until_ok(async || url.open_with("memory:", &options).await).await)
 }
 
-/// `pace` runs before each increment, and `obey` within its function.
+/// Runs this worker's tasks. `pace` is called before each increment, and `run_commands` within the update
+/// function.
 pub(crate) async fn work(
     memory: &SharedMemory,
     strategy: Option<Strategy>,
     (worker, operations): (usize, u64),
     pace: impl AsyncFn(u64),
-    obey: impl AsyncFn(),
+    run_commands: impl AsyncFn(),
 ) {
-    let before = counts(persist(async || memory.get(KEY).await).await);
+    let before = counts(retry_until_ok(async || memory.get(KEY).await).await);
     let task = async |task: u64| {
-        let (mut dice, first) =
-            (fastrand::Rng::with_seed(task), before.get(&task).map_or(1, |done| done + 1));
+        let (mut rng, first) = (fastrand::Rng::with_seed(task), before.get(&task).map_or(1, |done| done + 1));
         for number in first..=operations / TASKS {
             pace(number * TASKS).await;
             // A write of a killed predecessor may still be on its way.
@@ -57,12 +57,12 @@ pub(crate) async fn work(
                         return Ok::<_, Infallible>(Edit::Keep);
                     }
                     assert_eq!(done + 1, number, "task {task} was told a false outcome");
-                    obey().await;
+                    run_commands().await;
                     Ok(Edit::Set(serde_json::to_vec(&counts).expect("JSON")))
                 };
-                let strategy = strategy.or(dice.choice([Adaptive, Locked, Optimistic])).expect("a strategy");
-                let patience = Duration::from_millis(if dice.u8(..16) == 0 { dice.u64(..8) } else { 60_000 });
-                match tokio::time::timeout(patience, memory.update(KEY, strategy, &work)).await {
+                let strategy = strategy.or(rng.choice([Adaptive, Locked, Optimistic])).expect("a strategy");
+                let timeout = Duration::from_millis(if rng.u8(..16) == 0 { rng.u64(..8) } else { 60_000 });
+                match tokio::time::timeout(timeout, memory.update(KEY, strategy, &work)).await {
                     Ok(Ok(_)) => break,
                     Err(_) => in_doubt = true,
                     Ok(Err(error @ (UpdateError::Unknown { .. } | UpdateError::Store(_)))) => {
@@ -81,7 +81,8 @@ pub(crate) async fn work(
 /// The counter is the key's version, which every applied write raises.
 pub(crate) async fn outcome(url: String, workers: usize) -> Outcome {
     let memory = open(&url).await;
-    let Read::Value { value, version } = persist(async || memory.store().read(KEY, None).await).await else {
+    let Read::Value { value, version } = retry_until_ok(async || memory.store().read(KEY, None).await).await
+    else {
         panic!("nothing was written")
     };
     let mut operations = vec![0; workers];

@@ -1,8 +1,7 @@
-//! This binary as a worker process: takes the lock, reads the counter, adds 1, writes it back;
-//! again and again.
+//! This binary as a worker process, which repeatedly increments the counter under the lock.
 //!
-//! It tells what it does on stdout, one line each, and takes orders on stdin. Whoever takes its
-//! place after a crash asks the counter for its last operation and goes on behind it.
+//! It reports one event per line on stdout, and reads commands from stdin. After a kill, its replacement
+//! reads the last applied operation from the store and continues with the next.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,18 +18,18 @@ use crate::store::{ACCOUNTS, Operation, Store, account};
 use crate::updater;
 use crate::workload::Workload;
 
-/// The environment of a worker process: what it is to do.
-pub(crate) const WORKER: &str = "REDFENCE_CHAOS_WORKER";
+/// The environment variable that carries a worker's [`Job`].
+pub(crate) const JOB_VAR: &str = "REDFENCE_CHAOS_WORKER";
 
-pub(crate) const RESOURCE: &str = "chaos/counter";
+pub(crate) const LOCK_NAME: &str = "chaos/counter";
 
 /// Operations that a worker stretches over ten seconds while faults are still to come.
-const RESERVE: u64 = 100;
+const RESERVED_OPERATIONS: u64 = 100;
 
 /// How long one acquisition waits.
-const WAIT: Duration = Duration::from_secs(5);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// For Redis nodes, or for one PostgreSQL server.
+/// A lock builder for Redis nodes, or for one PostgreSQL server.
 pub(crate) fn builder(urls: &[String]) -> LockBuilder {
     match urls {
         [url] if url.starts_with("postgres://") => DistributedLock::builder().postgres(url),
@@ -38,7 +37,7 @@ pub(crate) fn builder(urls: &[String]) -> LockBuilder {
     }
 }
 
-/// What a worker is told at its start.
+/// The configuration of a worker.
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
     pub(crate) worker: usize,
@@ -54,7 +53,7 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// As one word for the environment.
+    /// Encodes the job for the environment variable.
     pub(crate) fn to_text(&self) -> String {
         let mode = match self.mode {
             None => "none",
@@ -90,30 +89,30 @@ impl Job {
     }
 }
 
-/// Orders from stdin, each for the next critical section.
+/// The pending commands from stdin.
 #[derive(Debug, Default)]
-struct Orders {
-    /// Orders that were given before this one are known when the work begins.
+struct Commands {
+    /// Begin the work. All earlier commands have been read by then.
     start: AtomicBool,
-    /// Stop this process between the last look at the lease and the write.
+    /// Stop this process between the next check of the lease and the write.
     pause: AtomicBool,
-    /// Take long between the read and the last look at the lease, until told to go on.
+    /// Wait between the next read and the check of the lease, until `go` is set.
     linger: AtomicBool,
     go: AtomicBool,
-    /// Do the last [`RESERVE`] operations slowly, because faults are still to come.
+    /// Do the last [`RESERVED_OPERATIONS`] operations slowly, because faults are still to come.
     reserve: AtomicBool,
 }
 
-/// Works, if the environment says so, and does not return then.
-pub(crate) fn play() {
-    let Ok(job) = std::env::var(WORKER) else { return };
+/// In a worker process, runs the job and never returns. Otherwise does nothing.
+pub(crate) fn run_if_worker() {
+    let Ok(job) = std::env::var(JOB_VAR) else { return };
     let job = Job::parse(&job).expect("a job");
-    let orders = Arc::new(Orders::default());
-    let heard = Arc::clone(&orders);
-    std::thread::spawn(move || hear(&heard));
+    let commands = Arc::new(Commands::default());
+    let reader_commands = Arc::clone(&commands);
+    std::thread::spawn(move || read_commands(&reader_commands));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let mut worker = Worker::new(job, orders);
+        let mut worker = Worker::new(job, commands);
         let (job, locks) = (worker.job.clone(), worker.locks.clone());
         tokio::select! {
             () = worker.work() => {}
@@ -131,16 +130,16 @@ pub(crate) fn play() {
     }
 }
 
-/// Takes orders. Ends the process when nobody gives orders any more: it must not outlive the test.
-fn hear(orders: &Orders) {
+/// Reads commands. Exits when stdin closes, so that the worker does not outlive the test.
+fn read_commands(commands: &Commands) {
     for line in std::io::stdin().lines() {
         match line.as_deref() {
-            Ok("start") => orders.start.store(true, Ordering::Release),
-            Ok("pause") => orders.pause.store(true, Ordering::Release),
-            Ok("linger") => orders.linger.store(true, Ordering::Release),
-            Ok("go") => orders.go.store(true, Ordering::Release),
-            Ok("reserve") => orders.reserve.store(true, Ordering::Release),
-            Ok("finish") => orders.reserve.store(false, Ordering::Release),
+            Ok("start") => commands.start.store(true, Ordering::Release),
+            Ok("pause") => commands.pause.store(true, Ordering::Release),
+            Ok("linger") => commands.linger.store(true, Ordering::Release),
+            Ok("go") => commands.go.store(true, Ordering::Release),
+            Ok("reserve") => commands.reserve.store(true, Ordering::Release),
+            Ok("finish") => commands.reserve.store(false, Ordering::Release),
             _ => break,
         }
     }
@@ -152,31 +151,38 @@ struct Worker {
     locks: Option<DistributedLock>,
     clock: SystemClock,
     store: Store,
-    orders: Arc<Orders>,
+    commands: Arc<Commands>,
 }
 
 impl Worker {
-    fn new(job: Job, orders: Arc<Orders>) -> Self {
+    fn new(job: Job, commands: Arc<Commands>) -> Self {
         let locks = job.mode.map(|mode| {
             let builder = builder(&job.nodes).mode(mode);
-            // No operator is there, and all have the same list.
+            // Recover from a total loss without an operator. That is safe because all workers list the same
+            // nodes.
             let builder = builder.ttl(job.ttl).node_timeout(job.node_timeout).restart_after_total_loss(true);
             builder.build().expect("a lock")
         });
         let store = Store::new(&job.store);
-        Self { job, locks, clock: SystemClock::default(), store, orders }
+        Self { job, locks, clock: SystemClock::default(), store, commands }
     }
 
     async fn work(&mut self) {
-        while !self.orders.start.load(Ordering::Acquire) {
+        while !self.commands.start.load(Ordering::Acquire) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         if let (Workload::Updates(strategy), Some(locks)) = (self.job.workload, &self.locks) {
             let memory = updater::open(&self.job.store).await.with_locks(locks.clone());
-            let (pace, obey) =
+            let (pace, run_commands) =
                 (async |number| self.pace(number).await, async || _ = self.may_write(|| false).await);
-            return updater::work(&memory, strategy, (self.job.worker, self.job.operations), pace, obey)
-                .await;
+            return updater::work(
+                &memory,
+                strategy,
+                (self.job.worker, self.job.operations),
+                pace,
+                run_commands,
+            )
+            .await;
         }
         let first = self.store.last_operation(self.job.worker).await + 1;
         println!("from {first}");
@@ -190,14 +196,15 @@ impl Worker {
 
     /// Waits before the operation of this number.
     async fn pace(&self, number: u64) {
-        if number + RESERVE > self.job.operations && self.orders.reserve.load(Ordering::Acquire) {
+        if number + RESERVED_OPERATIONS > self.job.operations && self.commands.reserve.load(Ordering::Acquire)
+        {
             tokio::time::sleep(Duration::from_millis(100)).await;
         } else if !self.job.pace.is_zero() {
             tokio::time::sleep(self.job.pace).await;
         }
     }
 
-    /// One try of an operation; whether it is done.
+    /// Attempts an operation once, and returns whether it was applied.
     async fn attempt(&mut self, operation: Operation) -> bool {
         if self.job.workload == Workload::Transfers {
             return self.transfer(operation).await;
@@ -205,8 +212,8 @@ impl Worker {
         let Some(locks) = &self.locks else { return self.add_one(operation, None).await };
         let begun = self.clock.now();
         let acquired = match self.job.workload.has_readers() {
-            true => locks.write(RESOURCE).timeout(WAIT).await.map(WriteGuard::into_inner),
-            false => locks.acquire_timeout(RESOURCE, WAIT).await,
+            true => locks.write(LOCK_NAME).timeout(ACQUIRE_TIMEOUT).await.map(WriteGuard::into_inner),
+            false => locks.acquire_timeout(LOCK_NAME, ACQUIRE_TIMEOUT).await,
         };
         let guard = match acquired {
             Ok(guard) => guard,
@@ -244,14 +251,14 @@ impl Worker {
 
     /// One try to move an amount between two accounts, which are named in any order.
     async fn transfer(&mut self, operation: Operation) -> bool {
-        let mut dice = fastrand::Rng::with_seed(operation.number << 8 | operation.worker as u64);
-        // Every account has its turn as the first.
+        let mut rng = fastrand::Rng::with_seed(operation.number << 8 | operation.worker as u64);
+        // Rotate the first account, so that all are used.
         let first = (operation.number as usize + operation.worker) % ACCOUNTS;
-        let names = [first, (first + dice.usize(1..ACCOUNTS)) % ACCOUNTS].map(account);
-        let (amount, begun) = (dice.i64(1..1_000_000), self.clock.now());
+        let names = [first, (first + rng.usize(1..ACCOUNTS)) % ACCOUNTS].map(account);
+        let (amount, begun) = (rng.i64(1..1_000_000), self.clock.now());
         let guard = match &self.locks {
             None => None,
-            Some(locks) => match locks.lock_all(&names).timeout(WAIT).await {
+            Some(locks) => match locks.lock_all(&names).timeout(ACQUIRE_TIMEOUT).await {
                 Ok(guard) => Some(guard),
                 Err(error) => {
                     assert!(error.is_retryable(), "{error}");
@@ -284,11 +291,11 @@ impl Worker {
         done
     }
 
-    /// The last look at the lease, and the orders around it.
+    /// Checks the lease before the write, and executes a pending `linger` or `pause` command.
     async fn may_write(&self, is_lost: impl Fn() -> bool) -> bool {
-        if self.orders.linger.swap(false, Ordering::AcqRel) {
+        if self.commands.linger.swap(false, Ordering::AcqRel) {
             println!("lingers");
-            while !self.orders.go.swap(false, Ordering::AcqRel) {
+            while !self.commands.go.swap(false, Ordering::AcqRel) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         }
@@ -296,7 +303,7 @@ impl Worker {
             println!("lost");
             return false;
         }
-        if self.orders.pause.swap(false, Ordering::AcqRel) {
+        if self.commands.pause.swap(false, Ordering::AcqRel) {
             println!("pauses");
             kill_process(getpid(), Signal::STOP).expect("a process may stop itself");
             println!("resumes");

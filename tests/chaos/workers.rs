@@ -1,104 +1,101 @@
-//! Faults of workers: one strike each.
+//! Worker faults. Each function injects one fault.
 
 use fastrand::Rng;
 
-use crate::nodes::jump;
+use crate::nodes::jump_clock;
 use crate::process::now;
-use crate::run::{Run, ms};
+use crate::run::{DEADLINE, Run, ms};
 use crate::support::{Stopwatch, wait_until};
 
-const LIMIT: std::time::Duration = ms(60_000);
-
 /// A worker that has work left.
-fn busy(run: &Run, dice: &mut Rng) -> Option<usize> {
+fn random_busy_worker(run: &Run, rng: &mut Rng) -> Option<usize> {
     let busy: Vec<_> = (0..run.plan.workers).filter(|&worker| !run.has_finished(worker)).collect();
-    dice.choice(busy)
+    rng.choice(busy)
 }
 
-/// Has a worker stop itself (SIGSTOP) between its last look at the lease and its write. False if
-/// its work ended before.
-fn stop_at_the_brink(run: &Run, worker: usize) -> bool {
-    let before = run.told(worker, |told| told.pauses);
-    run.worker(worker).order("pause");
-    wait_until(LIMIT, || run.told(worker, |told| told.pauses) > before || run.has_finished(worker));
-    if run.told(worker, |told| told.pauses) == before {
+/// Makes a worker stop itself (SIGSTOP) between its check of the lease and its write. Returns false if it
+/// finished first.
+fn stop_before_write(run: &Run, worker: usize) -> bool {
+    let before = run.reported(worker, |report| report.pauses);
+    run.worker(worker).send("pause");
+    wait_until(DEADLINE, || {
+        run.reported(worker, |report| report.pauses) > before || run.has_finished(worker)
+    });
+    if run.reported(worker, |report| report.pauses) == before {
         return false;
     }
     run.worker(worker).wait_frozen();
     true
 }
 
-/// Has a worker take its time between the read and its last look at the lease, until it is told to
-/// go on. False if its work ended before.
-fn take_time(run: &Run, worker: usize) -> bool {
-    let before = run.told(worker, |told| told.lingers);
-    run.worker(worker).order("linger");
-    wait_until(LIMIT, || run.told(worker, |told| told.lingers) > before || run.has_finished(worker));
-    run.told(worker, |told| told.lingers) > before
+/// Makes a worker wait for `go` between its read and its check of the lease. Returns false if it finished
+/// first.
+fn block_after_read(run: &Run, worker: usize) -> bool {
+    let before = run.reported(worker, |report| report.lingers);
+    run.worker(worker).send("linger");
+    wait_until(DEADLINE, || {
+        run.reported(worker, |report| report.lingers) > before || run.has_finished(worker)
+    });
+    run.reported(worker, |report| report.lingers) > before
 }
 
-/// Waits until the others have done something, if they have anything left to do.
-fn others_go_on(run: &Run, worker: usize, operations: u64) {
+/// Waits until the other workers have completed `operations` more, or have finished.
+fn wait_for_others(run: &Run, worker: usize, operations: u64) {
     let goal = run.done_by_others(worker) + operations;
     // The count may include older operations. A second acquisition proves that a new one has ended.
     let since = now();
     let overtaken =
-        || (0..run.plan.workers).any(|other| run.told(other, |told| told.acquired_after(since)) > 1);
+        || (0..run.plan.workers).any(|other| run.reported(other, |report| report.acquired_after(since)) > 1);
     let others_finished = || (0..run.plan.workers).all(|other| other == worker || run.has_finished(other));
-    wait_until(LIMIT, || (run.done_by_others(worker) >= goal && overtaken()) || others_finished());
+    wait_until(DEADLINE, || (run.done_by_others(worker) >= goal && overtaken()) || others_finished());
 }
 
-fn goes_on(run: &Run, worker: usize) {
-    let before = run.told(worker, |told| told.done);
-    wait_until(LIMIT, || run.told(worker, |told| told.done) > before || run.has_finished(worker));
+fn wait_for_progress(run: &Run, worker: usize) {
+    let before = run.reported(worker, |report| report.done);
+    wait_until(DEADLINE, || run.reported(worker, |report| report.done) > before || run.has_finished(worker));
 }
 
-/// A true pause between check and write, longer than the lease: others have written when the worker
-/// wakes up.
-pub(crate) fn paused_at_the_brink(run: &Run, dice: &mut Rng) {
-    let Some(worker) = busy(run, dice) else { return };
-    if !stop_at_the_brink(run, worker) {
+/// Pauses a worker between check and write for longer than its lease, and until others have written.
+pub(crate) fn paused_before_write(run: &Run, rng: &mut Rng) {
+    let Some(worker) = random_busy_worker(run, rng) else { return };
+    if !stop_before_write(run, worker) {
         return;
     }
-    let watch = Stopwatch::start();
-    others_go_on(run, worker, 3);
-    while watch.elapsed() < run.plan.ttl + ms(100) {
-        std::thread::sleep(ms(5));
-    }
+    let stopwatch = Stopwatch::start();
+    wait_for_others(run, worker, 3);
+    std::thread::sleep((run.plan.ttl + ms(100)).saturating_sub(stopwatch.elapsed()));
     run.count("pauses between check and write", 1);
     run.worker(worker).thaw();
-    goes_on(run, worker);
+    wait_for_progress(run, worker);
 }
 
-/// SIGSTOP of a worker that has the lock, for longer than its lease, then SIGCONT: it looks at its
-/// lease, and sees the loss.
-pub(crate) fn frozen(run: &Run, dice: &mut Rng) {
-    let Some(worker) = busy(run, dice) else { return };
-    if !take_time(run, worker) {
+/// Freezes the holder for longer than its lease. It then checks the lease, and detects the loss.
+pub(crate) fn frozen(run: &Run, rng: &mut Rng) {
+    let Some(worker) = random_busy_worker(run, rng) else { return };
+    if !block_after_read(run, worker) {
         return;
     }
     run.worker(worker).freeze();
     run.count("worker freezes", 1);
     std::thread::sleep(run.plan.ttl + ms(50));
     run.worker(worker).thaw();
-    run.worker(worker).order("go");
-    goes_on(run, worker);
+    run.worker(worker).send("go");
+    wait_for_progress(run, worker);
 }
 
 /// SIGSTOP of a worker wherever it is, for up to two leases, then SIGCONT.
-pub(crate) fn frozen_anywhere(run: &Run, dice: &mut Rng) {
-    let Some(worker) = busy(run, dice) else { return };
+pub(crate) fn frozen_anywhere(run: &Run, rng: &mut Rng) {
+    let Some(worker) = random_busy_worker(run, rng) else { return };
     run.worker(worker).freeze();
     run.count("worker freezes", 1);
-    std::thread::sleep(run.plan.ttl.mul_f64(dice.f64() * 2.0));
+    std::thread::sleep(run.plan.ttl.mul_f64(rng.f64() * 2.0));
     run.worker(worker).thaw();
 }
 
-/// SIGKILL; another process takes its place, and asks the counter where to go on. Half of them die
-/// between check and write.
-pub(crate) fn killed(run: &Run, dice: &mut Rng) {
-    let Some(worker) = busy(run, dice) else { return };
-    if dice.bool() && stop_at_the_brink(run, worker) {
+/// Kills a worker and starts a replacement. Half of the kills occur between check and write.
+pub(crate) fn killed(run: &Run, rng: &mut Rng) {
+    let Some(worker) = random_busy_worker(run, rng) else { return };
+    if rng.bool() && stop_before_write(run, worker) {
         run.count("worker kills with the lock", 1);
     } else {
         run.count("worker kills", 1);
@@ -107,22 +104,22 @@ pub(crate) fn killed(run: &Run, dice: &mut Rng) {
     process.kill();
     process.start();
     drop(process);
-    goes_on(run, worker);
+    wait_for_progress(run, worker);
 }
 
-/// While a worker takes its time with the lock, the clocks of a majority jump past its TTL: others
-/// get the lock beside it.
-pub(crate) fn clocks_jump_under_a_holder(run: &Run, dice: &mut Rng) {
-    let Some(worker) = busy(run, dice) else { return };
-    if !take_time(run, worker) {
+/// While a worker holds the lock, the clocks of a majority jump past its TTL, so that others acquire the lock
+/// too.
+pub(crate) fn clocks_jump_under_a_holder(run: &Run, rng: &mut Rng) {
+    let Some(worker) = random_busy_worker(run, rng) else { return };
+    if !block_after_read(run, worker) {
         return;
     }
-    let past = i64::try_from(run.plan.ttl.as_millis()).expect("a TTL") + 1_000;
-    for node in crate::nodes::some(dice, 3) {
-        jump(run, node, past);
+    let jump_ms = i64::try_from(run.plan.ttl.as_millis()).expect("a TTL") + 1_000;
+    for node in crate::nodes::random_nodes(rng, 3) {
+        jump_clock(run, node, jump_ms);
     }
-    others_go_on(run, worker, 3);
-    run.worker(worker).order("go");
-    goes_on(run, worker);
+    wait_for_others(run, worker, 3);
+    run.worker(worker).send("go");
+    wait_for_progress(run, worker);
     run.count("holders whose keys ended early", 1);
 }

@@ -1,4 +1,4 @@
-//! A control for every fault that loses data: with the safeguard off, it must repeat a token.
+//! A control for every fault that loses data: if restarts are trusted, the fault must repeat a token.
 //!
 //! Random faults rarely do, because the next acquisition repairs a counter that fell behind. Here two
 //! clients reach two nodes each, and share only the one that loses data between their acquisitions.
@@ -11,13 +11,15 @@ use redfence::lock::FirstStart;
 use redfence::lock::error::AcquireError;
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::nodes::follow;
+use crate::nodes::replicate;
+use crate::run::DEADLINE;
 use crate::support::{Cluster, Live, Options, Proxy, RedisServer, Restart, wait_until};
 
-const SOON: Duration = Duration::from_secs(30);
+const LONG_TTL: Duration = Duration::from_secs(300);
+const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Loss {
+enum DataLoss {
     Emptied,
     AllEmptied,
     Flushed,
@@ -32,7 +34,7 @@ enum Loss {
 pub(crate) fn tests() -> Vec<Live> {
     macro_rules! controls {
         ($($name:ident: $loss:ident,)*) => {
-            vec![$(Live::sync(concat!("control::", stringify!($name)), || control(Loss::$loss))),*]
+            vec![$(Live::sync(concat!("control::", stringify!($name)), || control(DataLoss::$loss))),*]
         };
     }
     controls! {
@@ -48,77 +50,77 @@ pub(crate) fn tests() -> Vec<Live> {
     }
 }
 
-fn control(loss: Loss) {
+fn control(loss: DataLoss) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    runtime.block_on(bridge(loss, false));
-    runtime.block_on(bridge(loss, true));
+    runtime.block_on(lose_data_between_acquisitions(loss, false));
+    runtime.block_on(lose_data_between_acquisitions(loss, true));
 }
 
 fn client(urls: impl IntoIterator<Item = String>) -> DistributedLock {
-    let builder = DistributedLock::builder().nodes(urls).ttl(SOON * 10).node_timeout(SOON / 3);
+    let builder = DistributedLock::builder().nodes(urls).ttl(LONG_TTL).node_timeout(NODE_TIMEOUT);
     builder.max_rejoin_wait(Duration::from_secs(2)).build().expect("a lock")
 }
 
-fn record(node: &RedisServer) -> BTreeMap<String, String> {
+fn node_record(node: &RedisServer) -> BTreeMap<String, String> {
     node.ask(&["HGETALL", NODE_RECORD])
 }
 
-async fn bridge(loss: Loss, safeguard: bool) {
+async fn lose_data_between_acquisitions(loss: DataLoss, safeguard: bool) {
     let options = Options::new()
         .in_memory()
-        .append_only(loss == Loss::LastWrites)
+        .append_only(loss == DataLoss::LastWrites)
         .config("repl-diskless-sync-delay", "0");
     let (nodes, replica) = (Cluster::with(3, &options), options.start());
-    let (shared, replicated) = (&nodes[1], matches!(loss, Loss::ReplicaPromoted | Loss::WasReplica));
+    let (shared, replicated) = (&nodes[1], matches!(loss, DataLoss::ReplicaPromoted | DataLoss::WasReplica));
     if replicated {
-        follow(&replica, shared);
+        replicate(&replica, shared);
     }
     let started = client(nodes.urls()).init(FirstStart { floor: 0, trust_restarts: !safeguard }).await;
     assert!(started.expect("Redis nodes").outcome.is_settled());
     let (left, mut right) = (Proxy::before_each(&nodes), Proxy::before_each(&nodes));
-    if loss == Loss::BehindKeptConnection {
+    if loss == DataLoss::BehindKeptConnection {
         right[1] = Proxy::keeper(shared);
     }
     let [first, second] = [&left, &right].map(|links| client(links.iter().map(Proxy::url)));
-    if loss == Loss::BehindKeptConnection {
-        second.acquire_timeout("warm", SOON).await.expect("free").release().await;
-        assert!(second.drain(SOON).await);
+    if loss == DataLoss::BehindKeptConnection {
+        second.acquire_timeout("warm", DEADLINE).await.expect("free").release().await;
+        assert!(second.drain(DEADLINE).await);
     }
-    let before = record(shared);
+    let before = node_record(shared);
     if replicated {
-        wait_until(SOON, || record(&replica) == before);
+        wait_until(DEADLINE, || node_record(&replica) == before);
         replica.ask::<()>(&["REPLICAOF", "NO", "ONE"]);
     }
-    let log = (loss == Loss::LastWrites).then(|| shared.append_only_length());
-    nodes.iter().filter(|_| log.is_none()).for_each(RedisServer::keep_snapshot);
+    let log_length = (loss == DataLoss::LastWrites).then(|| shared.append_only_length());
+    nodes.iter().filter(|_| log_length.is_none()).for_each(RedisServer::keep_snapshot);
     left[2].cut();
     right[0].cut();
 
-    let held = first.acquire_timeout("lock", SOON).await.expect("free");
+    let held = first.acquire_timeout("lock", DEADLINE).await.expect("free");
     match loss {
-        Loss::Emptied => shared.restart(Restart::Empty),
-        Loss::AllEmptied => nodes.iter().for_each(|node| node.restart(Restart::Empty)),
-        Loss::Flushed => shared.ask(&["FLUSHALL"]),
-        Loss::OldSnapshot | Loss::BehindKeptConnection => shared.restart(Restart::Snapshot),
-        Loss::AllOldSnapshots => nodes.iter().for_each(|node| node.restart(Restart::Snapshot)),
-        Loss::LastWrites => {
+        DataLoss::Emptied => shared.restart(Restart::Empty),
+        DataLoss::AllEmptied => nodes.iter().for_each(|node| node.restart(Restart::Empty)),
+        DataLoss::Flushed => shared.ask(&["FLUSHALL"]),
+        DataLoss::OldSnapshot | DataLoss::BehindKeptConnection => shared.restart(Restart::Snapshot),
+        DataLoss::AllOldSnapshots => nodes.iter().for_each(|node| node.restart(Restart::Snapshot)),
+        DataLoss::LastWrites => {
             shared.kill();
-            shared.cut_append_only(log.expect("measured above"));
+            shared.cut_append_only(log_length.expect("measured above"));
             shared.restart(Restart::KeepData);
         }
-        Loss::ReplicaPromoted => right[1].redirect(&replica),
-        Loss::WasReplica => {
-            follow(shared, &replica);
+        DataLoss::ReplicaPromoted => right[1].redirect(&replica),
+        DataLoss::WasReplica => {
+            replicate(shared, &replica);
             shared.ask::<()>(&["REPLICAOF", "NO", "ONE"]);
         }
     }
 
     if !safeguard {
-        // No setting lets an empty node vote, so it gets its first record back.
+        // No setting lets a node without data vote, so restore its original node record.
         for node in nodes.iter().filter(|node| !node.exists(NODE_RECORD)) {
             before.iter().for_each(|(field, value)| node.ask::<()>(&["HSET", NODE_RECORD, field, value]));
         }
-        let rival = second.acquire_timeout("lock", SOON).await.expect("the control must fail");
+        let rival = second.acquire_timeout("lock", DEADLINE).await.expect("the control must fail");
         assert!(held.is_held() && rival.token() <= held.token(), "{held:?}, {rival:?}");
         return;
     }
@@ -127,5 +129,5 @@ async fn bridge(loss: Loss, safeguard: bool) {
     let token = held.token();
     right[0].pass();
     client(nodes.urls()).release_owner("lock", held.owner()).await.expect("a name");
-    assert!(second.acquire_timeout("lock", SOON).await.expect("the nodes recover").token() > token);
+    assert!(second.acquire_timeout("lock", DEADLINE).await.expect("the nodes recover").token() > token);
 }

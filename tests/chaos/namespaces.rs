@@ -1,31 +1,28 @@
-//! Partitions by the kernel itself: every node in a network namespace of its own, on a cable of its
-//! own, which is pulled.
+//! Partitions in the kernel: each node has its own network namespace and veth link, which is taken down.
 //!
-//! All of it happens in a namespace that ends with the test: nothing of this machine's network is
-//! touched. What the proxy cannot show is here: connections that survive, with packets sent again
-//! when the cable is back.
+//! The test runs in a temporary namespace, so the machine's network is untouched. Unlike the proxy, it covers
+//! connections that survive a partition, and whose packets are retransmitted afterwards.
 
 use std::io::{BufRead, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use crate::strategy::Strategy;
 use fastrand::Rng;
 
-use crate::nodes::{expect_standstill, minority, some};
-use crate::run::{NODES, Plan, Run, ms};
+use crate::nodes::{expect_no_acquisitions, minority, random_nodes};
+use crate::run::{DEADLINE, NODES, Plan, Run, ms};
 use crate::support::{
     KillOnDrop, Live, memory_folder, redis_binary, remove_at_the_end, require_redis, wait_until,
 };
 use crate::table;
 
-/// The environment of the child process: this binary once more, in a network namespace of its own.
-const NAMESPACE: &str = "REDFENCE_CHAOS_NAMESPACE";
+/// The variable that marks the child process, which runs this binary in a new network namespace.
+const NAMESPACE_VAR: &str = "REDFENCE_CHAOS_NAMESPACE";
 
 const FAULT: &str = "cables_pulled";
 
 pub(crate) fn tests() -> Vec<Live> {
-    vec![Live::sync("fenced::cables_pulled", cables_pulled).where_possible(require_namespaces)]
+    vec![Live::sync("fenced::cables_pulled", veth_links_down).where_possible(require_namespaces)]
 }
 
 fn require_namespaces() -> Result<(), String> {
@@ -42,10 +39,10 @@ fn require_namespaces() -> Result<(), String> {
 }
 
 /// Runs the experiment in a child process, and takes over its row of the table.
-fn cables_pulled() {
+fn veth_links_down() {
     let this = std::env::current_exe().expect("a path");
     let mut command = Command::new("unshare");
-    command.arg("-n").arg(this).env(NAMESPACE, "1").stdin(Stdio::null()).stdout(Stdio::piped());
+    command.arg("-n").arg(this).env(NAMESPACE_VAR, "1").stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = KillOnDrop::spawn(&mut command).expect("unshare starts");
     let output = BufReader::new(child.child().stdout.take().expect("piped"));
     let row = output.lines().map_while(Result::ok).find_map(|line| serde_json::from_str(&line).ok());
@@ -53,9 +50,9 @@ fn cables_pulled() {
     table::add(row.expect("the child reports its row"));
 }
 
-/// Runs the experiment in the namespace, if this is the process for it, and does not return then.
-pub(crate) fn play() {
-    if std::env::var_os(NAMESPACE).is_none() {
+/// In the child process, runs the experiment and exits. Otherwise does nothing.
+pub(crate) fn run_if_child() {
+    if std::env::var_os(NAMESPACE_VAR).is_none() {
         return;
     }
     let report = |row: &table::Row| println!("{}", serde_json::to_string(row).expect("plain values"));
@@ -68,48 +65,48 @@ fn in_namespace() -> table::Row {
     let folder = tempfile::tempdir_in(memory_folder()).expect("a temporary folder");
     remove_at_the_end(folder.path());
     let nodes: Vec<_> = (0..NODES).map(|node| Node::start(node, folder.path())).collect();
-    nodes.iter().for_each(Node::wait_until_it_answers);
-    let run = Run::at(Plan::new(FAULT, Strategy::Fenced), nodes.iter().map(Node::url).collect());
-    let mut dice = Rng::with_seed(7);
-    let strikes = 3;
-    for number in 0..strikes {
-        run.wait_for_share(number + 1, strikes + 2);
-        let few = minority(&mut dice);
-        few.iter().for_each(|&node| pull(node));
-        run.count("cables of a minority pulled", few.len() as u64);
+    nodes.iter().for_each(Node::wait_until_ready);
+    let run = Run::start_on(Plan::new(FAULT, Strategy::Fenced), nodes.iter().map(Node::url).collect());
+    let mut rng = Rng::with_seed(7);
+    let injections = 3;
+    for index in 0..injections {
+        run.wait_for_share(index + 1, injections + 2);
+        let minority_nodes = minority(&mut rng);
+        minority_nodes.iter().for_each(|&node| link_down(node));
+        run.count("cables of a minority pulled", minority_nodes.len() as u64);
         run.expect_progress(20);
-        few.iter().for_each(|&node| plug(node));
-        let many = some(&mut dice, 3);
-        many.iter().for_each(|&node| pull(node));
+        minority_nodes.iter().for_each(|&node| link_up(node));
+        let majority_nodes = random_nodes(&mut rng, 3);
+        majority_nodes.iter().for_each(|&node| link_down(node));
         run.count("cables of a majority pulled", 1);
-        expect_standstill(&run);
-        many.iter().for_each(|&node| plug(node));
+        expect_no_acquisitions(&run);
+        majority_nodes.iter().for_each(|&node| link_up(node));
         run.expect_progress(5);
     }
-    let end = run.finish();
-    end.assert_injected("cables of a minority pulled", strikes);
-    end.assert_injected("cables of a majority pulled", strikes);
-    end.assert_exact();
-    end.assert_without("mutual-exclusion");
-    end.row
+    let result = run.finish();
+    result.assert_injected("cables of a minority pulled", injections);
+    result.assert_injected("cables of a majority pulled", injections);
+    result.assert_exact();
+    result.assert_without("mutual-exclusion");
+    result.row
 }
 
-/// A node at the other end of a cable.
+/// A Redis server in its own network namespace.
 struct Node {
-    number: usize,
+    index: usize,
     _process: KillOnDrop,
 }
 
 impl Node {
-    fn start(number: usize, folder: &std::path::Path) -> Self {
-        let data = folder.join(number.to_string());
+    fn start(index: usize, folder: &std::path::Path) -> Self {
+        let data = folder.join(index.to_string());
         std::fs::create_dir(&data).expect("a folder for the data");
         let script = format!(
-            "echo there; read cable; ip addr add {}/24 dev n{number}; ip link set n{number} up; exec {} --port 7000 \
+            "echo there; read cable; ip addr add {}/24 dev n{index}; ip link set n{index} up; exec {} --port 7000 \
              --bind {} --protected-mode no --save '' --appendonly yes --appendfsync always --dir {}",
-            address(number),
+            address(index),
             redis_binary().display(),
-            address(number),
+            address(index),
             data.display()
         );
         let mut command = Command::new("unshare");
@@ -117,29 +114,28 @@ impl Node {
         let mut process = KillOnDrop::spawn(&mut command).expect("unshare starts");
         wait_for_line(process.child());
         let pid = process.id();
-        ip(&format!("link add name c{number} type veth peer name n{number} netns {pid}"));
-        ip(&format!("addr add 10.77.{number}.1/24 dev c{number}"));
-        plug(number);
+        ip(&format!("link add name c{index} type veth peer name n{index} netns {pid}"));
+        ip(&format!("addr add 10.77.{index}.1/24 dev c{index}"));
+        link_up(index);
         let stdin = process.child().stdin.as_mut().expect("piped");
         writeln!(stdin, "the cable").expect("it reads");
-        Self { number, _process: process }
+        Self { index, _process: process }
     }
 
     fn url(&self) -> String {
-        format!("redis://{}:7000", address(self.number))
+        format!("redis://{}:7000", address(self.index))
     }
 
-    fn wait_until_it_answers(&self) {
+    fn wait_until_ready(&self) {
         let client = redis::Client::open(self.url()).expect("a URL");
-        wait_until(Duration::from_secs(20), || {
+        wait_until(DEADLINE, || {
             let connection = client.get_connection_with_timeout(ms(500));
             connection.is_ok_and(|mut connection| redis::cmd("PING").query::<String>(&mut connection).is_ok())
         });
     }
 }
 
-/// The process is in its own namespace when it has said so. The rest of its output is nobody's
-/// business.
+/// Waits for the line that the process prints once it is in its namespace, and discards further output.
 fn wait_for_line(child: &mut Child) {
     let mut output = BufReader::new(child.stdout.take().expect("piped"));
     let mut line = String::new();
@@ -148,19 +144,19 @@ fn wait_for_line(child: &mut Child) {
     std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
 }
 
-fn address(number: usize) -> String {
-    format!("10.77.{number}.2")
+fn address(index: usize) -> String {
+    format!("10.77.{index}.2")
 }
 
-fn pull(node: usize) {
+fn link_down(node: usize) {
     ip(&format!("link set c{node} down"));
 }
 
-fn plug(node: usize) {
+fn link_up(node: usize) {
     ip(&format!("link set c{node} up"));
 }
 
-fn ip(words: &str) {
-    let done = Command::new("ip").args(words.split(' ')).output().expect("ip runs");
-    assert!(done.status.success(), "ip {words}: {}", String::from_utf8_lossy(&done.stderr));
+fn ip(arguments: &str) {
+    let done = Command::new("ip").args(arguments.split(' ')).output().expect("ip runs");
+    assert!(done.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&done.stderr));
 }
