@@ -1,5 +1,5 @@
-//! Ten agents share a budget of 10000 tokens. If each checked the rest and then spent, together
-//! they would overspend. Instead they reserve, spend and settle.
+//! Ten agents share a budget of 10000 tokens. If each checked the balance and then spent, together they would
+//! overspend. Instead they reserve, spend and settle.
 //!
 //! `cargo run --example token_budget` needs no server.
 

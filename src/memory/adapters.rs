@@ -1,6 +1,4 @@
-//! The basic and the extended methods of [`Store`], each expressed through the other.
-//!
-//! The built-in stores implement the extended methods. Other stores get them by default.
+//! The basic methods of [`Store`], for stores that implement `fetch` and `commit` natively.
 
 use super::fault::Verdict;
 use super::search::{Pager, scan};
@@ -36,8 +34,8 @@ pub(super) async fn forget(store: &dyn Store, key: &str) -> Result<(), StoreErro
     store.commit(&[Put::forget(key)], super::new_operation()).await.map(drop)
 }
 
-/// Moves the store to a temporary name and back, because a move clears the marks. A second call
-/// recognizes that name and completes the reset.
+/// Changes to a temporary back end name and back, because each change clears the recorded tokens. After an
+/// interruption, a second call recognizes the temporary name and completes the reset.
 pub(super) async fn reset_tokens<S: Store + ?Sized>(store: &S) -> Result<(), StoreError> {
     let Some(stored) = store.backend().await? else { return Ok(()) };
     let name = stored.as_str().strip_suffix(RESETTING).unwrap_or(stored.as_str());

@@ -1,4 +1,4 @@
-//! When a key is worth a lock.
+//! Decides, for each key, whether the adaptive strategy takes the lock.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -28,11 +28,11 @@ impl Default for AdaptiveRule {
     }
 }
 
-/// Keys that are remembered as locked. One forgotten begins optimistic again, which costs some
-/// conflicts and no update.
+/// The maximum number of keys that are tracked. An evicted key is updated optimistically again, which can
+/// cause conflicts but loses no update.
 const MAX_KEYS: usize = 10_000;
 
-/// The keys that are updated under the lock now, with the calm updates in a row so far.
+/// The keys whose updates take the lock, each with its number of consecutive uncontended updates.
 #[derive(Debug, Default)]
 pub(super) struct Phases(Mutex<HashMap<String, u32>>);
 
@@ -41,7 +41,7 @@ impl Phases {
         self.keys().contains_key(key)
     }
 
-    /// Conflicts have persisted.
+    /// Makes the updates of `key` take the lock.
     pub(super) fn lock(&self, key: &str) {
         let mut keys = self.keys();
         if keys.len() >= MAX_KEYS
@@ -52,7 +52,7 @@ impl Phases {
         keys.insert(key.to_owned(), 0);
     }
 
-    /// An update under the lock has ended.
+    /// Counts a locked update. After enough uncontended ones, the key is updated optimistically again.
     pub(super) fn note(&self, key: &str, calm: bool, rule: AdaptiveRule) {
         let mut keys = self.keys();
         let Some(streak) = keys.get_mut(key) else { return };

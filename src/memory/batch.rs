@@ -18,7 +18,7 @@ pub(super) const MAX_TIME: i64 = 7_258_118_400_000_000;
 pub(super) struct Batch {
     pub(super) steps: Vec<Step>,
     pub(super) operation: Operation,
-    /// The back end of all fences.
+    /// The lock back end that issued all fencing tokens in the commit.
     pub(super) backend: Option<BackendId>,
     /// The dimension of all embeddings.
     pub(super) dimension: Option<usize>,
@@ -30,7 +30,7 @@ pub(super) struct Step {
     pub(super) value: Option<Vec<u8>>,
     pub(super) expected: Option<u64>,
     pub(super) fence: Option<Fence>,
-    /// `None` keeps the current ones.
+    /// `None` keeps the current embeddings.
     pub(super) embeddings: Option<Vec<Vec<f32>>>,
     pub(super) keeps_expiry: bool,
     pub(super) ttl: Option<i64>,

@@ -36,7 +36,7 @@ pub struct Put<'a> {
     pub embeddings: Embeddings<'a>,
     /// The new value's expiry. Default: never.
     pub expiry: Expiry,
-    /// Up to 1 KiB that is stored with the operation and returned when it is replayed.
+    /// Up to 1 KiB that is stored with the operation ID, and returned if the commit is resent.
     pub receipt: &'a [u8],
     /// See [`stamped`](Self::stamped()).
     pub stamped: bool,
@@ -131,7 +131,7 @@ impl<'a> Put<'a> {
         Self::new(key, Action::Forget)
     }
 
-    /// The value and conditions of `change`. Its operation is passed to `commit` separately.
+    /// The value and conditions of `change`. Its operation ID is passed to `commit` separately.
     pub fn of(key: &'a str, change: Change<'a>) -> Self {
         let action = change.value.map_or(Action::Remove, Action::Set);
         Self { expected: change.expected, fence: change.fence, ..Self::new(key, action) }
@@ -199,7 +199,7 @@ impl<'a> Put<'a> {
 /// The outcome of a [`commit`](super::Store::commit). Only `Applied` changes any value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Committed {
-    /// Every put was applied, now or earlier under the same operation.
+    /// Every put was applied, now or earlier with the same operation ID.
     Applied {
         /// The version that each put created, in the order of the puts. It is 0 for [`Action::Check`] and
         /// [`Action::Forget`], and on a replay if the put's key no longer remembers the operation.

@@ -24,7 +24,7 @@ impl StoreUrl {
                 }
                 #[cfg(feature = "sqlite")]
                 Self::Sqlite(path) => check_file(path).map(|()| Vec::new()),
-                // Nothing is created in this process, or without the store's Cargo feature.
+                // Opening creates nothing here: the store is in-process, or its Cargo feature is disabled.
                 _ => self.open_with(prefix, options).await.map(|_| Vec::new()),
             }
         })

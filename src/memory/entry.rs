@@ -39,7 +39,7 @@ impl Entry {
         Head { version, ..Head::default() }.entry(key.into(), value)
     }
 
-    /// What the entry counts towards a page's byte limit.
+    /// The entry's size, as counted towards a page's byte limit.
     pub(super) fn bytes(&self) -> usize {
         self.key.len() + self.value.len() + 4 * self.embeddings.iter().map(Vec::len).sum::<usize>()
     }

@@ -1,8 +1,9 @@
 //! Idempotency keys for writes of one value.
 //!
-//! A keyed write commits two puts under one operation: the value, and an expiring receipt under a
-//! reserved key. The receipt remembers the operation however often the value is written afterwards.
-//! Until the write is applied, the receipt's own value lists the attempts that were cancelled.
+//! A key remembers only its latest operation IDs, so a busy key could apply a late retry twice. A keyed write
+//! therefore commits two puts under one operation ID: the value, and an expiring receipt under a reserved
+//! key. The receipt remembers the ID however often the value is written afterwards. Until the write is
+//! applied, the receipt's own value lists the attempts that were cancelled.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::proto::FencingToken;
 /// The namespace of all digests. Never change it: stores remember them.
 const NAMESPACE: Uuid = Uuid::from_u128(0x5b1d_3f0e_9c4a_4e0b_8a57_2f1c_7f0d_6e11);
 
-/// No key reaches this version, so a write that expects it can only be answered as a replay.
+/// No key reaches this version, so a write that expects it is never applied: it is a replay or a conflict.
 const UNREACHABLE: u64 = i64::MAX as u64;
 
 /// A caller's name for one write, with a digest of the request.
@@ -84,7 +85,8 @@ impl Idempotency {
         self.commit_with(store, put, None).await
     }
 
-    /// For the servers. A store with transactions also applies `metadata`, which must have no condition.
+    /// For the HTTP and MCP servers. A store with transactions also applies `metadata`, which must have no
+    /// condition.
     #[doc(hidden)]
     pub async fn commit_with(
         &self,
@@ -151,7 +153,8 @@ impl Idempotency {
         Operation(self.name.as_u128())
     }
 
-    /// Returns a replay, or else a conflict that shows the receipt.
+    /// Returns the earlier result if the write was applied, or else a conflict that carries the receipt's
+    /// value.
     async fn probe(&self, store: &dyn Store, key: &str) -> Result<Committed, StoreError> {
         let row = self.receipt_key(checked_key(key)?);
         let puts = [Put::remove(&row).expecting(UNREACHABLE), Put::remove(key).expecting(UNREACHABLE)];

@@ -1,4 +1,4 @@
-//! Memory inside this process: for tests, and for tasks of one process.
+//! A store inside this process, for tests and for the tasks of one process.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

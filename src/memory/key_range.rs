@@ -14,7 +14,7 @@ pub fn is_reserved(key: &str) -> bool {
     key.starts_with(RESERVED)
 }
 
-/// The key that tells recipes that the store was migrated from schema 1.
+/// The key whose presence shows that the store was migrated from schema 1.
 pub(super) fn upgrade_marker() -> String {
     format!("{RESERVED}upgraded")
 }

@@ -1,4 +1,4 @@
-//! Names of updates.
+//! Generates operation IDs.
 
 use super::Operation;
 use crate::lease::clock::random_bits;

@@ -36,7 +36,7 @@ impl StoreOptions {
         Self { pool_size: Some(connections), ..self }
     }
 
-    /// Asks `provider` at every new connection. Its answer overrides the URL.
+    /// Gets the credentials for each new connection from `provider`. They override those in the URL.
     pub fn credentials(self, provider: Arc<dyn CredentialsProvider>) -> Self {
         Self { credentials: Some(provider), ..self }
     }

@@ -1,4 +1,4 @@
-//! Read, compute, write: an update that is not lost, by lock or by version.
+//! [`SharedMemory`] and its settings. The read-modify-write methods are in `update`.
 
 mod driver;
 mod edit;
@@ -54,7 +54,7 @@ pub(super) struct Limits {
 pub struct SharedMemory {
     store: Arc<dyn Store>,
     locks: Option<DistributedLock>,
-    /// One lock for all keys, instead of one by each key's name.
+    /// The name of the lock that guards all keys. If `None`, each key has its own lock.
     resource: Option<Arc<str>>,
     pub(super) limits: Limits,
     phases: Arc<Phases>,
@@ -166,12 +166,11 @@ impl SharedMemory {
         self.clock.unix_micros() / 1000
     }
 
-    /// A number in 0..1.
+    /// A random number in `0..1`.
     pub(super) fn chance(&self) -> f64 {
         self.entropy.chance()
     }
 
-    /// A fresh name of an update.
     pub(super) fn new_operation(&self) -> Operation {
         Operation(self.entropy.owner().to_bits())
     }

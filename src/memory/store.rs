@@ -1,4 +1,4 @@
-//! What every store does, whatever it keeps its values in.
+//! The [`Store`] trait, and the default implementations of its provided methods.
 
 use std::error::Error;
 use std::fmt;
@@ -501,14 +501,13 @@ pub fn checked_value(value: Option<&[u8]>) -> Result<Option<&[u8]>, StoreError> 
     }
 }
 
-/// The smallest text that is larger than all those that begin with `prefix`; `None` if there is
-/// none.
+/// The smallest string that sorts after all strings that start with `prefix`, if there is one.
 ///
-/// UTF-8 is ordered as its characters are, so it is the prefix with its last character raised.
+/// UTF-8 sorts by code point, so this is the prefix with its last character incremented.
 pub(super) fn behind_prefix(prefix: &str) -> Option<String> {
     let mut end = prefix.to_owned();
     while let Some(last) = end.pop() {
-        // The range knows which numbers are no characters.
+        // A range of `char` skips the surrogates.
         if let Some(next) = (last..=char::MAX).nth(1) {
             end.push(next);
             return Some(end);
@@ -517,10 +516,8 @@ pub(super) fn behind_prefix(prefix: &str) -> Option<String> {
     None
 }
 
-/// A token is compared with tokens of its own back end only; the first one shown says whose a store
-/// compares.
-///
-/// Answers whether the store must note the back end now.
+/// Fails if the fence comes from another lock back end than `stored`, since their tokens are not comparable.
+/// Returns true if it is the first fence, whose back end the caller must record.
 pub(super) fn admit_backend(stored: Option<&BackendId>, fence: Option<&Fence>) -> Result<bool, StoreError> {
     match (stored, fence) {
         (_, None) => Ok(false),

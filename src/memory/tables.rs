@@ -10,7 +10,7 @@ use super::batch::{Batch, Kind, Step};
 use super::entry::{Head, micros};
 use super::{BackendId, Committed, Entry, Fetch, Operation, Read, StoreError, is_reserved};
 
-/// How many old operations a commit drops, in addition to as many as it can add.
+/// How many expired operation IDs a commit drops, in addition to one for each of its puts.
 const HISTORY_PER_COMMIT: usize = 64;
 
 /// Exclusive access to a store's data. Times are in microseconds.
@@ -27,7 +27,7 @@ pub(super) trait Tables {
 
     fn head(&self, key: &str) -> Result<Head, Self::Error>;
     fn look(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, Self::Error>;
-    /// Without `embeddings`, keeps the current ones.
+    /// Stores or removes a value. If `embeddings` is `None`, the current embeddings remain.
     fn put(
         &mut self,
         key: &str,
@@ -123,7 +123,7 @@ pub(super) fn check_dimension<T: Tables>(tables: &T, given: usize) -> Result<(),
     }
 }
 
-/// Returns whether the back end changed, in which case the caller clears all marks.
+/// Returns whether the back end changed, in which case the caller clears all recorded tokens.
 pub(super) fn change_backend<T: Tables>(
     tables: &mut T,
     from: &BackendId,
@@ -153,7 +153,7 @@ fn refusal<T: Tables>(
     heads: &[Head],
     now: i64,
 ) -> Result<Option<Committed>, T::Error> {
-    // Load only the state that a step's conditions refer to, so that an import makes no extra queries.
+    // Load only the state that a put's conditions refer to, so that an import makes no extra queries.
     let load = |step: &Step| -> Result<Fencing, T::Error> {
         let marks = if step.fence.is_some() { tables.marks(&step.key)? } else { Vec::new() };
         Ok(Fencing::new(marks, if step.yields { tables.reserved_until(&step.key)? } else { None }))
@@ -229,7 +229,7 @@ fn settle<T: Tables>(tables: &mut T, key: &str, now: i64) -> Result<Head, T::Err
     Ok(head)
 }
 
-/// Runs `change` on the key's marks and reservation, and stores the result.
+/// Runs `change` on the key's recorded tokens and reservation, and stores the result.
 fn change_fencing<T: Tables, R>(
     tables: &mut T,
     key: &str,

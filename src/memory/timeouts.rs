@@ -6,12 +6,13 @@ use tokio::time::error::Elapsed;
 
 use crate::backend::connect::Network;
 
-/// After this much silence from a new or an idle connection, another one is opened.
+/// How long a new or idle connection may stay unresponsive before another one is opened.
 pub(super) fn patience(timeout: Duration) -> Duration {
     (timeout / 2).min(Duration::from_secs(1))
 }
 
-/// Slow steps of connecting extend the default timeout, but not a strict one, which the application has chosen.
+/// Runs a connection attempt under `timeout`. Slow setup steps extend the default timeout, but not one that
+/// the application has set.
 pub(super) async fn connecting<T>(
     network: &Network,
     timeout: Duration,

@@ -1,4 +1,4 @@
-//! What the built-in stores share when they open the data of 0.2.0 and earlier.
+//! Upgrading the data of 0.2.0 and earlier: the parts that the built-in stores share.
 //!
 //! In those releases, completing a task removed the value at `QUEUE/TASK`, and only the key's version
 //! kept the task from being added again. A later removal of an ordinary value looks the same. So, once,
@@ -13,7 +13,7 @@ use super::{Operation, StoreError};
 /// An old task was added, claimed and completed in at least this many writes.
 pub(super) const COMPLETED_VERSION: u64 = 3;
 
-/// Remembered by the keys that were removed before the upgrade.
+/// The operation ID that is added to each key that was removed before the upgrade.
 pub(super) const BEFORE_UPGRADE: Operation = Operation(u128::from_be_bytes(*b"redfence:upgrade"));
 
 /// The version under which SQL stores keep [`BEFORE_UPGRADE`]. They prune operations by version,

@@ -98,7 +98,7 @@ impl FromStr for StoreUrl {
             None if text == "in-process" => Ok(Self::InProcess),
             Some(("redis", url)) if is_redis(url) => Ok(Self::Redis(url.to_owned())),
             _ if is_redis(text) => Ok(Self::Redis(text.to_owned())),
-            // What SQLite keeps in memory is another store for each worker: that is what in-process is for.
+            // An in-memory SQLite database is private to its connection, so workers would not share it.
             Some(("sqlite", path)) if !["", ":memory:"].contains(&path) => Ok(Self::Sqlite(path.into())),
             Some(("postgres", url)) if url.starts_with("postgres://") || url.starts_with("postgresql://") => {
                 Ok(Self::Postgres(url.to_owned()))

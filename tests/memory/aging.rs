@@ -1,4 +1,4 @@
-//! Operations expire with age. The tests move the stored times back instead of waiting.
+//! The expiry of operation IDs. The tests move the stored times back instead of waiting.
 
 use redfence::memory::{Change, Committed, Operation, Put, REMEMBERED_FOR, Read, Store};
 
@@ -121,8 +121,8 @@ async fn a_write_to_another_key_drops_old_operations(kind: Kind) {
     assert!(!remembers(store, "idle", 1).await);
 }
 
-/// They are kept for the full time from when they are found. The mark of a key that was removed before
-/// the upgrade from schema 1 never expires.
+/// Operation IDs without a timestamp are kept for the full time from when they are found. The ID that flags a
+/// key as removed before the upgrade from schema 1 never expires.
 async fn operations_of_earlier_releases_expire(kind: Kind) {
     let mark = u128::from_be_bytes(*b"redfence:upgrade");
     let subject = Subject::start(kind).await;

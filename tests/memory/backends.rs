@@ -1,4 +1,4 @@
-//! Whose tokens are compared, and how a store is moved from one lock back end to another.
+//! A store accepts the tokens of one lock back end, and can be moved to another.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ async fn the_first_token_says_whose_are_compared(kind: Kind) {
     assert_eq!(one.backend().await.expect("an answer"), None);
     assert_eq!(one.read("k", Some(&fence_of("a", 1))).await.expect("an answer"), at(b"x", 1));
     assert_eq!(two.backend().await.expect("an answer"), Some(BackendId::new("a")));
-    // Not at this key alone.
+    // The back end applies to all keys of the store.
     refused(&two.read("other", Some(&fence_of("b", 9))).await, "a", "b");
     refused(&two.write("k", set(b"y", 2).under(&fence_of("b", 9))).await, "a", "b");
     refused(&two.write("k", set(b"y", 2).under(&fence_of("", 9))).await, "a", "");
@@ -69,8 +69,8 @@ async fn a_store_is_moved_to_another_back_end(kind: Kind) {
         store.change_backend(&old.backend, &new.backend).await.expect("it is moved");
     }
     assert_eq!(other.backend().await.expect("an answer"), Some(new.backend.clone()));
-    // Old holders are refused, new ones admitted although their tokens are smaller; the mark begins
-    // anew, and rises.
+    // Old holders are refused. The recorded tokens were reset, so the new back end's smaller ones are
+    // accepted.
     refused(&other.write("k", set(b"late", 2).under(&old)).await, "new", "old");
     refused(&other.read("k", Some(&old)).await, "new", "old");
     assert_eq!(other.read("k", Some(&new)).await.expect("an answer"), at(b"x", 1));
@@ -81,7 +81,7 @@ async fn a_store_is_moved_to_another_back_end(kind: Kind) {
     assert_eq!(write(&*other, "k", set(b"x", 1)).await, applied(1));
     assert_eq!(write(&*other, "k", set(b"y", 4).expecting(0)).await, conflict(b"x", 1));
     assert_eq!(write(&*other, "k", set(b"y", 4).expecting(1)).await, applied(2));
-    // And back again: the marks of before do not return.
+    // Moving back does not restore the earlier recorded tokens.
     store.change_backend(&new.backend, &old.backend).await.expect("it is moved");
     assert_eq!(store.read("k", Some(&fence_of("old", 1))).await.expect("an answer"), at(b"y", 2));
 }
@@ -90,7 +90,7 @@ async fn a_store_is_moved_by_who_knows_where_it_is(kind: Kind) {
     let subject = Subject::start(kind).await;
     let store = subject.open().await;
     let [a, b, c] = ["a", "b", "c"].map(BackendId::new);
-    // One that has seen no token yet may go anywhere.
+    // A store that has seen no token accepts any `from`.
     store.change_backend(&a, &b).await.expect("it is moved");
     refused(&store.change_backend(&a, &c).await, "b", "a");
     refused(&store.read("k", Some(&fence_of("a", 1))).await, "b", "a");
@@ -108,7 +108,7 @@ async fn a_reset_forgets_tokens_and_can_be_resumed(kind: Kind) {
     assert_eq!(store.read("k", Some(&new)).await.expect("an answer"), shut_out(1000));
     store.reset_tokens().await.expect("reset");
     assert_eq!(store.read("k", Some(&new)).await.expect("an answer"), at(b"x", 1));
-    // What a reset leaves if it fails after its first step.
+    // Simulate a reset that failed after its first step.
     store
         .change_backend(&new.backend, &BackendId::new("etcd+interrupted-reset-tokens"))
         .await
@@ -117,8 +117,8 @@ async fn a_reset_forgets_tokens_and_can_be_resumed(kind: Kind) {
     assert_eq!(store.read("k", Some(&fence_of("etcd", 1))).await.expect("an answer"), at(b"x", 1));
 }
 
-/// Writers under both back ends while the store is moved: once one under the new has written, none
-/// under the old does.
+/// Holders of both back ends write while the store is moved. No write under the old back end may follow one
+/// under the new.
 async fn a_move_is_one_moment_for_everybody(kind: Kind) {
     let subject = Subject::start(kind).await;
     let stores = [subject.open().await, subject.open().await, subject.open().await];
@@ -128,8 +128,7 @@ async fn a_move_is_one_moment_for_everybody(kind: Kind) {
         let store = Arc::clone(&stores[store]);
         tokio::spawn(async move {
             let (mut versions, fence) = (Vec::new(), fence_of(name, 5));
-            // Until it is clear that the move is over: for the old ones by their refusal, for the
-            // new ones by their number.
+            // A writer stops after 40 writes or, under the old back end, at its first refusal.
             while versions.len() < 40 {
                 let change = redfence::memory::Change::set(name.as_bytes()).under(&fence);
                 match store.write("k", change).await {

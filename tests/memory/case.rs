@@ -1,4 +1,4 @@
-//! A case, and the stores that it is about.
+//! Runs each test case against several kinds of store, and provides their common helpers.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ pub(crate) struct Case {
     pub(crate) body: fn(Kind) -> Pin<Box<dyn Future<Output = ()>>>,
 }
 
-/// Names functions as cases: `cases![Kind::ALL: one, two; Kind::REMOTE: three]`.
+/// Lists functions with the stores that they run on: `cases![Kind::ALL => one, two; Kind::REMOTE => three]`.
 macro_rules! cases {
     ($($kinds:expr => $($name:ident),+ $(,)?);+ $(;)?) => {
         vec![$($($crate::case::Case {
@@ -29,7 +29,7 @@ macro_rules! cases {
 }
 pub(crate) use cases;
 
-/// Which have passed, for the table.
+/// The cases that have passed on each store, for the final report.
 static PASSED: Mutex<BTreeSet<(&'static str, Kind)>> = Mutex::new(BTreeSet::new());
 
 pub(crate) fn has_passed(case: &Case, kind: Kind) -> bool {
@@ -80,7 +80,7 @@ pub(crate) const fn shut_out(seen: u64) -> Read<Vec<u8>> {
     Read::Fenced { seen: FencingToken::from_wire(seen) }
 }
 
-/// A change as this operation.
+/// A write with a fixed operation ID.
 pub(crate) fn set(value: &[u8], operation: u128) -> Change<'_> {
     Change::set(value).by(Operation(operation))
 }
@@ -99,16 +99,15 @@ pub(crate) fn in_full(error: &(dyn std::error::Error + 'static)) -> String {
     causes.map(|cause| format!("{cause}\n{cause:?}\n")).collect()
 }
 
-/// A store that refused for a reason that stays: the error says so in its first line, and does not
-/// ask for another try.
+/// Asserts a permanent error whose message contains `why` and does not call the store unreachable.
 pub(crate) fn refused_for_good<T: std::fmt::Debug>(answer: &Told<T>, why: &str) {
     let Err(error) = answer else { panic!("{answer:?}") };
     assert!(error.to_string().contains(why), "{}", in_full(error));
     assert!(!error.is_retryable() && !error.to_string().contains("reach"), "{}", in_full(error));
 }
 
-/// Passwords made of pieces that no message contains by chance, with special characters between
-/// them; and those pieces.
+/// Generates a password and its pieces. The pieces occur in no message by chance, and are separated by
+/// special characters.
 pub(crate) fn passwords() -> impl proptest::strategy::Strategy<Value = (String, Vec<String>)> {
     use proptest::prelude::*;
     let special = r#"[@:/#%?&=+,;\[\]\\ "'<>^|~!$*()é]{1,3}"#;
@@ -118,7 +117,7 @@ pub(crate) fn passwords() -> impl proptest::strategy::Strategy<Value = (String, 
     })
 }
 
-/// Eight open the same place at once: all succeed, and each can write.
+/// Opens one store from eight tasks at once, and asserts that each can write.
 pub(crate) async fn eight_open_at_once<S, F>(open: impl Fn() -> F)
 where
     S: Store + Send + 'static,

@@ -1,4 +1,4 @@
-//! This binary as another process that uses a store, and is killed.
+//! Runs this test binary as a child process that uses a store and can be killed.
 
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{ChildStdout, Command, Stdio};
@@ -14,7 +14,7 @@ use crate::support::KillOnDrop;
 const ROLE: &str = "REDFENCE_MEMORY_ROLE";
 const PLACE: &str = "REDFENCE_MEMORY_PLACE";
 
-/// Plays the role in the environment, if there is one, and does not return then.
+/// In a child process, runs the role that the environment names and exits. Otherwise returns at once.
 pub(crate) fn play() {
     let Ok(role) = std::env::var(ROLE) else { return };
     let place = std::env::var(PLACE).expect("the test names the place");
@@ -36,8 +36,7 @@ async fn count(store: &dyn Store, times: u64) {
     }
 }
 
-/// Writes one number after the other, each from the one before and as an operation of its own, and
-/// says when it is done.
+/// Writes consecutive numbers, and prints each once its write is acknowledged.
 async fn go_on(store: Arc<dyn Store>, from: u64) {
     for number in from.. {
         let value = number.to_string();
@@ -46,12 +45,12 @@ async fn go_on(store: Arc<dyn Store>, from: u64) {
     }
 }
 
-/// What [`go_on`] writes.
+/// The write of `number`. It expects the previous version, and uses `number` as its operation ID.
 pub(crate) fn step(number: u64, value: &str) -> Change<'_> {
     Change::set(value.as_bytes()).expecting(number - 1).by(Operation(number.into()))
 }
 
-/// Such a process. Dropping it kills it.
+/// Dropping this kills the process.
 pub(crate) struct Child {
     process: KillOnDrop,
     said: Lines<BufReader<ChildStdout>>,
@@ -72,13 +71,13 @@ impl Child {
         line.parse().expect("a number")
     }
 
-    /// Waits for its end; the runner bounds that.
+    /// Waits for a successful exit. The test runner's timeout limits the wait.
     pub(crate) fn succeeds(mut self) {
         let status = self.process.child().wait().expect("it ends");
         assert!(status.success(), "{status}");
     }
 
-    /// SIGKILL, and what it had said until then.
+    /// Sends SIGKILL, and returns the last unread number that the process printed.
     pub(crate) fn kill(self) -> Option<u64> {
         drop(self.process);
         self.said.map_while(Result::ok).last().and_then(|line| line.parse().ok())

@@ -86,7 +86,7 @@ async fn the_suite_accepts_a_minimal_store_and_rejects_faulty_ones(_: Kind) {
     }
 }
 
-/// A store with a fault that the named case must find.
+/// A store with only the required methods, and a bug that the named conformance case must detect.
 #[derive(Debug)]
 struct Minimal(InProcessStore, &'static str);
 

@@ -1,4 +1,4 @@
-//! Values with embeddings: changed together, found by what is near.
+//! SQLite's `write_document` and `nearest`: atomic writes of a value and its embedding, and vector search.
 
 use redfence::memory::{Change, MAX_DIMENSION, Operation, SqliteStore, Store, StoreError, Written};
 
@@ -87,11 +87,11 @@ async fn value_and_embedding_change_together_or_not_at_all(kind: Kind) {
     let document = |change, embedding| store.write_document("k", change, Some(embedding));
     assert_eq!(document(set(b"one", 1).under(&new), &[1.0, 0.0]).await.expect("an answer"), applied(1));
     put(&store, "other", &[0.0, 0.0]).await;
-    // Refused: neither of both has changed.
+    // A refused write changes neither the value nor the embedding.
     assert_eq!(document(set(b"late", 2).under(&old), &[0.0, 9.0]).await.expect("an answer"), fenced(2));
     let passed = document(set(b"late", 2).expecting(0), &[0.0, 9.0]).await.expect("an answer");
     assert!(matches!(passed, Written::Conflict { .. }), "{passed:?}");
-    // Done before: it is not done again, with whatever embedding.
+    // A replay changes nothing, even with a different embedding.
     assert_eq!(document(set(b"one", 1), &[0.0, 9.0]).await.expect("an answer"), applied(1));
     assert_eq!(near(&store, &[1.0, 0.0], 1).await, ["k"]);
     assert_eq!(near(&store, &[0.0, 9.0], 1).await, ["other"]);
@@ -113,7 +113,7 @@ async fn a_change_without_embedding_takes_it_away(kind: Kind) {
     assert_eq!(near(&store, &[1.0, 1.0], 9).await, ["a", "b", "c"], "of equals, the smaller key first");
     assert_eq!(write(&store, "a", Change::remove()).await, applied(2));
     assert_eq!(near(&store, &[1.0, 1.0], 9).await, ["b", "c"]);
-    // The embedding was of the value before.
+    // A plain write removes the previous value's embedding.
     assert_eq!(write(&store, "b", Change::set(b"another")).await, applied(2));
     assert_eq!(near(&store, &[1.0, 1.0], 9).await, ["c"]);
     let removal = store.write_document("c", Change::remove(), Some(&[1.0, 1.0])).await.expect("an answer");
@@ -130,7 +130,7 @@ async fn an_embedding_of_another_length_is_refused(kind: Kind) {
     assert!(matches!(other, Err(StoreError::Dimension { stored: 3, given: 2 })), "{other:?}");
     let other = store.nearest(&[1.0; 4], 1).await;
     assert!(matches!(other, Err(StoreError::Dimension { stored: 3, given: 4 })), "{other:?}");
-    // Nothing of it was done: not the value, not the mark, not the operation.
+    // The refused write stored neither its value, its token nor its operation ID.
     assert_eq!(read(&store, "k").await, at(b"k", 1));
     assert_eq!(store.backend().await.expect("an answer"), None);
     assert_eq!(write(&store, "k", set(b"x", 5).under(&fence(6))).await, applied(2));
@@ -156,7 +156,7 @@ async fn embeddings_are_there_for_other_connections_and_later(kind: Kind) {
     put(&one, "k", &[1.0, 0.0]).await;
     assert_eq!(near(&two, &[1.0, 0.0], 1).await, ["k"]);
     put(&two, "k", &[0.0, 1.0]).await;
-    // Another process that writes to the same file meanwhile does not matter.
+    // Another process's writes to the file leave the embedding intact.
     Child::start("count 5", kind, &subject).succeeds();
     assert_eq!(one.nearest(&[0.0, 1.0], 1).await.expect("an answer")[0].distance, 0.0);
     drop((one, two));
@@ -166,8 +166,8 @@ async fn embeddings_are_there_for_other_connections_and_later(kind: Kind) {
     assert_eq!(again.expect("an answer"), applied(3));
 }
 
-/// A new model, after the documents of the old one are gone: by removal, by forgetting, by a value
-/// without embedding.
+/// The dimension can change once the last embedding is gone, whether it was removed, forgotten or
+/// overwritten.
 async fn an_empty_store_takes_the_length_of_the_next_embedding(kind: Kind) {
     let subject = Subject::start(kind).await;
     let (one, other) = (subject.sqlite().await, subject.sqlite().await);
@@ -195,8 +195,8 @@ async fn an_empty_store_takes_the_length_of_the_next_embedding(kind: Kind) {
     }
 }
 
-/// Writers with two models meet on an empty store, again and again: whoever is first is right, and
-/// what is there always has one length.
+/// Two writers with different dimensions repeatedly race for an empty store. The first write sets the
+/// dimension, and the store never holds both.
 async fn of_two_first_lengths_one_wins(kind: Kind) {
     let subject = Subject::start(kind).await;
     let writers = [(subject.sqlite().await, 2), (subject.sqlite().await, 3)];

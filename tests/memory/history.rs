@@ -24,7 +24,7 @@ const FIRST_TOKENS: [u64; 4] = [1, (1 << 53) - 2, (1 << 63) - 3, u64::MAX - 8];
 /// A reservation of an hour, in microseconds. It outlasts the test, so the specification's clock can stand still.
 const HOUR: i64 = 3_600_000_000;
 
-/// What the histories must contain between them.
+/// The coverage marks: each must be reached by at least one history.
 const SITUATIONS: [&str; 9] = [
     "applied",
     "replayed",
@@ -45,7 +45,7 @@ async fn any_history_is_answered_as_guarded_does(kind: Kind) {
     let mut met = BTreeSet::new();
     for seed in 0..soak(4, 100) {
         let subject = Subject::start(kind).await;
-        // Two connections: what one has done, the other one sees.
+        // Accesses alternate between two connections, which must see each other's writes.
         let stores = [subject.open().await, subject.open().await];
         let (mut clients, mut reference) = (Clients::new(seed), Reference::default());
         for number in 0..ACCESSES {
@@ -76,7 +76,7 @@ struct Part {
     yields: bool,
 }
 
-/// What was answered, in a form that can be compared.
+/// The result of an access, in a form that can be compared.
 #[derive(PartialEq, Debug)]
 enum Told {
     Read(Read<Vec<u8>>),
@@ -151,7 +151,7 @@ impl Clients {
         }
     }
 
-    /// Mostly the one that the store accepts.
+    /// Draws a back end, usually the one that the store accepts.
     fn backend(&mut self, reference: &Reference) -> BackendId {
         let any = BackendId::new(self.pick(["redlock", "etcd"]));
         reference.backend.clone().filter(|_| !self.one_in(10)).unwrap_or(any)
@@ -258,7 +258,7 @@ impl Access {
     }
 }
 
-/// The whole store, by its rules.
+/// The executable specification of a whole store.
 #[derive(Default)]
 struct Reference {
     backend: Option<BackendId>,

@@ -5,7 +5,7 @@ use redfence::memory::{Change, MAX_KEY_BYTES, MAX_VALUE_BYTES, Read, Store, Stor
 use crate::case::{Case, applied, at, cases, read, set, write};
 use crate::subject::{Kind, Subject};
 
-/// In the order of their bytes.
+/// Keys with special characters, in byte order.
 const STRANGE: [&str; 18] = [
     " ",
     " a b ",
@@ -55,7 +55,7 @@ async fn values_of_all_sizes_and_bytes(kind: Kind) {
         assert_eq!(write(&*store, "k", Change::set(value)).await, applied(version));
         assert!(read(&*other, "k").await == at(value, version), "{} bytes", value.len());
     }
-    // The largest one comes back with a conflict, too.
+    // A conflict also returns the largest value intact.
     let refused = write(&*other, "k", set(b"x", 1).expecting(0)).await;
     assert!(refused == crate::case::conflict(&values[5], 6), "another value");
 }

@@ -1,4 +1,4 @@
-//! Writers that go, servers that are away, answers that do not come.
+//! Cancelled writers, unreachable servers, and lost requests and replies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,6 @@ use crate::outages::{resumes, retry};
 use crate::subject::{Kind, LONG, Subject};
 use crate::support::{Proxy, Stopwatch};
 
-/// The bound on what should happen at once. Generous: the machine may be busy.
 const SOON: Duration = Duration::from_secs(60);
 
 pub(crate) fn cases() -> Vec<Case> {
@@ -28,7 +27,7 @@ async fn a_writer_that_goes_leaves_nothing_locked(kind: Kind) {
     let subject = Subject::start(kind).await;
     let (store, other) = (subject.open().await, subject.open().await);
     for number in 0..40_u64 {
-        // Dropped before it begins, on its way, or when it is done.
+        // Depending on the timeout, the write is cancelled before it is sent, while in flight, or not at all.
         let fence = fence(1);
         let gone = store.write("k", Change::set(b"gone").under(&fence));
         let _ = tokio::time::timeout(Duration::from_micros(number * 50), gone).await;
@@ -40,7 +39,7 @@ async fn a_writer_that_goes_leaves_nothing_locked(kind: Kind) {
     assert!((41..=81).contains(&version), "{version} changes of 41 to 81");
 }
 
-/// A store behind a proxy, and the same data directly.
+/// Two connections to one store: one through a fault proxy, and one direct.
 struct Apart {
     subject: Subject,
     proxy: Proxy,
@@ -59,7 +58,7 @@ impl Apart {
         Self { subject, proxy, through, direct }
     }
 
-    /// Waits until a change that nobody heard of is there.
+    /// Waits until the direct connection reads this version.
     async fn arrives(&self, version: u64) {
         let watch = Stopwatch::start();
         loop {
@@ -103,8 +102,8 @@ async fn a_server_that_is_away_is_unavailable_and_comes_back(kind: Kind) {
     let apart = Apart::start(kind, LONG).await;
     assert_eq!(write(&*apart.through, "k", set(b"x", 1)).await, applied(1));
     apart.proxy.cut();
-    // Only what was sent on a connection whose end was not noticed yet is unknown; from then on it
-    // is clear.
+    // The first write may use a connection whose closure is not yet detected, so its outcome can be unknown.
+    // The later ones cannot connect.
     let mut answers = Vec::new();
     while answers.len() < 3 {
         answers.push(apart.through.write("k", set(b"y", 2)).await);

@@ -1,8 +1,8 @@
-//! Every store answers as [`Guarded`](redfence::memory::Guarded) says: one list of cases, run
-//! against all of them.
+//! Checks that every store behaves as [`Guarded`](redfence::memory::Guarded) specifies, by running one list
+//! of cases against all of them.
 //!
-//! A case is named `store::case`. With `REDFENCE_MEMORY_TABLE=1` a table of cases and stores, and
-//! one of how fast they are, is printed at the end.
+//! A test is named `store::case`. With `REDFENCE_MEMORY_TABLE=1`, each store's results and write rate are
+//! printed at the end.
 
 use redfence_testing as support;
 

@@ -1,4 +1,4 @@
-//! A change that is sent again is done once: at once, later, and after a crash.
+//! A resent write is applied only once, even after later writes or a crash.
 
 use redfence::memory::{Change, Operation, REMEMBERED, Read, Store};
 
@@ -27,7 +27,7 @@ async fn a_change_sent_again_is_done_once(kind: Kind) {
     }
     assert_eq!(write(&*two, "k", set(b"theirs", 2).under(&fence(4))).await, applied(2));
     assert_eq!(write(&*one, "k", Change::remove().by(Operation(3))).await, applied(3));
-    // Whatever it is sent with, and whatever has happened since.
+    // The operation ID alone identifies a replay, whatever its token, version or value.
     let old = fence(1);
     for again in [change, change.under(&old), change.expecting(9), Change::remove().by(Operation(1))] {
         assert_eq!(write(&*two, "k", again).await, applied(1));
@@ -45,10 +45,9 @@ async fn exactly_1024_operations_are_remembered(kind: Kind) {
     assert_eq!(write(&*store, "k", set(b"x", 0)).await, applied(1), "1023 have come since");
     assert_eq!(write(&*store, "k", set(b"x", remembered)).await, applied(1025));
     assert_eq!(write(&*store, "k", set(b"y", 1).expecting(1)).await, applied(2), "1023 have come since");
-    // The first one is forgotten: one that says what it was computed from is still not done twice
-    // ..
+    // The oldest operation ID was dropped. An expected version still prevents a second application.
     assert_eq!(write(&*store, "k", set(b"y", 0).expecting(0)).await, conflict(b"x", 1025));
-    // .. and one that says nothing is done again, and remembered again in the place of the next.
+    // Without an expected version, the write is applied again, and its ID displaces the next oldest.
     assert_eq!(write(&*store, "k", set(b"y", 0)).await, applied(1026));
     assert_eq!(write(&*store, "k", set(b"y", 0)).await, applied(1026));
     assert_eq!(write(&*store, "k", set(b"z", 1).expecting(1)).await, conflict(b"y", 1026));
@@ -73,7 +72,7 @@ async fn a_crash_of_the_server_takes_nothing_back(kind: Kind) {
     let mut subject = Subject::start_alone(kind).await;
     let store = subject.open().await;
     assert_eq!(write(&*store, "k", set(b"x", 1).under(&fence(6))).await, applied(1));
-    // A mark that was raised by a read alone.
+    // Token 7 is recorded only by a read.
     assert_eq!(store.read("k", Some(&fence(7))).await.expect("an answer"), at(b"x", 1));
     drop(store);
     subject.crash_and_restart().await;
@@ -84,8 +83,7 @@ async fn a_crash_of_the_server_takes_nothing_back(kind: Kind) {
     assert_eq!(store.keys("", None, 9).await.expect("an answer"), ["k"]);
 }
 
-/// SIGKILL in the middle of its loop, ten times: the next one finds whole changes, and may send the
-/// last one again.
+/// Kills a writing process ten times. Each write must be applied fully or not at all, and be safe to resend.
 async fn a_writer_killed_at_any_moment_leaves_whole_changes(kind: Kind) {
     let subject = Subject::start(kind).await;
     let mut done = 0;
@@ -98,8 +96,8 @@ async fn a_writer_killed_at_any_moment_leaves_whole_changes(kind: Kind) {
         let store = subject.open().await;
         let (value, version) = settled(&*store, done).await;
         assert_eq!(value, version, "the change is there with its version, or not at all");
-        // It did not hear of its last change, or did not come to send it: the same one again, in
-        // either case.
+        // The child's next write may or may not have been applied. Resending it gives the same result either
+        // way.
         let (next, text) = (done + 1, (done + 1).to_string());
         assert_eq!(write(&*store, "k", step(next, &text)).await, applied(next));
         assert_eq!(read(&*store, "k").await, at(text.as_bytes(), next));
@@ -107,7 +105,8 @@ async fn a_writer_killed_at_any_moment_leaves_whole_changes(kind: Kind) {
     }
 }
 
-/// A server may still be working on what a dead client has sent: at most one change.
+/// Returns the stored number and its version, which can be one write ahead of the last that the child
+/// reported.
 async fn settled(store: &dyn Store, heard: u64) -> (u64, u64) {
     match read(store, "k").await {
         Read::Value { value, version } => {

@@ -1,4 +1,4 @@
-//! What is checked, and in which order.
+//! A store's checks of back end, operation ID, token and version, and their order.
 
 use redfence::memory::{Change, Operation, Read, StoreError, Written};
 
@@ -24,7 +24,7 @@ async fn checks_come_in_their_order(kind: Kind) {
     let (new, old, foreign) = (fence(5), fence(4), fence_of("etcd", 9));
     assert_eq!(write(&*store, "k", set(b"one", 1).under(&new)).await, applied(1));
     assert_eq!(write(&*store, "k", set(b"two", 2).under(&new)).await, applied(2));
-    // The back end comes first: even what is done is not told to whoever shows a foreign token.
+    // The back end is checked first: even a replay fails with another back end's token.
     let other = store.write("k", set(b"one", 1).under(&foreign).expecting(9)).await;
     assert!(matches!(other, Err(StoreError::OtherBackend { .. })), "{other:?}");
     // Then the operation, then the token, then the version.
@@ -32,7 +32,7 @@ async fn checks_come_in_their_order(kind: Kind) {
     assert_eq!(write(&*store, "k", set(b"three", 3).under(&old).expecting(9)).await, fenced(5));
     assert_eq!(write(&*store, "k", set(b"three", 3).under(&new).expecting(9)).await, conflict(b"two", 2));
     assert_eq!(write(&*store, "k", set(b"three", 3).under(&new).expecting(2)).await, applied(3));
-    // The token of an operation that is done raises no mark.
+    // A replay does not record its token.
     let newer = fence(8);
     assert_eq!(write(&*store, "k", set(b"one", 1).under(&newer)).await, applied(1));
     assert_eq!(store.read("k", Some(&new)).await.expect("an answer"), at(b"three", 3));
@@ -65,7 +65,7 @@ async fn a_refused_change_raises_the_mark_too(kind: Kind) {
     let missing = write(&*store, "k", set(b"x", 1).under(&fence(3)).expecting(4)).await;
     assert_eq!(missing, Written::Missing { version: 0 });
     assert_eq!(write(&*store, "k", set(b"x", 2).under(&fence(2))).await, fenced(3));
-    // The refused operation is not one that was done.
+    // A refused write does not record its operation ID.
     assert_eq!(write(&*store, "k", set(b"x", 1).under(&fence(3)).expecting(0)).await, applied(1));
 }
 
@@ -82,7 +82,7 @@ async fn removal_keeps_version_and_mark(kind: Kind) {
     assert_eq!(write(&*store, "k", set(b"y", 3).expecting(0)).await, Written::Missing { version: 2 });
     assert_eq!(write(&*store, "k", set(b"y", 3).expecting(2)).await, applied(3));
     assert_eq!(store.keys("", None, 9).await.expect("an answer"), ["k"]);
-    // To remove what is not there is a change as well.
+    // Removing an absent value also increments the version.
     assert_eq!(write(&*store, "never", Change::remove()).await, applied(1));
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// The timeout exceeds every test's limit, so recovery cannot be due to it.
+/// Opens a store with a timeout far beyond `DEADLINE`, so that no test recovers merely by timing out.
 async fn open_with(url: &str, options: StoreOptions) -> Told<Arc<dyn Store>> {
     url.parse::<StoreUrl>()?.open_with(PREFIX, &options.timeout(10 * LIMIT)).await
 }
@@ -36,7 +36,7 @@ pub(crate) async fn open(url: &str) -> Arc<dyn Store> {
     retry(async || open_with(url, StoreOptions::default()).await).await.expect("the store opens")
 }
 
-/// The first answer that is not retryable.
+/// Repeats a request until it succeeds or fails permanently.
 pub(crate) async fn retry<T>(request: impl AsyncFn() -> Told<T>) -> Told<T> {
     let attempts = async {
         loop {
@@ -198,7 +198,7 @@ async fn a_reconnect_with_a_rotated_password_is_retryable(_: Kind) {
     server.ask::<()>(&["ACL", "SETUSER", "app", "resetpass", ">second"]);
     proxy.reset();
     eventually(LIMIT, || !server.ask::<String>(&["CLIENT", "LIST"]).contains("user=app")).await;
-    // It is applied if the client has noticed the disconnect by now. Its outcome is known either way.
+    // The write is applied if the client has noticed the disconnect by now. Its outcome is known either way.
     let answer = suspended.await;
     assert!(answer.as_ref().err().is_none_or(StoreError::is_retryable), "{answer:?}");
     resumes(&*store, 1 + u64::from(answer.is_ok())).await;

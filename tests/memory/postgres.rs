@@ -1,4 +1,4 @@
-//! What is special about PostgreSQL: its URL, its schema, its transactions.
+//! PostgreSQL's URLs, TLS, schemas, permissions and row locks.
 
 use redfence::memory::{PostgresStore, Query, Read, Store, StoreError};
 
@@ -32,7 +32,7 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// A connection of the test's own.
+/// A direct connection to the store's database.
 async fn raw(subject: &Subject) -> tokio_postgres::Client {
     let url = url(subject);
     let (client, connection) =
@@ -71,7 +71,7 @@ async fn tls_is_had_or_told_to_be_missing(kind: Kind) {
         let refused = PostgresStore::open_within(&format!("{url}?sslmode={mode}"), LONG).await;
         refused_for_good(&refused, "TLS");
     }
-    // On this machine, plain text is not read by others.
+    // A connection to the local machine may be unencrypted.
     for mode in ["", "?sslmode=disable", "?sslmode=prefer"] {
         let opened = PostgresStore::open_within(&format!("{url}{mode}"), LONG).await;
         assert!(opened.is_ok(), "{opened:?}");
@@ -108,7 +108,7 @@ async fn a_server_is_believed_only_with_a_certificate(_: Kind) {
         assert_eq!(count().await, 1, "{mode}");
         drop(store);
     }
-    // An authority is given to be asked for, without another word.
+    // `sslrootcert` alone enables TLS.
     let store = PostgresStore::open_within(&format!("{url}?sslrootcert={authority}"), LONG).await;
     assert_eq!((store.is_ok(), count().await), (true, 1));
     let nothing = PostgresStore::open(&format!("{url}?sslrootcert=/nowhere/at/all.pem")).await;
@@ -131,7 +131,7 @@ async fn what_is_no_postgres_url_is_refused(kind: Kind) {
     }
 }
 
-/// A person in a transaction, for longer than a store waits.
+/// An admin client holds a row lock for longer than the store's timeout.
 async fn a_row_that_others_hold_is_unavailable_and_nothing_is_done(kind: Kind) {
     let subject = Subject::start(kind).await;
     let patient = subject.open().await;
@@ -169,8 +169,7 @@ async fn until_waiting(person: &tokio_postgres::Client, sessions: i64) {
     }
 }
 
-/// A writer that was admitted under the old back end, and waits for its row: it must not write
-/// after the move.
+/// A writer has passed the check of the old back end and waits for its row. It must not write after the move.
 async fn a_move_waits_for_the_writers_that_were_admitted_before(kind: Kind) {
     let subject = Subject::start(kind).await;
     let (writer, mover) = (subject.open().await, subject.open().await);
@@ -243,7 +242,7 @@ async fn who_may_not_is_told_so(_: Kind) {
     for credentials in [format!("{LOCKED_USER}:wrong"), LOCKED_USER.to_owned(), "nobody".to_owned()] {
         refused_for_good(&open(&credentials).await, "access denied");
     }
-    // The tables are somebody else's.
+    // The user has no privileges on the store's tables.
     refused_for_good(&open(&format!("{LOCKED_USER}:right")).await, "access denied");
     client
         .batch_execute(&format!("GRANT SELECT ON redfence_store, redfence_value TO {LOCKED_USER}"))
@@ -254,7 +253,7 @@ async fn who_may_not_is_told_so(_: Kind) {
     refused_for_good(&reader.write("k", set(b"y", 2)).await, "access denied");
 }
 
-/// Whatever is in the password, encoded or not. Nobody listens at the address.
+/// The passwords contain unescaped special characters. No server listens at the address.
 async fn no_piece_of_a_password_is_shown(kind: Kind) {
     drop(Subject::start(kind).await);
     let runtime = tokio::runtime::Handle::current();

@@ -23,7 +23,7 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// Adds one to a number, by its version, until it is done.
+/// Increments a number optimistically, retrying after each conflict.
 pub(crate) async fn increment(store: &dyn Store, key: &str) {
     let operation = redfence::memory::new_operation();
     loop {
@@ -69,7 +69,7 @@ async fn racing_increments_are_all_there(kind: Kind) {
     assert_eq!(read(&*stores[0], "sum").await, expected);
 }
 
-/// Holder 9 has every right to write until somebody has seen holder 10, whatever the clock says.
+/// A token is accepted until the store has seen a larger one, regardless of time.
 async fn racing_holders_write_in_the_order_of_their_tokens(kind: Kind) {
     let subject = Subject::start(kind).await;
     let stores = [subject.open().await, subject.open().await, subject.open().await];
@@ -90,7 +90,7 @@ async fn racing_holders_write_in_the_order_of_their_tokens(kind: Kind) {
     assert_eq!(read(&*stores[0], "k").await, Read::Value { value: value.into_bytes(), version });
 }
 
-/// Writes until it is shut out; which versions it made.
+/// Writes up to eight times, or until the token is rejected. Returns the version and token of each write.
 async fn hold(store: Arc<dyn Store>, token: u64) -> Vec<(u64, u64)> {
     let (fence, mut done) = (fence(token), Vec::new());
     for _ in 0..8 {
@@ -124,7 +124,7 @@ async fn one_operation_sent_many_times_at_once_is_done_once(kind: Kind) {
     }
 }
 
-/// Where there is no row yet, there is none to lock.
+/// A new key has no row to lock, but its writers must still be serialized.
 async fn two_first_writers_are_one_after_the_other(kind: Kind) {
     let subject = Subject::start(kind).await;
     let stores = [subject.open().await, subject.open().await];

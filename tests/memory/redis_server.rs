@@ -1,5 +1,4 @@
-//! What is special about Redis: other people's keys, errors of the server, scripts that it has
-//! forgotten.
+//! The Redis store with foreign keys, server errors, ACLs and a flushed script cache.
 
 use redfence::DistributedLock;
 use redfence::memory::recipes::TaskQueue;
@@ -65,7 +64,7 @@ async fn a_key_of_another_type_is_refused_and_left_alone(kind: Kind) {
     }
     assert_eq!(raw(&subject, &["GET", &theirs]).await, redis::Value::BulkString(b"theirs".to_vec()));
     assert_eq!(store.backend().await.expect("an answer"), None, "nothing was done");
-    // The same with the index: it is written last, but looked at first.
+    // An index of the wrong type is also detected before anything is written.
     let index = format!("{PREFIX}keys");
     raw(&subject, &["SET", &index, "theirs"]).await;
     let answer = store.write("other", set(b"x", 1).under(&fence(3))).await;
@@ -105,7 +104,7 @@ async fn what_is_no_redis_url_is_refused(kind: Kind) {
     }
 }
 
-/// Whatever is in the password, encoded or not. Nobody listens at the address.
+/// The passwords contain unescaped special characters. No server listens at the address.
 async fn no_piece_of_a_password_is_shown(kind: Kind) {
     drop(Subject::start(kind).await);
     let runtime = tokio::runtime::Handle::current();
@@ -113,7 +112,7 @@ async fn no_piece_of_a_password_is_shown(kind: Kind) {
         proptest::proptest!(|((password, pieces) in passwords())| {
             for url in [format!("redis://:{password}@127.0.0.1:1"), format!("redis://user:{password}@127.0.0.1:1/0")] {
                 let error = runtime.block_on(RedisStore::open(&url, PREFIX)).expect_err("nobody is there");
-                // The lock takes the same URLs, and the tool a list of them.
+                // The lock client accepts the same URLs, and the CLI splits a list of them at commas.
                 let locks = DistributedLock::builder().nodes(url.split(',')).allow_weak_quorum(true);
                 let (shown, built) = (format!("{locks:?}"), locks.build());
                 let told = in_full(&error) + &shown + &built.map_or_else(|error| in_full(&error), |_| String::new());
@@ -125,7 +124,7 @@ async fn no_piece_of_a_password_is_shown(kind: Kind) {
     opening.await.expect("nothing is shown");
 }
 
-/// While the store is opened and later: memory becomes free again.
+/// Both opening and writing fail with a retryable error, because memory can become free again.
 async fn a_server_out_of_memory_may_be_asked_again(kind: Kind) {
     let subject = Subject::start(kind).await;
     let store = subject.open().await;
@@ -268,7 +267,7 @@ async fn who_may_not_is_told_so(kind: Kind) {
 async fn a_server_whose_certificate_is_not_trusted_is_told_so(_: Kind) {
     let server = Options::new().in_memory().tls().start();
     refused_for_good(&RedisStore::open_within(&server.tls_url(), PREFIX, LONG).await, "TLS");
-    // A port without TLS says nothing at all.
+    // A plain-text port never replies to the TLS handshake.
     let url = format!("rediss://{}", server.addr());
     let silent = RedisStore::open_within(&url, PREFIX, std::time::Duration::from_millis(300)).await;
     assert!(in_full(&silent.expect_err("no TLS")).contains("speak TLS?"));

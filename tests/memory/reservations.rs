@@ -1,4 +1,4 @@
-//! Reservations together with the marks of several locks (R9).
+//! Reservations together with the recorded tokens of several locks (R9).
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ async fn a_renewal_does_not_make_a_stale_token_current(kind: Kind) {
     assert_eq!(read(&*store, "k").await, at(b"b", 1));
 }
 
-/// The key has neither a value nor a mark after the move, so the reservation is all that is stored.
+/// After the change of back end, the key has neither a value nor a recorded token, only its reservation.
 async fn a_reservation_survives_a_move(kind: Kind) {
     let subject = Subject::start(kind).await;
     let (store, holder) = (subject.open().await, fence(1).for_lock("a"));

@@ -1,4 +1,4 @@
-//! What is special about a file: other processes, other programs, other versions.
+//! An SQLite file that is shared with other processes, other programs and other releases.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +35,7 @@ async fn three_processes_add_six_hundred_times(kind: Kind) {
 }
 
 async fn many_who_open_a_new_file_at_once_all_succeed(kind: Kind) {
-    // Each file is one chance to look while somebody else makes the schema.
+    // Each new file is another chance to read the schema while another connection creates it.
     for _ in 0..20 {
         let subject = Subject::start(kind).await;
         eight_open_at_once(|| SqliteStore::open(subject.file())).await;
@@ -51,7 +51,7 @@ async fn a_newer_schema_is_refused(kind: Kind) {
     assert!(matches!(refused, Err(StoreError::Schema { found: 3, known: 2, .. })), "{refused:?}");
 }
 
-/// While somebody else has the right to write, at once, and the file stays as it is.
+/// Opening succeeds while another connection holds the write lock, and leaves the file unchanged.
 async fn opening_writes_nothing(kind: Kind) {
     let subject = Subject::start(kind).await;
     assert_eq!(write(&subject.sqlite().await, "k", set(b"x", 1)).await, applied(1));
@@ -100,7 +100,7 @@ async fn a_writer_elsewhere_blocks_neither_readers_nor_the_runtime(kind: Kind) {
     person.execute_batch("BEGIN IMMEDIATE").expect("done");
     let is_done = Arc::new(AtomicBool::new(false));
     let (waiting, told) = (store.clone(), Arc::clone(&is_done));
-    // On one thread with this test: it runs on while the writer waits.
+    // The writer shares this test's thread, so the reads below run only if its wait does not block.
     let waits = tokio::task::LocalSet::new();
     let writer = waits.spawn_local(async move {
         let answer = write(&waiting, "k", set(b"y", 2)).await;
@@ -131,7 +131,7 @@ async fn queued_writes_share_one_wait_and_delay_no_read(kind: Kind) {
     let person = Connection::open(subject.file()).expect("a connection");
     person.execute_batch("BEGIN IMMEDIATE").expect("done");
 
-    // If each waited for its own second, they would outlast the patient write.
+    // If each write waited for a full second in turn, together they would outlast the long timeout.
     let writes = (0..LONG.as_secs() * 2).map(|_| impatient.write("k", set(b"z", 3)));
     let others = Box::pin(async {
         assert_eq!(read(&*patient, "k").await, at(b"x", 1));
@@ -155,7 +155,7 @@ async fn a_file_that_cannot_be_is_an_error(kind: Kind) {
     refused_for_good(&SqliteStore::open(nowhere).await, "refused");
     let folder = subject.file().parent().expect("a folder").to_owned();
     refused_for_good(&SqliteStore::open(folder).await, "refused");
-    // Two stores in memory are two.
+    // In-memory stores are independent, unless one is a clone of the other.
     let (one, two) = (SqliteStore::open_in_memory().await, SqliteStore::open_in_memory().await);
     let (one, two) = (one.expect("a store"), two.expect("a store"));
     assert_eq!(write(&one, "k", set(b"x", 1)).await, applied(1));
@@ -163,7 +163,7 @@ async fn a_file_that_cannot_be_is_an_error(kind: Kind) {
     assert_eq!(two.read("k", None).await.expect("an answer"), Read::Missing { version: 0 });
 }
 
-/// Each of these opens, and is another store for each handle.
+/// SQLite accepts each of these paths, but none of them names a file that all handles would share.
 async fn what_is_no_file_is_refused(kind: Kind) {
     let subject = Subject::start(kind).await;
     let memory = [

@@ -1,4 +1,4 @@
-//! The stores under test, each with a place of its own for its data.
+//! Starts the stores under test, each with its own file, server or database.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -27,9 +27,9 @@ pub(crate) enum Kind {
 impl Kind {
     pub(crate) const ALL: &[Self] =
         &[Self::InProcess, Self::Sqlite, Self::Redis, Self::Embedded, Self::Postgres];
-    /// Those whose data outlive the process that wrote them.
+    /// The stores whose data outlives the process that wrote it.
     pub(crate) const LASTING: &[Self] = &[Self::Sqlite, Self::Redis, Self::Embedded, Self::Postgres];
-    /// Those at the other end of a connection.
+    /// The stores that are reached over a network connection.
     pub(crate) const REMOTE: &[Self] = &[Self::Redis, Self::Embedded, Self::Postgres];
     pub(crate) const SQLITE: &[Self] = &[Self::Sqlite];
     pub(crate) const REDIS: &[Self] = &[Self::Redis, Self::Embedded];
@@ -45,7 +45,7 @@ impl Kind {
         }
     }
 
-    /// What must be there for this store to be tested.
+    /// Returns a check for the Cargo feature and the server that this store needs.
     pub(crate) fn needs(self) -> fn() -> Result<(), String> {
         match self {
             Self::InProcess | Self::Embedded => || Ok(()),
@@ -62,7 +62,7 @@ fn built_with(feature: &str, has: bool) -> Result<(), String> {
     if has { Ok(()) } else { Err(format!("this build lacks the feature {feature}")) }
 }
 
-/// A store's data, and what serves them. Ends with the test.
+/// A store's data and its server, for the duration of one test.
 pub(crate) struct Subject {
     home: Home,
 }
@@ -93,7 +93,7 @@ impl Subject {
         Self { home }
     }
 
-    /// One whose server nobody else uses, so that it can be ended.
+    /// Like `start`, but never shares a server, so that the test can crash it.
     pub(crate) async fn start_alone(kind: Kind) -> Self {
         match kind {
             Kind::Postgres => Self { home: Home::in_postgres(Arc::new(PostgresServer::start())).await },
@@ -127,7 +127,7 @@ impl Subject {
         }
     }
 
-    /// Where it is, for another process: see [`open_place`].
+    /// The store's kind and address, for [`open_place`] in a child process.
     pub(crate) fn place(&self, kind: Kind) -> String {
         match &self.home {
             Home::File(_) => format!("{} {}", kind.name(), self.file().display()),
@@ -144,7 +144,7 @@ impl Subject {
         self.place(kind).replacen(&format!("{} ", kind.name()), scheme, 1)
     }
 
-    /// Where the server is.
+    /// The server's address.
     pub(crate) fn addr(&self) -> SocketAddr {
         match &self.home {
             Home::Redis(server) => server.addr(),
@@ -154,7 +154,7 @@ impl Subject {
         }
     }
 
-    /// A connection to the server through another address, with a bound on each wait.
+    /// Opens the store through another address, such as a proxy's, with the given timeout.
     pub(crate) async fn open_at(
         &self,
         addr: SocketAddr,
@@ -171,8 +171,7 @@ impl Subject {
         }
     }
 
-    /// Ends what serves the data, as a crash does, and starts it again. Of a file that is who has
-    /// it open: nobody, for the test has dropped its stores.
+    /// Crashes and restarts the server. An SQLite file has no server; the test drops its connections instead.
     pub(crate) async fn crash_and_restart(&mut self) {
         match &mut self.home {
             Home::Process(_) => panic!("what is in a process ends with it"),
@@ -187,7 +186,7 @@ impl Subject {
     }
 }
 
-/// What [`Subject::place`] names.
+/// Opens the store that [`Subject::place`] describes.
 pub(crate) async fn open_place(place: &str) -> Arc<dyn Store> {
     let (kind, place) = place.split_once(' ').expect("a kind and a place");
     match kind {
@@ -207,10 +206,10 @@ async fn open_file(_: &str) -> Arc<dyn Store> {
     unreachable!("what it needs is not there")
 }
 
-/// Of the stores in Redis.
+/// The key prefix of the Redis stores.
 pub(crate) const PREFIX: &str = "memory:";
 
-/// A bound on each wait that only a broken store meets.
+/// A request timeout that only a broken store reaches.
 pub(crate) const LONG: Duration = Duration::from_secs(30);
 
 fn folder() -> TempDir {
@@ -220,7 +219,8 @@ fn folder() -> TempDir {
     folder
 }
 
-/// A child that another test has forked holds the previous node's socket and file lock until its `exec`.
+/// Retries, because a child that another test has forked holds the previous node's socket and file lock until
+/// its `exec`.
 async fn embedded(log: &PathBuf, port: &Port) -> NodeHandle {
     let (watch, at) = (Stopwatch::start(), port.addr().to_string());
     let start = async || EmbeddedNode::new(&NodeOptions::new().aof(log))?.listen(&at).await;
@@ -244,7 +244,7 @@ async fn postgres(_: &str, _: Duration) -> Result<Arc<dyn Store>, StoreError> {
 }
 
 impl Home {
-    /// A database of its own.
+    /// Creates a new database on `server`.
     async fn in_postgres(server: Arc<PostgresServer>) -> Self {
         static COUNT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
         let number = COUNT.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
@@ -268,7 +268,8 @@ async fn run_sql(server: &PostgresServer, statement: &str) {
 #[cfg(not(feature = "postgres"))]
 async fn run_sql(_: &PostgresServer, _: &str) {}
 
-/// One server for all tests but those that end theirs: a database is made faster than a server.
+/// Shared by the tests that do not stop their server, because creating a database is faster than starting
+/// one.
 static POSTGRES: Mutex<Option<Arc<PostgresServer>>> = Mutex::new(None);
 
 fn shared_postgres() -> Arc<PostgresServer> {
@@ -276,7 +277,7 @@ fn shared_postgres() -> Arc<PostgresServer> {
     Arc::clone(server.get_or_insert_with(|| Arc::new(PostgresServer::start())))
 }
 
-/// What is static is not dropped.
+/// Must be called before exit, because statics are never dropped.
 pub(crate) fn stop_shared_servers() {
     drop(POSTGRES.lock().unwrap_or_else(PoisonError::into_inner).take());
 }

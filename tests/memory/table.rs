@@ -1,4 +1,4 @@
-//! Which store passed which case, and how fast each is here: markdown, for the docs.
+//! Markdown tables of each store's test results and write rate.
 
 use std::fmt::Write as _;
 
@@ -40,8 +40,8 @@ fn by_case(cases: &[Case]) -> String {
     table
 }
 
-/// One writer, one change after the other under a token, with the data in memory files: what the
-/// store costs, not the disk.
+/// Measures sequential fenced writes. The data is on a memory file system, so the disk's speed does not
+/// count.
 fn by_speed() -> String {
     let rates: Vec<Option<f64>> = Kind::ALL.iter().map(|kind| rate(*kind)).collect();
     let mut table = heading("one writer");

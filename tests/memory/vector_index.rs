@@ -75,7 +75,7 @@ async fn rebuilds_keep_the_working_index(server: &PostgresServer, store: &dyn St
     store.set_vector_index(other).await.expect("replaced");
     assert_eq!(indexes(), "redfence_embedding_hnsw{m=8,ef_construction=64}");
 
-    // What an interruption leaves just before the last step.
+    // Simulate a rebuild that was interrupted just before its final rename.
     server.sql("ALTER INDEX app.redfence_embedding_hnsw RENAME TO redfence_embedding_hnsw_new");
     assert!(reported().await.contains("interrupted"));
     store.set_vector_index(Some(VectorIndex::default())).await.expect("replaced");
@@ -119,7 +119,7 @@ async fn vector_index() {
 
     let near = |prefix| Query::prefix(prefix).near(vector(1000, 4)).limit(10);
     assert_index_used(&server, &url, near("")).await;
-    // The index omits a zero vector, which shows which search has answered.
+    // The index omits zero vectors, so a result with one must come from the exact search.
     let wide = Query::prefix("").near(vector(1000, 4)).limit(200);
     let has_zero = async |query: &Query| {
         store.search(query).await.expect("a page").entries.iter().any(|entry| entry.key == "a/zero")

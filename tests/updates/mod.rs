@@ -1,5 +1,5 @@
-//! Updates of shared memory under the lock of embedded nodes: no strategy loses one, alone or mixed
-//! with others.
+//! Updates of shared memory with locks on embedded nodes. No strategy loses an update, alone or mixed with
+//! others.
 
 mod outcomes;
 mod values;
@@ -28,7 +28,7 @@ async fn cluster() -> EmbeddedCluster {
     EmbeddedCluster::start(3).await.expect("three nodes on loopback")
 }
 
-/// A handle of its own, with connections of its own: as another process would have.
+/// A lock client with its own connections, as another process would have.
 fn locks(cluster: &EmbeddedCluster) -> DistributedLock {
     patient(cluster).ttl(Duration::from_secs(40)).build().expect("a lock")
 }
@@ -53,7 +53,7 @@ async fn plus_one(value: Option<Vec<u8>>) -> Result<Vec<u8>, Infallible> {
     Ok((number(value) + 1).to_string().into_bytes())
 }
 
-/// Each writer, with a handle of its own, adds 1 this often.
+/// Each writer increments the key `times` times through its own client. Returns the final value.
 async fn add(store: &InProcessStore, cluster: &EmbeddedCluster, writers: &[Strategy], times: u64) -> u64 {
     let mut tasks = JoinSet::new();
     for &strategy in writers {
@@ -85,7 +85,7 @@ async fn adaptive_takes_the_lock_when_conflicts_persist_and_leaves_it_when_they_
     let rule = AdaptiveRule { persist: 2, calm: 3 };
     let memory = SharedMemory::new(InProcessStore::default()).with_locks(locks(&cluster)).adaptive(rule);
     let intrusions = AtomicU32::new(0);
-    // Somebody else writes in the middle of the first two tries.
+    // A concurrent write makes each of the first two attempts conflict.
     let updated = memory
         .update(KEY, Strategy::Adaptive, |value| {
             let (store, intrudes) =
@@ -102,7 +102,7 @@ async fn adaptive_takes_the_lock_when_conflicts_persist_and_leaves_it_when_they_
     assert!(updated.locked && !updated.waited && updated.conflicts == 2, "{updated:?}");
     assert_eq!(number(memory.get(KEY).await.unwrap()), 11);
     for calm in 1..=rule.calm {
-        // The update that took the lock was calm already.
+        // The update that first took the lock already counts as uncontended.
         assert_eq!(memory.takes_lock(KEY), calm < rule.calm, "after {calm} calm updates");
         let updated = memory.update(KEY, Strategy::Adaptive, plus_one).await.expect("nobody else");
         assert_eq!(updated.locked, calm < rule.calm, "{updated:?}");
@@ -120,8 +120,8 @@ async fn work_that_outlasts_its_lease_is_dropped_and_begun_again() {
             let (first, cluster) = (begun.fetch_add(1, Ordering::Relaxed) == 0, cluster.clone());
             async move {
                 if first {
-                    // Every key of ours goes away: the next extension finds that out.
-                    // Repeated, because an extension in between can restore a key.
+                    // Delete the lock's key on every node, so that the next extension loses the lease.
+                    // Repeat, because an extension between two deletions can restore a key.
                     loop {
                         for url in cluster.urls() {
                             let client = redis::Client::open(url).expect("an address");
@@ -220,7 +220,7 @@ async fn a_fill_that_fails_leaves_nothing_and_the_next_one_fills() {
     assert_eq!(filled.expect("filled"), b"answer");
 }
 
-/// A budget under the lock as well: the same account, whoever spends how.
+/// Spenders with different strategies share one account.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_budget_is_kept_under_every_strategy() {
     let cluster = cluster().await;
@@ -248,7 +248,7 @@ async fn a_budget_is_kept_under_every_strategy() {
     assert!((94..=100).contains(&spent), "{spent}");
 }
 
-/// `Keep` under the lock writes nothing, and gives the lock back.
+/// `Keep` under the lock writes nothing, and releases the lock.
 #[tokio::test]
 async fn looking_under_the_lock_changes_nothing() {
     let cluster = cluster().await;
@@ -259,12 +259,12 @@ async fn looking_under_the_lock_changes_nothing() {
     locks.acquire_timeout(KEY, Duration::from_secs(30)).await.expect("given back").release().await;
 }
 
-/// Nodes that lost all their data, and then begin to count above `floor`, as an operator says.
+/// Wipes all nodes and bootstraps them with counters above `floor`, as `redfence init --floor` does.
 async fn rebuilt(cluster: &EmbeddedCluster, floor: u64) -> DistributedLock {
     for node in 0..cluster.urls().len() {
         cluster.wipe(node).expect("a node without data");
     }
-    // Otherwise the previous handle could start the empty nodes first.
+    // With automatic joins, the previous client could bootstrap the wiped nodes first.
     let locks = patient(cluster).auto_join(false).build().expect("a lock");
     let first = FirstStart { floor, trust_restarts: false };
     let joined = locks.init(first).await.expect("Redis nodes");
@@ -296,14 +296,14 @@ async fn numbers_that_begin_below_the_store_are_named_and_may_be_started_above_i
     }
     assert_eq!(begun.into_inner(), 0, "nothing was computed in vain");
     assert_eq!(number(behind.get(KEY).await.unwrap()), 1);
-    // What the error says is a way out.
+    // The floor that the error recommends fixes the problem.
     memory(rebuilt(&cluster, seen.get()).await)
         .update(KEY, Strategy::Locked, plus_one)
         .await
         .expect("above the store");
 }
 
-/// Stands still until it is moved.
+/// A clock that advances only when the test sets it.
 #[derive(Debug, Default)]
 struct Stopped(AtomicU64);
 
@@ -348,7 +348,7 @@ async fn what_keeps_an_update_is_in_the_log_and_warnings_come_once_a_second() {
     assert_eq!(told(Level::WARN, "gave up"), 2, "{:?}", lines.all());
     assert_eq!(told(Level::WARN, "suppressed=1"), 1, "{:?}", lines.all());
 
-    // Another cause has a second of its own.
+    // Each cause has its own rate limit.
     let cluster = cluster().await;
     let first = SharedMemory::new(store.clone()).with_locks(rebuilt(&cluster, 900).await);
     first.update(KEY, Strategy::Locked, plus_one).await.expect("the first lock");

@@ -1,4 +1,4 @@
-//! The reported outcome is true, through lost replies, ended leases and repeated calls.
+//! Updates report the correct outcome despite lost replies, ended leases and repeated calls.
 
 use std::sync::atomic::AtomicBool;
 
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 
-/// Applies the first commit, and loses its reply once the test has acted.
+/// A store that applies the first commit, waits for the test's action, and then loses the reply.
 #[derive(Debug, Default)]
 struct LostReply {
     inner: InProcessStore,
@@ -69,7 +69,7 @@ impl Store for LostReply {
     }
 }
 
-/// Skips an hour when `jump` is cancelled, which ends every lease.
+/// A clock that skips an hour when `jump` is cancelled, which ends every lease.
 #[derive(Debug, Default)]
 struct Jumping {
     clock: SystemClock,
@@ -121,7 +121,7 @@ async fn a_lost_reply_is_resolved_within_the_window_and_unknown_beyond_it() {
     }
 }
 
-/// The store drops an operation with age, so that a resent write meets a conflict with itself.
+/// The operation ID expires before the write is resent, so the write conflicts with its own first copy.
 #[tokio::test]
 async fn a_lost_reply_is_unknown_once_its_operation_may_have_expired() {
     for recipe in [false, true] {

@@ -1,4 +1,4 @@
-//! The required methods.
+//! Cases for the methods that every store must implement.
 
 use futures_util::future::try_join_all;
 

@@ -48,9 +48,9 @@ type Outcome<T = ()> = Result<T, Problem>;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Report {
-    /// Those that passed.
+    /// The cases that passed.
     pub passed: Vec<&'static str>,
-    /// Those that need a capability that the store does not declare.
+    /// The cases that need a capability that the store does not declare.
     pub skipped: Vec<&'static str>,
 }
 
@@ -59,9 +59,9 @@ pub struct Report {
 #[error("conformance case {case} failed")]
 #[non_exhaustive]
 pub struct Failure {
-    /// Its name.
+    /// The name of the case.
     pub case: &'static str,
-    /// The wrong answer, or the store's error.
+    /// The unexpected result, or the store's error.
     pub source: Box<dyn Error + Send + Sync>,
 }
 

@@ -83,7 +83,7 @@ pub(super) async fn stale_locks(store: &dyn Store) -> Outcome {
     for _ in 0..2 {
         expect!(put(store, write.under(&a)).await?, Committed::Fenced { index: 0, seen: next.token });
     }
-    // A new token, a versioned write and a read each make a lock current.
+    // After another lock's write, a holder needs a new token, an expected version or a read to write again.
     expect!(put(store, write.under(&next)).await?, Committed::fresh(vec![2]));
     expect!(put(store, write.under(&b).expecting(2)).await?, Committed::fresh(vec![3]));
     expect!(put(store, write.under(&b)).await?, Committed::fresh(vec![4]));

@@ -14,7 +14,7 @@ use crate::memory::{Committed, Put, RESERVED, Store, StoreError, new_operation};
 /// The largest dump that is written in one transaction by default. The embedded node accepts it.
 const SMALL: Size = Size { records: 5000, bytes: 8 << 20 };
 
-/// A batch ends when it reaches either number. Redis serves no other client while it writes one.
+/// A batch ends when it reaches either limit. Redis serves no other client while it writes one.
 const BATCH: Size = Size { records: 500, bytes: 2 << 20 };
 
 /// The number of key hashes that the search for duplicates holds at once: 16 MiB.
@@ -57,7 +57,7 @@ impl Size {
     }
 }
 
-/// What one pass over the input has found.
+/// Collected while the dump is validated.
 #[derive(Debug, Default)]
 struct Survey {
     size: Size,
@@ -158,7 +158,8 @@ impl<R: BufRead + Seek + Send> Import<R> {
         let (atomic, records) = (self.atomic, self.survey.size.records);
         let mark = UnfinishedImport::new(records, self.survey.digest);
         let mut is_marked = unfinished_imports(store).await?.contains(&mark);
-        // The store may have another dimension. The first batch finds that out, before anything is written.
+        // A record with embeddings goes into the first batch, so that a dimension mismatch with the store is
+        // detected before anything is written.
         let mut batch = Vec::from_iter(self.survey.first_embedded.take());
         let moved = batch.first().map(|item| item.key.clone());
         let (mut reader, mut size, mut read) = (self.reread()?, Size::default(), 0);
@@ -187,14 +188,14 @@ impl<R: BufRead + Seek + Send> Import<R> {
         Reader::new(&mut self.input)
     }
 
-    /// Fails if a key occurs twice. `hashes` has those of the first keys. If they are not all, each
-    /// further pass over the input covers a share of the possible hashes.
+    /// Fails if a key occurs twice. `hashes` holds the hashes of the first keys. If the dump has more keys,
+    /// the hash space is partitioned, and the input is read once for each partition.
     fn check_distinct(&mut self, mut hashes: Vec<u64>) -> Result<(), DumpError> {
         let records = self.survey.size.records;
         if hashes.len() as u64 == records {
             return self.check_hashes(&mut hashes);
         }
-        // Half the limit on average, so that only repeated keys can fill a share.
+        // A partition holds half of `MAX_HASHES` on average, so only repeated keys can fill it.
         let shares = records.div_ceil(MAX_HASHES as u64 / 2);
         for share in 0..shares {
             hashes.clear();
@@ -209,7 +210,7 @@ impl<R: BufRead + Seek + Send> Import<R> {
         Ok(())
     }
 
-    /// Compares the keys behind each repeated hash.
+    /// Fails if two equal hashes belong to the same key, and are not merely a collision.
     fn check_hashes(&mut self, hashes: &mut [u64]) -> Result<(), DumpError> {
         hashes.sort_unstable();
         for pair in hashes.windows(2).filter(|pair| pair[0] == pair[1]) {

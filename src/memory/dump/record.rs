@@ -13,7 +13,7 @@ use crate::memory::commit::Origin;
 use crate::memory::entry::micros;
 use crate::memory::{Entry, Expiry, Put};
 
-/// Leaves room to count on within the exact range of Lua's numbers.
+/// Leaves room for later increments below 2^53, up to which Lua's numbers are exact.
 const MAX_VERSION: u64 = 1 << 52;
 
 /// The first or last line of an export.

@@ -1,7 +1,7 @@
-//! The mark that an import keeps in the store from its first batch to its last.
+//! The marker that an import keeps in the store from its first batch to its last.
 //!
-//! It is the reserved key `imports/RECORDS/DIGEST`. The digest covers the dump's keys, so only an import of the same
-//! keys removes it.
+//! It is the reserved key `imports/RECORDS/DIGEST`. The digest covers the dump's keys, so only an import of
+//! the same keys removes it.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::memory::{RESERVED, Store, StoreError};
 
-/// The most marks that are listed.
+/// The maximum number of unfinished imports that are listed.
 const LIMIT: usize = 1000;
 
 /// An import in batches that is running or was interrupted. The store may hold a part of its dump.
@@ -23,7 +23,7 @@ fn prefix() -> String {
     format!("{RESERVED}imports/")
 }
 
-/// What one key adds to the digest. The sum does not depend on the order of the records.
+/// The digest of one key. A dump's digest is their sum, so it does not depend on the order of the records.
 pub(super) fn digest(key: &str) -> u128 {
     Uuid::new_v5(&Uuid::nil(), key.as_bytes()).as_u128()
 }
@@ -33,13 +33,13 @@ impl UnfinishedImport {
         Self { key: format!("{}{records}/{digest:032x}", prefix()), records }
     }
 
-    /// The import that this key marks, if it is a mark.
+    /// Returns `None` unless `key` is the marker of an import.
     pub(super) fn at(key: &str) -> Option<Self> {
         let (records, _) = key.strip_prefix(&prefix())?.split_once('/')?;
         Some(Self { records: records.parse().ok()?, key: key.to_owned() })
     }
 
-    /// Removes the mark without completing the import. The records that were written stay.
+    /// Removes the import's marker without completing it. The records that were written stay.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -59,7 +59,7 @@ impl fmt::Display for UnfinishedImport {
 /// # Errors
 /// [`StoreError`].
 pub async fn unfinished_imports(store: &dyn Store) -> Result<Vec<UnfinishedImport>, StoreError> {
-    // Such a store accepts no batch.
+    // A store without transactions cannot import in batches.
     if !store.capabilities().transactions {
         return Ok(Vec::new());
     }

@@ -67,7 +67,7 @@ pub(super) async fn search(
             break;
         }
         if found.len() < rows || rows == candidates {
-            // Twice as many as would suffice at the same yield.
+            // Twice the candidates that would fill the page if the same fraction of them matched.
             candidates = 2 * candidates * needed / keys.len();
         }
         rows = if found.len() > keys.len() { candidates } else { needed };

@@ -1,4 +1,4 @@
-//! Maps errors of the database to what they mean for the caller.
+//! Converts PostgreSQL errors to [`StoreError`].
 
 use std::error::Error as StdError;
 
@@ -8,14 +8,14 @@ use crate::backend::postgres::client::{classify, is_rollback};
 use crate::memory::StoreError;
 use crate::memory::fault::Verdict;
 
-/// What a request does if it arrives, so what it means that no answer came.
+/// Whether a request can change the store. If it can, a missing reply leaves its outcome unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Effect {
     None,
     Change,
 }
 
-/// The server's answer, or the end of the connection.
+/// Converts a server or connection error. A write's outcome is unknown unless the server rolled it back.
 pub(super) fn told(store: &str, effect: Effect, error: Error) -> StoreError {
     let verdict = classify(&error).filter(|_| effect == Effect::None || is_rollback(&error));
     match verdict {
@@ -24,7 +24,7 @@ pub(super) fn told(store: &str, effect: Effect, error: Error) -> StoreError {
     }
 }
 
-/// The connection would lead to another store than its `options` select.
+/// The error for a connection whose `options` were dropped, so that it would use the wrong store.
 pub(super) fn misdirected(store: &str, instead: &str) -> StoreError {
     let problem = format!(
         "the parameter options did not reach the server, probably because a pooler drops it: this connection \
@@ -33,7 +33,7 @@ pub(super) fn misdirected(store: &str, instead: &str) -> StoreError {
     Verdict::Never.told(store, problem)
 }
 
-/// The request may have been done, in whole: all of it is one transaction.
+/// The error for a request without a usable reply. It is one transaction, so it is never applied in part.
 pub(super) fn no_answer(
     store: &str,
     effect: Effect,

@@ -1,4 +1,4 @@
-//! Drops operations with age.
+//! Deletes expired operation IDs.
 
 use std::time::Duration;
 

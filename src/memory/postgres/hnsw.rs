@@ -36,7 +36,7 @@ pub(super) struct Hnsw {
     pub(super) candidates: usize,
 }
 
-/// The latest result of looking for the index.
+/// Caches whether the index exists.
 #[derive(Debug, Default)]
 pub(super) struct Lookup {
     clock: SystemClock,
@@ -70,7 +70,7 @@ struct Found {
     builder: Option<i32>,
 }
 
-/// The index and its replacement, in this order, as far as they exist.
+/// Returns the index and its replacement, in this order, if they exist.
 async fn find(link: &Link) -> Result<Vec<Found>, StoreError> {
     let statement = format!(
         "SELECT relname = '{SPARE}' AS spare, indisvalid, atttypmod, reloptions,

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How many keys of one statement count towards the limit of connections per key.
 const GATED_KEYS: usize = 8;
 
-/// Values for a statement, and their types: so that no round trip is needed to ask for them.
+/// A statement's parameters with their types, which saves the round trip that would prepare it.
 pub(super) type Params<'a> = &'a [(&'a (dyn ToSql + Sync), Type)];
 
 pub(super) struct Link {
@@ -36,7 +36,7 @@ pub(super) struct Link {
     /// Keeps the writers of one blocked key from occupying the whole pool.
     gates: Mutex<BTreeMap<String, Weak<Semaphore>>>,
     per_key: usize,
-    /// The application has chosen the timeout.
+    /// Whether the application has set the timeout.
     is_strict: bool,
     background: Arc<Semaphore>,
     pub(super) keys: Keys,
@@ -70,7 +70,7 @@ impl Link {
         &self.pool.manager().name
     }
 
-    /// The parameter `schema`.
+    /// The `schema` parameter of the connection URL.
     pub(super) fn schema(&self) -> Option<&str> {
         self.pool.manager().schema.as_deref()
     }
@@ -205,7 +205,7 @@ impl Link {
         .await
     }
 
-    /// In key order, so that callers cannot deadlock.
+    /// Returns the keys' semaphores in key order, so that callers cannot deadlock.
     fn gates(&self, keys: &[&str]) -> Vec<Arc<Semaphore>> {
         let mut keys = keys[..keys.len().min(GATED_KEYS)].to_vec();
         keys.sort_unstable();

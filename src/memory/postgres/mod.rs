@@ -1,12 +1,12 @@
-//! Memory in PostgreSQL, done by functions that are created there.
+//! A store in PostgreSQL, implemented by stored functions.
 //!
-//! Every access is one statement that calls one function, so it is one transaction and one round
-//! trip: it takes the row of its key (`SELECT .. FOR UPDATE`), decides, writes, and commits. A
-//! client that freezes or dies cannot do so with a lock in its hands.
+//! A client that stalled between the statements of a transaction would keep its row locks and block other
+//! writers. Each write or fenced read is therefore one function call, which locks the rows of its keys
+//! (`SELECT .. FOR UPDATE`), checks the conditions and writes.
 //!
-//! Tables and functions (`redfence_..`) are created in the first schema of the search path at the
-//! first opening; so several stores fit into one database: `?schema=notes`.
-//! No session state is used, so PgBouncer works in session and in transaction mode.
+//! The first client creates the tables and functions (`redfence_..`) in the first schema of the search path,
+//! so one database can hold several stores: `?schema=notes`. No session state is used, so PgBouncer works in
+//! session and in transaction mode.
 
 mod approximate;
 mod columns;
@@ -58,8 +58,8 @@ const RENEW: &str = "WITH begun AS MATERIALIZED (SELECT redfence_begin($1)),
         FROM redfence_value v WHERE v.key = $2 AND s.backend = $3 FOR UPDATE) IS NOT TRUE)
     SELECT f.* FROM renewed r, LATERAL redfence_fetch($1, r.key, $3, $4::numeric, $5, $6, $7) f";
 
-/// `redfence_commit` deletes a row that has neither a version nor marks. After a move has cleared the
-/// marks, an empty set of them keeps a reserved row.
+/// `redfence_commit` deletes a row with version 0 and no recorded tokens. A change of back end clears the
+/// tokens, so this sets `marks` to an empty object to keep the rows that hold only a reservation.
 const KEEP_RESERVED: &str = "UPDATE redfence_value SET marks = '{}' WHERE id IN (
     SELECT id FROM redfence_value WHERE version = 0 AND marks IS NULL AND reserved > redfence_micros(now())
     FOR UPDATE SKIP LOCKED)";

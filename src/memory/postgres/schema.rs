@@ -13,7 +13,7 @@ use crate::memory::fault::Verdict;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions, upgrade};
 
-/// What makes the schema of one version into that of the next; the first makes it from nothing.
+/// Element `n` migrates the schema from version `n` to `n + 1`. Version 0 is an empty database.
 pub(super) const STEPS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
 
 const KNOWN: i64 = STEPS.len() as i64;
@@ -27,7 +27,7 @@ const STORE_SCHEMAS: &str = "SELECT schemaname::text, schemaname = current_schem
     WHERE tablename = 'redfence_store' AND schemaname = ANY (current_schemas(false))
     ORDER BY array_position(current_schemas(false), schemaname)";
 
-/// Creates or migrates, if need be. Writes nothing otherwise.
+/// Creates or migrates the schema. Writes nothing if it is up to date.
 pub(super) async fn prepare(link: &Link, options: &StoreOptions) -> Result<(), StoreError> {
     let (store, schemas) = (link.store(), link.query(STORE_SCHEMAS, &[]).await?);
     let found = match schemas.first() {
@@ -35,7 +35,8 @@ pub(super) async fn prepare(link: &Link, options: &StoreOptions) -> Result<(), S
         Some(row) => {
             let version = link.query(VERSION, &[]).await?.first().and_then(|row| row.try_get(0).ok());
             let version = version.ok_or_else(|| link.strange(Effect::None))?;
-            // Schema 1 clients shared such a store. Neither sharing it nor hiding it may happen silently.
+            // Clients of schema 1 used a store from any schema in `search_path`. Keep using it, but warn,
+            // because the user may have meant a separate store.
             if let (Ok(schema), Ok(false)) = (row.try_get::<_, &str>(0), row.try_get(1)) {
                 tracing::warn!(
                     store,
@@ -82,8 +83,8 @@ async fn require_schema(link: &Link) -> Result<(), StoreError> {
     })
 }
 
-/// One transaction. Other clients wait for it and then find nothing to do. Returns the version that
-/// it found.
+/// Migrates in one transaction, and returns the previous version. Concurrent clients wait for it and then
+/// find nothing to do.
 async fn migrate(client: &Client, begin: &str) -> Result<i64, Error> {
     client.batch_execute(&format!("{begin}; SELECT {LOCK}")).await?;
     let mut found = 0_i64;

@@ -117,9 +117,10 @@ impl Statement {
         format!("${}", self.params.len())
     }
 
-    /// Keys and distances that include the best `needed`, or none if the dimension is wrong.
+    /// Returns a query for keys and distances that includes the `needed` nearest keys. It yields no rows if
+    /// the dimension is wrong.
     ///
-    /// The best `needed * widest` embeddings cover that many keys, so only they are grouped.
+    /// No value has more than `widest` embeddings, so only the nearest `needed * widest` are grouped by key.
     fn ranked(
         &mut self,
         schema: &str,

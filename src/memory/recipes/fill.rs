@@ -1,4 +1,4 @@
-//! One filler for all who miss.
+//! Single-flight cache fills: one caller computes a missing value while the others wait.
 
 use super::super::{Edit, SharedMemory, Strategy, UpdateError};
 
@@ -20,7 +20,7 @@ where
     F: Future<Output = Result<Vec<u8>, E>>,
 {
     loop {
-        // Who finds it there needs no lock.
+        // A cache hit needs no lock.
         if let Some(value) = memory.get(key).await? {
             return Ok(value);
         }

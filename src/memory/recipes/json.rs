@@ -1,4 +1,4 @@
-//! Values as JSON.
+//! The JSON encoding of the records of budgets and task queues.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

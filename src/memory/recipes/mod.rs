@@ -12,10 +12,9 @@
 //! same transaction as its effect. For [10 minutes](super::Idempotency::RETENTION), repeating the
 //! call in any process returns that result.
 //!
-//! Refusals are stored too, as are empty claims without a [wait](TaskQueue::wait),
-//! so that a delayed first attempt
-//! cannot take effect after its repetition was refused. If a repetition fails because of the
-//! store, the outcome of the first attempt is still unknown.
+//! Refusals are stored too, as are empty claims without a [wait](TaskQueue::wait), so that a delayed first
+//! attempt cannot take effect after its repetition was refused. If a repetition fails because of the store,
+//! the outcome of the first attempt is still unknown.
 //!
 //! Idempotency keys need a store with [transactions](super::Capabilities::transactions).
 

@@ -24,10 +24,10 @@ pub(super) struct Conflict {
     pub(super) value: Option<Vec<u8>>,
 }
 
-/// Why a transaction with a caller's results was not applied.
+/// Why a transaction that includes a task's results was not applied.
 pub(super) enum Rejection {
     Write(Conflict),
-    /// The key of a result, and the store's answer.
+    /// The key of the rejected result, and the store's reply.
     Result(String, Committed),
 }
 

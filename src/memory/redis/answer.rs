@@ -73,7 +73,8 @@ impl Answer {
     }
 }
 
-/// Tokens as texts that are ordered as they are: Lua's numbers are exact up to 2^53 only.
+/// Pads a token to 20 digits, so that Lua can compare tokens as strings. Its numbers are exact only up to
+/// 2^53.
 pub(super) fn token(token: FencingToken) -> String {
     format!("{:020}", token.get())
 }

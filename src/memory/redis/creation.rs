@@ -10,8 +10,8 @@ use crate::lease::Topology;
 use crate::memory::{Finding, StoreError, StoreOptions};
 use crate::proto::namespace::in_one_slot;
 
-/// Changes nothing, since no key contains NUL. A replica refuses the first command. Since Redis 7.0 a script can
-/// also ask whether it may run the other commands that create a store.
+/// Tests write access without changing anything, since no key contains NUL. A replica refuses the first
+/// command. On Redis 7.0 or later, it also checks the ACL for the other commands that create a store.
 const PROBE: &str = "redis.call('ZREM', KEYS[1], string.char(0))
 local can_ask, may_run = pcall(function() return redis.acl_check_cmd end)
 if can_ask and may_run then

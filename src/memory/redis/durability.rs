@@ -7,7 +7,7 @@ use redis::{Cmd, FromRedisValue, InfoDict, RedisResult};
 
 use crate::memory::Finding;
 
-/// What a server reveals about itself. Managed services and ACLs may hide either part.
+/// The results of `INFO` and `CONFIG GET appendfsync`. Managed services and ACLs may deny either.
 pub(super) struct Settings {
     info: Option<InfoDict>,
     fsync: Option<String>,
@@ -46,7 +46,7 @@ impl Settings {
         self.field("run_id").filter(|_| !self.is_replica())
     }
 
-    /// `waits`: writes are acknowledged only once replicas have them.
+    /// Reports unsafe settings. With `waits`, writes are acknowledged only once replicas have them.
     pub(super) fn findings(&self, waits: bool) -> Vec<Finding> {
         let no_log = self.differs("aof_enabled", "1");
         let risks = [

@@ -1,13 +1,13 @@
-//! What the errors of a Redis server mean for a store.
+//! Classifies the errors of a Redis server as transient or permanent.
 
 use redis::{ErrorKind, RedisError};
 
 use crate::memory::fault::Verdict;
 
-/// What the server meant when it said no; `None` if the error is not the server's. Either way
-/// nothing was done: our scripts fail before they write.
+/// Classifies an error reply or a permanent connection failure. `None` for other errors, such as a reset
+/// connection. The scripts provoke the expected error replies before their first write.
 pub(super) fn verdict(error: &RedisError) -> Option<Verdict> {
-    // Of a pipeline or a transaction, the first command that failed says why.
+    // In a pipeline or a transaction, the first failed command gives the cause.
     let said = error.clone().into_server_errors();
     if let Some((_, first)) = said.as_ref().and_then(|errors| errors.first()) {
         return Some(said_by_server(first.code(), first.details().unwrap_or_default()));
@@ -25,8 +25,8 @@ pub(super) fn verdict(error: &RedisError) -> Option<Verdict> {
 fn said_by_server(code: &str, text: &str) -> Verdict {
     match code {
         "NOAUTH" | "WRONGPASS" | "NOPERM" | "DENIED" => Verdict::Denied,
-        // It starts; it has no room; another script runs; its disk fails; it lacks replicas, its
-        // master, or a part of its cluster; the script was forgotten just now.
+        // The server is loading, full or busy, cannot persist, lacks replicas, its primary or a part of its
+        // cluster, or has just flushed its script cache.
         "LOADING" | "OOM" | "BUSY" | "MISCONF" | "NOREPLICAS" | "MASTERDOWN" | "CLUSTERDOWN" | "TRYAGAIN"
         | "NOSCRIPT" => Verdict::Later,
         // A failover is under way.
@@ -35,7 +35,7 @@ fn said_by_server(code: &str, text: &str) -> Verdict {
         "ERR" if text.contains("can't run this command") || text.contains("no permissions") => {
             Verdict::Denied
         }
-        // Before version 7 a command that fails in a script is told as "ERR .. @user_script: 1: -OOM ..".
+        // Before Redis 7, a script wraps the error of a command: "ERR .. @user_script: 1: -OOM ..".
         "ERR" => {
             let mut words = text.split([' ', ':']).filter_map(|word| word.strip_prefix('-'));
             let code =
@@ -91,7 +91,7 @@ mod tests {
                 "ERR Error running script: -NOPERM this user has no permissions to access one of the keys",
             ),
             (Later, "READONLY You can't write against a read only replica."),
-            // A shard does not get other keys, a key keeps its type.
+            // A retry changes neither a key's shard nor its type.
             (Never, "MOVED 3999 127.0.0.1:6381"),
             (Never, "ASK 3999 127.0.0.1:6381"),
             (Never, "CROSSSLOT Keys in request don't hash to the same slot"),

@@ -7,7 +7,7 @@
 //! | `store:histories` | sorted set | the keys that remember operations, and when the oldest expire |
 //! | `keys` | sorted set | the keys that have a value |
 //! | `expiry` | sorted set | deadline and key of each expiring value |
-//! | `value:KEY` | hash | value, metadata, fencing marks and the latest 1024 operations |
+//! | `value:KEY` | hash | value, metadata, recorded tokens and the latest 1024 operation IDs |
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -29,7 +29,7 @@ use crate::proto::namespace::in_one_slot;
 
 const SCHEMA: i64 = 2;
 
-/// The most keys that a listing or maintenance script handles, since it blocks the server.
+/// The maximum number of keys in one listing or maintenance script, since a script blocks the server.
 pub(super) const CHUNK: usize = 1024;
 
 const WRITE: &str = include_str!("scripts/write.lua");
@@ -68,7 +68,7 @@ pub(super) struct Layout {
     id: String,
     /// The highest write counter seen. A server with a lower one has lost data.
     writes: AtomicU64,
-    /// Whether the latest reply reported a loss, so that a lasting one is logged once.
+    /// Whether the latest reply reported data loss, so that a persistent loss is logged only once.
     failing: AtomicBool,
 }
 
@@ -193,7 +193,7 @@ impl Layout {
         Ok(Some(names.iter().filter_map(|name| name.strip_prefix(&self.values)).map(str::to_owned).collect()))
     }
 
-    /// Starts a call with the arguments of the prelude.
+    /// Starts a script invocation with the keys and arguments that `prelude.lua` expects.
     pub(super) fn call(&self, script: &'static Script) -> ScriptInvocation<'static> {
         let mut call = script.key(&self.keys);
         call.arg(&self.id).arg(self.writes.load(Ordering::Relaxed)).arg(&self.values).arg(now());

@@ -1,4 +1,4 @@
-//! Sends the store's requests, and says what their failures mean.
+//! Sends the store's requests to Redis, and converts their failures to [`StoreError`].
 
 use std::error::Error;
 use std::fmt;
@@ -28,10 +28,10 @@ use crate::memory::{Finding, StoreError, StoreOptions};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause between calls while a group has no primary.
+/// The pause between attempts while Sentinel or Cluster has no primary.
 const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a request does if it arrives, so what it means that no answer came.
+/// Whether a request can change the store. If it can, a missing reply leaves its outcome unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Effect {
     None,
@@ -41,7 +41,7 @@ pub(super) enum Effect {
 pub(super) struct Link {
     slot: Arc<Slot<Dialer>>,
     pub(super) timeout: Duration,
-    /// The application has chosen the timeout.
+    /// Whether the application has set the timeout.
     is_strict: bool,
     clock: Arc<dyn Clock>,
 }
@@ -74,7 +74,7 @@ impl Link {
             tls: tls.map_err(invalid)?,
             patience: timeout / 3,
             confirmation: timeout / 3,
-            // A server that runs a long script reads nothing.
+            // A server does not read its sockets during a long script, which must not close the connection.
             tcp_user_timeout: None,
         };
         let slot = Slot::new(Dialer::new(target, prefix, access), network, patience(timeout));
@@ -85,8 +85,8 @@ impl Link {
         &self.slot.dialer.store
     }
 
-    /// Also returns the session that carried the call, for [`replicated`](Self::replicated). Under Sentinel and
-    /// Cluster, a call that has done nothing is repeated until the timeout, to outlast a short failover.
+    /// Runs a script. Also returns the session that carried it, for `replicated`. Under Sentinel and Cluster,
+    /// a call that had no effect is repeated until the timeout, to outlast a short failover.
     pub(super) async fn invoke(
         &self,
         effect: Effect,
@@ -132,8 +132,8 @@ impl Link {
         }
     }
 
-    /// Succeeds if a reply can be relied on through a failover (`R19`). `unconfirmed`: the store's record, if
-    /// the reply shows writes of other clients that no replica is known to have.
+    /// Succeeds if the last reply would survive a failover (`R19`). `unconfirmed` is the key of the store's
+    /// record if that reply showed writes that no replica is known to have.
     pub(super) async fn replicated(
         &self,
         session: &Arc<Session>,
@@ -150,7 +150,8 @@ impl Link {
                 return Ok(replicas.follow(&mut connection).await);
             }
             if let (Effect::None, Some(record)) = (effect, unconfirmed) {
-                // WAIT covers only what precedes this connection's last write. A read-only user cannot have that.
+                // WAIT covers only what precedes this connection's last write, so make one that changes
+                // nothing. For a read-only user it fails, which is ignored.
                 let _ =
                     redis::cmd("HINCRBY").arg(record).arg("writes").arg(0).exec_async(&mut connection).await;
             }
@@ -169,7 +170,7 @@ impl Link {
         }
     }
 
-    /// Sends what `work` sends, and waits `extra` longer than usual for the reply.
+    /// Runs `work` on the current connection, with `extra` added to the timeout.
     pub(super) async fn ask<T, F>(
         &self,
         effect: Effect,
@@ -239,7 +240,7 @@ impl Link {
         }
     }
 
-    /// A server that answers like this is not a Redis server.
+    /// The error for a reply that does not have the script's format.
     pub(super) fn strange(&self, effect: Effect) -> StoreError {
         self.no_answer(effect, "unexpected reply to a script")
     }
@@ -266,18 +267,18 @@ impl Link {
         session.unwrap_or_else(|_| Err(self.slot.timed_out(self.timeout))).map_err(|fault| match fault {
             Fault::Node(error) => self.refusal(error),
             Fault::Redis(error) => {
-                // What does not speak Redis will not learn it.
+                // A reply that is not RESP comes from another kind of server, so retrying cannot help.
                 let unsaid = if error.kind() == ErrorKind::Parse { Verdict::Never } else { Verdict::Later };
                 verdict(&error).unwrap_or(unsaid).told(self.store(), error)
             }
         })
     }
 
-    /// A failure to find or to keep a primary.
+    /// Converts a failure to find or to reach the primary.
     fn refusal(&self, error: NodeError) -> StoreError {
         let verdict = match error {
             NodeError::Authentication(_) | NodeError::Denied(_) => Verdict::Denied,
-            // The store's error has its own advice.
+            // Pass only the cause, because `StoreError::Tls` adds its own advice.
             NodeError::Tls(cause) => return Verdict::Tls.told(self.store(), cause),
             _ if error.is_permanent() => Verdict::Never,
             _ => Verdict::Later,

@@ -1,9 +1,8 @@
-//! Memory in one Redis server, done by scripts that run there: a script is a transaction that no
-//! client can leave half done.
+//! A store in one Redis server. Each access is a Lua script, so no client can leave it half done.
 //!
-//! The server must not evict (`maxmemory-policy noeviction`) and must not forget what it answered
-//! (`appendonly yes`, `appendfsync always`): a mark that is lost lets an old holder in again, an
-//! operation that is lost is done twice. Unsafe settings are logged as warnings on connecting.
+//! The server must not evict (`maxmemory-policy noeviction`) or lose acknowledged writes (`appendonly yes`,
+//! `appendfsync always`). Losing a recorded token admits a stale holder, and losing an operation ID lets a
+//! resent write be applied twice. Unsafe settings are logged as warnings on connecting.
 
 mod answer;
 pub(super) mod creation;

@@ -1,4 +1,4 @@
-//! Opens the store's connections. Each asks for the current credentials and certificates.
+//! Opens the store's connections, each with the current credentials and certificates.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,7 @@ pub(super) struct Dialer {
     pub(super) target: Target,
     access: Access,
     pub(super) group: Option<Arc<Group>>,
-    /// Without credentials.
+    /// The store's name, without credentials.
     pub(super) store: String,
     pub(super) primary: Primary,
     /// The warnings that were logged last.
@@ -35,7 +35,7 @@ pub(super) struct Session {
     pub(super) primary_id: Option<String>,
     pub(super) disconnected: Arc<AtomicBool>,
     is_replica: bool,
-    /// Only where failovers are expected.
+    /// Tracks the server's replicas. `None` unless the deployment can fail over.
     pub(super) replicas: Option<Replicas>,
 }
 
@@ -70,7 +70,7 @@ impl Dial for Dialer {
                 Some(group) => group.locate().await?,
                 None => Server::at(target.first().addr().clone()),
             };
-            // RESP3: the end of a connection is told.
+            // With RESP3, the client library reports a disconnection as a push message.
             let login = access.login(target, &primary.address).await?.set_protocol(ProtocolVersion::RESP3);
             let disconnected = Arc::new(AtomicBool::new(false));
             let flag = Arc::clone(&disconnected);
@@ -100,7 +100,7 @@ impl Dial for Dialer {
         })
     }
 
-    /// A replica serves only those who waited for it, since the address may move to the primary at any time.
+    /// A connection to a replica is not reused, since the address may point to the primary at any time.
     fn is_usable(&self, session: &Open<Session>) -> bool {
         !session.is_replica && !session.disconnected.load(Ordering::Acquire) && session.server.is_usable()
     }

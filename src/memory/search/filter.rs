@@ -44,7 +44,7 @@ pub(in crate::memory) enum Test {
     Compare { bound: Value, side: Ordering, inclusive: bool },
 }
 
-/// A list of the arguments of [`Filter::and`].
+/// Serializes each condition as the arguments of [`Filter::and`].
 impl Serialize for Filter {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.conditions.iter().map(|(path, test)| match test.clone() {

@@ -7,7 +7,7 @@ use super::{Page, Pager, Query};
 use crate::memory::store::unsupported;
 use crate::memory::{Fetch, Read, Store, StoreError};
 
-/// Answers a query that is not a plain listing by paging through listings.
+/// Evaluates a query in the client by paging through listings, for stores that can only list.
 pub(in crate::memory) async fn search<S: Store + ?Sized>(
     store: &S,
     query: &Query,

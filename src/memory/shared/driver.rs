@@ -1,4 +1,8 @@
-//! Performs the steps that the [`Update`] machine decides: the I/O of one update.
+//! Performs the I/O of one update. The [`Update`] machine decides each step.
+//!
+//! Simply retrying after an error could apply an update twice, because a write without a reply may have
+//! succeeded. The driver therefore distinguishes unanswered requests from failed ones, and uses one operation
+//! ID for all writes of the update.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -38,7 +42,7 @@ pub(super) struct Driver<'a> {
     turn: Option<QueueEntry<'a>>,
     /// How long a locked update has queued behind others. That counts as waiting for the first lease.
     queued: Option<Duration>,
-    /// Since when the current write has waited for another's reservation.
+    /// When the current write began to wait for a lock holder's reservation.
     yielding_since: Option<Timestamp>,
     /// When the current write was first sent.
     first_sent: Option<Timestamp>,
@@ -48,7 +52,7 @@ pub(super) struct Driver<'a> {
     /// Whether `value` is a copy of the work's input, for the next update.
     has_input: bool,
     last_error: Option<UpdateError>,
-    /// For the current request.
+    /// The time that is left for resending the current request.
     patience: Patience,
     /// The number of conflicts when the lock was first requested.
     locked_at: Option<u32>,
@@ -151,7 +155,8 @@ impl<'a> Driver<'a> {
         })
     }
 
-    /// Reports the next step to the queue. Once the outcome is decided, returns the entry, which is to leave.
+    /// Reports the next step to the key's queue. Once the outcome is decided, returns the queue entry for the
+    /// caller to drop.
     fn advance_queue(&mut self) -> Option<QueueEntry<'a>> {
         let turn = self.turn.as_ref()?;
         let is_known =
@@ -275,7 +280,7 @@ impl<'a> Driver<'a> {
         let lock = || locks.lock(resource).auto_extend(true);
         match lock().try_acquire().await {
             Err(AcquireError::Contended { .. }) => self.waited = true,
-            // Nodes may be joining, or away for a moment.
+            // Nodes may be rejoining or briefly unreachable, so continue with a waiting acquisition.
             Err(error) if error.is_retryable() => {}
             acquired => return acquired,
         }
@@ -360,7 +365,8 @@ impl<'a> Driver<'a> {
         self.lease.iter_mut().for_each(KeyLease::forget_reservation);
     }
 
-    /// Passes the turn on as soon as the release is under way, so that the next attempt follows it directly.
+    /// Drops the queue entry as soon as the release is under way, so that the next update's acquisition
+    /// follows it directly.
     async fn release(&mut self, leaving: Option<QueueEntry<'a>>) {
         if let Some(lease) = self.lease.take() {
             join(lease.into_guard().await.release(), async { drop(leaving) }).await;
@@ -388,8 +394,8 @@ impl<'a> Driver<'a> {
         if self.patience.allows_resend(self.memory.clock.now().since(sent), unanswered_write) {
             return event;
         }
-        // The machine has heard of any earlier write that went unanswered, and reports it as unknown.
-        // Clearing the reservation would cost another timeout, so it is left to expire.
+        // If an earlier write got no reply, the machine still reports the outcome as unknown. Clearing the
+        // reservation would cost another timeout, so it is left to expire.
         self.forget_reservation();
         Event::Failed
     }

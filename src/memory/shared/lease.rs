@@ -18,7 +18,8 @@ const MIN_RESERVATION: Duration = Duration::from_millis(100);
 /// The longest time for which an unanswered renewal delays the write.
 const RENEWAL_WAIT: Duration = Duration::from_millis(250);
 
-/// Dropping it ends the reservation and releases the lock, in the background.
+/// The lock of a locked update. Dropping it ends the key's reservation and releases the lock, in the
+/// background.
 pub(super) struct KeyLease {
     pub(super) guard: LockGuard,
     /// `None` for a classic lock, which has no token.
@@ -29,7 +30,7 @@ struct Reservation {
     store: Arc<dyn Store>,
     key: String,
     fence: Fence,
-    /// Whether the store may have it.
+    /// Whether the store may currently hold this reservation.
     is_active: bool,
 }
 
@@ -68,7 +69,8 @@ impl KeyLease {
                 () = computed.cancelled() => return,
                 () = clock.sleep(pause) => *is_active = true,
             }
-            // The write waits briefly for a renewal, which after it would reserve the key for nobody.
+            // Delay the write briefly for a renewal in flight. If the renewal arrived later, the key would
+            // stay reserved after the update has ended.
             let renewed = tokio::select! {
                 biased;
                 renewed = store.fetch(key, renewing(fence, span(&self.guard))) => renewed,

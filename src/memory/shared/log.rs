@@ -7,7 +7,7 @@ use crate::memory::{Fence, StoreError};
 use crate::proto::FencingToken;
 use redfence_proto::memory::update::Retry;
 
-/// So many tries of one update, or requests for one answer, are more than bad luck: the log says so.
+/// From this many restarts of an update, or resends of a request, they are also logged above level `debug`.
 const MANY_TRIES: u32 = 8;
 const MANY_REQUESTS: u32 = 4;
 
@@ -68,7 +68,7 @@ impl Log<'_> {
 }
 
 impl SharedMemory {
-    /// What the caller did wrong, or the work itself, is in the error alone.
+    /// Logs a failed update. Errors of the caller or of its function are only returned.
     pub(in crate::memory) fn report<E>(&self, key: &str, error: &UpdateError<E>) {
         let (cause, why) = match error {
             UpdateError::Work(_)
@@ -89,7 +89,7 @@ impl SharedMemory {
         }
     }
 
-    /// How many warnings of this cause were left out, if one is due.
+    /// Returns the number of suppressed warnings if one with this cause may be logged now.
     fn warns(&self, cause: Cause) -> Option<u64> {
         self.warnings.due(cause, self.clock.now())
     }

@@ -1,4 +1,4 @@
-//! How an update ends.
+//! The result and the errors of an update.
 
 use std::convert::Infallible;
 

@@ -20,8 +20,8 @@ impl Patience {
         Self { left: store.request_timeout(), in_doubt: false }
     }
 
-    /// Takes a failure that took `elapsed`, and returns whether there is time to resend. The first write
-    /// that goes unanswered is always resent, because only that can tell its outcome.
+    /// Subtracts the duration of a failed request, and returns whether there is time to resend it. The first
+    /// write that goes unanswered is always resent, because only that can reveal its outcome.
     pub(in crate::memory) fn allows_resend(&mut self, elapsed: Duration, unanswered_write: bool) -> bool {
         self.left = self.left.saturating_sub(elapsed);
         let is_first = unanswered_write && !std::mem::replace(&mut self.in_doubt, true);

@@ -25,14 +25,14 @@ struct KeyQueue {
     offer: Offer,
 }
 
-/// What an update leaves for the next. The machine knows which parts count.
+/// The value and the lease that an update leaves for the next. The [`Queue`] decides which may be inherited.
 #[derive(Default)]
 pub(super) struct Offer {
     pub(super) value: Option<Vec<u8>>,
     pub(super) lease: Option<KeyLease>,
 }
 
-/// Dropping it leaves the queue, and passes the turn on.
+/// An update's position in its key's queue. Dropping it wakes the update that is then first.
 pub(super) struct QueueEntry<'a> {
     queues: &'a Arc<Queues>,
     clock: &'a dyn Clock,
@@ -73,12 +73,12 @@ impl QueueEntry<'_> {
         self.queue(|queue| queue.machine.lock_wait(self.joined, now))
     }
 
-    /// The strategy of the update that gets the next turn.
+    /// The strategy of the update that is second in the queue.
     pub(super) fn next_strategy(&self) -> Option<Strategy> {
         self.queue(|queue| Some(queue.waiters.get(&queue.machine.second()?)?.0))
     }
 
-    /// Waits for the turn. Returns false if the update is to proceed without one.
+    /// Waits until this entry is first. Returns false if the update must proceed outside the queue.
     pub(super) async fn wait(&self, timeout: Duration, locks: impl Fn() -> bool) -> bool {
         let mut now = self.joined;
         let deadline = now + timeout;
@@ -96,7 +96,7 @@ impl QueueEntry<'_> {
                 () = self.called.notified() => continue,
                 slept = sleep => if slept.is_err() { return false },
             }
-            // A caller's clock may stand still.
+            // A custom clock may not have advanced during the sleep.
             now = self.clock.now().max(until);
         }
     }
@@ -127,7 +127,8 @@ impl QueueEntry<'_> {
         handover.is_some()
     }
 
-    /// See [`Queue::expire`]. One timer covers all offers of a lease.
+    /// Releases a lease that no update has inherited by `time`; see [`Queue::expire`]. One timer covers all
+    /// handovers of the lease.
     fn expire_at(&self, time: Timestamp) {
         let (queues, key) = (Arc::clone(self.queues), self.key.to_owned());
         let timer = self.clock.sleep(time.since(self.clock.now()));
@@ -148,7 +149,7 @@ impl Drop for QueueEntry<'_> {
         let first = queue.machine.first().and_then(|first| queue.waiters.get(&first));
         let called = first.map(|(_, called)| Arc::clone(called));
         let _ended = called.is_none().then(|| queues.remove(self.key));
-        // A waker, and the release of a lease that nobody inherited, can run the caller's code.
+        // Unlock first: waking a task, or dropping a lease that was not inherited, can run the caller's code.
         drop(queues);
         if let Some(called) = called {
             called.notify_one();

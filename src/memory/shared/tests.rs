@@ -1,4 +1,4 @@
-//! Updates by version: answers that are lost, bounds, work that fails.
+//! Optimistic updates with lost replies, exhausted attempts and failing functions.
 
 use std::convert::Infallible;
 use std::sync::Mutex;
@@ -18,7 +18,7 @@ async fn plus_one(value: Option<Vec<u8>>) -> Result<Vec<u8>, Infallible> {
     Ok((number(value) + 1).to_string().into_bytes())
 }
 
-/// A store whose answers are lost: the write is done, or not even sent, as drawn.
+/// A store that randomly loses a third of its write requests, and the replies to another third.
 #[derive(Debug, Default)]
 struct Lossy {
     store: InProcessStore,
@@ -147,7 +147,7 @@ async fn locks_are_needed_where_they_are_taken() {
     let memory = SharedMemory::new(InProcessStore::default());
     let error = memory.update("n", Strategy::Locked, plus_one).await.unwrap_err();
     assert!(matches!(error, UpdateError::NoLocks), "{error:?}");
-    // Adaptive needs one only when it comes to that.
+    // The adaptive strategy needs locks only after repeated conflicts.
     memory.update("n", Strategy::Adaptive, plus_one).await.unwrap();
 }
 

@@ -1,40 +1,41 @@
-//! How often updates warn: a store that fails, or a key that all want, fails many updates a second.
+//! Rate-limits warnings, because a failing store or a contended key can fail many updates per second.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::proto::Timestamp;
 
-/// One warning of each cause in this time.
+/// The minimum time between two warnings with the same cause.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a line of the log is about.
+/// Each cause has its own rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Cause {
     /// The store rejected a token.
     Fenced,
-    /// Others wrote every time.
+    /// Every attempt conflicted, or the key stayed reserved.
     Conflicts,
-    /// Every lease ended too early.
+    /// Every lease ended before the write.
     LeaseLost,
-    /// The lock's numbers begin again below what the store has seen.
+    /// The lock issues smaller tokens than the store has recorded.
     TokensBehind,
     /// The lock was not acquired.
     Lock,
     /// The store failed.
     Store,
-    /// An update begins again and again.
+    /// An update keeps restarting.
     Retries,
-    /// The store does not answer.
+    /// A request to the store has been resent several times.
     Silence,
 }
 
-/// The last warning of each cause, and how many were left out since.
+/// For each cause, the time of the last warning and the number suppressed since.
 #[derive(Debug, Default)]
 pub(super) struct Warnings(Mutex<Vec<(Cause, Timestamp, u64)>>);
 
 impl Warnings {
-    /// Whether to warn now: then how many warnings of this cause were left out since the last.
+    /// Returns the number of suppressed warnings if one may be logged now. Otherwise counts this one as
+    /// suppressed.
     pub(super) fn due(&self, cause: Cause, now: Timestamp) -> Option<u64> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((_, at, suppressed)) = last.iter_mut().find(|(of, ..)| *of == cause) else {

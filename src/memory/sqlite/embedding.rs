@@ -46,7 +46,7 @@ pub(super) fn get(rows: &Rows<'_>, entry: i64) -> Result<Vec<Vec<f32>>, Fault> {
     })
 }
 
-/// The nearest first; of equals, the one whose key is smaller.
+/// Returns the nearest values first. Ties are ordered by key.
 pub(super) fn nearest(rows: &Rows<'_>, to: &[f32], limit: usize) -> Result<Vec<Neighbour>, Fault> {
     check_dimension(rows, to.len())?;
     let sql = "WITH near AS MATERIALIZED (
@@ -66,7 +66,7 @@ pub(super) fn nearest(rows: &Rows<'_>, to: &[f32], limit: usize) -> Result<Vec<N
     })
 }
 
-/// As sqlite-vec takes them: the numbers one after the other, as this machine keeps them.
+/// Encodes an embedding for sqlite-vec: consecutive `f32` values in native byte order.
 pub(super) fn bytes(embedding: &[f32]) -> Vec<u8> {
     embedding.iter().flat_map(|number| number.to_ne_bytes()).collect()
 }

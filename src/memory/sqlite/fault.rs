@@ -1,4 +1,4 @@
-//! Maps errors of the database to what they mean for the caller.
+//! Converts SQLite errors to [`StoreError`].
 
 use std::io;
 use std::path::Path;
@@ -11,11 +11,11 @@ use crate::memory::fault::Verdict;
 /// Why a job on the connection did not succeed.
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// Before the commit: all of it was undone.
+    /// SQLite failed before the commit, so the transaction was rolled back.
     Before(rusqlite::Error),
-    /// In the commit itself.
+    /// The commit failed, and may still have taken effect.
     Commit(rusqlite::Error),
-    /// The store says no.
+    /// One of the store's own checks rejected the request.
     Store(StoreError),
 }
 
@@ -35,8 +35,8 @@ impl Fault {
     pub(super) fn told(self, store: &str) -> StoreError {
         match self {
             Self::Store(error) => error,
-            // A commit that finds the file busy leaves the transaction as it was, and it is undone
-            // then.
+            // A commit that fails as busy leaves the transaction open, and it is then rolled back. Any other
+            // failure leaves its outcome unknown.
             Self::Commit(error) if !is_busy(&error) => {
                 StoreError::Unknown { store: store.to_owned(), source: error.into() }
             }
@@ -45,7 +45,7 @@ impl Fault {
     }
 }
 
-/// Somebody else has the file, and had it for longer than we wait.
+/// Whether another connection holds a conflicting lock on the database.
 pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
     matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
 }
@@ -53,7 +53,7 @@ pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
 fn verdict(error: &rusqlite::Error) -> Verdict {
     let Some(error) = error.sqlite_error() else { return Verdict::Never };
     match error.code {
-        // The file that is open has been moved away, or put in place of another.
+        // The file was moved or replaced while open.
         ErrorCode::ReadOnly if error.extended_code == ffi::SQLITE_READONLY_DBMOVED => Verdict::Never,
         ErrorCode::PermissionDenied | ErrorCode::ReadOnly | ErrorCode::AuthorizationForStatementDenied => {
             Verdict::Denied
@@ -71,7 +71,8 @@ fn verdict(error: &rusqlite::Error) -> Verdict {
     }
 }
 
-/// SQLite says that it cannot open a file, and not why. The system does.
+/// SQLite does not report why it cannot open a file, so this opens it directly to get the operating system's
+/// error.
 pub(super) fn why_not_opened(path: &Path, store: &str, error: rusqlite::Error) -> Fault {
     if error.sqlite_error().is_some_and(|error| error.extended_code == ffi::SQLITE_READONLY_DIRECTORY) {
         return read_only_folder(store);
@@ -80,7 +81,7 @@ pub(super) fn why_not_opened(path: &Path, store: &str, error: rusqlite::Error) -
         return error.into();
     }
     if path.as_os_str().as_encoded_bytes().starts_with(b"file:") {
-        // A URL for SQLite, and a name like any other for the system.
+        // The operating system would take an SQLite URI for a literal file name.
         return Verdict::Never.told(store, error).into();
     }
     match std::fs::OpenOptions::new().read(true).append(true).create(true).open(path) {
@@ -170,7 +171,7 @@ mod tests {
             let told = Fault::Commit(failure(code)).told("store");
             assert!(matches!(told, StoreError::Unknown { .. }), "{told:?}");
         }
-        // A commit that found the file busy has not been done, and is undone.
+        // A commit that fails as busy is rolled back.
         let told = Fault::Commit(failure(ffi::SQLITE_BUSY)).told("store");
         assert!(matches!(told, StoreError::Unavailable { .. }), "{told:?}");
     }

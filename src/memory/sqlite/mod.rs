@@ -1,9 +1,8 @@
-//! Memory in an SQLite file: for the processes of one machine.
+//! A store in an SQLite file, for the processes of one machine.
 //!
-//! The file has a write-ahead log, every access that may write is one transaction that takes the
-//! right to write at its beginning (`BEGIN IMMEDIATE`), and waits for others to be done for at most
-//! the timeout, counted from the call. What is answered is on the disk. Not for network file systems:
-//! SQLite's locks do not hold there.
+//! The file has a write-ahead log. Every access that may write is one `BEGIN IMMEDIATE` transaction, which
+//! waits for other writers for at most the timeout, counted from the call. Acknowledged writes are on disk.
+//! SQLite's locks do not work on network file systems.
 
 mod embedding;
 mod extension;
@@ -118,7 +117,7 @@ impl SqliteStore {
     /// [`StoreError::Dimension`] or [`StoreError::Embedding`] for a bad vector; any error of a read.
     pub async fn nearest(&self, to: &[f32], limit: usize) -> Result<Vec<Neighbour>, StoreError> {
         let to = checked_embedding(to)?.to_vec();
-        // One look at the file: another process may put another length there in between.
+        // One transaction, so that no other process changes the dimension between its check and the search.
         self.searches
             .run(move |connection| embedding::nearest(&Rows(&*connection.transaction()?), &to, limit))
             .await

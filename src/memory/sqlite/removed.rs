@@ -22,7 +22,7 @@ pub(super) fn record(connection: &mut Connection) -> Result<u64, Fault> {
         return Ok(0);
     }
     in_transaction(connection, |transaction| {
-        // Another process may have been faster.
+        // Another process may have recorded the keys since the check above.
         if transaction.execute(RECORD_MARKER, params![NEVER_PRUNED, operation, marker])? == 0 {
             return Ok(0);
         }

@@ -61,8 +61,8 @@ impl Rows<'_> {
         Ok(self.0.prepare_cached(sql)?.query_map(params, decode)?.collect::<Result<_, _>>()?)
     }
 
-    /// Dates up to `limit` operations that earlier releases recorded without a time, and drops up to
-    /// `limit` expired ones. Returns both numbers.
+    /// Adds a timestamp to up to `limit` operation IDs that earlier releases recorded without one, and drops
+    /// up to `limit` expired IDs. Returns both counts.
     fn age(&self, now: i64, limit: usize) -> Result<(usize, usize), Fault> {
         if self.first("SELECT 1 FROM sqlite_schema WHERE name = 'applied_age'", &[], |_| Ok(()))?.is_none() {
             self.0.execute_batch(ADD_TIMES)?;

@@ -1,4 +1,4 @@
-//! The file: opened, recognised, and made what this version expects.
+//! Opens the file, checks that it is a redfence store, and creates or migrates its schema.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,25 +11,24 @@ use super::{extension, removed};
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions, upgrade};
 
-/// How long one access waits for others to be done with the file.
+/// How long opening waits for the locks of other connections.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// "rdfn": says in the file's header whose it is.
+/// "rdfn" in ASCII. In the file's header, it identifies a redfence store.
 const APPLICATION: i64 = 0x7264_666e;
 
-/// What makes a file of one version into one of the next; the first makes it from nothing.
+/// Element `n` migrates the schema from version `n` to `n + 1`. Version 0 is an empty file.
 const STEPS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
 
 const KNOWN: i64 = STEPS.len() as i64;
 
-/// Opens a file.
 pub(super) fn open(path: &Path, store: &str, options: &StoreOptions) -> Result<Connection, Fault> {
     if matches!(path.try_exists(), Ok(false)) && !path.as_os_str().as_encoded_bytes().starts_with(b"file:") {
         options.permit_migration(store, 0)?;
     }
     let connection = Connection::open(path).map_err(|error| why_not_opened(path, store, error))?;
-    // SQLite knows several names for what is in memory, or is deleted when it is closed. Each handle
-    // would be a store of its own.
+    // Several paths name an in-memory or temporary database, which would give each connection a separate
+    // store.
     if !is_in_a_file(&connection)? {
         return Err(no_file());
     }
@@ -54,7 +53,7 @@ fn no_file() -> Fault {
     StoreError::Address { problem: problem.to_owned() }.into()
 }
 
-/// Opens a store that is nowhere but in this connection.
+/// Opens an in-memory database that is private to the connection.
 pub(super) fn open_in_memory(store: &str) -> Result<Connection, Fault> {
     prepared(Connection::open_in_memory()?, store, &StoreOptions::default())
 }
@@ -65,11 +64,10 @@ fn prepared(mut connection: Connection, store: &str, options: &StoreOptions) -> 
     // Otherwise SQLite prepares a statement again whenever the bounds of its range change.
     connection.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     extension::load(&connection)?;
-    // A power loss does not take back what was answered: a mark that falls lets an old holder in
-    // again.
+    // Acknowledged writes must survive a power loss: losing a recorded token would admit a stale holder.
     connection.pragma_update(None, "synchronous", "FULL")?;
-    // Two that create one file at once: SQLite does not wait where waiting would be a deadlock, and
-    // says "busy" at once.
+    // When two connections create the file at once, SQLite avoids a deadlock by failing one as busy without
+    // waiting. So retry here.
     let (tries, pause) = (200, TIMEOUT / 200);
     for _ in 1..tries {
         match create_or_migrate(&mut connection, store, options) {
@@ -80,8 +78,7 @@ fn prepared(mut connection: Connection, store: &str, options: &StoreOptions) -> 
     create_or_migrate(&mut connection, store, options).map(|()| connection)
 }
 
-/// Writes nothing if the file is what it should be: everybody who opens it would wait for the one
-/// who writes.
+/// Writes nothing if the file is up to date, so that opening it does not wait for another writer.
 fn create_or_migrate(connection: &mut Connection, store: &str, options: &StoreOptions) -> Result<(), Fault> {
     let found = version(&connection.transaction()?, store)?;
     if found == KNOWN {
@@ -92,7 +89,7 @@ fn create_or_migrate(connection: &mut Connection, store: &str, options: &StoreOp
     options.permit_migration(store, found)?;
     write_ahead(connection, store)?;
     let found = in_transaction(connection, |transaction| {
-        // Somebody else may have been faster.
+        // Another connection may have migrated the file meanwhile.
         let found = version(transaction, store)?;
         migrate(transaction, found).map(|()| found)
     })?;
@@ -114,9 +111,8 @@ fn migrate(transaction: &Transaction<'_>, found: i64) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The version of our schema in a file that is ours, or empty. All is read in one transaction:
-/// whose file it is and what is in it would not belong together if somebody made the schema in
-/// between.
+/// Returns the schema version, or 0 for an empty file. Fails for another program's database. The transaction
+/// keeps the reads consistent while another connection creates the schema.
 fn version(transaction: &Transaction<'_>, store: &str) -> Result<i64, Fault> {
     let number = |name| transaction.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
     let (application, found) = (number("application_id")?, number("user_version")?);
@@ -132,7 +128,8 @@ fn version(transaction: &Transaction<'_>, store: &str) -> Result<i64, Fault> {
     Err(refused(store, "the database belongs to another program"))
 }
 
-/// Readers and a writer do not wait for each other. The file remembers it.
+/// Enables the write-ahead log, so that readers and a writer do not block each other. The setting is
+/// persistent.
 fn write_ahead(connection: &Connection, store: &str) -> Result<(), Fault> {
     let mode =
         connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get::<_, String>(0))?;

@@ -1,8 +1,8 @@
-//! The connection, on a thread of its own.
+//! Runs a connection on a dedicated thread.
 //!
-//! SQLite blocks: on the disk, and on other processes. So callers await, and the thread does one
-//! job after the other; one writer per process is also what SQLite does best with. It ends with the
-//! last handle of the store.
+//! SQLite blocks on the disk and on other processes, which would stall the async runtime. Callers therefore
+//! send jobs to a thread that runs them one at a time; a single writer also suits SQLite best. The thread
+//! ends when its last handle is dropped.
 
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
@@ -26,7 +26,7 @@ const MAX_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 
 type Job = Box<dyn FnOnce(&mut Connection, &Files) + Send>;
 
-/// A handle on the thread.
+/// A handle to the thread that owns a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Thread {
     jobs: mpsc::Sender<Job>,
@@ -50,7 +50,7 @@ impl Drop for Closing {
 }
 
 impl Thread {
-    /// Starts it. What `open` does, it does on the thread.
+    /// Spawns the thread, and runs `open` on it.
     pub(super) async fn start(
         store: Arc<str>,
         timeout: Option<Duration>,
@@ -82,8 +82,8 @@ impl Thread {
         }
     }
 
-    /// Has a job done, and waits for what comes of it. A job whose caller is gone before its turn
-    /// is not done.
+    /// Runs a job on the thread and returns its result. The job is skipped if its caller is cancelled before
+    /// it starts.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Connection) -> Result<T, Fault> + Send + 'static,
@@ -96,7 +96,7 @@ impl Thread {
             if !answer.is_closed() {
                 let run = || -> Result<T, Fault> {
                     files.verify(&store)?;
-                    // A job that has spent its time in the queue still succeeds if the file is free.
+                    // A job whose timeout has passed in the queue still succeeds if the file is not locked.
                     connection.busy_timeout(deadline.since(clock.now()))?;
                     work(connection)
                 };
@@ -110,9 +110,8 @@ impl Thread {
         }
     }
 
-    /// Has a job done as one transaction that has the right to write from its beginning: one that
-    /// reads first and wants to write then would fail at once, without waiting, if anybody had
-    /// written in between.
+    /// Runs a job in a `BEGIN IMMEDIATE` transaction. A deferred transaction would fail without waiting if
+    /// another connection wrote between its first read and its first write.
     pub(super) async fn transaction<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Transaction<'_>) -> Result<T, Fault> + Send + 'static,
@@ -129,7 +128,7 @@ impl Thread {
     }
 
     fn gone(&self) -> StoreError {
-        // It does not come back.
+        // The thread is never restarted, so retrying cannot help.
         StoreError::Refused {
             store: self.name(),
             source: "the connection's thread has exited; open the store again".into(),
@@ -137,7 +136,7 @@ impl Thread {
     }
 }
 
-/// What fails before the commit is undone.
+/// Commits if `work` succeeds, and rolls back otherwise.
 pub(super) fn in_transaction<T>(
     connection: &mut Connection,
     work: impl FnOnce(&Transaction<'_>) -> Result<T, Fault>,

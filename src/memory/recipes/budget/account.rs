@@ -10,7 +10,7 @@ use super::super::json::{FormError, Format, parsed};
 /// The state of a budget: its limit, its spending and its open reservations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Account {
-    /// The most that may be spent.
+    /// The maximum amount that may be spent.
     pub limit: u64,
     /// The sum of all settlements. [Settling in full](super::Budget::settle_in_full) can take it beyond the
     /// limit.
@@ -57,7 +57,7 @@ impl Account {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Totals {
-    /// The most that may be spent.
+    /// The maximum amount that may be spent.
     pub limit: u64,
     /// The sum of all settlements.
     pub spent: u64,

@@ -1,7 +1,7 @@
 //! Group commit: the calls that arrive while a budget is being written share the next write.
 //!
-//! Every waiting caller polls the same driver future. No task is spawned, and a cancelled caller
-//! does not disturb the others.
+//! A budget is one value, so separate writes would conflict with each other. Every waiting caller polls the
+//! same driver future. No task is spawned, and a cancelled caller does not disturb the others.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,7 +20,7 @@ use crate::memory::fault::in_full;
 use crate::memory::{StoreError, UpdateError};
 use crate::proto::Timestamp;
 
-/// The most calls in one transaction.
+/// The maximum number of calls in one transaction.
 const MAX_BATCH: usize = 128;
 
 type Driver = BoxFuture<'static, ()>;
@@ -93,7 +93,8 @@ impl Batches {
         waiters.drain(..size).collect()
     }
 
-    /// Fails the calls that have spent half of the store's timeout behind a batch that did not reach it.
+    /// After a batch failed to reach the store, also fails the calls that have queued for half of the store's
+    /// timeout.
     fn fail_overdue(&self, Budget { memory, key, .. }: &Budget, error: &BudgetError) {
         let BudgetError::Memory(error) = error else { return };
         let (UpdateError::Store(cause) | UpdateError::Unknown { source: cause, .. }) = &**error else {
@@ -147,12 +148,12 @@ async fn drive(budget: Budget) {
         if batches.close_if_idle(&budget.key) {
             return;
         }
-        // Lets the caller that is polling the driver leave with its answer.
+        // Lets the caller that is polling the driver return with its result.
         tokio::task::yield_now().await;
     }
 }
 
-/// Answers the waiters and removes them. An error applies to all that remain.
+/// Commits a batch, and removes each call once it has its result. An error applies to all that remain.
 async fn commit(Budget { memory, key, .. }: &Budget, batch: &mut Vec<Waiter>) -> Result<(), BudgetError> {
     let mut conflicts = 0;
     while !batch.is_empty() {

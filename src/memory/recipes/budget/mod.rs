@@ -1,8 +1,8 @@
-//! Reserve, spend, settle: a budget that no number of spenders exceeds.
+//! A budget that concurrent spenders cannot exceed.
 //!
-//! To check what is left and then to spend is not enough: between the check and the spending others
-//! check too, and all of them find that it is enough (BerriAI/litellm#34732). So what may be spent
-//! is taken **before** it is spent, and what was not needed is given back.
+//! Checking the balance and then spending is a race: several callers can pass the check before any of them
+//! spends (BerriAI/litellm#34732). A caller therefore reserves its maximum cost **before** spending, and
+//! returns the unused part when it settles.
 
 mod account;
 mod batch;

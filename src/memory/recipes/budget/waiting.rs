@@ -1,4 +1,4 @@
-//! Reservations that wait for their amount.
+//! Reservations that wait until their amount is available.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ impl Budget {
         self.reserve_until(amount, timeout, &CancellationToken::new()).await
     }
 
-    /// For the servers. `stop` ends the wait like the timeout, which unlike a drop leaves the outcome known.
+    /// For the HTTP and MCP servers. `stop` ends the wait as the timeout does. Unlike dropping the future,
+    /// that leaves the outcome known.
     #[doc(hidden)]
     pub async fn reserve_until(
         &self,
@@ -40,7 +41,8 @@ impl Budget {
         }
     }
 
-    /// A repeated call has its result already. Errors of the account are left for `reserve` to report.
+    /// Whether too little is available. A repeated idempotent call never waits, because its result is stored.
+    /// Errors in reading the account are left for `reserve` to report.
     async fn must_wait(&self, amount: u64) -> Result<bool, BudgetError> {
         let is_short = self.account().await.is_ok_and(|account| account.available() < amount);
         let Some(key) = self.idempotency_key.as_ref().filter(|_| is_short) else { return Ok(is_short) };

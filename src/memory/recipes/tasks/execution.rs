@@ -110,7 +110,8 @@ impl TaskQueue {
     }
 }
 
-/// What a repetition must agree on. A server derives embeddings and reserved keys anew each time.
+/// Encodes the parts of the results that must match when an idempotent call is repeated. Embeddings and
+/// reserved keys are left out, because a server derives them again for each request.
 fn identity(results: &[Put<'_>]) -> Result<Vec<u8>, FormError> {
     let mut bytes = Vec::new();
     for put in results.iter().filter(|put| !is_reserved(put.key)) {

@@ -2,7 +2,7 @@
 //!
 //! Every commit also checks the version of the task's record, so the store's own
 //! [rule](crate::proto::memory::fencing::admit) orders it against the next claim. The claim's number is not
-//! used as a fencing token: a key would keep a mark for every task that ever wrote it, and would refuse a
+//! used as a fencing token: a key would record a token for every task that ever wrote it, and would refuse a
 //! task that was purged and added again.
 
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::memory::{
     Read, SharedMemory, Store, StoreError, Written, adapters, checked_key,
 };
 
-/// No record has this version, so a commit that expects it is either a replay or shows the record.
+/// No record has this version, so a commit that expects it is a replay, or a conflict that returns the
+/// record.
 const UNKNOWN_VERSION: u64 = i64::MAX as u64;
 
 impl TaskQueue {
@@ -86,7 +87,7 @@ impl Store for Fenced {
         if !self.capabilities().transactions {
             return Err(unsupported(self.name(), "a write under a claim needs a store with transactions"));
         }
-        // The check comes first, because a stamp refers to the last key.
+        // The check goes first, because `Put::stamped` takes its version from the commit's last put.
         let mut all = [&[Put::check(checked_key(&self.record)?)], puts].concat();
         loop {
             all[0].expected = Some(self.version.load(Ordering::Relaxed));

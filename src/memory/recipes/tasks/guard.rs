@@ -45,9 +45,9 @@ pub struct ClaimGuard {
     claim: Claim,
     memory: SharedMemory,
     lease: Lease,
-    /// Identifies a guard that resumed its claim.
+    /// Set if this guard took over an existing claim through [`TaskQueue::hold`].
     id: Option<u64>,
-    /// `None` once the renewal was told to stop.
+    /// Stops the renewal task. `None` once it has been used.
     renewal: Option<oneshot::Sender<()>>,
 }
 
@@ -201,7 +201,7 @@ impl ClaimGuard {
     fn stop(&mut self) {
         self.lease.lose(LostReason::Released);
         if let Some(renewal) = self.renewal.take() {
-            // After a loss, nobody receives it.
+            // The renewal task has already ended if the claim was lost.
             let _ = renewal.send(());
         }
     }

@@ -147,12 +147,12 @@ impl TaskQueue {
         Ok(TaskCounts { open: due + last_attempts, dead })
     }
 
-    /// The cursor before the first entry whose time has not come.
+    /// The cursor before the first entry whose time is in the future.
     pub(super) fn future(&self, index: Index) -> String {
         format!("{}{:016x}", index.prefix(), self.now().saturating_add(1))
     }
 
-    /// Counts where entries may be obsolete.
+    /// Counts by reading each record, because a store without transactions can hold obsolete index entries.
     async fn count_records(&self) -> Result<TaskCounts, TaskError> {
         let mut names = self.names(Index::Due, None).await?;
         names.append(&mut self.names(Index::Dead, None).await?);

@@ -36,7 +36,7 @@ impl TaskQueue {
         let mut claimed = Vec::new();
         for index in [Index::Due, Index::Dead] {
             let mut entries = self.entries(index, Some(&self.future(index)), limit.max(MAX_ENTRIES)).await?;
-            // A claim always replaces a record.
+            // An entry with base version 0 belongs to a task that was added with a delay, not to a claim.
             entries.retain(|entry| entry.timing == Timing::Held && entry.base > 0);
             entries.truncate(limit.saturating_add(MAX_DELAYED));
             for entry in entries {

@@ -12,10 +12,10 @@ use super::{TaskError, TaskQueue};
 use crate::memory::batch::MAX_TIME;
 use crate::memory::{Entry, Query, StoreError};
 
-/// The most records that one page examines, including those of completed and dead tasks.
+/// The maximum number of records that one page examines, including those of completed and dead tasks.
 const MAX_EXAMINED: usize = 10_000;
 
-/// The most records that one request to the store returns.
+/// The maximum number of records in one reply from the store.
 const CHUNK: usize = 1000;
 
 /// The total size of the payloads on a page. The first task is returned whatever its size.

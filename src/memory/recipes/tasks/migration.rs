@@ -19,7 +19,7 @@ use crate::memory::key_range::upgrade_marker;
 use crate::memory::upgrade::{BEFORE_UPGRADE, COMPLETED_VERSION};
 use crate::memory::{Committed, Entry, Put, Query, StoreError, checked_key, is_reserved};
 
-/// The most queues whose progress a process remembers.
+/// The maximum number of queues whose migration progress a process caches.
 const MAX_REMEMBERED: usize = 10_000;
 
 #[derive(Default)]
@@ -27,7 +27,8 @@ pub(in super::super) struct Migrations {
     upgraded: OnceLock<bool>,
     /// Whether the store is known to have recorded the keys that were removed before its upgrade.
     recorded: AtomicBool,
-    /// The queues that were used, with their ambiguous tasks if any may remain.
+    /// The queues that this process has used. `Some` if tasks of 0.2.0 with a slash in their names may
+    /// remain.
     queues: Mutex<HashMap<String, Option<Ambiguous>>>,
 }
 
@@ -35,7 +36,7 @@ pub(in super::super) struct Migrations {
 struct Ambiguous {
     /// No task that this queue could take remains at or before this key.
     after: Option<String>,
-    /// Whether the move of one of them was logged.
+    /// Whether the migration of such a task has been logged.
     logged: bool,
 }
 
@@ -155,14 +156,16 @@ impl TaskQueue {
         Ok(self.is_recorded(&key).await?)
     }
 
-    /// A check changes nothing, and is reported as a replay if the key remembers its operation.
+    /// Whether the key remembers [`BEFORE_UPGRADE`]. If so, the store reports a commit with that ID as a
+    /// replay.
     async fn is_recorded(&self, key: &str) -> Result<bool, StoreError> {
         let check = [Put::check(key)];
         let committed = query(&self.memory, || self.memory.store().commit(&check, BEFORE_UPGRADE)).await?;
         Ok(matches!(committed, Committed::Applied { replayed: true, .. }))
     }
 
-    /// The built-in stores leave a marker when they upgrade their schema. Other stores cannot tell.
+    /// The built-in stores leave a marker when they upgrade their schema. A store without transactions is
+    /// assumed to hold old tasks.
     async fn may_hold_old_tasks(&self) -> Result<bool, StoreError> {
         let known = &self.memory.recipes.migrations.upgraded;
         if let Some(&upgraded) = known.get() {

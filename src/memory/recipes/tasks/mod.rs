@@ -1,10 +1,9 @@
-//! Tasks that are each done once: claimed under a lease, completed under the number of the claim.
+//! A task queue in which each task is completed once.
 //!
-//! A claim ends by itself, so that the task of a worker that died is claimed again
-//! (lobehub/lobehub#16821 is what happens without numbers: a step that outlasts its lock is done
-//! twice, and both count). The number rises with every claim of a task, and a completion under an
-//! older number is rejected, however late it comes. So is a write to the queue's memory through
-//! [`TaskQueue::fenced`].
+//! A claim expires, so that the task of a dead worker is claimed again. Expiry alone is unsafe: work that
+//! outlasts its claim runs twice, and both results count (lobehub/lobehub#16821). Each claim of a task
+//! therefore has a larger number than the last, and a completion under an older number is rejected, however
+//! late it arrives. So is a write to the queue's memory through [`TaskQueue::fenced`].
 
 mod execution;
 mod fenced;
@@ -421,8 +420,7 @@ mod tests {
     async fn who_comes_too_late_with_its_work_is_refused() {
         let queue = queue();
         queue.add("one", b"work").await.unwrap();
-        // Its lease ends at once: a worker that is frozen, or whose step takes longer than its
-        // claim.
+        // This claim expires at once, like that of a paused or slow worker.
         let slow = queue.claim("slow", Duration::ZERO).await.unwrap().unwrap();
         let other = queue.claim("other", LONG).await.unwrap().unwrap();
         assert_eq!((slow.number, other.number, &other.task), (1, 2, &slow.task));

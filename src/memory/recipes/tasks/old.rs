@@ -1,7 +1,7 @@
 //! The tasks of 0.2.0 and earlier, stored as JSON values at `QUEUE/TASK`, and the move of one into a queue.
 //!
-//! An old key with several slashes is *shared*: it names a task in more than one queue. Its move leaves a
-//! note of the queue that took the task, so that the others do not add it again.
+//! An old key with several slashes is *shared*: it names a task in more than one queue. Moving it leaves a
+//! marker with the name of the queue that took the task, so that the others do not add it again.
 
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +56,8 @@ impl TaskQueue {
         OldTask::parse(value).filter(|old| old.moving_to.as_ref().is_none_or(|queue| *queue == self.name))
     }
 
-    /// Whether another queue took the task at this old key and has not purged it. `value` is the key's own.
+    /// Whether another queue took the task at this old key and has not purged it. `value` is the value at
+    /// `key`.
     pub(super) async fn moved_elsewhere(&self, key: &str, value: Option<&[u8]>) -> Result<bool, TaskError> {
         if !is_shared(key) {
             return Ok(false);

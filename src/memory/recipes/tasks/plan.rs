@@ -1,4 +1,4 @@
-//! Turns a request into an outcome and the writes that make it true.
+//! Computes the outcome of a queue request, and the writes that must commit for it to take effect.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -15,7 +15,7 @@ use crate::memory::{MAX_VALUE_BYTES, StoreError};
 /// Leaves room for the header of a record or a receipt.
 const MAX_PAYLOAD_BYTES: usize = MAX_VALUE_BYTES - (8 << 10);
 
-/// Entries listed by a claim, and by one that lost a race and then picks at random.
+/// How many index entries a claim lists. After a conflict it lists more, and picks one at random.
 const WINDOW: usize = 8;
 const CONTENDED_WINDOW: usize = 128;
 
@@ -30,14 +30,13 @@ pub(super) enum Request<'a> {
     Add {
         task: &'a str,
         max_attempts: Option<NonZeroU32>,
-        // Without a delay, the digest is that of 0.3.0.
+        // Omitted if zero, so that the digest matches that of 0.3.0.
         #[serde(skip_serializing_if = "Duration::is_zero")]
         delay: Duration,
     },
     Claim {
         holder: &'a str,
         lease: Duration,
-        /// Whether it respects backoffs.
         #[serde(skip)]
         waits: bool,
     },

@@ -50,7 +50,8 @@ impl Timing {
 pub(super) enum Index {
     /// Tasks with attempts left, by the time at which they can be claimed.
     Due,
-    /// Tasks without, by the end of their last claim. A task therefore dies without a write.
+    /// Tasks with no attempt left, by the end of their last claim. A task therefore becomes dead without a
+    /// write.
     Dead,
     /// Completed tasks, by the time of completion.
     Done,
@@ -84,8 +85,8 @@ pub(super) struct Record {
     pub(super) claims: u32,
     max_attempts: Option<NonZeroU32>,
     pub(super) holder: Option<String>,
-    /// The guard that last resumed the latest claim. If a client of 0.3.0 drops it, that guard's claim
-    /// expires instead of being given back.
+    /// The ID of the guard that last took over the latest claim. If a client of 0.3.0 drops this field, that
+    /// guard's claim expires instead of being given back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     resumed_by: Option<u64>,
     /// The ID of the task's current index entry. Empty until the record is saved.
@@ -131,13 +132,14 @@ impl Record {
         self.resumed_by = None;
         self.holder = Some(holder.chars().take(MAX_HOLDER_CHARS).collect());
         self.time = now.saturating_add(micros(lease));
-        // Claim numbers keep rising after a retry.
+        // Claim numbers keep rising when a dead task is retried, so each multiple of the limit is a last
+        // attempt.
         if self.max_attempts.is_some_and(|limit| self.claims % limit == 0) {
             self.index = Index::Dead;
         }
     }
 
-    /// Returns false if claim `number` is stale, or the step is not its guard's to take.
+    /// Returns false if claim `number` is stale, or if a guard abandons a claim that another has taken over.
     pub(super) fn step(&mut self, number: u32, step: Step, now: u64) -> bool {
         if !self.is_claimed_by(number) {
             return false;
@@ -179,7 +181,7 @@ impl Record {
         self.index == Index::Dead && self.time <= now
     }
 
-    /// It starts again when a dead task is retried.
+    /// The backoff after the latest claim. It restarts from `FIRST_BACKOFF` when a dead task is retried.
     fn backoff(&self) -> Duration {
         let earlier = self.claims.saturating_sub(1) % self.max_attempts.unwrap_or(NonZeroU32::MAX);
         FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(earlier)).min(MAX_BACKOFF)

@@ -1,7 +1,7 @@
-//! Performs the requests of a [`Campaign`] for one claim.
+//! Renews one claim in the background.
 //!
-//! The machine that holds locks on PostgreSQL, etcd and ZooKeeper decides when to renew and when the claim
-//! is lost. To it, a claim is a place that is first in its queue.
+//! [`Campaign`], the state machine of a queued acquisition on PostgreSQL, etcd or ZooKeeper, decides when to
+//! renew and when the claim is lost. It sees the claim as a queue entry that is first in its queue.
 
 use std::future::pending;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::proto::{Drift, FencingToken, Owner, Timestamp, Ttl};
 
 pub(super) struct Renewal {
     queue: TaskQueue,
-    /// Without its payload.
+    /// The claim, without its payload.
     claim: Claim,
     ttl: Duration,
     config: Config,
@@ -35,7 +35,8 @@ pub(super) struct Renewal {
 }
 
 impl Renewal {
-    /// Renews `claim` until the returned sender is used. Dropping it abandons the claim for `guard`.
+    /// Renews `claim` until the returned sender is used. Dropping the sender gives the task back, unless
+    /// another guard than `guard` has taken the claim over.
     ///
     /// The claim must last for `ttl` from `asked`.
     pub(super) async fn start(

@@ -14,7 +14,7 @@ use super::super::POLL_INTERVAL;
 use super::plan::{Outcome, Request};
 use super::{Claim, TaskError, TaskQueue};
 
-/// How the claims of a handle wait.
+/// How a queue handle waits for a task.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Wait {
     timeout: Duration,

@@ -24,7 +24,8 @@ use crate::proto::Timestamp;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Also a clock, which advances by a microsecond whenever it is read.
+/// A store that counts requests and injects faults. It is also a clock, whose wall time advances by a
+/// microsecond whenever it is read.
 #[derive(Debug, Default)]
 struct Probe {
     inner: InProcessStore,
@@ -35,9 +36,9 @@ struct Probe {
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// This request is executed but not answered, and all later ones are refused.
+    /// The request with this index is executed, but its reply is lost. All later requests fail.
     CrashAt(usize),
-    /// The next commit is not answered, and its last key is then rewritten this many times.
+    /// The reply to the next commit is lost, and its last key is then rewritten this many times.
     Overtaken(usize),
 }
 
@@ -46,7 +47,7 @@ impl Probe {
         Arc::new(Self { micros: AtomicU64::new(1 << 50), ..Self::default() })
     }
 
-    /// The memory of another process.
+    /// A new memory on this store, as another process would have.
     fn memory(self: &Arc<Self>, transactions: bool) -> SharedMemory {
         match transactions {
             true => SharedMemory::shared(self.clone()),
@@ -128,7 +129,7 @@ impl Store for Probe {
     }
 }
 
-/// A store written before transactions existed.
+/// A store that implements only the required methods, and so has no transactions.
 #[derive(Debug)]
 struct RequiredMethods(Arc<Probe>);
 

@@ -96,7 +96,7 @@ async fn newer_formats_reserved_names_and_keys_without_transactions_are_refused(
     assert_eq!(budget.reserve(5).await.unwrap().amount(), 5);
 }
 
-/// The stages that succeeded of: add, claim, give back, claim, complete.
+/// Adds, claims, gives back, claims and completes a task. `stages` counts the calls that succeed.
 async fn life_cycle(queue: &TaskQueue, stages: &mut usize) -> Result<(), TaskError> {
     assert!(queue.add("t", b"work").await?);
     for last in [false, true] {
@@ -111,7 +111,7 @@ async fn life_cycle(queue: &TaskQueue, stages: &mut usize) -> Result<(), TaskErr
 
 #[tokio::test(start_paused = true)]
 async fn a_crash_at_any_request_loses_no_task_and_misreports_nothing() {
-    // The number of the next claim after each count of stages.
+    // The expected number of the next claim, indexed by the number of stages that were applied.
     let expected = [None, Some(1), Some(2), Some(2), Some(3), None];
     for transactions in [true, false] {
         for at in 0..30 {

@@ -1,4 +1,4 @@
--- Applies all steps or none. Each step has 17 arguments.
+-- Applies all puts of a commit, or none. Each put (a step, in this script) has 17 arguments.
 local operation, fenced, backend, purge_limit, dimension = unpack(ARGV, 5, 9)
 if fenced == '1' and stored_backend and stored_backend ~= backend then
   return {writes, 'other', stored_backend, backend}
@@ -24,11 +24,11 @@ for at = 10, #ARGV, 17 do
   only_forgets = only_forgets and s.kind == 'forget'
   stores = stores or s.kind == 'set' and not s.is_receipt
   removal = not stores and (removal or (s.kind == 'remove' or s.kind == 'forget') and indexed(s.key))
-  -- The commit will end as a replay, or as a conflict that raises no mark.
+  -- The commit will end as a replay, or as a conflict that records no token.
   no_effect = no_effect or not s.entry.expired and (s.done and s.entry.version ~= '0' or s.conflicts and fenced ~= '1')
   steps[#steps + 1] = s
 end
--- A full server accepts removals, together with their expiring receipts.
+-- A server at its memory limit still accepts removals, together with their expiring receipts.
 preflight(not (only_forgets or removal or no_effect))
 if fenced == '1' and not stored_backend then call('HSET', record, 'backend', backend) end
 for at = 1, #steps do
@@ -80,7 +80,7 @@ local function advance(s, ...)
   local old = number > WINDOW and call('HMGET', name, field)[1]  -- the operation that leaves the window
   if old then call('HDEL', name, 'o:' .. old, 'r:' .. old) end
   call('HSET', name, 'version', version, field, operation, 'o:' .. operation, version, ...)
-  -- A receipt takes its operations along when it expires.
+  -- An expiring receipt is deleted with its operation IDs, so they need no expiry of their own.
   if not s.aging and (not s.is_receipt or s.ttl - REMEMBERED_FOR > 0) then start_aging(s.key, version) end
   if s.token ~= '' then
     call('HSET', name, 'fenced', version, 'f:' .. s.lock, version)

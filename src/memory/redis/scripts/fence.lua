@@ -1,4 +1,4 @@
--- Precedes fetch.lua in a read under a fence: raises the mark of the lock, and reserves the key.
+-- Precedes fetch.lua in a fenced read: records the token, and reserves the key if requested.
 local key, backend, token, lock, reserve, renewal = ARGV[5], unpack(ARGV, 7)
 
 -- Whether another lock's holder has written since this token last read or wrote; see `fenced_by`.

@@ -1,4 +1,4 @@
--- Drops operations with age. Follows write.lua, after a line that sets REMEMBERED_FOR.
+-- Deletes expired operation IDs. Follows write.lua, after a line that sets REMEMBERED_FOR.
 --
 -- Operations carry no time, so that clients of 0.3.0 can share them. Instead, the field `aging` of a value's hash holds
 -- a time and a version: at that time, all operations up to that version have expired. `histories` orders the keys by
@@ -27,8 +27,8 @@ local function drop_operations(name, last)
   return dropped
 end
 
--- Examines due members of `histories`, and stops early after `slots` slots. Returns the number of dropped operations,
--- and whether it stopped early.
+-- Expires the operation IDs of these members of `histories`, and stops early after examining `slots` IDs.
+-- Returns the number of dropped IDs, and whether it stopped early.
 local function expire_history(members, slots)
   local dropped = 0
   for _, member in ipairs(members) do

@@ -10,7 +10,7 @@ function requests.backend()
   return {writes, 'ok', stored_backend}
 end
 
--- Every mark belongs to a generation, so a new generation ends them all.
+-- Recorded tokens are tagged with the store's generation, so incrementing it discards them all.
 function requests.change_backend(from, to)
   if stored_backend == to then return {writes, 'ok'} end
   if stored_backend and stored_backend ~= from then return {writes, 'other', stored_backend, from} end
@@ -36,7 +36,8 @@ function requests.purge(limit)
   return {writes, 'ok', text(purge(limit))}
 end
 
--- Returns the number of dropped operations, '1' if more are due, and '1' if the daily search for histories is due.
+-- Returns the number of dropped operations, '1' if more are due, and '1' if the daily `find_histories` is
+-- due.
 function requests.purge_history(limit)
   preflight(false)
   local members = due(histories, limit)

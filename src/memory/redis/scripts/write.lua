@@ -35,7 +35,7 @@ local function set_expiry(entry, expires, ttl)
   end
 end
 
--- Removes the value. With `forget`, it also removes the version, the marks and the operations.
+-- Removes the value. With `forget`, it also removes the version, the recorded tokens and the operation IDs.
 local function remove(entry, forget)
   if entry.expires then call('ZREM', deadlines, deadline(entry.expires, entry.key)) end
   call('ZREM', index, entry.key)
@@ -66,10 +66,13 @@ local function purge(limit)
   return #members
 end
 
--- Returns the larger token that rejects this one, or else raises the mark of its lock. Tokens have 20 digits.
--- `seen` is the mark of unnamed fences, and `named` the largest mark of any named lock.
--- `fenced` is the version of the latest fenced write. A lock whose `f:` field differs has missed it, and is stale.
--- `successor` is nil for a read, '' for a versioned write, and otherwise the mark that rejects a stale writer.
+-- Returns the larger token that rejects this one, or else records this one for its lock. Tokens have 20
+-- digits.
+-- `seen` is the largest token without a lock name, and `named` the largest token of any named lock.
+-- `fenced` is the version of the latest fenced write. A lock whose `f:` field differs has missed it, and is
+-- stale.
+-- `successor` is nil for a read, '' for a versioned write, and otherwise the token that rejects a stale
+-- writer.
 local function fenced_by(entry, token, lock, successor)
   local field = 'm:' .. generation .. ':' .. lock
   local marked_in, seen, named, mark, fenced, known =

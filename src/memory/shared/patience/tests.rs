@@ -20,7 +20,7 @@ use crate::proto::Timestamp;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Also the clock.
+/// A store whose first requests time out. It also serves as the virtual clock.
 #[derive(Debug)]
 struct Away {
     store: InProcessStore,
