@@ -7,14 +7,13 @@ use redfence_proto::memory::fencing::{Conditions, LockToken};
 
 use super::commit::Origin;
 use super::entry::micros;
-use super::store::{admit_backend, checked_embedding, checked_key, checked_value, invalid};
+use super::error::invalid;
+use super::limits::MAX_TIME;
+use super::validation::{checked_embedding, checked_key, checked_value};
 use super::{Action, BackendId, Embeddings, Expiry, Fence, MAX_EMBEDDINGS, Operation, Put, StoreError};
 
 const MAX_RECEIPT_BYTES: usize = 1024;
 const MAX_TTL: Duration = Duration::from_secs(36_525 * 86_400);
-/// The year 2200 in microseconds, which is still exact as a Lua number.
-pub(super) const MAX_TIME: i64 = 7_258_118_400_000_000;
-
 pub(super) struct Batch {
     pub(super) steps: Vec<Step>,
     pub(super) operation: Operation,
@@ -168,4 +167,17 @@ fn checked_embeddings<'a>(
         }
     }
     Ok(embeddings)
+}
+
+/// Fails if the fence comes from another lock back end than `stored`, since their tokens are not comparable.
+/// Returns true if it is the first fence, whose back end the caller must record.
+fn admit_backend(stored: Option<&BackendId>, fence: Option<&Fence>) -> Result<bool, StoreError> {
+    match (stored, fence) {
+        (_, None) => Ok(false),
+        (None, Some(_)) => Ok(true),
+        (Some(stored), Some(fence)) if *stored == fence.backend => Ok(false),
+        (Some(stored), Some(fence)) => {
+            Err(StoreError::OtherBackend { stored: stored.clone(), shown: fence.backend.clone() })
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redfence_proto::memory::fencing::Reading;
 
-use super::batch::MAX_TIME;
+use super::limits::MAX_TIME;
 use super::{Fence, Read, is_reserved};
 use crate::lease::clock::{Clock, SystemClock};
 
@@ -162,4 +162,12 @@ pub(super) fn micros(span: Duration) -> i64 {
 pub(super) fn now() -> i64 {
     static CLOCK: LazyLock<SystemClock> = LazyLock::new(SystemClock::default);
     CLOCK.unix_micros().cast_signed()
+}
+
+pub(super) fn map_value<A, B>(read: Read<A>, convert: impl FnOnce(A, u64) -> B) -> Read<B> {
+    match read {
+        Read::Value { value, version } => Read::Value { value: convert(value, version), version },
+        Read::Missing { version } => Read::Missing { version },
+        Read::Fenced { seen } => Read::Fenced { seen },
+    }
 }

@@ -32,7 +32,7 @@ impl KeyRange {
             Some(after) if after >= prefix => format!("{after}\u{1}"),
             _ => prefix.to_owned(),
         };
-        let end = super::store::behind_prefix(prefix).unwrap_or_else(|| match is_reserved(prefix) {
+        let end = behind_prefix(prefix).unwrap_or_else(|| match is_reserved(prefix) {
             true => RESERVED.repeat(MAX_RESERVED_KEY_BYTES / RESERVED.len() + 1),
             false => RESERVED.to_owned(),
         });
@@ -44,4 +44,34 @@ impl KeyRange {
 /// An equivalent bound, given that no key contains a zero byte.
 fn without_zero(bound: &str) -> String {
     bound.split_once('\0').map_or_else(|| bound.to_owned(), |(start, _)| format!("{start}\u{1}"))
+}
+
+/// The smallest string that sorts after all strings that start with `prefix`, if there is one.
+///
+/// UTF-8 sorts by code point, so this is the prefix with its last character incremented.
+fn behind_prefix(prefix: &str) -> Option<String> {
+    let mut end = prefix.to_owned();
+    while let Some(last) = end.pop() {
+        // A range of `char` skips the surrogates.
+        if let Some(next) = (last..=char::MAX).nth(1) {
+            end.push(next);
+            return Some(end);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_behind_a_prefix_is_behind_all_that_begin_with_it_and_no_further() {
+        let end = |prefix| behind_prefix(prefix);
+        assert_eq!(end("a"), Some("b".into()));
+        assert_eq!(end("a%"), Some("a&".into()));
+        assert_eq!(end("ä\u{d7ff}"), Some("ä\u{e000}".into()));
+        assert_eq!(end("a\u{10ffff}"), Some("b".into()));
+        assert_eq!((end(""), end("\u{10ffff}")), (None, None));
+    }
 }

@@ -20,6 +20,8 @@ mod adaptive;
 #[cfg(feature = "memory")]
 mod batch;
 #[cfg(feature = "memory")]
+mod change;
+#[cfg(feature = "memory")]
 mod commit;
 #[cfg(feature = "memory")]
 pub mod conformance;
@@ -30,6 +32,8 @@ pub mod dump;
 #[cfg(feature = "memory")]
 mod entry;
 #[cfg(feature = "memory")]
+mod error;
+#[cfg(feature = "memory")]
 mod fault;
 #[cfg(feature = "memory")]
 mod health;
@@ -39,6 +43,8 @@ mod idempotency;
 mod in_process;
 #[cfg(feature = "memory")]
 mod key_range;
+#[cfg(feature = "memory")]
+mod limits;
 #[cfg(feature = "memory")]
 mod operation;
 #[cfg(feature = "memory")]
@@ -65,6 +71,8 @@ mod timeouts;
 mod upgrade;
 #[cfg(feature = "memory")]
 mod url;
+#[cfg(feature = "memory")]
+mod validation;
 
 pub use redfence_proto::memory::{
     BackendId, Fence, Guarded, Operation, REMEMBERED, REMEMBERED_FOR, Read, Written,
@@ -77,9 +85,13 @@ pub use crate::deprecated::memory::*;
 #[cfg(feature = "memory")]
 pub use adaptive::AdaptiveRule;
 #[cfg(feature = "memory")]
+pub use change::Change;
+#[cfg(feature = "memory")]
 pub use commit::{Action, Committed, Embeddings, Expiry, MAX_EMBEDDINGS, Put};
 #[cfg(feature = "memory")]
 pub use entry::{Entry, Fetch};
+#[cfg(feature = "memory")]
+pub use error::StoreError;
 #[cfg(feature = "memory")]
 pub use health::{Capabilities, Finding, Severity};
 #[cfg(feature = "memory")]
@@ -88,6 +100,8 @@ pub use idempotency::{Idempotency, KeyedWrite};
 pub use in_process::InProcessStore;
 #[cfg(feature = "memory")]
 pub use key_range::{RESERVED, is_reserved};
+#[cfg(feature = "memory")]
+pub use limits::{MAX_DIMENSION, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 #[cfg(feature = "memory")]
 pub use operation::new_operation;
 #[cfg(feature = "memory")]
@@ -101,9 +115,8 @@ pub use shared::{Edit, JsonValue, Revision, SharedMemory, Strategy, UpdateError,
 #[cfg(feature = "sqlite")]
 pub use sqlite::{MAX_NEIGHBOURS, Neighbour, SqliteStore};
 #[cfg(feature = "memory")]
-pub use store::{
-    Change, MAX_DIMENSION, MAX_KEY_BYTES, MAX_VALUE_BYTES, Store, StoreError, checked_embedding, checked_key,
-    checked_value,
-};
+pub use store::Store;
 #[cfg(feature = "memory")]
 pub use url::StoreUrl;
+#[cfg(feature = "memory")]
+pub use validation::{checked_embedding, checked_key, checked_value};

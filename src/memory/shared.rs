@@ -9,6 +9,7 @@ mod outcome;
 mod patience;
 mod queues;
 mod strategy;
+mod update;
 mod warnings;
 
 use std::fmt;
@@ -16,11 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::adaptive::{AdaptiveRule, Phases};
-use super::{Idempotency, Operation, Read, Store, StoreError};
+use super::{Operation, Read, Store, StoreError};
 use crate::lock::DistributedLock;
 use crate::lock::clock::{Clock, Entropy, SystemClock, SystemEntropy};
 use crate::proto::retry::Backoff;
-use driver::Driver;
 pub use edit::{Edit, Revision};
 pub use json::JsonValue;
 pub use outcome::{UpdateError, Updated};
@@ -204,73 +204,6 @@ impl SharedMemory {
             Read::Value { value, .. } => Some(value),
             Read::Missing { .. } | Read::Fenced { .. } => None,
         })
-    }
-
-    /// Computes a new value from the current one and writes it exactly once, despite concurrent writers
-    /// and lost replies.
-    ///
-    /// `work` runs again whenever its result cannot be written, so it must have no side effects. Its
-    /// future is dropped if the lease ends. The value keeps its embeddings and its expiry;
-    /// [`revise`](Self::revise) can change them. Dropping the update's future leaves the outcome
-    /// unknown.
-    ///
-    /// Concurrent updates of a key through this memory and its clones take turns, and pass on the value and
-    /// the lease. They stop waiting for a turn when none of them has written for a second.
-    ///
-    /// Each retry is a `tracing` event at level `debug`, and persistent retries are reported at `info`.
-    /// An unresponsive store, rejected tokens and abandoned updates are warnings, at most one per
-    /// second for each cause.
-    ///
-    /// # Errors
-    /// [`UpdateError`]. Every variant except [`Unknown`](UpdateError::Unknown) means that nothing was
-    /// written.
-    pub async fn update<R, E, F>(
-        &self,
-        key: &str,
-        strategy: Strategy,
-        work: impl FnMut(Option<Vec<u8>>) -> F,
-    ) -> Result<Updated, UpdateError<E>>
-    where
-        R: Into<Edit>,
-        F: Future<Output = Result<R, E>>,
-    {
-        Driver::new(self, key, strategy, None).run(work, |edit| Revision::from(R::into(edit))).await
-    }
-
-    /// Like [`update`](Self::update), but writes the value, its embeddings and its expiry together.
-    ///
-    /// # Errors
-    /// As [`update`](Self::update).
-    pub async fn revise<E, F>(
-        &self,
-        key: &str,
-        strategy: Strategy,
-        work: impl FnMut(Option<Vec<u8>>) -> F,
-    ) -> Result<Updated, UpdateError<E>>
-    where
-        F: Future<Output = Result<Revision, E>>,
-    {
-        Driver::new(self, key, strategy, None).run(work, std::convert::identity).await
-    }
-
-    /// Like [`update`](Self::update), but safe to call again from any process. If a call with this
-    /// [`Idempotency`] has written the key, returns that version without running `work`.
-    ///
-    /// # Errors
-    /// As [`update`](Self::update), and [`UpdateError::KeyReused`]. An error describes this call only:
-    /// an earlier unknown outcome stays unknown.
-    pub async fn update_once<R, E, F>(
-        &self,
-        key: &str,
-        strategy: Strategy,
-        idempotency: Idempotency,
-        work: impl FnMut(Option<Vec<u8>>) -> F,
-    ) -> Result<Updated, UpdateError<E>>
-    where
-        R: Into<Revision>,
-        F: Future<Output = Result<R, E>>,
-    {
-        Driver::new(self, key, strategy, Some(idempotency)).run(work, R::into).await
     }
 }
 

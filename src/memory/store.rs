@@ -1,25 +1,24 @@
 //! The [`Store`] trait, and the default implementations of its provided methods.
 
-use std::error::Error;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::fmt;
 
 use async_trait::async_trait;
 
-use super::key_range::MAX_RESERVED_KEY_BYTES;
+use super::entry::map_value;
+use super::error::unsupported;
+use super::search::Pager;
 use super::search::index::VectorIndex;
 use super::{
-    BackendId, Capabilities, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query, Read,
-    Written, adapters, is_reserved,
+    Action, BackendId, Capabilities, Change, Committed, Embeddings, Entry, Expiry, Fence, Fetch, Finding,
+    Operation, Page, Put, Query, Read, StoreError, Written, checked_key,
 };
 
-/// The maximum length of a key, in bytes.
-pub const MAX_KEY_BYTES: usize = 512;
+const KEYS_PER_REQUEST: usize = 1000;
 
-/// The maximum size of a value, in bytes: 16 MiB.
-pub const MAX_VALUE_BYTES: usize = 16 << 20;
-
-/// The maximum dimension of an embedding.
-pub const MAX_DIMENSION: usize = 8192;
+/// Appended to the back end's name during [`reset_tokens`].
+const RESETTING: &str = "+interrupted-reset-tokens";
 
 /// A key-value store that checks fencing tokens, versions and operation IDs, as
 /// [`Guarded`](super::Guarded) specifies.
@@ -99,7 +98,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// [`StoreError`]. The store may then refuse all tokens until this is called again.
     async fn reset_tokens(&self) -> Result<(), StoreError> {
-        adapters::reset_tokens(self).await
+        default_reset_tokens(self).await
     }
 
     /// The optional features that this store implements. Default: none.
@@ -119,7 +118,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// As [`read`](Self::read).
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
-        adapters::fetch(self, key, options).await
+        default_fetch(self, key, options).await
     }
 
     /// Applies all of `puts` or none. Their keys must be distinct.
@@ -135,7 +134,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// As [`write`](Self::write); [`StoreError::Invalid`], [`StoreError::Embedding`] and
     /// [`StoreError::Dimension`] for bad input; [`StoreError::Unsupported`].
     async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
-        adapters::commit(self, puts, operation).await
+        default_commit(self, puts, operation).await
     }
 
     /// Returns a page of matching entries. The default reads them one by one.
@@ -144,7 +143,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// [`StoreError::Unsupported`] for a vector query without [`Capabilities::vector_search`];
     /// [`StoreError::Embedding`] or [`StoreError::Dimension`] for a bad vector; any error of a read.
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
-        adapters::search(self, query).await
+        default_search(self, query).await
     }
 
     /// Builds or replaces the store's vector index, or drops it with `None`. While it exists, the vector
@@ -167,7 +166,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// [`StoreError`].
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
-        adapters::count(self, prefix).await
+        default_count(self, prefix).await
     }
 
     /// Counts the values below `prefix` that have no embedding. The default reads them all.
@@ -175,7 +174,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// [`StoreError`].
     async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
-        adapters::count_unembedded(self, prefix).await
+        default_count_unembedded(self, prefix).await
     }
 
     /// Restarts the TTL of each of these values that has one and has not expired. Versions and
@@ -227,319 +226,142 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// A write or removal of one key, with its conditions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[must_use = "a change does nothing before it is written"]
-pub struct Change<'a> {
-    /// The new value; `None` removes it.
-    pub value: Option<&'a [u8]>,
-    /// The writer's fencing token. If it is `None`, no token is checked.
-    pub fence: Option<&'a Fence>,
-    /// The version that the new value was computed from; 0 if the key was never written. If it is
-    /// `None`, no version is checked.
-    pub expected: Option<u64>,
-    /// The operation ID. A change that is resent with the same ID is applied only once.
-    pub operation: Operation,
+/// Changes to a temporary back end name and back, because each change clears the recorded tokens. After an
+/// interruption, a second call recognizes the temporary name and completes the reset.
+async fn default_reset_tokens<S: Store + ?Sized>(store: &S) -> Result<(), StoreError> {
+    let Some(stored) = store.backend().await? else { return Ok(()) };
+    let name = stored.as_str().strip_suffix(RESETTING).unwrap_or(stored.as_str());
+    let (backend, temporary) = (BackendId::new(name), BackendId::new(format!("{name}{RESETTING}")));
+    store.change_backend(&backend, &temporary).await?;
+    store.change_backend(&temporary, &backend).await
 }
 
-impl<'a> Change<'a> {
-    /// Sets the value, with a new operation ID.
-    pub fn set(value: &'a [u8]) -> Self {
-        Self { value: Some(value), fence: None, expected: None, operation: crate::memory::new_operation() }
+async fn default_fetch<S: Store + ?Sized>(
+    store: &S,
+    key: &str,
+    options: Fetch<'_>,
+) -> Result<Read<Entry>, StoreError> {
+    // There is no reservation to renew, and a fenced read would make a stale token current.
+    let fence = options.fence.filter(|_| !options.is_renewal());
+    Ok(map_value(store.read(key, fence).await?, |value, version| Entry::new(key, value, version)))
+}
+
+async fn default_commit<S: Store + ?Sized>(
+    store: &S,
+    puts: &[Put<'_>],
+    operation: Operation,
+) -> Result<Committed, StoreError> {
+    let (put, value) = match puts {
+        [] => return Ok(Committed::fresh(Vec::new())),
+        [put @ Put { action: Action::Set(value), .. }] => (put, Some(*value)),
+        [put @ Put { action: Action::Remove, .. }] => (put, None),
+        _ => return Err(unsupported(store.name(), "this store does not support transactions")),
+    };
+    if matches!(put.embeddings, Embeddings::Set([_, ..]))
+        || matches!(put.expiry, Expiry::After(_) | Expiry::At(_))
+    {
+        return Err(unsupported(store.name(), "this store does not support embeddings or expiry"));
     }
+    let change = Change { value, fence: put.fence, expected: put.expected, operation };
+    Ok(match store.write(put.key, change).await? {
+        Written::Applied { version } => Committed::fresh(vec![version]),
+        Written::Conflict { value, version } => Committed::Conflict { index: 0, version, value: Some(value) },
+        Written::Missing { version } => Committed::Conflict { index: 0, version, value: None },
+        Written::Fenced { seen } => Committed::Fenced { index: 0, seen },
+    })
+}
 
-    /// Removes the value, with a new operation ID. A removal also increments the version.
-    pub fn remove() -> Change<'static> {
-        Change { value: None, fence: None, expected: None, operation: crate::memory::new_operation() }
+async fn default_search<S: Store + ?Sized>(store: &S, query: &Query) -> Result<Page, StoreError> {
+    if !query.is_listing() {
+        return search_by_scan(store, query).await;
     }
-
-    /// Requires that the store has seen no larger token for the key.
-    pub const fn under(mut self, fence: &'a Fence) -> Self {
-        self.fence = Some(fence);
-        self
-    }
-
-    /// Requires the key to have this version.
-    pub const fn expecting(mut self, version: u64) -> Self {
-        self.expected = Some(version);
-        self
-    }
-
-    /// Overrides the operation ID, so that a rebuilt change is recognized as a repetition.
-    pub const fn by(mut self, operation: Operation) -> Self {
-        self.operation = operation;
-        self
-    }
-}
-
-/// Why a store request failed. After [`Unknown`](Self::Unknown), it may still have been applied.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StoreError {
-    /// No reply arrived. The request may have been applied, or may be applied later. Resend it with the
-    /// same operation ID.
-    #[error("{store}: no answer, so the request may have been applied; the same operation may be sent again")]
-    Unknown {
-        /// The store's name, without credentials.
-        store: String,
-        /// The underlying error.
-        source: Box<dyn Error + Send + Sync>,
-    },
-    /// The store was unreachable or busy, and the request was not applied. Retry later.
-    #[error("{store}: unreachable or busy, nothing was done")]
-    Unavailable {
-        /// The store's name, without credentials.
-        store: String,
-        /// The underlying error.
-        source: Box<dyn Error + Send + Sync>,
-    },
-    /// The password is wrong, or a permission is missing. The request was not applied, and retrying
-    /// cannot help.
-    #[error("{store}: access denied, nothing was done; check {}", access_settings(.store))]
-    Denied {
-        /// The store's name, without credentials.
-        store: String,
-        /// The store's error.
-        source: Box<dyn Error + Send + Sync>,
-    },
-    /// The server does not support TLS, or its certificate is not trusted. The request was not applied,
-    /// and retrying cannot help.
-    #[error("{store}: no TLS connection, nothing was done; {}", tls_advice(.source.as_ref()))]
-    Tls {
-        /// The store's name, without credentials.
-        store: String,
-        /// The underlying error.
-        source: Box<dyn Error + Send + Sync>,
-    },
-    /// The store rejected the request for another reason. It was not applied, and retrying cannot help.
-    #[error("{store}: refused, nothing was done")]
-    Refused {
-        /// The store's name, without credentials.
-        store: String,
-        /// The store's error.
-        source: Box<dyn Error + Send + Sync>,
-    },
-    /// The token comes from a different lock back end than the store's; see [`Store::change_backend`].
-    #[error(
-        "token from back end {shown}, but this store accepts tokens from {stored}; migrate it with `redfence memory change-backend {stored} {shown}` or Store::change_backend"
-    )]
-    OtherBackend {
-        /// The back end whose tokens the store accepts.
-        stored: BackendId,
-        /// The back end that issued the token.
-        shown: BackendId,
-    },
-    /// The key is empty, is too long, or contains a zero byte.
-    #[error("key {key:?}: it must have 1 to {MAX_KEY_BYTES} bytes, none of them zero")]
-    Key {
-        /// The key, truncated.
-        key: String,
-    },
-    /// The value exceeds [`MAX_VALUE_BYTES`].
-    #[error("a value of {bytes} bytes; the maximum is {MAX_VALUE_BYTES}")]
-    TooLarge {
-        /// Its size in bytes.
-        bytes: usize,
-    },
-    /// The store has a schema version that this release does not support.
-    #[error("{store}: its schema has version {found}, but this program supports up to {known}: upgrade it")]
-    Schema {
-        /// The store's name, without credentials.
-        store: String,
-        /// The version found.
-        found: i64,
-        /// The newest supported version.
-        known: i64,
-    },
-    /// The store's URL or path is malformed, or requests something unsupported.
-    #[error("invalid store address: {problem}")]
-    Address {
-        /// What is wrong with it; without credentials.
-        problem: String,
-    },
-    /// The embedding's dimension differs from that of the stored embeddings.
-    #[error(
-        "an embedding of {given} dimensions, in a store whose embeddings have {stored}: use the same \
-         embedding model for all values"
-    )]
-    Dimension {
-        /// The dimension of the stored embeddings.
-        stored: usize,
-        /// The dimension of the given embedding.
-        given: usize,
-    },
-    /// The embedding is empty, exceeds [`MAX_DIMENSION`], or contains NaN or infinity.
-    #[error("an embedding of {numbers} dimensions: it must have 1 to {MAX_DIMENSION}, all of them finite")]
-    Embedding {
-        /// Its dimension.
-        numbers: usize,
-    },
-    /// The store lacks a feature that the request needs. Nothing was done.
-    #[error("{store}: {what}")]
-    Unsupported {
-        /// The store's name, without credentials.
-        store: String,
-        /// What is missing.
-        what: String,
-    },
-    /// The request is malformed. Nothing was done.
-    #[error("{problem}")]
-    Invalid {
-        /// What is wrong with it.
-        problem: String,
-    },
-    /// The store has lost writes that it acknowledged earlier. This request did nothing.
-    #[error("{store}: acknowledged writes were lost: {evidence}")]
-    DataLoss {
-        /// The store's name, without credentials.
-        store: String,
-        /// What was observed, and how to recover.
-        evidence: String,
-    },
-    /// The store has lost the value of one key; other keys remain usable. This request did nothing.
-    #[error(
-        "{store}: acknowledged writes were lost: key {key:?} was evicted or deleted; forget it or import it again"
-    )]
-    KeyLost {
-        /// The store's name, without credentials.
-        store: String,
-        /// The key.
-        key: String,
-    },
-    /// There is no store, and [`existing_only`](super::StoreOptions::existing_only) forbids creating it.
-    #[error("{store}: the store does not exist yet; it is created on first use")]
-    NotCreated {
-        /// The store's name, without credentials.
-        store: String,
-    },
-    /// The store has an older schema, and [`existing_only`](super::StoreOptions::existing_only) forbids
-    /// migrating it.
-    #[error(
-        "{store}: the store will be migrated on first use, after which older versions cannot write to it"
-    )]
-    NotMigrated {
-        /// The store's name, without credentials.
-        store: String,
-    },
-    /// The request was made [under a claim](super::recipes::TaskQueue::fenced) that is no longer the latest
-    /// of its task. It was not applied, and never will be.
-    #[error("claim {number} of task {task:?} has ended, so nothing was done; stop the work on this task")]
-    StaleClaim {
-        /// The name of the task.
-        task: String,
-        /// The claim's number.
-        number: u32,
-    },
-}
-
-impl StoreError {
-    /// The message followed by all its causes.
-    pub fn with_causes(&self) -> String {
-        super::fault::in_full(self)
-    }
-
-    /// Whether resending the same request may succeed. This is true for [`Unknown`](Self::Unknown) and
-    /// [`Unavailable`](Self::Unavailable).
-    pub const fn is_retryable(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::Unavailable { .. })
-    }
-}
-
-fn tls_advice(cause: &(dyn Error + Send + Sync + 'static)) -> &'static str {
-    crate::lease::report::advice::for_tls(&super::fault::in_full(cause)).unwrap_or(
-        "trust the CA that signed the certificate (--node-ca, SSL_CERT_FILE, or sslrootcert of a PostgreSQL URL), \
-         give a client certificate if the server asks for one (--node-certificate, or sslcert), or disable TLS \
-         (redis://, sslmode=disable)",
-    )
-}
-
-fn access_settings(store: &str) -> &'static str {
-    match store.starts_with("sqlite:") {
-        true => "the permissions of the file and its folder",
-        false => "user, password and permissions",
-    }
-}
-
-pub(super) fn invalid(problem: impl Into<String>) -> StoreError {
-    StoreError::Invalid { problem: problem.into() }
-}
-
-pub(super) fn unsupported(store: &str, what: impl Into<String>) -> StoreError {
-    StoreError::Unsupported { store: store.to_owned(), what: what.into() }
-}
-
-/// Validates an embedding as every store does.
-///
-/// # Errors
-/// [`StoreError::Embedding`].
-pub fn checked_embedding(embedding: &[f32]) -> Result<&[f32], StoreError> {
-    let numbers = embedding.len();
-    let fits = (1..=MAX_DIMENSION).contains(&numbers) && embedding.iter().all(|number| number.is_finite());
-    if fits { Ok(embedding) } else { Err(StoreError::Embedding { numbers }) }
-}
-
-/// Validates a key as every store does. [Reserved](super::RESERVED) keys may have 2048 bytes.
-///
-/// # Errors
-/// [`StoreError::Key`].
-pub fn checked_key(key: &str) -> Result<&str, StoreError> {
-    let longest = if is_reserved(key) { MAX_RESERVED_KEY_BYTES } else { MAX_KEY_BYTES };
-    if key.is_empty() || key.len() > longest || key.contains('\0') {
-        return Err(StoreError::Key { key: key.chars().take(40).collect() });
-    }
-    Ok(key)
-}
-
-/// Validates a value as every store does.
-///
-/// # Errors
-/// [`StoreError::TooLarge`].
-pub fn checked_value(value: Option<&[u8]>) -> Result<Option<&[u8]>, StoreError> {
-    match value {
-        Some(value) if value.len() > MAX_VALUE_BYTES => Err(StoreError::TooLarge { bytes: value.len() }),
-        _ => Ok(value),
-    }
-}
-
-/// The smallest string that sorts after all strings that start with `prefix`, if there is one.
-///
-/// UTF-8 sorts by code point, so this is the prefix with its last character incremented.
-pub(super) fn behind_prefix(prefix: &str) -> Option<String> {
-    let mut end = prefix.to_owned();
-    while let Some(last) = end.pop() {
-        // A range of `char` skips the surrogates.
-        if let Some(next) = (last..=char::MAX).nth(1) {
-            end.push(next);
-            return Some(end);
+    let (mut pager, mut after, end) = (Pager::new(query), query.after.clone(), query.range().to);
+    let options = Fetch { embeddings: query.embeddings, ..Fetch::default() };
+    let wanted = query.limit.min(KEYS_PER_REQUEST) + 1;
+    loop {
+        let mut keys = store.keys(&query.prefix, after.as_deref(), wanted).await?;
+        keys.retain(|key| *key < end);
+        for key in &keys {
+            if let Read::Value { value, .. } = store.fetch(key, options).await?
+                && !pager.push(value)
+            {
+                return Ok(pager.page);
+            }
         }
+        if keys.len() < wanted {
+            return Ok(pager.page);
+        }
+        after = keys.pop();
     }
-    None
 }
 
-/// Fails if the fence comes from another lock back end than `stored`, since their tokens are not comparable.
-/// Returns true if it is the first fence, whose back end the caller must record.
-pub(super) fn admit_backend(stored: Option<&BackendId>, fence: Option<&Fence>) -> Result<bool, StoreError> {
-    match (stored, fence) {
-        (_, None) => Ok(false),
-        (None, Some(_)) => Ok(true),
-        (Some(stored), Some(fence)) if *stored == fence.backend => Ok(false),
-        (Some(stored), Some(fence)) => {
-            Err(StoreError::OtherBackend { stored: stored.clone(), shown: fence.backend.clone() })
+pub(super) async fn default_count<S: Store + ?Sized>(store: &S, prefix: &str) -> Result<u64, StoreError> {
+    let (mut count, mut after, end) = (0, None::<String>, Query::prefix(prefix).range().to);
+    loop {
+        let mut keys = store.keys(prefix, after.as_deref(), KEYS_PER_REQUEST).await?;
+        keys.retain(|key| *key < end);
+        count += keys.len() as u64;
+        if keys.len() < KEYS_PER_REQUEST {
+            return Ok(count);
+        }
+        after = keys.pop();
+    }
+}
+
+async fn default_count_unembedded<S: Store + ?Sized>(store: &S, prefix: &str) -> Result<u64, StoreError> {
+    let (mut count, mut listing) = (0, Query::prefix(prefix).limit(KEYS_PER_REQUEST).with_embeddings());
+    loop {
+        let Page { mut entries, more } = store.search(&listing).await?;
+        count += entries.iter().filter(|entry| entry.embeddings.is_empty()).count() as u64;
+        listing.after = entries.pop().map(|entry| entry.key);
+        if !more {
+            return Ok(count);
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_behind_a_prefix_is_behind_all_that_begin_with_it_and_no_further() {
-        let end = |prefix| behind_prefix(prefix);
-        assert_eq!(end("a"), Some("b".into()));
-        assert_eq!(end("a%"), Some("a&".into()));
-        assert_eq!(end("ä\u{d7ff}"), Some("ä\u{e000}".into()));
-        assert_eq!(end("a\u{10ffff}"), Some("b".into()));
-        assert_eq!((end(""), end("\u{10ffff}")), (None, None));
+/// Evaluates a query in the client by paging through listings, for stores that can only list.
+pub(super) async fn search_by_scan<S: Store + ?Sized>(store: &S, query: &Query) -> Result<Page, StoreError> {
+    let matcher = query.matcher()?;
+    if query.near.is_some() {
+        let what = "this store cannot search by vector; use SQLite, or PostgreSQL with pgvector";
+        return Err(unsupported(store.name(), what));
     }
+    let mut listing = Query {
+        after: query.after.clone(),
+        before: query.before.clone(),
+        embeddings: query.embeddings && !query.newest_first,
+        ..Query::prefix(&query.prefix).limit(500).max_bytes(1 << 20)
+    };
+    let (mut pager, mut skip, mut newest) = (Pager::new(query), query.offset, BinaryHeap::new());
+    loop {
+        let Page { entries, more } = store.search(&listing).await?;
+        listing.after = entries.last().map(|entry| entry.key.clone());
+        for entry in entries.into_iter().filter(|entry| matcher.matches(&entry.key, &entry.value)) {
+            if query.newest_first {
+                // Keeping only keys bounds the memory that a large offset takes.
+                newest.push((Reverse(entry.updated_at), entry.key));
+                if newest.len() - 1 > query.offset.saturating_add(query.limit) {
+                    newest.pop();
+                }
+            } else if skip > 0 {
+                skip -= 1;
+            } else if !pager.push(entry) {
+                return Ok(pager.page);
+            }
+        }
+        if !more {
+            break;
+        }
+    }
+    let options = Fetch { embeddings: query.embeddings, ..Fetch::default() };
+    for (_, key) in newest.into_sorted_vec().into_iter().skip(skip) {
+        if let Read::Value { value: entry, .. } = store.fetch(&key, options).await?
+            && matcher.matches(&key, &entry.value)
+            && !pager.push(entry)
+        {
+            break;
+        }
+    }
+    Ok(pager.page)
 }

@@ -7,7 +7,7 @@ use super::columns::{document, get, words};
 use super::fault::Effect;
 use super::link::{Link, Params};
 use crate::memory::batch::{Batch, Step};
-use crate::memory::store::invalid;
+use crate::memory::error::invalid;
 use crate::memory::{BackendId, Committed, StoreError};
 use crate::proto::FencingToken;
 

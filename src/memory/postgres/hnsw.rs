@@ -10,9 +10,9 @@ use super::columns::get;
 use super::fault::{Effect, told};
 use super::link::Link;
 use crate::lease::clock::{Clock, SystemClock};
+use crate::memory::error::invalid;
 use crate::memory::fault::Verdict;
 use crate::memory::search::index::VectorIndex;
-use crate::memory::store::invalid;
 use crate::memory::{Finding, StoreError};
 use crate::proto::Timestamp;
 

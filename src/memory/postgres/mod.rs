@@ -31,11 +31,11 @@ use tokio_postgres::types::Type;
 
 use super::batch::Batch;
 use super::entry::micros;
+use super::error::unsupported;
 use super::fault::Verdict;
 use super::health::log_warnings;
 use super::key_range::KeyRange;
 use super::search::index::VectorIndex;
-use super::store::unsupported;
 use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     Read, Store, StoreError, StoreOptions, Written, adapters, checked_key,

@@ -7,9 +7,9 @@ use super::columns::{self, escaped_json, get};
 use super::encoding::escaped;
 use super::fault::Effect;
 use super::link::Link;
+use crate::memory::error::unsupported;
 use crate::memory::search::Matcher;
 use crate::memory::search::filter::Test;
-use crate::memory::store::unsupported;
 use crate::memory::{Entry, Page, Query, Read, StoreError, is_reserved};
 
 /// The rows in the key range `$1..$2` that have a value now.

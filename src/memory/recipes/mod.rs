@@ -26,6 +26,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod write;
 
 pub use budget::{Account, Adjustment, Budget, BudgetError, Reservation, Totals, budget_names};
 pub use fill::get_or_fill;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::json::{FormError, Format, framed, unframed, written};
-use super::transaction::Write;
+use super::write::Write;
 use crate::memory::RESERVED;
 
 pub(super) struct Receipt {

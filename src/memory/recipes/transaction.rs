@@ -1,22 +1,12 @@
 //! Store access for recipes: retried reads, and conditional writes of several keys.
 
+use super::write::Write;
 use crate::memory::shared::Patience;
-use crate::memory::{
-    Committed, Expiry, Idempotency, Put, REMEMBERED, Read, SharedMemory, StoreError, Strategy, UpdateError,
-};
-use crate::proto::memory::update::{may_have_expired, remembers};
+use crate::memory::{Committed, Idempotency, Put, Read, SharedMemory, StoreError, Strategy, UpdateError};
+use crate::proto::memory::update::may_have_expired;
 
 /// The strategy under which these writes appear in metrics and traces.
 pub(super) const STRATEGY: &str = Strategy::Optimistic.name();
-
-/// One write of a transaction.
-pub(super) struct Write {
-    key: String,
-    /// `None` forgets the key.
-    value: Option<Vec<u8>>,
-    expected: Option<u64>,
-    is_receipt: bool,
-}
 
 /// The first write whose condition failed. The transaction was not applied.
 pub(super) struct Conflict {
@@ -37,41 +27,6 @@ impl Rejection {
             Self::Write(conflict) => conflict,
             Self::Result(key, _) => Conflict { key, value: None },
         }
-    }
-}
-
-impl Write {
-    pub(super) fn set(key: String, value: Vec<u8>) -> Self {
-        Self { key, value: Some(value), expected: None, is_receipt: false }
-    }
-
-    pub(super) fn forget(key: String) -> Self {
-        Self { key, value: None, expected: None, is_receipt: false }
-    }
-
-    pub(super) fn receipt(key: String, value: Vec<u8>) -> Self {
-        Self { is_receipt: true, ..Self::set(key, value).expecting(0) }
-    }
-
-    pub(super) fn expecting(self, version: u64) -> Self {
-        Self { expected: Some(version), ..self }
-    }
-
-    fn put(&self, transactions: bool) -> Put<'_> {
-        let mut put = match &self.value {
-            Some(value) => Put::set(&self.key, value),
-            None if transactions => Put::forget(&self.key),
-            // `Store::forget` takes no condition.
-            None => Put::remove(&self.key),
-        };
-        put.expected = self.expected;
-        if self.is_receipt { put.expiry(Expiry::After(Idempotency::RETENTION)) } else { put }
-    }
-
-    /// Whether a key that is now at `version` would still remember this write, had it been applied.
-    fn is_remembered_at(&self, version: u64) -> bool {
-        self.value.is_some()
-            && self.expected.is_some_and(|since| remembers(since, version, REMEMBERED as u64))
     }
 }
 

@@ -21,9 +21,10 @@ use redis::ScriptInvocation;
 
 use super::batch::Batch;
 use super::entry::micros;
+use super::error::invalid;
 use super::key_range::KeyRange;
-use super::search::{Pager, scan};
-use super::store::invalid;
+use super::search::Pager;
+use super::store::{default_count, search_by_scan};
 use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, MAX_VALUE_BYTES, Operation,
     Page, Put, Query, Read, Store, StoreError, StoreOptions, Written, adapters, checked_key,
@@ -201,7 +202,7 @@ impl Store for RedisStore {
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
         if !query.is_listing() {
-            return scan::search(self, query).await;
+            return search_by_scan(self, query).await;
         }
         let (mut range, mut pager, mut wanted) =
             (query.range(), Pager::new(query), query.limit.saturating_add(1));
@@ -224,7 +225,7 @@ impl Store for RedisStore {
         let KeyRange { from, to } = KeyRange::new(prefix, None, None);
         match self.layout.maintain(Effect::None, "count", &[&from, &to, prefix]).await?.number() {
             Some(count) => Ok(count),
-            None => adapters::count(self, prefix).await,
+            None => default_count(self, prefix).await,
         }
     }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::memory::StoreError;
-use crate::memory::store::invalid;
+use crate::memory::error::invalid;
 
 const MAX_CONDITIONS: usize = 256;
 pub(in crate::memory) const MAX_DEPTH: usize = 32;

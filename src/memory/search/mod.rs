@@ -2,12 +2,11 @@
 
 pub(super) mod filter;
 pub(super) mod index;
-pub(super) mod scan;
 pub(super) mod text;
 
+use super::error::invalid;
 use super::key_range::KeyRange;
-use super::store::{checked_embedding, invalid};
-use super::{Entry, MAX_VALUE_BYTES, StoreError, is_reserved};
+use super::{Entry, MAX_VALUE_BYTES, StoreError, checked_embedding, is_reserved};
 use filter::Filter;
 use text::{fold_text, searchable_text};
 

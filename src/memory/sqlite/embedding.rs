@@ -6,12 +6,9 @@
 use rusqlite::params;
 
 use super::fault::Fault;
-use super::rows::{Rows, unsigned};
-use crate::memory::MAX_EMBEDDINGS;
+use super::rows::{Rows, encode_embedding, unsigned};
 use crate::memory::entry::now;
 use crate::memory::tables::check_dimension;
-
-const _: () = assert!(MAX_EMBEDDINGS == 256, "row ids of the table `vector` depend on it");
 
 /// The maximum number of results of [`SqliteStore::nearest`](super::SqliteStore::nearest).
 pub const MAX_NEIGHBOURS: usize = 4096;
@@ -30,22 +27,6 @@ pub struct Neighbour {
     pub version: u64,
 }
 
-/// Replaces the embeddings of an entry.
-pub(super) fn put(rows: &Rows<'_>, entry: i64, embeddings: &[Vec<f32>]) -> Result<(), Fault> {
-    rows.execute("DELETE FROM vector WHERE id BETWEEN ?1 * 256 AND ?1 * 256 + 255", &[&entry])?;
-    for (id, embedding) in (entry * 256..).zip(embeddings) {
-        rows.execute("INSERT INTO vector VALUES (?1, ?2)", params![id, bytes(embedding)])?;
-    }
-    Ok(())
-}
-
-pub(super) fn get(rows: &Rows<'_>, entry: i64) -> Result<Vec<Vec<f32>>, Fault> {
-    let sql = "SELECT embedding FROM vector WHERE id BETWEEN ?1 * 256 AND ?1 * 256 + 255 ORDER BY id";
-    rows.all(sql, &[&entry], |row| {
-        Ok(row.get_ref(0)?.as_blob()?.as_chunks().0.iter().copied().map(f32::from_ne_bytes).collect())
-    })
-}
-
 /// Returns the nearest values first. Ties are ordered by key.
 pub(super) fn nearest(rows: &Rows<'_>, to: &[f32], limit: usize) -> Result<Vec<Neighbour>, Fault> {
     check_dimension(rows, to.len())?;
@@ -56,7 +37,7 @@ pub(super) fn nearest(rows: &Rows<'_>, to: &[f32], limit: usize) -> Result<Vec<N
           ORDER BY distance NULLS LAST, key LIMIT ?2)
         SELECT key, distance, value, version FROM near CROSS JOIN entry USING (id)
         WHERE distance IS NOT NULL ORDER BY distance, key";
-    rows.all(sql, params![bytes(to), limit.min(MAX_NEIGHBOURS) as i64, now()], |row| {
+    rows.all(sql, params![encode_embedding(to), limit.min(MAX_NEIGHBOURS) as i64, now()], |row| {
         Ok(Neighbour {
             key: row.get(0)?,
             distance: row.get(1)?,
@@ -64,9 +45,4 @@ pub(super) fn nearest(rows: &Rows<'_>, to: &[f32], limit: usize) -> Result<Vec<N
             version: unsigned(row, 3)?,
         })
     })
-}
-
-/// Encodes an embedding for sqlite-vec: consecutive `f32` values in native byte order.
-pub(super) fn bytes(embedding: &[f32]) -> Vec<u8> {
-    embedding.iter().flat_map(|number| number.to_ne_bytes()).collect()
 }

@@ -5,12 +5,11 @@ use std::time::Duration;
 use redfence_proto::memory::fencing::Mark;
 use rusqlite::{Connection, OptionalExtension, Row, ToSql, params};
 
-use super::embedding;
 use super::fault::Fault;
 use super::thread::Thread;
 use crate::memory::entry::{Head, now};
 use crate::memory::tables::{Tables, history_horizon};
-use crate::memory::{BackendId, Entry, Operation, REMEMBERED, Read, StoreError};
+use crate::memory::{BackendId, Entry, MAX_EMBEDDINGS, Operation, REMEMBERED, Read, StoreError};
 use crate::proto::FencingToken;
 
 /// The first commit adds the time of each operation. The schema keeps its version, because clients of
@@ -123,7 +122,7 @@ impl Tables for Rows<'_> {
         let sql = "SELECT version, created, updated, expires, ttl, value, id FROM entry WHERE key = ?1";
         let row = self.first(sql, &[&key], |row| Ok((head(row)?, row.get(5)?, row.get(6)?)))?;
         let Some((head, value, id)) = row else { return Ok(Read::Missing { version: 0 }) };
-        let embeddings = if embeddings { embedding::get(self, id)? } else { Vec::new() };
+        let embeddings = if embeddings { read_embeddings(self, id)? } else { Vec::new() };
         Ok(head.read(key, value, embeddings, now))
     }
 
@@ -148,12 +147,12 @@ impl Tables for Rows<'_> {
                 head.ttl
             ],
         )?;
-        embeddings.map_or(Ok(()), |embeddings| embedding::put(self, id, &embeddings))
+        embeddings.map_or(Ok(()), |embeddings| write_embeddings(self, id, &embeddings))
     }
 
     fn forget(&mut self, key: &str) -> Result<(), Fault> {
         let Some(id) = self.find(key)? else { return Ok(()) };
-        embedding::put(self, id, &[])?;
+        write_embeddings(self, id, &[])?;
         self.execute("DELETE FROM lock_mark WHERE entry = ?1", &[&id])?;
         self.execute("DELETE FROM reservation WHERE entry = ?1", &[&id])?;
         self.execute("DELETE FROM applied WHERE entry = ?1", &[&id])?;
@@ -236,4 +235,27 @@ fn head(row: &Row<'_>) -> rusqlite::Result<Head> {
 
 pub(super) fn unsigned(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
     row.get(column).map(i64::cast_unsigned)
+}
+
+const _: () = assert!(MAX_EMBEDDINGS == 256, "row ids of the table `vector` depend on it");
+
+/// Replaces the embeddings of an entry.
+fn write_embeddings(rows: &Rows<'_>, entry: i64, embeddings: &[Vec<f32>]) -> Result<(), Fault> {
+    rows.execute("DELETE FROM vector WHERE id BETWEEN ?1 * 256 AND ?1 * 256 + 255", &[&entry])?;
+    for (id, embedding) in (entry * 256..).zip(embeddings) {
+        rows.execute("INSERT INTO vector VALUES (?1, ?2)", params![id, encode_embedding(embedding)])?;
+    }
+    Ok(())
+}
+
+fn read_embeddings(rows: &Rows<'_>, entry: i64) -> Result<Vec<Vec<f32>>, Fault> {
+    let sql = "SELECT embedding FROM vector WHERE id BETWEEN ?1 * 256 AND ?1 * 256 + 255 ORDER BY id";
+    rows.all(sql, &[&entry], |row| {
+        Ok(row.get_ref(0)?.as_blob()?.as_chunks().0.iter().copied().map(f32::from_ne_bytes).collect())
+    })
+}
+
+/// Encodes an embedding for sqlite-vec: consecutive `f32` values in native byte order.
+pub(super) fn encode_embedding(embedding: &[f32]) -> Vec<u8> {
+    embedding.iter().flat_map(|number| number.to_ne_bytes()).collect()
 }

@@ -5,9 +5,8 @@
 
 use rusqlite::{Row, Statement, params};
 
-use super::embedding;
 use super::fault::Fault;
-use super::rows::{Rows, unsigned};
+use super::rows::{Rows, encode_embedding, unsigned};
 use crate::memory::entry::now;
 use crate::memory::key_range::KeyRange;
 use crate::memory::search::{Matcher, Pager};
@@ -110,7 +109,7 @@ fn score(rows: &Rows<'_>, candidates: &mut [Candidate], near: &[f32]) -> Result<
         "SELECT id / 256, 1.0 - coalesce(vec_distance_cosine(embedding, ?3), 1.0)
          FROM vector WHERE id BETWEEN ?1 * 256 AND ?2 * 256 + 255",
     )?;
-    scores.raw_bind_parameter(3, embedding::bytes(near))?;
+    scores.raw_bind_parameter(3, encode_embedding(near))?;
     visit(&mut scores, candidates, &|candidate, row| {
         candidate.score = Some(row.get::<_, f64>(1)?.clamp(candidate.score.unwrap_or(-1.0), 1.0));
         Ok(())

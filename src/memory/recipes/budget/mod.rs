@@ -6,7 +6,9 @@
 
 mod account;
 mod batch;
+mod error;
 mod names;
+mod pending;
 mod waiting;
 
 use std::time::Duration;
@@ -17,11 +19,12 @@ use serde::{Deserialize, Serialize};
 use super::json::{FormError, written};
 use super::receipt::Receipt;
 use super::transaction;
-use crate::memory::{Edit, SharedMemory, StoreError, Strategy, UpdateError, checked_key, is_reserved};
+use crate::memory::{Edit, SharedMemory, StoreError, Strategy, checked_key, is_reserved};
 pub use account::{Account, Totals};
 use account::{Call, Done, Outcome, Request};
-pub(super) use batch::Batches;
+pub use error::BudgetError;
 pub use names::budget_names;
+pub(super) use pending::Batches;
 
 /// A budget of tokens, requests or money in a shared memory. Amounts are whole units of the user's
 /// choice. Concurrent calls through clones of one [`SharedMemory`] share a write.
@@ -84,64 +87,6 @@ pub enum Adjustment {
     SettleAbandoned(Duration),
     /// As [`Budget::settle_in_full`].
     SettleInFull(Reservation, u64),
-}
-
-/// Why a budget call failed. See [outcomes](super#outcomes) for whether it was applied.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum BudgetError {
-    /// The reservation would exceed the budget.
-    #[error("{asked} requested, {available} available of {limit}")]
-    Exceeded {
-        /// The requested amount.
-        asked: u64,
-        /// The available amount.
-        available: u64,
-        /// The limit.
-        limit: u64,
-    },
-    /// More was spent than was reserved. Reserve the most that a call can cost, or use
-    /// [`Budget::settle_in_full`].
-    #[error(
-        "{actual} spent, but only {reserved} reserved: the reservation is now settled at {reserved}; to record the \
-         rest, reserve 0 and settle the difference in full"
-    )]
-    AboveReservation {
-        /// The amount actually spent.
-        actual: u64,
-        /// The reserved amount, which now counts as spent.
-        reserved: u64,
-    },
-    /// The reservation has already been settled, by its holder or as abandoned, or this budget never had it.
-    #[error("the reservation is already settled, or was not made on this budget")]
-    Settled,
-    /// The budget has not been [opened](Budget::open).
-    #[error("there is no budget at this key: open it first")]
-    NotOpen,
-    /// The budget's key holds other data.
-    #[error(transparent)]
-    Form(#[from] FormError),
-    /// The update of the store failed.
-    #[error(transparent)]
-    Memory(Box<UpdateError>),
-    /// The idempotency key was already used for a different request.
-    #[error("this idempotency key was used for a different request; use a new key for each request")]
-    KeyReused,
-}
-
-impl From<UpdateError<Self>> for BudgetError {
-    fn from(error: UpdateError<Self>) -> Self {
-        match error.split() {
-            Ok(own) => own,
-            Err(memory) => Self::Memory(Box::new(memory)),
-        }
-    }
-}
-
-impl BudgetError {
-    fn memory(error: impl Into<UpdateError>) -> Self {
-        Self::Memory(Box::new(error.into()))
-    }
 }
 
 impl Budget {
@@ -257,9 +202,9 @@ impl Budget {
                 (Some(key), _) => {
                     transaction::require_receipts(&self.memory).map_err(BudgetError::memory)?;
                     let receipt = self.receipt(key, &call.request)?;
-                    batch::submit(self, call, Some(receipt)).await?
+                    batch::submit(&self.memory, &self.key, call, Some(receipt)).await?
                 }
-                (None, Strategy::Optimistic) => batch::submit(self, call, None).await?,
+                (None, Strategy::Optimistic) => batch::submit(&self.memory, &self.key, call, None).await?,
                 (None, _) => self.update(&call).await?,
             };
             Err(match outcome {

@@ -6,10 +6,10 @@ use tracing::Instrument;
 use super::super::json::{FormError, framed};
 use super::super::receipt::Receipt;
 use super::super::transaction::{self, Rejection};
-use super::plan::{Outcome, Request};
 use super::record::Step;
+use super::request::{Outcome, Request};
 use super::{Claim, TaskError, TaskQueue};
-use crate::memory::store::unsupported;
+use crate::memory::error::unsupported;
 use crate::memory::{Action, Committed, Put, is_reserved};
 
 /// An outcome, with the payload of a claimed task.

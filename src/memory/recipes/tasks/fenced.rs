@@ -12,7 +12,7 @@ use async_trait::async_trait;
 
 use super::index::decode;
 use super::{Claim, TaskQueue};
-use crate::memory::store::unsupported;
+use crate::memory::error::unsupported;
 use crate::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     Read, SharedMemory, Store, StoreError, Written, adapters, checked_key,

@@ -10,7 +10,7 @@ use super::record::Step;
 use super::renewal::Renewal;
 use super::{Claim, TaskError, TaskQueue};
 use crate::lease::Lease;
-use crate::memory::store::invalid;
+use crate::memory::error::invalid;
 use crate::memory::{Put, SharedMemory, StoreError};
 use crate::proto::session::LostReason;
 use crate::proto::{Drift, Timestamp, Ttl};

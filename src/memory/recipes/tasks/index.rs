@@ -11,7 +11,8 @@
 use std::collections::BTreeSet;
 
 use super::super::json::{FormError, framed, unframed};
-use super::super::transaction::{Write, has_transactions, query, read};
+use super::super::transaction::{has_transactions, query, read};
+use super::super::write::Write;
 use super::record::{Index, Record, Timing, micros};
 use super::{DeadTask, DeadTasks, TaskCounts, TaskError, TaskQueue};
 use crate::memory::{Change, MAX_VALUE_BYTES, StoreError, checked_key};

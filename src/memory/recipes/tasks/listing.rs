@@ -9,7 +9,7 @@ use super::super::transaction::query;
 use super::index::{self, decode};
 use super::record::{Index, Record, Timing};
 use super::{TaskError, TaskQueue};
-use crate::memory::batch::MAX_TIME;
+use crate::memory::limits::MAX_TIME;
 use crate::memory::{Entry, Query, StoreError};
 
 /// The maximum number of records that one page examines, including those of completed and dead tasks.

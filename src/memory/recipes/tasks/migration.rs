@@ -8,12 +8,14 @@
 //! A migration can be interrupted, and several processes can run it at once.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
 
 use futures_util::future::BoxFuture;
 
-use super::super::transaction::{Write, has_transactions, query, read};
+use super::super::transaction::{has_transactions, query, read};
+use super::super::write::Write;
+use super::migration_progress::Ambiguous;
 use super::{TaskError, TaskQueue};
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::upgrade::{BEFORE_UPGRADE, COMPLETED_VERSION};
@@ -21,24 +23,6 @@ use crate::memory::{Committed, Entry, Put, Query, StoreError, checked_key, is_re
 
 /// The maximum number of queues whose migration progress a process caches.
 const MAX_REMEMBERED: usize = 10_000;
-
-#[derive(Default)]
-pub(in super::super) struct Migrations {
-    upgraded: OnceLock<bool>,
-    /// Whether the store is known to have recorded the keys that were removed before its upgrade.
-    recorded: AtomicBool,
-    /// The queues that this process has used. `Some` if tasks of 0.2.0 with a slash in their names may
-    /// remain.
-    queues: Mutex<HashMap<String, Option<Ambiguous>>>,
-}
-
-#[derive(Clone, Default)]
-struct Ambiguous {
-    /// No task that this queue could take remains at or before this key.
-    after: Option<String>,
-    /// Whether the migration of such a task has been logged.
-    logged: bool,
-}
 
 /// Counts moved tasks, and logs them even if the migration fails or is cancelled.
 struct Moved<'a> {

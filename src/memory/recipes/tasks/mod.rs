@@ -12,11 +12,14 @@ mod index;
 mod inspection;
 mod listing;
 mod migration;
+mod migration_progress;
 mod old;
 mod plan;
 mod record;
 mod renewal;
 mod repair;
+mod request;
+mod waiters;
 mod waiting;
 
 use std::num::NonZeroU32;
@@ -29,11 +32,11 @@ use crate::proto::session::LostReason;
 pub use guard::ClaimGuard;
 pub use inspection::queue_names;
 pub use listing::{OpenTask, OpenTasks};
-pub(super) use migration::Migrations;
-use plan::{Outcome, Request};
+pub(super) use migration_progress::Migrations;
 use record::{Index, Step};
 pub use repair::repair_queues;
-pub(super) use waiting::Waiters;
+use request::{Outcome, Request};
+pub(super) use waiters::Waiters;
 
 /// A queue of tasks in a shared memory. Its keys are separate from values and from other queues.
 /// Tasks are claimed in roughly the order in which they became free. Use [`acquire`](Self::acquire) for
@@ -62,7 +65,7 @@ pub struct TaskQueue {
     max_attempts: Option<NonZeroU32>,
     max_hold: Duration,
     idempotency_key: Option<Vec<u8>>,
-    wait: Option<waiting::Wait>,
+    wait: Option<waiters::Wait>,
 }
 
 /// A worker's right to work on one task, until the claim expires.

@@ -6,7 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::super::json::{FormError, parsed, written};
-use super::super::transaction::{Write, after_conflict, commit, has_transactions, query, read};
+use super::super::transaction::{after_conflict, commit, has_transactions, query, read};
+use super::super::write::Write;
 use super::record::Record;
 use super::{TaskError, TaskQueue};
 use crate::memory::RESERVED;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::transaction::{Write, has_transactions};
+use super::super::transaction::has_transactions;
+use super::super::write::Write;
 use super::index::Entry;
-use super::record::{Index, Record, Step, micros};
+use super::record::{Index, Record, micros};
+use super::request::{Outcome, Request};
 use super::{TaskError, TaskQueue};
 use crate::memory::{MAX_VALUE_BYTES, StoreError};
 
@@ -23,62 +23,6 @@ const CONTENDED_WINDOW: usize = 128;
 const BACKOFF_WINDOW: usize = 1000;
 
 const MAX_PURGED: usize = 100;
-
-/// The arguments of a call. Receipts store a digest of this JSON.
-#[derive(Serialize)]
-pub(super) enum Request<'a> {
-    Add {
-        task: &'a str,
-        max_attempts: Option<NonZeroU32>,
-        // Omitted if zero, so that the digest matches that of 0.3.0.
-        #[serde(skip_serializing_if = "Duration::is_zero")]
-        delay: Duration,
-    },
-    Claim {
-        holder: &'a str,
-        lease: Duration,
-        #[serde(skip)]
-        waits: bool,
-    },
-    Step {
-        task: &'a str,
-        number: u32,
-        step: Step,
-    },
-    Retry {
-        task: &'a str,
-    },
-    Purge {
-        index: Index,
-        age: Duration,
-    },
-}
-
-impl Request<'_> {
-    /// The task that the request names.
-    pub(super) const fn task(&self) -> Option<&str> {
-        match *self {
-            Self::Add { task, .. } | Self::Step { task, .. } | Self::Retry { task } => Some(task),
-            Self::Claim { .. } | Self::Purge { .. } => None,
-        }
-    }
-}
-
-/// The result of a call. Receipts store this JSON.
-#[derive(PartialEq, Default, Serialize, Deserialize)]
-pub(super) enum Outcome {
-    #[default]
-    Unchanged,
-    Done,
-    Claimed {
-        task: String,
-        number: u32,
-    },
-    Purged {
-        purged: usize,
-        more: bool,
-    },
-}
 
 #[derive(Default)]
 pub(super) struct Plan {

@@ -3,56 +3,14 @@
 //! Stores send no notifications, so a waiter polls. Only the first waiter of a queue in each process does, and a
 //! change that this process makes wakes it at once.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::super::POLL_INTERVAL;
-use super::plan::{Outcome, Request};
+use super::request::{Outcome, Request};
+use super::waiters::Wait;
 use super::{Claim, TaskError, TaskQueue};
-
-/// How a queue handle waits for a task.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Wait {
-    timeout: Duration,
-    respects_backoff: bool,
-    cancelled: CancellationToken,
-}
-
-/// The queues that have waiters, by name.
-#[derive(Default)]
-pub(in super::super) struct Waiters(Mutex<HashMap<String, Weak<Poll>>>);
-
-#[derive(Default)]
-struct Poll {
-    first: tokio::sync::Mutex<()>,
-    changed: Notify,
-}
-
-impl Waiters {
-    fn queues(&self) -> MutexGuard<'_, HashMap<String, Weak<Poll>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn join(&self, queue: &str) -> Arc<Poll> {
-        let mut queues = self.queues();
-        queues.get(queue).and_then(Weak::upgrade).unwrap_or_else(|| {
-            queues.retain(|_, poll| poll.strong_count() > 0);
-            let poll = Arc::default();
-            queues.insert(queue.to_owned(), Arc::downgrade(&poll));
-            poll
-        })
-    }
-
-    pub(super) fn wake(&self, queue: &str) {
-        if let Some(poll) = self.queues().get(queue).and_then(Weak::upgrade) {
-            poll.changed.notify_one();
-        }
-    }
-}
 
 impl TaskQueue {
     /// Makes [`claim`](Self::claim) and [`acquire`](Self::acquire) wait up to `timeout` for a task.

@@ -1,0 +1,106 @@
+//! The budget calls of this process that wait for the next group commit.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared, WeakShared};
+use tokio::sync::oneshot;
+
+use super::super::receipt::Receipt;
+use super::account::{Call, Outcome};
+use super::error::BudgetError;
+use crate::lock::clock::Clock;
+use crate::memory::fault::in_full;
+use crate::memory::{Store, StoreError, UpdateError};
+use crate::proto::Timestamp;
+
+/// The maximum number of calls in one transaction.
+const MAX_BATCH: usize = 128;
+
+type Driver = BoxFuture<'static, ()>;
+
+/// The waiting calls of each busy budget.
+#[derive(Default)]
+pub(in super::super) struct Batches(Mutex<HashMap<String, Queue>>);
+
+#[derive(Default)]
+struct Queue {
+    waiters: VecDeque<Waiter>,
+    driver: Option<WeakShared<Driver>>,
+}
+
+pub(super) struct Waiter {
+    pub(super) call: Call,
+    pub(super) receipt: Option<Receipt>,
+    pub(super) arrived: Timestamp,
+    pub(super) reply: oneshot::Sender<Result<Outcome, BudgetError>>,
+}
+
+impl Batches {
+    /// Queues a call, and returns the future that commits the budget's calls. `start` creates it if needed.
+    pub(super) fn join(&self, key: &str, waiter: Waiter, start: impl FnOnce() -> Driver) -> Shared<Driver> {
+        let mut queues = self.queues();
+        if queues.len() == queues.capacity() {
+            // Before the map grows, drop the queues whose callers were all cancelled.
+            queues.retain(|_, queue| queue.driver().is_some());
+        }
+        let queue = queues.entry(key.to_owned()).or_default();
+        queue.waiters.push_back(waiter);
+        queue.driver().unwrap_or_else(|| {
+            let driver = start().shared();
+            queue.driver = driver.downgrade();
+            driver
+        })
+    }
+
+    /// Takes the next batch. A repeated idempotency key waits for the batch after it.
+    pub(super) fn take(&self, key: &str) -> Vec<Waiter> {
+        let mut queues = self.queues();
+        let Some(Queue { waiters, .. }) = queues.get_mut(key) else { return Vec::new() };
+        waiters.retain(|waiter| !waiter.reply.is_closed());
+        let mut keys = HashSet::new();
+        let receipts = waiters.iter().take(MAX_BATCH).map(|waiter| waiter.receipt.as_ref());
+        let size =
+            receipts.take_while(|receipt| receipt.is_none_or(|receipt| keys.insert(&receipt.key))).count();
+        waiters.drain(..size).collect()
+    }
+
+    /// After a batch failed to reach the store, also fails the calls that have queued for half of the store's
+    /// timeout.
+    pub(super) fn fail_overdue(&self, key: &str, store: &dyn Store, clock: &dyn Clock, error: &BudgetError) {
+        let BudgetError::Memory(error) = error else { return };
+        let (UpdateError::Store(cause) | UpdateError::Unknown { source: cause, .. }) = &**error else {
+            return;
+        };
+        let (now, limit) = (clock.now(), store.request_timeout() / 2);
+        let mut queues = self.queues();
+        let Some(Queue { waiters, .. }) = queues.get_mut(key).filter(|_| cause.is_retryable()) else {
+            return;
+        };
+        let overdue = waiters.iter().take_while(|waiter| now.since(waiter.arrived) >= limit).count();
+        for waiter in waiters.drain(..overdue) {
+            let (store, source) = (store.name().to_owned(), in_full(cause).into());
+            let _ = waiter.reply.send(Err(BudgetError::memory(StoreError::Unavailable { store, source })));
+        }
+    }
+
+    pub(super) fn close_if_idle(&self, key: &str) -> bool {
+        let mut queues = self.queues();
+        let idle = queues.get(key).is_none_or(|queue| queue.waiters.is_empty());
+        if idle {
+            queues.remove(key);
+        }
+        idle
+    }
+
+    fn queues(&self) -> MutexGuard<'_, HashMap<String, Queue>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Queue {
+    fn driver(&self) -> Option<Shared<Driver>> {
+        self.driver.as_ref()?.upgrade()
+    }
+}

@@ -1,0 +1,64 @@
+//! The calls that change a queue, and their outcomes.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::record::{Index, Step};
+
+/// The arguments of a call. Receipts store a digest of this JSON.
+#[derive(Serialize)]
+pub(super) enum Request<'a> {
+    Add {
+        task: &'a str,
+        max_attempts: Option<NonZeroU32>,
+        // Omitted if zero, so that the digest matches that of 0.3.0.
+        #[serde(skip_serializing_if = "Duration::is_zero")]
+        delay: Duration,
+    },
+    Claim {
+        holder: &'a str,
+        lease: Duration,
+        #[serde(skip)]
+        waits: bool,
+    },
+    Step {
+        task: &'a str,
+        number: u32,
+        step: Step,
+    },
+    Retry {
+        task: &'a str,
+    },
+    Purge {
+        index: Index,
+        age: Duration,
+    },
+}
+
+impl Request<'_> {
+    /// The task that the request names.
+    pub(super) const fn task(&self) -> Option<&str> {
+        match *self {
+            Self::Add { task, .. } | Self::Step { task, .. } | Self::Retry { task } => Some(task),
+            Self::Claim { .. } | Self::Purge { .. } => None,
+        }
+    }
+}
+
+/// The result of a call. Receipts store this JSON.
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+pub(super) enum Outcome {
+    #[default]
+    Unchanged,
+    Done,
+    Claimed {
+        task: String,
+        number: u32,
+    },
+    Purged {
+        purged: usize,
+        more: bool,
+    },
+}
